@@ -52,6 +52,12 @@ check_benchmarks() (
         printf '%s\n' node/*.js | xargs -n 1 node --check
 )
 
+# The workspace builds the SDK without its feature `log`, which would make cargo compile wasmtime a second time.
+check_sdk_features() {
+    set -- --locked --package hourhand-sdk --all-features --target-dir target/guests-native
+    cargo clippy "$@" -- --deny warnings && cargo test --quiet --doc "$@"
+}
+
 test_packages() (
     npm=$(scripts/build/languages.sh --tools npm) && pip=$(scripts/build/languages.sh --tools pip) &&
         (cd sdk/js && NODE_PATH=$npm/node_modules npm test --silent) &&
@@ -99,6 +105,7 @@ further)
 guests) attempt scripts/build/guests.sh ;;
 checks)
     attempt cargo test --locked --manifest-path guest-examples/Cargo.toml --workspace --target-dir target/guests-native
+    attempt check_sdk_features
     attempt scripts/test/types.sh
     attempt test_packages
     attempt scripts/test/advisories.sh if-possible

@@ -102,21 +102,22 @@ impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for Failure {
     }
 }
 
-/// Chooses at the `?` what an error means for the job.
+/// Chooses at the `?` what an [`Error`] means for the job.
 ///
 /// ```
 /// use hourhand_sdk::{Failure, FailureExt};
 ///
 /// fn port(text: &str) -> Result<u16, Failure> {
-///     Ok(text.parse::<u16>().or_permanent()?)
+///     text.parse().or_permanent()
 /// }
 ///
 /// assert_eq!(port("80"), Ok(80));
 /// assert!(matches!(port("x"), Err(Failure::Permanent(_))));
 /// ```
 ///
-/// The compiler infers `Bounds`. It separates the implementation for `Box<dyn Error + Send + Sync>` from the other one.
-pub trait FailureExt<T, Bounds = ()> {
+/// `anyhow::Error`, `Box<dyn Error>` and texts don't implement [`Error`]. For them, write `.map_err(Permanent::new)`.
+// Wider bounds would clash with the methods of these names that handlers have defined for such errors.
+pub trait FailureExt<T> {
     /// The error is permanent: the job becomes a dead letter.
     ///
     /// # Errors
@@ -128,26 +129,11 @@ pub trait FailureExt<T, Bounds = ()> {
     /// # Errors
     /// [`Failure::Retry`] with the error's message.
     fn or_retry_after(self, span: Duration) -> Result<T, Failure>;
-
-    /// The error is a retry, as with `?`. Only `Box<dyn Error + Send + Sync>` needs this call.
-    ///
-    /// # Errors
-    /// [`Failure::Retry`] with the error's message.
-    fn or_retry(self) -> Result<T, Failure>
-    where
-        Self: Sized,
-    {
-        self.or_retry_after(Duration::ZERO)
-            .map_err(|failure| match failure {
-                Failure::Retry { message, .. } => Failure::retry(message),
-                other => other,
-            })
-    }
 }
 
-impl<'a, T, E: Into<Box<dyn Error + 'a>>> FailureExt<T> for Result<T, E> {
+impl<T, E: Error> FailureExt<T> for Result<T, E> {
     fn or_permanent(self) -> Result<T, Failure> {
-        self.map_err(|error| Failure::Permanent(chain(&*error.into())))
+        self.map_err(|error| Failure::Permanent(chain(&error)))
     }
 
     fn or_retry_after(self, span: Duration) -> Result<T, Failure> {
@@ -155,24 +141,10 @@ impl<'a, T, E: Into<Box<dyn Error + 'a>>> FailureExt<T> for Result<T, E> {
     }
 }
 
-/// The `Bounds` of [`FailureExt`] for `Box<dyn Error + Send + Sync>`, which has no conversion into `Box<dyn Error>`.
-#[doc(hidden)]
-#[derive(Debug)]
-pub enum SendAndSync {}
-
-impl<T> FailureExt<T, SendAndSync> for Result<T, Box<dyn Error + Send + Sync + '_>> {
-    fn or_permanent(self) -> Result<T, Failure> {
-        self.map_err(|error| Failure::Permanent(chain(&*error)))
-    }
-
-    fn or_retry_after(self, span: Duration) -> Result<T, Failure> {
-        self.map_err(|error| failure_of(&*error).after(span))
-    }
-}
-
-/// An error that makes the job a dead letter, for code that doesn't return [`Failure`].
+/// An error that makes the job a dead letter, whatever error type carries it.
 ///
-/// It has that effect inside `anyhow::Error`, inside `Box<dyn Error>`, and as the source of another error:
+/// It must be the error itself, or one of its sources. As anyhow's context it is only a text: so write
+/// `.ok_or(Permanent::new(..))`, and not `.context(Permanent::new(..))`.
 ///
 /// ```
 /// use hourhand_sdk::testing::{Outcome, TestHost};
@@ -194,7 +166,8 @@ pub struct Permanent {
 }
 
 impl Permanent {
-    /// Takes a text or another error.
+    /// Takes a text, or another error. The message has the causes of an `anyhow::Error`. For those of an [`Error`], use
+    /// [`or_permanent`](FailureExt::or_permanent).
     pub fn new(message: impl fmt::Display) -> Self {
         // The alternate form is how anyhow and eyre print an error with its causes.
         let message = format!("{message:#}");

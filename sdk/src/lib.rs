@@ -16,6 +16,7 @@
 //!     let close = "update orders set state = 'closed' where id = $1 and state = 'unpaid'";
 //!     let is_closed = ctx.sql("shop").execute(close, (order.id,))? == 1;
 //!
+//! #   #[cfg(feature = "log")]
 //!     log::info!("order {} closed: {is_closed}", order.id);
 //!     Ok(is_closed)
 //! }
@@ -26,6 +27,7 @@
 //! let host = TestHost::new().sql(|_| SqlAnswer::changed(1));
 //! let run = host.run::<pay_timeout>(r#"{"id": 7}"#);
 //! assert!(run.result::<bool>());
+//! # #[cfg(feature = "log")]
 //! assert_eq!(run.logs[0].message, "order 7 closed: true");
 //! ```
 //!
@@ -66,13 +68,13 @@
 //! | you have | retry | dead letter |
 //! |---|---|---|
 //! | an [`Error`](std::error::Error), such as one of thiserror | `?` | [`.or_permanent()?`](FailureExt::or_permanent) |
-//! | `anyhow::Error` or `Box<dyn Error>` | `?` | `.or_permanent()?` |
-//! | `Box<dyn Error + Send + Sync>` | [`.or_retry()?`](FailureExt::or_retry) | `.or_permanent()?` |
+//! | `anyhow::Error` or `Box<dyn Error>` | `?` | [`.map_err(Permanent::new)?`](Permanent) |
+//! | `Box<dyn Error + Send + Sync>` | `.map_err(Failure::retry)?` | `.map_err(Permanent::new)?` |
 //! | `Option` | `.ok_or("no order")?` | `.ok_or(Permanent::new("no order"))?` |
 //!
 //! ```
 //! use anyhow::Context as _;
-//! use hourhand_sdk::{Context, Failure, FailureExt, handler};
+//! use hourhand_sdk::{Context, Failure, Permanent, handler};
 //!
 //! fn parse_cents(text: &str) -> anyhow::Result<u64> {
 //!     text.parse().context("invalid amount")
@@ -80,7 +82,7 @@
 //!
 //! #[handler]
 //! fn refund(ctx: &Context, amount: String) -> Result<u64, Failure> {
-//!     let cents = parse_cents(&amount).or_permanent()?;
+//!     let cents = parse_cents(&amount).map_err(Permanent::new)?;
 //!
 //!     let request = ctx.http().post("https://api.example.com/refunds").json(&cents);
 //!     request.header("idempotency-key", ctx.id()).send()?.error_unless_success()?;
@@ -95,7 +97,7 @@
 //! ```
 //!
 //! A handler can also return `anyhow::Result`, `Box<dyn Error>` or an error type of its own. Such an error is a retry,
-//! unless it contains a [`Permanent`]:
+//! unless it is a [`Permanent`], or has one as a source:
 //!
 //! ```
 //! use hourhand_sdk::{Context, Permanent, SqlError, handler};

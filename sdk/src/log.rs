@@ -13,6 +13,7 @@
 //! ```
 //! use hourhand_sdk::log;
 //!
+//! # #[cfg(feature = "log")]
 //! log::info!("{} of {} done", 3, 7);
 //! ```
 

@@ -1,7 +1,6 @@
 //! The logger behind the crate `log`: it writes each record to the job's log.
 
-use std::fmt::Display;
-
+use ::log::kv::{self, Key, Value, VisitSource};
 use ::log::{LevelFilter, Log, Metadata, Record};
 
 use crate::Level;
@@ -35,33 +34,21 @@ impl Log for JobLogger {
             ::log::Level::Debug => Level::Debug,
             ::log::Level::Trace => Level::Trace,
         };
-        crate::log::log(level, line(record));
+
+        let mut line = Line(record.args().to_string());
+        _ = record.key_values().visit(&mut line);
+        crate::log::log(level, line.0);
     }
 
     fn flush(&self) {}
 }
 
-/// The message, followed by ` key=value` for each pair of the record.
-#[cfg(target_family = "wasm")]
-fn line(record: &Record<'_>) -> impl Display {
-    use ::log::kv::{Error, Key, Value, VisitSource};
+/// A message, to which each pair of its record is added as ` key=value`.
+struct Line(String);
 
-    struct Line(String);
-
-    impl<'a> VisitSource<'a> for Line {
-        fn visit_pair(&mut self, key: Key<'a>, value: Value<'a>) -> Result<(), Error> {
-            self.0.push_str(&format!(" {key}={value}"));
-            Ok(())
-        }
+impl<'a> VisitSource<'a> for Line {
+    fn visit_pair(&mut self, key: Key<'a>, value: Value<'a>) -> Result<(), kv::Error> {
+        self.0.push_str(&format!(" {key}={value}"));
+        Ok(())
     }
-
-    let mut line = Line(record.args().to_string());
-    _ = record.key_values().visit(&mut line);
-    line.0
-}
-
-/// Only the message. Pairs need a feature of `log`, which would make a workspace compile all users of `log` again.
-#[cfg(not(target_family = "wasm"))]
-fn line(record: &Record<'_>) -> impl Display {
-    record.args().to_string()
 }

@@ -4,8 +4,8 @@ use std::error::Error;
 use std::num::ParseIntError;
 
 use anyhow::Context as _;
+use hourhand_sdk::Permanent;
 use hourhand_sdk::prelude::*;
-use hourhand_sdk::{Permanent, log};
 
 type SendError = Box<dyn Error + Send + Sync>;
 
@@ -32,11 +32,10 @@ fn failure_of<H: Handler>(payload: &str) -> Failure {
 
 #[test]
 fn the_question_mark_makes_a_retry_with_the_sources() {
-    let calls: [fn() -> Result<u8, Failure>; 5] = [
+    let calls: [fn() -> Result<u8, Failure>; 4] = [
         || Ok(failing::<ShopError>()?),
         || Ok(failing::<anyhow::Error>()?),
         || Ok(failing::<Box<dyn Error>>()?),
-        || failing::<SendError>().or_retry(),
         || Ok(None.ok_or(MESSAGE)?),
     ];
     for call in calls {
@@ -46,16 +45,27 @@ fn the_question_mark_makes_a_retry_with_the_sources() {
 
 #[test]
 fn one_call_makes_a_dead_letter_with_the_sources() {
-    let calls: [fn() -> Result<u8, Failure>; 6] = [
+    let calls: [fn() -> Result<u8, Failure>; 3] = [
         || failing::<ShopError>().or_permanent(),
-        || failing::<anyhow::Error>().or_permanent(),
-        || failing::<Box<dyn Error>>().or_permanent(),
-        || failing::<SendError>().or_permanent(),
         || Ok(failing::<anyhow::Error>().map_err(Permanent::new)?),
         || Ok(None.ok_or(Permanent::new(MESSAGE))?),
     ];
     for call in calls {
         assert_eq!(call(), Err(Failure::permanent(MESSAGE)));
+    }
+}
+
+#[test]
+fn one_call_decides_about_a_boxed_error() {
+    let retried = failing::<SendError>().map_err(Failure::retry);
+    assert_eq!(retried, Err(Failure::retry("bad amount")));
+
+    let calls: [fn() -> Result<u8, Failure>; 2] = [
+        || Ok(failing::<Box<dyn Error>>().map_err(Permanent::new)?),
+        || Ok(failing::<SendError>().map_err(Permanent::new)?),
+    ];
+    for call in calls {
+        assert_eq!(call(), Err(Failure::permanent("bad amount")));
     }
 }
 
@@ -97,10 +107,10 @@ fn a_handler_with_another_error_type_is_retried_unless_its_error_has_a_permanent
 }
 
 #[test]
-fn a_permanent_stays_one_behind_a_context_and_a_delay() {
+fn a_permanent_stays_one_behind_a_context() {
     let error = Err::<u8, _>(Permanent::new("no order")).context("closing");
     let failure = Failure::permanent("closing: no order");
-    assert_eq!(error.or_retry_after(minutes(1)), Err(failure));
+    assert_eq!(error.map_err(Failure::from), Err(failure));
 }
 
 #[test]
@@ -124,17 +134,29 @@ fn a_conversion_that_a_handler_of_0_4_has_written_itself_still_compiles() {
 }
 
 #[test]
-fn the_module_log_has_functions_and_macros() {
-    #[handler]
-    fn chatty() {
-        log::warn("a function");
-        log::error!("a {}", "macro");
+fn a_method_for_anyhow_that_a_handler_of_0_4_has_written_itself_still_compiles() {
+    trait OrPermanent {
+        fn or_permanent(self) -> Result<u8, Failure>;
     }
 
-    let logs = TestHost::new().run::<chatty>("").logs;
-    let lines = logs.iter().map(|it| (it.level, it.message.as_str()));
-    assert_eq!(
-        Vec::from_iter(lines),
-        [(Level::Warn, "a function"), (Level::Error, "a macro")]
-    );
+    impl OrPermanent for anyhow::Result<u8> {
+        fn or_permanent(self) -> Result<u8, Failure> {
+            self.map_err(Failure::permanent)
+        }
+    }
+
+    let failure = Failure::permanent("bad amount");
+    assert_eq!(failing::<anyhow::Error>().or_permanent(), Err(failure));
+}
+
+#[test]
+fn the_type_of_a_parsed_value_is_inferred_through_the_sdk_s_methods() {
+    fn sum(a: &str, b: &str, c: &str) -> Result<u32, Failure> {
+        let a: u32 = a.parse().or_permanent()?;
+        let b: u32 = b.parse().or_retry_after(seconds(9))?;
+        let c: u32 = c.parse()?;
+        Ok(a + b + c)
+    }
+
+    assert_eq!(sum("1", "2", "3"), Ok(6));
 }

@@ -78,9 +78,17 @@ fn serves_good_and_then_bad(here: &Hourhand) {
         copy(here, "echo.wasm", mark);
         waits_for_version(here, mark);
     }
-    eventually("the history has the bad version", PATIENCE, || {
+    waits_until_history_has(here, "bad");
+}
+
+fn waits_until_history_has(here: &Hourhand, mark: &str) {
+    let hash = sha256_of(&marked("echo", mark, 0));
+    eventually("the history has the version", PATIENCE, || {
         let versions = here.json(&["handler", "versions", "echo"]);
-        (versions["items"][0]["served"] == true).then_some(())
+        let mut versions = versions["items"].as_array()?.iter();
+        versions
+            .any(|it| it["sha256"] == *hash && it["served"] == true)
+            .then_some(())
     });
 }
 
@@ -148,6 +156,7 @@ fn a_fix_behind_a_pin_is_a_problem_and_a_plain_pin_ends_with_its_file() {
 
     here.ok(&["handler", "pin", "echo", &hash_of("good")]);
     waits_for_version(&here, "good");
+    waits_until_nothing_is_ignored(&here);
     delete_all_but(&here, "echo.wasm");
     waits_for_version(&here, "bad");
 
@@ -167,14 +176,93 @@ fn each_file_without_effect_is_a_problem_until_it_is_removed() {
     copy(&here, "echo-1.1.wasm", "two");
     copy(&here, "mail.WASM", "three");
     fs::write(here.handlers().join("echo-1.0.next.wasm"), "no module").unwrap();
+    fs::write(here.handlers().join("echo-1.0.sql"), "select 1;").unwrap();
     here.manifest("echo", "timeout = '1s'\n");
 
     let _runner = here.runner(&[]);
     waits_until_ignored(&here, "echo-1.1.wasm", "already served by");
+    waits_until_ignored(&here, "echo-1.0.sql", "has the same name");
     waits_until_ignored(&here, "mail.WASM", "lower case");
     waits_until_ignored(&here, "echo-1.0.next.wasm", "");
     waits_until_ignored(&here, "echo.toml", "there is no echo.wasm");
 
     delete_all_but(&here, "echo-1.0.wasm");
     waits_until_nothing_is_ignored(&here);
+}
+
+#[test]
+fn the_bad_manifest_stays_out_while_a_deploy_deletes_the_files_of_the_pin_one_by_one() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let runner = here.runner(&[]);
+    let serving =
+        || here.json(&["runner", "list"])["items"][0]["versions"]["echo"]["version"].clone();
+    let mut versions = Vec::new();
+    for (mark, manifest) in [("good", "timeout = '20s'"), ("bad", "timeout = '10s'")] {
+        here.manifest("echo", manifest);
+        copy(&here, "echo.wasm", mark);
+        let version = format!(
+            "{}+{}",
+            hash_of(mark),
+            &sha256_of(manifest.as_bytes())[..12]
+        );
+        eventually(mark, PATIENCE, || (serving() == *version).then_some(()));
+        versions.push(version);
+    }
+    waits_until_history_has(&here, "bad");
+    here.ok(&["handler", "rollback", "echo"]);
+    waits_for_version(&here, "good");
+
+    fs::remove_file(here.handlers().join(".echo.pinned.toml")).unwrap();
+    // The runner has scanned the directory once it has found this file.
+    fs::write(here.handlers().join("scanned.wasm"), "no module").unwrap();
+    runner.logs("scanned.wasm");
+    fs::remove_file(here.handlers().join("echo.pin")).unwrap();
+
+    waits_until_ignored(&here, "echo.wasm", "was rolled back");
+    assert_eq!(serving(), *versions[0]);
+}
+
+#[test]
+fn a_repeated_rollback_spares_the_fix_and_a_pin_never_takes_the_bad_version_by_default() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let _runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+    let rollback = ["handler", "rollback", "echo", "--to", &hash_of("good")];
+
+    here.ok(&rollback);
+    delete_all_but(&here, "echo.wasm");
+    assert_eq!(here.run(&["handler", "pin", "echo"]).status.code(), Some(4));
+
+    here.ok(&rollback);
+    copy(&here, "echo.wasm", "fixed");
+    here.ok(&rollback);
+    delete_all_but(&here, "echo.wasm");
+    waits_for_version(&here, "fixed");
+}
+
+#[test]
+fn a_fix_can_be_promoted_over_a_rolled_back_version_and_be_rolled_back_too() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let _runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+
+    for mark in ["first fix", "second fix"] {
+        here.ok(&["handler", "rollback", "echo", "--to", &hash_of("good")]);
+        waits_for_version(&here, "good");
+        fs::remove_file(here.handlers().join("echo.pin")).unwrap();
+        waits_until_ignored(&here, "echo.wasm", "was rolled back");
+        assert_eq!(version_of_next_job(&here), hash_of("good"));
+
+        copy(&here, "echo.next.wasm", mark);
+        eventually("the candidate is on trial", PATIENCE, || {
+            let started = here.run(&["handler", "canary", "echo", "--percent", "100"]);
+            (started.status.success() && version_of_next_job(&here) == hash_of(mark)).then_some(())
+        });
+        here.ok(&["handler", "canary", "echo", "promote"]);
+        waits_for_version(&here, mark);
+        waits_until_history_has(&here, mark);
+    }
 }

@@ -30,7 +30,7 @@ fn number_of(code: &str) -> Result<u64, CodeError> {
 /// Returns whether the coupon was still open.
 #[handler]
 fn coupon_expire(ctx: &Context, coupon: Coupon) -> anyhow::Result<bool> {
-    log::debug!("expiring {}", coupon.code);
+    log::debug!(attempt = ctx.attempt(); "expiring {}", coupon.code);
 
     // No retry repairs a wrong code.
     let number = number_of(&coupon.code)
@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(
             Vec::from_iter(lines),
             [
-                (Level::Debug, "expiring SALE-42"),
+                (Level::Debug, "expiring SALE-42 attempt=1"),
                 (Level::Info, r#"checking the code code="SALE-42""#),
                 (Level::Warn, "the coupon is not open number=42"),
             ]

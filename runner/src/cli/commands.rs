@@ -80,6 +80,8 @@ pub(super) enum Command {
     Outbox(OutboxCommand),
     /// List, show, cancel, retry or change jobs, or print their logs
     ///
+    /// To change a job, reschedule, edit or delete it. You can also replay a recorded attempt.
+    ///
     /// An id is unique within its queue. Without --queue, these commands search all queues, and exit with 4 if several have
     /// the id.
     ///
@@ -108,6 +110,8 @@ pub(super) enum Command {
     #[command(subcommand)]
     State(StateCommand),
     /// Create, test, list or roll back handlers
+    ///
+    /// You can also run, check or snapshot a handler, list its versions, pin or unpin one, and run a canary.
     ///
     /// With `handlers_from = "store"`, the commands `list`, `versions`, `rollback`, `pin` and `unpin` use the releases, and
     /// a change applies to all runners.

@@ -63,7 +63,7 @@ struct Everyday {
     examples: &'static [&'static str],
 }
 
-const EVERYDAY: [Everyday; 16] = [
+const EVERYDAY: [Everyday; 17] = [
     Everyday {
         path: "handler",
         shown: &[
@@ -78,6 +78,11 @@ const EVERYDAY: [Everyday; 16] = [
             "handler new pay_timeout",
             "handler new order_close --lang sql",
         ],
+    },
+    Everyday {
+        path: "handler run",
+        shown: &["payload", "kind"],
+        examples: &[r#"handler run pay_timeout.wasm --payload '{"id": 7}'"#],
     },
     Everyday {
         path: "handler test",
@@ -163,6 +168,7 @@ const EVERYDAY: [Everyday; 16] = [
 ];
 
 const ABOUT_AND_USAGE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n";
+const TIPS_MAX: usize = 3;
 const MORE: &str = "--help has the rest, with --store and --json.";
 
 /// Improves what clap answers in place of a command. Only then is the help built, so that no command pays for it.
@@ -173,7 +179,7 @@ pub(super) fn improve(error: Error, args: &[OsString]) -> Error {
             let command = if is_long { long() } else { short() };
             command.try_get_matches_from(args).err().unwrap_or(error)
         }
-        ErrorKind::InvalidSubcommand => with_tips(error),
+        ErrorKind::InvalidSubcommand => with_tips(error, args),
         _ => error,
     }
 }
@@ -276,10 +282,14 @@ fn heading(command: &Command, title: &str) -> String {
 }
 
 /// For `hourhand cancel`, names `hourhand job cancel` in place of commands with a similar spelling.
-fn with_tips(mut error: Error) -> Error {
+fn with_tips(mut error: Error, args: &[OsString]) -> Error {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
+    // Below a command, clap's own tips stay within that command.
+    if args.get(1).is_none_or(|first| first != word.as_str()) {
+        return error;
+    }
 
     let root = definition();
     let other_commands = OTHER_GROUPS.iter().flat_map(|group| group.commands);
@@ -293,6 +303,7 @@ fn with_tips(mut error: Error) -> Error {
         }
     }
 
+    tips.truncate(TIPS_MAX);
     if !tips.is_empty() {
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
@@ -385,6 +396,11 @@ mod tests {
             let read = Cli::read(&arguments(example));
             assert!(read.is_ok(), "{example}: {read:?}");
         }
+    }
+
+    #[test]
+    fn a_wrong_subcommand_gets_no_tip_for_another_command() {
+        assert!(!answer("cron delete").contains("hourhand job delete"));
     }
 
     #[test]

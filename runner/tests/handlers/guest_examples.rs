@@ -221,7 +221,7 @@ fn log_tracing_anyhow_and_thiserror_work_in_a_module() {
     assert_eq!(end, RunEnd::Permanent { reason, message });
     assert_eq!(
         log,
-        "DEBUG expiring SALE\nINFO checking the code code=\"SALE\"\n"
+        "DEBUG expiring SALE attempt=1\nINFO checking the code code=\"SALE\"\n"
     );
 }
 

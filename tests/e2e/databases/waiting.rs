@@ -125,8 +125,11 @@ fn jobs_wait_for_their_database_and_every_place_names_it(on: StoreKind) {
     site.names_the_database("stopped", "unavailable", "cannot connect");
     here.ok(&["enqueue", "echo", "1", "--id", "no-database"]);
     site.completes_at_its_first_attempt("no-database");
-    shows(&["database shop is unavailable on one: "], || {
+    shows(&["database shop is unavailable: on one: "], || {
         site.printed(&["stats"])
+    });
+    shows(&["database shop is unavailable on one: "], || {
+        site.printed(&["runner", "list"])
     });
     let listed = &here.json(&["runner", "list"])["items"][0];
     assert_eq!(

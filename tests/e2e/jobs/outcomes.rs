@@ -23,7 +23,7 @@ fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
         .expect("a line");
     for part in [
         "store=",
-        "handlers=handlers",
+        "handlers=/",
         "concurrency=128",
         "memory_bytes=",
         "grace_ms=25000",

@@ -75,8 +75,8 @@ fn a_new_project_in_typescript_passes_its_tests_and_imports_a_package() {
     );
     edit(
         &source,
-        "{ timeout",
-        "{ payload: z.object({ name: z.string() }), timeout",
+        "(person",
+        "{ payload: z.object({ name: z.string() }) }, (person",
     );
     prints(&project, "npm test --ignore-scripts", "pass 2");
     prints(&project, "npm run check", "");

@@ -243,7 +243,7 @@ fn rows_tell_jobs_apart(site: &Site) {
     let page = eventually("the counts are read", SOON, || {
         Some(site.page("/jobs")).filter(|page| tabs.iter().all(|tab| page.contains(tab)))
     });
-    assert_eq!(rows(&page), ["ran", "first", "behind", "waits"]);
+    assert_eq!(rows(&page), ["first", "behind", "waits", "ran"]);
     has(
         &page,
         &[

@@ -25,6 +25,7 @@ pub(crate) mod pairing;
 pub(crate) mod problem;
 pub(crate) mod retries;
 pub(crate) mod when_to_load;
+mod without_effect;
 
 /// The entries of the directory, one for each name.
 #[derive(Debug)]

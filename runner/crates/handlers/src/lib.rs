@@ -13,7 +13,7 @@
 //! | What is remembered over a restart? | `history_file`, `kept_versions` |
 //! | Where does `handler rollback` go? | `history` |
 //! | Why does a rollback outlast its pin? | `rolled_back` |
-//! | Which files have no effect? | `strays`, `choice` |
+//! | Which files have no effect? | `strays`, `without_effect` |
 //! | Which schedules does the directory have? | `schedules_file` |
 //! | What is a candidate? | `candidate` |
 //! | When does a promoted candidate serve? | `promotions` |

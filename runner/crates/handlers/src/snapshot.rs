@@ -143,7 +143,7 @@ pub struct HandlerStatus {
     pub since_ms: u64,
     /// Why it is broken.
     pub error: Option<String>,
-    /// Whether it loads, but may not serve its kind: another module serves it, or a candidate's stable version lacks it.
+    /// Whether it may load, but may not serve its kind: another module serves it, or a candidate's stable version lacks it.
     pub has_lost_kind: bool,
     /// Whether it has steps.
     pub steps: bool,

@@ -46,7 +46,7 @@ pub struct SurveyedName {
     pub pin: Option<Pin>,
     /// The version that the pin names, if it is found.
     pub pinned: Option<FoundVersion>,
-    /// The versions that rollbacks have withdrawn.
+    /// The versions that were rolled back.
     pub rolled_back: RolledBack,
     /// The candidate that was promoted over the version in the directory; `Some(None)` if it is no longer kept.
     promoted: Option<Option<(FoundVersion, StoredVersion)>>,
@@ -179,7 +179,9 @@ impl Survey {
         let has_own_manifest =
             manifest_of(&self.file(&next)) == self.file(&next).with_extension("toml");
         let found = InDirectory {
-            stable: name.in_folder().and_then(|found| found.outline(false)),
+            stable: name
+                .allowed_in_folder()
+                .and_then(|found| found.outline(false)),
             stand_in: name
                 .last
                 .as_ref()
@@ -190,6 +192,9 @@ impl Survey {
                 .and_then(|it| self.found(&next, it).outline(has_own_manifest)),
         };
         name.withdrawn = promotions.follow(&found, canaries);
+        if name.pin.is_none() {
+            promotions.end_rolled_back(&name.rolled_back);
+        }
         name.promoted = promotions.stable().map(|promoted| {
             let beside = stored_next
                 .map(|stored| stored.bytes)
@@ -309,10 +314,10 @@ impl Survey {
     pub fn decide_with(&self, place: usize, pinned: Option<&FoundVersion>) -> Decision {
         let mut candidates: Vec<Candidates<'_>> =
             self.names.iter().map(SurveyedName::candidates).collect();
-        candidates[place] = Candidates {
-            pinned: candidate(pinned.is_some(), pinned),
-            ..self.names[place].candidates_without(&RolledBack::default())
-        };
+        candidates[place].pinned = candidate(pinned.is_some(), pinned);
+        // `unpin` also ends a rollback.
+        let name = &self.names[place];
+        candidates[place].directory = candidate(name.folder.is_some(), name.in_folder());
         decide(&candidates)
     }
 
@@ -391,6 +396,11 @@ impl SurveyedName {
         self.folder.as_ref()?.as_ref().ok()
     }
 
+    fn allowed_in_folder(&self) -> Option<&FoundVersion> {
+        self.in_folder()
+            .filter(|it| !self.rolled_back.has(&it.version))
+    }
+
     /// The candidate that was promoted over the version in the directory, with its files.
     pub fn promoted(&self) -> Option<&(FoundVersion, StoredVersion)> {
         self.promoted.as_ref()?.as_ref()
@@ -412,21 +422,14 @@ impl SurveyedName {
     }
 
     fn candidates(&self) -> Candidates<'_> {
-        self.candidates_without(&self.rolled_back)
-    }
-
-    fn candidates_without(&self, rolled_back: &RolledBack) -> Candidates<'_> {
-        let in_folder = self.in_folder().filter(|it| !rolled_back.has(&it.version));
-        let promoted = match self.promoted() {
-            Some((found, _)) if rolled_back.has(&found.version) => Candidate::Missing,
-            promoted => candidate(self.promoted.is_some(), promoted.map(|(found, _)| found)),
-        };
-
         Candidates {
             stem: &self.stem,
             pinned: candidate(self.pin.is_some(), self.pinned.as_ref()),
-            promoted,
-            directory: candidate(self.folder.is_some(), in_folder),
+            promoted: candidate(
+                self.promoted.is_some(),
+                self.promoted().map(|(found, _)| found),
+            ),
+            directory: candidate(self.folder.is_some(), self.allowed_in_folder()),
             last: candidate(false, self.last.as_ref().filter(|_| !self.removed)),
             awaited: &[],
             unread: false,

@@ -1,7 +1,7 @@
 //! Decides which version serves which kind. Runners and commands both call [`decide`], so commands report what runners do. No IO, no clock.
 //!
 //! 1. The pinned version serves, else the promoted one, else the one in the handlers directory.
-//! 2. If that one cannot serve, or a rollback has withdrawn it, the version that served last does. The directory is the last resort for a promoted one.
+//! 2. If that one cannot serve, or was rolled back, the version that served last does. The directory is the last resort for a promoted one.
 //! 3. If several modules have a kind, the one that is named like it serves it, else the first by name.
 
 use std::collections::BTreeMap;

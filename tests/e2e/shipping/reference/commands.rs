@@ -196,19 +196,22 @@ fn the_page_has_every_command() {
 }
 
 #[test]
-fn the_summary_of_a_group_names_each_subcommand() {
+fn the_description_of_a_group_names_each_subcommand() {
     for group in subcommands(&definition()) {
-        let summary = summary(group)
+        let description = group
+            .get_long_about()
+            .map_or_else(|| summary(group), ToString::to_string);
+        let description = description
             .to_lowercase()
             .replace("roll back", "rollback")
             .replace("create", "new");
         for sub in subcommands(group) {
-            let is_named = summary
+            let is_named = description
                 .split(|c: char| !c.is_alphabetic())
                 .any(|word| word == sub.get_name());
             assert!(
                 is_named,
-                "the summary of `{}` omits `{}`",
+                "the description of `{}` omits `{}`",
                 path(group),
                 sub.get_name()
             );

@@ -4,19 +4,18 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_core::names::Name;
 
 use super::Directory;
 use super::entry::Entry;
 use super::problem::Problem;
 use crate::canary::Canaries;
 use crate::publish::{Agree, Choice, Chosen};
-use crate::versions::candidate::{candidate_stem, manifest_of, served_stem, stable_stem};
+use crate::versions::candidate::{manifest_of, served_stem, stable_stem};
 use crate::versions::history_file::{HistoryChange, HistoryUpdate};
 use crate::versions::promotions::InDirectory;
 use crate::versions::version::LoadedVersion;
 use crate::which_serves::{Candidate, Candidates, Source, decide};
-use crate::{HandlerStatus, IgnoredFile, PinStatus};
+use crate::{HandlerStatus, PinStatus};
 
 /// The candidate of a name.
 #[derive(Default)]
@@ -116,6 +115,11 @@ impl Directory {
 }
 
 impl Entry {
+    /// The version in the directory, if it can serve and was not rolled back.
+    fn allowed_in_directory(&self) -> Option<&LoadedVersion> {
+        self.pairing.usable().filter(|it| !self.is_rolled_back(it))
+    }
+
     /// The version that serves for a stable file that can't.
     fn stand_in(&self) -> Option<&LoadedVersion> {
         self.last
@@ -134,12 +138,15 @@ impl Entry {
         }
         let before = self.promoted.promotions.clone();
         let found = InDirectory {
-            stable: self.pairing.usable().map(LoadedVersion::outline),
+            stable: self.allowed_in_directory().map(LoadedVersion::outline),
             stand_in: self.stand_in().map(LoadedVersion::outline),
             candidate: next.version.as_ref().map(LoadedVersion::outline),
         };
         let promotions = &mut self.promoted.promotions;
         let withdrawn = promotions.follow(&found, canaries);
+        if self.pinned.is_none() {
+            promotions.end_rolled_back(&self.rolled_back);
+        }
         (*promotions != before)
             .then(|| HistoryChange::Promotions(Box::new(promotions.clone()), withdrawn))
     }
@@ -150,7 +157,7 @@ impl Entry {
             .promoted
             .usable
             .as_ref()
-            .or(self.pairing.usable())
+            .or(self.allowed_in_directory())
             .or(self.stand_in());
         let both = canaries.zip(stable);
         both.is_some_and(|(all, stable)| {
@@ -169,11 +176,7 @@ impl Entry {
         }
         let pinned = self.pinned.as_ref();
         let promoted = &self.promoted;
-        let in_directory = self.pairing.usable().filter(|it| !self.is_rolled_back(it));
-        let is_promotion_undone = promoted
-            .usable
-            .as_ref()
-            .is_some_and(|it| self.is_rolled_back(it));
+        let in_directory = self.allowed_in_directory();
         let kinds = LoadedVersion::kinds;
         Candidates {
             stem: &self.stem,
@@ -182,7 +185,7 @@ impl Entry {
                 pinned.and_then(|it| it.usable.as_ref()).map(kinds),
             ),
             promoted: match self.awaits_promotion {
-                _ if !self.module.is_there() || is_promotion_undone => Candidate::Missing,
+                _ if !self.module.is_there() => Candidate::Missing,
                 true => Candidate::Awaited,
                 false => Candidate::of(
                     promoted.promotions.stable().is_some(),
@@ -209,63 +212,6 @@ impl Entry {
             source,
             pin: self.pin_status(),
         })
-    }
-
-    /// The file of a valid version that has no effect, because of a rollback, a pin or a promotion.
-    fn ignored_file(&self, path: &Path) -> Option<IgnoredFile> {
-        let in_directory = self.pairing.usable()?;
-        let promoted = self.promoted.usable.as_ref();
-        let stable = promoted
-            .filter(|it| !self.is_rolled_back(it))
-            .unwrap_or(in_directory);
-
-        let hash = |version: &LoadedVersion| version.module.sha256()[..12].to_owned();
-        let unpin = || {
-            let kind = stable
-                .kinds
-                .first()
-                .map_or(self.stem.as_str(), Name::as_str);
-            format!("`hourhand handler unpin {kind}`")
-        };
-
-        let (file, reason) = match (&self.pinned, self.is_rolled_back(stable)) {
-            // The rollback's own pin holds, as the operator expects.
-            (Some(_), true) => return None,
-            (None, true) => {
-                let reason = format!(
-                    "version {} was rolled back: deploy a fixed one, or allow it with {}",
-                    hash(stable),
-                    unpin()
-                );
-                (path.to_owned(), reason)
-            }
-            (Some(pinned), false) => {
-                let pinned = pinned
-                    .usable
-                    .as_ref()
-                    .filter(|it| it.key() != stable.key())?;
-                let reason = format!(
-                    "version {} is pinned: {} lets this one serve",
-                    hash(pinned),
-                    unpin()
-                );
-                (path.to_owned(), reason)
-            }
-            (None, false)
-                if !stable.is(in_directory)
-                    && self.promoted.promotions.ignores(&in_directory.outline()) =>
-            {
-                let reason = format!(
-                    "the promoted version has a manifest of its own: put its module into the directory as {}, or try this \
-                     manifest as {}.toml",
-                    self.stem,
-                    candidate_stem(&self.stem)
-                );
-                (manifest_of(path), reason)
-            }
-            (None, false) => return None,
-        };
-        Some(IgnoredFile { file, reason })
     }
 
     fn pin_status(&self) -> Option<PinStatus> {
@@ -299,9 +245,6 @@ impl Entry {
         if let Some(problem) = self.module.problem(now).filter(|_| !is_listed) {
             add(path, problem);
         }
-        if let Some((file, problem)) = &self.ignored {
-            add(file, problem);
-        }
         let of_pin = self
             .pinned
             .as_ref()
@@ -328,6 +271,16 @@ impl Entry {
                 },
                 problem,
             );
+        }
+        if let Some((file, problem)) = &self.other_format {
+            let stem = served_stem(&self.stem);
+            let broken =
+                HandlerStatus::broken(file.clone(), stem, None, &problem.message, problem.since_ms);
+            all.push(HandlerStatus {
+                pin: self.pin_status(),
+                has_lost_kind: true,
+                ..broken
+            });
         }
         all
     }

@@ -23,19 +23,21 @@ use crate::versions::pinned_version::PinnedVersion;
 use crate::versions::promoted_version::PromotedVersion;
 use crate::versions::restore::{Restore, RestoreError, RestoreOrder, Restored, Which};
 use crate::versions::rolled_back::RolledBack;
-use crate::versions::version::LoadedVersion;
+use crate::versions::version::{LoadedVersion, VersionKey};
 
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) stem: String,
     pub(crate) module: ModuleFile,
     /// A module file of this name in the other format.
-    pub(crate) ignored: Option<(PathBuf, Problem)>,
+    pub(crate) other_format: Option<(PathBuf, Problem)>,
     pub(crate) manifest: ManifestFile,
     /// Combines the module and the manifest into a version.
     pub(crate) pairing: Pairing,
     pub(crate) pinned: Option<PinnedVersion>,
-    rolled_back: RolledBack,
+    /// The versions in the history, while there is a pin.
+    pub(super) served_before_pin: Vec<VersionKey>,
+    pub(super) rolled_back: RolledBack,
     pub(crate) promoted: PromotedVersion,
     /// Its kinds wait, because the version that should serve them may be a promoted one that is still loading.
     pub(crate) awaits_promotion: bool,
@@ -54,10 +56,11 @@ impl Entry {
     pub(crate) fn new(stem: String, now: Monotonic) -> Self {
         Self {
             module: ModuleFile::new(now),
-            ignored: None,
+            other_format: None,
             manifest: ManifestFile::new(now),
             pairing: Pairing::default(),
             pinned: None,
+            served_before_pin: Vec::new(),
             rolled_back: RolledBack::default(),
             promoted: PromotedVersion::default(),
             awaits_promotion: false,
@@ -102,24 +105,24 @@ impl Entry {
             self.promoted = promoted;
             self.rolled_back = rolled_back;
         }
+        self.served_before_pin.clone_from(&seen.served_before_pin);
         if let Some(rolled_back) = &seen.rolled_back
             && *rolled_back != self.rolled_back
         {
             self.rolled_back = rolled_back.clone();
-            // The restored version may be withdrawn now.
+            // The restored version may be rolled back now.
             self.restore = Restore::default();
         }
         self.log_new_problem(&seen.path, now);
-        self.take_in_ignored(seen, wall_ms);
+        self.take_in_other_format(seen, wall_ms);
     }
 
-    fn take_in_ignored(&mut self, seen: &ScannedName, since_ms: u64) {
-        let Some(file) = &seen.ignored else {
-            return self.ignored = None;
+    fn take_in_other_format(&mut self, seen: &ScannedName, since_ms: u64) {
+        let Some(file) = &seen.other_format else {
+            return self.other_format = None;
         };
-        self.ignored.get_or_insert_with(|| {
+        self.other_format.get_or_insert_with(|| {
             let message = module_path::ignored_for(&seen.path);
-            tracing::error!(file = %file.display(), error = message, "handler does not serve");
             (
                 file.clone(),
                 Problem {
@@ -133,7 +136,7 @@ impl Entry {
 
     fn take_in_pin(&mut self, seen: &ScannedName) {
         match (&seen.pin, &self.pinned) {
-            (Some(pin), Some(pinned)) if pinned.pin == *pin => {}
+            (Some(pin), Some(pinned)) if pin.continues(&pinned.pin) => {}
             (Some(pin), _) => self.pinned = Some(PinnedVersion::new(&seen.path, pin.clone())),
             (None, Some(_)) => {
                 tracing::info!(file = %seen.path.display(), "handler unpinned");

@@ -44,7 +44,8 @@ impl Fixture {
             stem: "k".to_owned(),
             module: PathState::File(FileId::fake(1, len, modified_ms)),
             manifest: self.manifest.clone(),
-            ignored: None,
+            other_format: None,
+            served_before_pin: Vec::new(),
             pin: None,
             rolled_back: None,
         };

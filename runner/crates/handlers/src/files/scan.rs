@@ -20,6 +20,7 @@ use crate::directory::file_check;
 use crate::versions::candidate::manifest_of;
 use crate::versions::pins::{self, Pin};
 use crate::versions::rolled_back::RolledBack;
+use crate::versions::version::VersionKey;
 use crate::{FOLLOW, IgnoredFile, RegistryConfig};
 
 /// A fingerprint of a file's metadata. It changes whenever the file changes.
@@ -121,10 +122,12 @@ pub(crate) struct ScannedName {
     /// The module file; missing where there is only a pin.
     pub(crate) module: PathState,
     /// Another module file of this name, in the other format.
-    pub(crate) ignored: Option<PathBuf>,
+    pub(crate) other_format: Option<PathBuf>,
     /// The manifest file.
     pub(crate) manifest: PathState,
     pub(crate) pin: Option<Pin>,
+    /// The versions in the history. Empty without a pin.
+    pub(crate) served_before_pin: Vec<VersionKey>,
     /// `None` if no versions are kept, or they can't be read.
     pub(crate) rolled_back: Option<RolledBack>,
 }
@@ -197,8 +200,13 @@ fn scan(
         };
 
         let versions = config.versions.as_ref();
+        let history = pin.as_ref().and_then(|_| versions?.history(&stem).ok());
+        let served = history.iter().flat_map(|history| history.served());
+        let served_before_pin = served.map(|it| it.version.clone()).collect();
+
         names.push(ScannedName {
-            ignored: modules.next().map(|(_, path)| path),
+            served_before_pin,
+            other_format: modules.next().map(|(_, path)| path),
             manifest: PathState::at(&manifest_of(&path)),
             rolled_back: versions.and_then(|it| it.rolled_back(&stem).ok()),
             stem,

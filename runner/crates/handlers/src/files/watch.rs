@@ -64,7 +64,10 @@ impl Watch {
     }
 
     fn log(&self) {
-        let (dir, every_ms) = (self.dir.display(), self.scan_every.as_millis() as u64);
+        let dir = std::path::absolute(&self.dir).unwrap_or_else(|_| self.dir.clone());
+        let dir = dir.display();
+        let every_ms = self.scan_every.as_millis() as u64;
+
         if !self.events {
             tracing::info!(
                 %dir, every_ms,

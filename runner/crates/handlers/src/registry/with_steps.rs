@@ -4,6 +4,7 @@ use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
 
 use super::Registry;
+use crate::Handler;
 use crate::directory::pairing::FileState;
 use crate::files::loader::restore;
 use crate::publish::WithSteps;
@@ -13,13 +14,17 @@ impl Registry {
     /// Searches the kept versions of a kind for one with steps, at most once. The snapshot has it when this returns. Blocking.
     pub fn load_last_with_steps(&self, kind: &Name) {
         let shared = &self.0.shared;
+        let Some(stable) = self.snapshot().handler(kind).cloned() else {
+            return;
+        };
+
         // Other runs wait here until the module is loaded.
         let mut searched = shared.searched.lock();
         if shared.release.is_some() || !searched.insert(kind.clone()) {
             return;
         }
 
-        if let Some(found) = self.kept_with_steps(kind) {
+        if let Some(found) = self.kept_with_steps(kind, &stable) {
             let mut published = shared.published.lock();
             published.with_steps.entry(kind.clone()).or_insert(found);
             drop(published);
@@ -27,9 +32,7 @@ impl Registry {
         }
     }
 
-    fn kept_with_steps(&self, kind: &Name) -> Option<WithSteps> {
-        let snapshot = self.snapshot();
-        let stable = snapshot.handler(kind)?;
+    fn kept_with_steps(&self, kind: &Name, stable: &Handler) -> Option<WithSteps> {
         let order = RestoreOrder {
             path: stable.file.clone(),
             stem: stable.name.clone(),

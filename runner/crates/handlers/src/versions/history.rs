@@ -182,13 +182,20 @@ impl History {
             .for_each(|served| served.rolled_back = true);
     }
 
-    /// Applies the rollbacks that no runner has seen, because a deploy has deleted their pin first. A deploy that empties the
-    /// directory doesn't end a rollback either, so the module no longer counts as removed.
-    pub(crate) fn follow(&mut self, rolled_back: &RolledBack) {
+    /// Marks the versions of rollbacks that no runner has seen, because a deploy has deleted their pin first.
+    pub(crate) fn apply_rollbacks(&mut self, rolled_back: &RolledBack) {
         for served in &mut self.served {
             served.rolled_back |= rolled_back.has(&served.version);
         }
-        self.removed &= rolled_back.is_empty();
+
+        // Until a fix has served, a deploy that empties the directory doesn't end the rollback either.
+        if self
+            .served
+            .last()
+            .is_some_and(|last| rolled_back.has(&last.version))
+        {
+            self.removed = false;
+        }
     }
 
     /// The versions that have served after this one.

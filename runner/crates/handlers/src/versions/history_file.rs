@@ -85,13 +85,13 @@ impl Versions {
         }
     }
 
-    /// The history of a module, in which the withdrawn versions are marked.
+    /// The history of a module, in which all rolled-back versions are marked.
     ///
     /// # Errors
     /// As for [`history`](Self::history).
     pub(crate) fn history_with_rollbacks(&self, stem: &str) -> io::Result<History> {
         let mut history = self.history(stem)?;
-        history.follow(&self.rolled_back(stem).unwrap_or_default());
+        history.apply_rollbacks(&self.rolled_back(stem).unwrap_or_default());
         Ok(history)
     }
 

@@ -39,6 +39,15 @@ pub struct Pin {
     manifest_ms: Option<u64>,
 }
 
+impl Pin {
+    /// Whether this is the pin that was read `before`. It stays that pin if only its manifest's copy is gone: a deploy tool
+    /// deletes one file after the other, and the pinned module must not get the directory's manifest in between.
+    pub(crate) fn continues(&self, before: &Self) -> bool {
+        let is_same_file = self.wanted == before.wanted && self.since_ms == before.since_ms;
+        is_same_file && (self.manifest_ms == before.manifest_ms || self.manifest_ms.is_none())
+    }
+}
+
 /// The name of a pin without `.pin`; `None` for other files.
 pub(crate) fn stem(name: &str) -> Option<&str> {
     name.strip_suffix(".pin")

@@ -7,6 +7,7 @@
 use hourhand_core::names::Name;
 use serde::{Deserialize, Serialize};
 
+use super::rolled_back::RolledBack;
 use super::version::{ManifestKey, VersionKey};
 use crate::VERSIONS_KEPT;
 use crate::canary::{Canaries, Canary, Promotion, Versions};
@@ -129,6 +130,15 @@ impl Promotions {
         }
         self.over.take_if(|_| self.steps.is_empty());
         withdrawn
+    }
+
+    /// Ends the latest promotions, as far as their versions were rolled back. Call it only without a pin: after `unpin`,
+    /// the promoted version serves again.
+    pub(crate) fn end_rolled_back(&mut self, rolled_back: &RolledBack) {
+        while let Some(step) = self.steps.pop_if(|it| rolled_back.has(&it.version.key())) {
+            self.ended.push(step);
+        }
+        self.over.take_if(|_| self.steps.is_empty());
     }
 
     /// A new module in the directory ends all promotions. So does a new manifest, if it is for the promoted module. A directory

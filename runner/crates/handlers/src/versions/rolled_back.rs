@@ -1,4 +1,4 @@
-//! The versions of a module that `handler rollback` has withdrawn. Only a pin lets them serve, until `handler unpin`.
+//! The versions of a module that `handler rollback` has left. Only a pin lets them serve, until `handler unpin`.
 //!
 //! A rollback's pin lies in the handlers directory, where a deploy tool may delete it. So the command also writes this
 //! list, as the JSON file `rolled-back` beside the kept versions. A runner treats a listed version like one that doesn't
@@ -18,19 +18,19 @@ const FILE: &str = "rolled-back";
 /// The length of the list at which its oldest versions are dropped.
 const LENGTH_MAX: usize = 100;
 
-/// The withdrawn versions of one module name, the oldest first.
+/// The rolled-back versions of one module name, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolledBack {
     versions: Vec<VersionKey>,
 }
 
 impl RolledBack {
-    /// Whether no version is withdrawn.
+    /// Whether no version was rolled back.
     pub fn is_empty(&self) -> bool {
         self.versions.is_empty()
     }
 
-    /// Whether this version is withdrawn.
+    /// Whether this version was rolled back.
     pub fn has(&self, version: &VersionKey) -> bool {
         self.versions.contains(version)
     }
@@ -41,12 +41,10 @@ impl RolledBack {
             self.push(version.clone());
 
             // A deploy into an emptied directory may copy the module before its manifest.
-            if version.sha256 != target.sha256 {
-                self.push(VersionKey {
-                    sha256: version.sha256.clone(),
-                    manifest: ManifestKey::None,
-                });
-            }
+            self.push(VersionKey {
+                sha256: version.sha256.clone(),
+                manifest: ManifestKey::None,
+            });
         }
         self.remove(target);
 
@@ -54,8 +52,7 @@ impl RolledBack {
         self.versions.drain(..excess);
     }
 
-    /// Lets a version serve again.
-    pub fn remove(&mut self, version: &VersionKey) {
+    fn remove(&mut self, version: &VersionKey) {
         self.versions.retain(|listed| listed != version);
     }
 
@@ -66,7 +63,7 @@ impl RolledBack {
 }
 
 impl Versions {
-    /// The withdrawn versions of a module.
+    /// The rolled-back versions of a module.
     ///
     /// # Errors
     /// When the list cannot be read, or other users may write its directory.
@@ -81,7 +78,7 @@ impl Versions {
         Ok(serde_json::from_slice(&bytes)?)
     }
 
-    /// Replaces the withdrawn versions of a module. Only commands call this, so it also writes if `self` is read-only.
+    /// Replaces the rolled-back versions of a module. Only commands call this, so it also writes if `self` is read-only.
     ///
     /// # Errors
     /// When the list cannot be written.
@@ -110,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_module_is_withdrawn_with_its_manifest_and_alone_but_not_with_a_fixed_manifest() {
+    fn a_bad_module_is_listed_with_its_manifest_and_alone_but_not_with_a_fixed_manifest() {
         let mut rolled_back = RolledBack::default();
         rolled_back.add([&version("bad", Some("a"))], &version("good", Some("a")));
 
@@ -121,9 +118,9 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_manifest_does_not_withdraw_its_module() {
+    fn a_module_without_a_manifest_stays_allowed_if_it_is_the_target() {
         let mut rolled_back = RolledBack::default();
-        rolled_back.add([&version("m", Some("bad"))], &version("m", Some("good")));
+        rolled_back.add([&version("m", Some("bad"))], &version("m", None));
 
         assert_eq!(rolled_back.versions, [version("m", Some("bad"))]);
     }

@@ -366,6 +366,7 @@ impl<'a> Subject<'a> {
                 kept: true,
                 served: since.is_some(),
                 before: is(before.clone()),
+                rolled_back: false,
             }
         };
         self.known().into_iter().map(line).collect()

@@ -35,7 +35,7 @@ pub(super) struct PinnedOut<'a> {
     pub(super) not_reached: &'a [String],
 }
 
-/// Pins the previous version, or the one that is named, and withdraws the versions after it.
+/// Pins the previous version, or the one that is named, and lists the versions after it as rolled back.
 pub(super) async fn rollback(
     context: &mut Context,
     kind: &Name,
@@ -85,9 +85,17 @@ pub(super) async fn pin(
     if name.is_none() {
         subject.check_promoted_is_known().await?;
     }
+    let is_kept_out = subject
+        .in_folder()
+        .is_some_and(|it| subject.name().rolled_back.has(it));
     let version = match (name, subject.name().promoted()) {
         (Some(name), _) => subject.named(name, true)?,
         (None, Some((_, promoted))) => promoted.clone(),
+        (None, None) if is_kept_out && subject.name().pin.is_none() => {
+            return Err(CliError::conflict(format!(
+                "nothing was changed: the version in the directory was rolled back; name one of `hourhand handler versions {kind}`"
+            )));
+        }
         (None, None) => subject.survey.in_folder(subject.stem()).map_err(|error| {
             let file = subject.file();
             CliError::not_found(format!(
@@ -105,7 +113,7 @@ pub(super) async fn pin(
     Ok(subject.answer_with_pin(context, &target).await)
 }
 
-/// Removes the pin, and lets withdrawn versions serve again.
+/// Removes the pin, and lets rolled-back versions serve again.
 pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode, CliError> {
     let subject = ModuleVersions::find_without_versions(context, kind).await?;
     let after = subject.survey.decide_with(subject.place, None);
@@ -131,7 +139,9 @@ pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode
     if removed || was_rolled_back {
         subject.report(format!("handler {kind} unpinned"));
     } else {
-        note(&format!("{kind} was not pinned"));
+        note(&format!(
+            "{kind} was not pinned. If a deploy has deleted a rollback's pin, run this as the runner's user, with its cache_dir"
+        ));
     }
     for change in subject.changes(&after) {
         note(&change.to_string());

@@ -54,6 +54,8 @@ pub(super) struct VersionOut {
     pub(super) served: bool,
     /// Whether `rollback` would pin it.
     pub(super) before: bool,
+    /// Whether a rollback keeps it from serving from the directory.
+    pub(super) rolled_back: bool,
 }
 
 /// Runs `handler versions`.
@@ -87,6 +89,7 @@ pub(super) fn show(context: &mut Context, versions: Vec<VersionOut>, place: &str
             (version.in_folder, place),
             (version.kept, "kept"),
             (!version.served, "never served"),
+            (version.rolled_back, "rolled back"),
             (version.before, "rollback goes here"),
         ];
         table.row([
@@ -210,13 +213,17 @@ impl<'a> ModuleVersions<'a> {
         served.map(|served| &served.version)
     }
 
-    /// The versions that a rollback to `target` leaves: those that have served since, and those that would serve without a pin.
+    /// The versions that a rollback to `target` leaves: those that have served since, and those that are about to serve.
     pub(super) fn left_by_rollback_to(&self, target: &VersionKey) -> Vec<&VersionKey> {
-        let since = self.history.after(target).iter().map(|it| &it.version);
-        since
-            .chain(self.promoted())
-            .chain(self.in_folder())
-            .collect()
+        let since = self.history.after(target).iter();
+        let mut left: Vec<&VersionKey> = since.map(|it| &it.version).collect();
+
+        // Behind a pin, the directory may have a fix already.
+        if self.name().pin.is_none() {
+            left.extend(self.promoted());
+            left.extend(self.in_folder());
+        }
+        left
     }
 
     /// The version before `target`, if it has the same module, and `target` has the manifest that serves now. After a slow
@@ -306,6 +313,7 @@ impl<'a> ModuleVersions<'a> {
                     .iter()
                     .any(|served| served.version == version),
                 before: self.before() == Some(&version),
+                rolled_back: self.name().rolled_back.has(&version),
                 sha256: version.sha256,
             }
         };

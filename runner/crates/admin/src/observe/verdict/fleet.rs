@@ -117,7 +117,7 @@ fn of_ignored_files(runners: &[LiveRunner]) -> Vec<Problem> {
     shared(runners, faults, |file| {
         let summary = format!("{file} has no effect");
         Problem::new(State::Broken, Delay::IgnoredFile, summary)
-            .next("remove this cause, or the file; `hourhand handler list` shows what serves")
+            .next("remove this cause; `hourhand handler list` shows what serves")
     })
 }
 

@@ -1,4 +1,4 @@
-//! Sorts the files that don't serve into the three lists of a heartbeat. Each such file is in one of them. No IO.
+//! Sorts the files that don't serve into the three lists of a heartbeat. No IO.
 
 use std::path::Path;
 
@@ -54,6 +54,12 @@ impl FileReports {
         snapshot: &Snapshot,
         is_wanted: impl Fn(&Name) -> bool,
     ) {
+        // Another module may take one of its kinds by design.
+        let serves_other_kinds = snapshot.handlers().any(|(_, it)| it.file == status.file);
+        if status.has_lost_kind && serves_other_kinds {
+            return;
+        }
+
         let file = name_of(&status.file);
         let error = capped(status.error.clone().unwrap_or_default(), ERROR_BYTES_MAX);
 

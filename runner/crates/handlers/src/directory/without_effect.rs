@@ -1,0 +1,70 @@
+//! Finds valid files that have no effect, because of a rollback, a pin or a promotion. No IO, no clock.
+
+use std::path::Path;
+
+use hourhand_core::names::Name;
+
+use super::entry::Entry;
+use crate::IgnoredFile;
+use crate::versions::candidate::manifest_of;
+use crate::versions::version::LoadedVersion;
+
+impl Entry {
+    /// `path` is the module file.
+    pub(super) fn ignored_file(&self, path: &Path) -> Option<IgnoredFile> {
+        let in_directory = self.pairing.usable()?;
+        let promoted = self.promoted.usable.as_ref();
+
+        let (file, reason) = match (&self.pinned, promoted) {
+            (Some(_), _) => (
+                path.to_owned(),
+                self.why_pinned_out(promoted.unwrap_or(in_directory))?,
+            ),
+            (None, Some(_)) => (manifest_of(path), self.why_manifest_unused(in_directory)?),
+            (None, None) => (path.to_owned(), self.why_rolled_back(in_directory)?),
+        };
+        Some(IgnoredFile { file, reason })
+    }
+
+    /// Only a new version counts. One that has served is what the operator has pinned away.
+    fn why_pinned_out(&self, version: &LoadedVersion) -> Option<String> {
+        let pinned = self.pinned.as_ref()?.usable.as_ref()?.key();
+        let key = version.key();
+        if key == pinned || self.served_before_pin.contains(&key) || self.is_rolled_back(version) {
+            return None;
+        }
+
+        Some(format!(
+            "version {} is pinned: {} lets this one serve",
+            pinned.full_name(),
+            self.unpin_command(version)
+        ))
+    }
+
+    fn why_manifest_unused(&self, in_directory: &LoadedVersion) -> Option<String> {
+        let is_edited = self.promoted.promotions.ignores(&in_directory.outline());
+
+        (is_edited && !self.is_rolled_back(in_directory)).then(|| {
+            let stem = &self.stem;
+            format!("the promoted version has a manifest of its own: copy its module into the directory as {stem}")
+        })
+    }
+
+    fn why_rolled_back(&self, in_directory: &LoadedVersion) -> Option<String> {
+        self.is_rolled_back(in_directory).then(|| {
+            format!(
+                "version {} was rolled back: deploy a fixed one, or allow it with {}",
+                in_directory.key().full_name(),
+                self.unpin_command(in_directory)
+            )
+        })
+    }
+
+    fn unpin_command(&self, version: &LoadedVersion) -> String {
+        let kind = version
+            .kinds
+            .first()
+            .map_or(self.stem.as_str(), Name::as_str);
+        format!("`hourhand handler unpin {kind}`")
+    }
+}
