@@ -3,7 +3,7 @@
 use std::fs;
 
 use hourhand_handlers::sha256_of;
-use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 use serde_json::Value;
@@ -31,6 +31,18 @@ fn delete_all_but(here: &Hourhand, kept: &str) {
     }
 }
 
+/// Like `rm -rf`, with a copy that comes much later.
+fn empties_the_directory(here: &Hourhand) {
+    delete_all_but(here, "");
+    eventually("the runner serves nothing", PATIENCE, || {
+        let runners = here.json(&["runner", "list"]);
+        runners["items"][0]["kinds"]
+            .as_array()?
+            .is_empty()
+            .then_some(())
+    });
+}
+
 fn version_of_next_job(here: &Hourhand) -> String {
     let id = here.ok(&["enqueue", "echo", "1"]);
     let job = here.job_in(id.trim(), "completed", PATIENCE);
@@ -42,6 +54,12 @@ fn waits_for_version(here: &Hourhand, mark: &str) {
     eventually(mark, PATIENCE, || {
         (version_of_next_job(here) == hash).then_some(())
     });
+}
+
+/// The runner has scanned the directory once it has found a new file.
+fn waits_for_scan(here: &Hourhand, runner: &Runner) {
+    fs::write(here.handlers().join("scanned.wasm"), "no module").unwrap();
+    runner.logs("scanned.wasm");
 }
 
 fn ignored_files(here: &Hourhand) -> Vec<Value> {
@@ -109,9 +127,7 @@ fn a_rolled_back_version_stays_out_when_deploys_delete_its_pin() {
     waits_until_ignored(&here, "echo.wasm", "was rolled back");
     assert_eq!(version_of_next_job(&here), hash_of("good"));
 
-    // `rm -rf`, and a copy that comes much later.
-    delete_all_but(&here, "");
-    runner.logs("handler removed");
+    empties_the_directory(&here);
     copy(&here, "echo.wasm", "bad");
     assert_eq!(version_of_next_job(&here), hash_of("good"));
 
@@ -123,6 +139,8 @@ fn a_rolled_back_version_stays_out_when_deploys_delete_its_pin() {
     copy(&here, "echo.wasm", "fixed");
     waits_for_version(&here, "fixed");
     waits_until_nothing_is_ignored(&here);
+    waits_until_history_has(&here, "fixed");
+    empties_the_directory(&here);
     copy(&here, "echo.wasm", "bad");
     waits_until_ignored(&here, "echo.wasm", "was rolled back");
     assert_eq!(version_of_next_job(&here), hash_of("fixed"));
@@ -214,9 +232,7 @@ fn the_bad_manifest_stays_out_while_a_deploy_deletes_the_files_of_the_pin_one_by
     waits_for_version(&here, "good");
 
     fs::remove_file(here.handlers().join(".echo.pinned.toml")).unwrap();
-    // The runner has scanned the directory once it has found this file.
-    fs::write(here.handlers().join("scanned.wasm"), "no module").unwrap();
-    runner.logs("scanned.wasm");
+    waits_for_scan(&here, &runner);
     fs::remove_file(here.handlers().join("echo.pin")).unwrap();
 
     waits_until_ignored(&here, "echo.wasm", "was rolled back");
@@ -246,7 +262,7 @@ fn a_repeated_rollback_spares_the_fix_and_a_pin_never_takes_the_bad_version_by_d
 fn a_fix_can_be_promoted_over_a_rolled_back_version_and_be_rolled_back_too() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &[]);
-    let _runner = here.runner(&[]);
+    let runner = here.runner(&[]);
     serves_good_and_then_bad(&here);
 
     for mark in ["first fix", "second fix"] {
@@ -265,4 +281,29 @@ fn a_fix_can_be_promoted_over_a_rolled_back_version_and_be_rolled_back_too() {
         waits_for_version(&here, mark);
         waits_until_history_has(&here, mark);
     }
+
+    // The promotion is over the version in the directory, so it outlasts the rollback.
+    here.ok(&["handler", "unpin", "echo"]);
+    waits_for_scan(&here, &runner);
+    assert_eq!(version_of_next_job(&here), hash_of("second fix"));
+}
+
+#[test]
+fn after_a_rollback_a_broken_file_does_not_revive_a_removed_module() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let runner = here.runner(&[]);
+    serves_good_and_then_bad(&here);
+    here.ok(&["handler", "rollback", "echo"]);
+    waits_for_version(&here, "good");
+
+    empties_the_directory(&here);
+    fs::write(here.handlers().join("echo.wasm"), "no module").unwrap();
+    runner.logs("handler does not load");
+
+    eventually("no version serves", PATIENCE, || {
+        let handlers = here.json(&["handler", "list"]);
+        let mut handlers = handlers["items"].as_array()?.iter();
+        handlers.all(|it| it["status"] == "broken").then_some(())
+    });
 }

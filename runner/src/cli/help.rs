@@ -286,12 +286,14 @@ fn with_tips(mut error: Error, args: &[OsString]) -> Error {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
+
     // Below a command, clap's own tips stay within that command.
-    if args.get(1).is_none_or(|first| first != word.as_str()) {
+    let root = definition();
+    let mut earlier = args.iter().take_while(|arg| *arg != word.as_str());
+    if earlier.any(|arg| root.find_subcommand(arg).is_some()) {
         return error;
     }
 
-    let root = definition();
     let other_commands = OTHER_GROUPS.iter().flat_map(|group| group.commands);
     let mut tips: Vec<StyledStr> = Vec::new();
     for name in EVERYDAY_GROUP.commands.iter().chain(other_commands) {
@@ -407,7 +409,7 @@ mod tests {
     fn a_subcommand_without_its_command_gets_a_tip() {
         for (line, first_tip) in [
             ("cancel order-7", "'hourhand job cancel'"),
-            ("logs", "'hourhand job logs'"),
+            ("--json logs", "'hourhand job logs'"),
             ("new x", "'hourhand handler new'"),
             ("rollback", "'hourhand handler rollback'"),
             ("enqeue", "'enqueue'"),

@@ -182,6 +182,9 @@ impl Survey {
             stable: name
                 .allowed_in_folder()
                 .and_then(|found| found.outline(false)),
+            rolled_back: name
+                .rolled_back_in_folder()
+                .and_then(|found| found.outline(false)),
             stand_in: name
                 .last
                 .as_ref()
@@ -396,6 +399,12 @@ impl SurveyedName {
         self.folder.as_ref()?.as_ref().ok()
     }
 
+    /// The version in the directory, if it was rolled back.
+    pub fn rolled_back_in_folder(&self) -> Option<&FoundVersion> {
+        self.in_folder()
+            .filter(|it| self.rolled_back.has(&it.version))
+    }
+
     fn allowed_in_folder(&self) -> Option<&FoundVersion> {
         self.in_folder()
             .filter(|it| !self.rolled_back.has(&it.version))
@@ -422,6 +431,7 @@ impl SurveyedName {
     }
 
     fn candidates(&self) -> Candidates<'_> {
+        let may_stand_in = !self.removed || self.rolled_back_in_folder().is_some();
         Candidates {
             stem: &self.stem,
             pinned: candidate(self.pin.is_some(), self.pinned.as_ref()),
@@ -430,7 +440,7 @@ impl SurveyedName {
                 self.promoted().map(|(found, _)| found),
             ),
             directory: candidate(self.folder.is_some(), self.allowed_in_folder()),
-            last: candidate(false, self.last.as_ref().filter(|_| !self.removed)),
+            last: candidate(false, self.last.as_ref().filter(|_| may_stand_in)),
             awaited: &[],
             unread: false,
         }

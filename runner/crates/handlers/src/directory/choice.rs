@@ -139,6 +139,7 @@ impl Entry {
         let before = self.promoted.promotions.clone();
         let found = InDirectory {
             stable: self.allowed_in_directory().map(LoadedVersion::outline),
+            rolled_back: self.rolled_back_in_directory().map(LoadedVersion::outline),
             stand_in: self.stand_in().map(LoadedVersion::outline),
             candidate: next.version.as_ref().map(LoadedVersion::outline),
         };

@@ -136,7 +136,7 @@ impl Entry {
 
     fn take_in_pin(&mut self, seen: &ScannedName) {
         match (&seen.pin, &self.pinned) {
-            (Some(pin), Some(pinned)) if pin.continues(&pinned.pin) => {}
+            (Some(pin), Some(pinned)) if pinned.pin == *pin => {}
             (Some(pin), _) => self.pinned = Some(PinnedVersion::new(&seen.path, pin.clone())),
             (None, Some(_)) => {
                 tracing::info!(file = %seen.path.display(), "handler unpinned");
@@ -161,6 +161,7 @@ impl Entry {
         }
         if self.last.is_none()
             && let Some(restored) = &self.restore.found
+            && (!restored.was_removed || self.rolled_back_in_directory().is_some())
             && let Some(mut version) = restored.version(&manifest, wall_ms)
             && agree(&mut version).is_ok()
         {
@@ -192,6 +193,11 @@ impl Entry {
 
     pub(crate) fn is_rolled_back(&self, version: &LoadedVersion) -> bool {
         !self.rolled_back.is_empty() && self.rolled_back.has(&version.key())
+    }
+
+    /// The version in the directory, if it was rolled back.
+    pub(super) fn rolled_back_in_directory(&self) -> Option<&LoadedVersion> {
+        self.pairing.usable().filter(|it| self.is_rolled_back(it))
     }
 
     /// The kinds reserved for this module while it loads: it was present at startup and most likely serves them.
@@ -231,10 +237,7 @@ impl Entry {
                     || self.module.problem(now).is_some()
                     || self.manifest.problem(now).is_some()
                     || self.pairing.problem.is_some()
-                    || self
-                        .pairing
-                        .usable()
-                        .is_some_and(|it| self.is_rolled_back(it))
+                    || self.rolled_back_in_directory().is_some()
             }
         };
         self.last.is_none() && cannot_serve

@@ -174,6 +174,7 @@ pub(crate) fn restore(
     order: &RestoreOrder,
 ) -> Result<Option<Restored>, RestoreError> {
     let versions = shared.config.versions.as_ref();
+    let mut was_removed = false;
     let (stored, whose) = match &order.which {
         Which::Pinned(pin) => {
             let wanted = pin.wanted.clone()?;
@@ -209,13 +210,17 @@ pub(crate) fn restore(
                 String::new(),
             )
         }
-        Which::Last => (
-            versions
-                .map(|versions| versions.last(&order.stem))
+        Which::Last => {
+            let mut last = versions
+                .map(|it| it.last(&order.stem))
                 .transpose()?
-                .flatten(),
-            String::new(),
-        ),
+                .flatten();
+            if last.is_none() {
+                last = versions.and_then(|it| it.last_before_rollback(&order.stem));
+                was_removed = true;
+            }
+            (last, String::new())
+        }
     };
     let Some(stored) = stored else {
         return Ok(None);
@@ -250,7 +255,11 @@ pub(crate) fn restore(
             )))
         }
     };
-    Ok(Some(Restored { module, manifest }))
+    Ok(Some(Restored {
+        module,
+        manifest,
+        was_removed,
+    }))
 }
 
 fn load(shared: &Shared, order: &LoadOrder, may_compile: bool) -> Result<Loaded, NeedsCompiler> {

@@ -187,21 +187,36 @@ impl History {
         for served in &mut self.served {
             served.rolled_back |= rolled_back.has(&served.version);
         }
-
-        // Until a fix has served, a deploy that empties the directory doesn't end the rollback either.
-        if self
-            .served
-            .last()
-            .is_some_and(|last| rolled_back.has(&last.version))
-        {
-            self.removed = false;
-        }
     }
 
-    /// The versions that have served after this one.
-    pub fn after(&self, version: &VersionKey) -> &[ServedVersion] {
-        self.place(version)
-            .map_or(&[], |place| &self.served[place + 1..])
+    /// The versions that a rollback to `target` leaves: those that have served since, and those that are `about_to_serve`.
+    ///
+    /// Their modules also count without a manifest, because a deploy into an emptied directory may copy the module first.
+    /// That doesn't apply to a module that has served so before `target`.
+    pub fn left_by_rollback(
+        &self,
+        target: &VersionKey,
+        about_to_serve: &[&VersionKey],
+    ) -> Vec<VersionKey> {
+        let end = self
+            .place(target)
+            .map_or(self.served.len(), |place| place + 1);
+        let (earlier, later) = self.served.split_at(end);
+        let later = later.iter().map(|it| &it.version);
+
+        let mut left = Vec::new();
+        for version in later.chain(about_to_serve.iter().copied()) {
+            left.push(version.clone());
+
+            let alone = VersionKey {
+                sha256: version.sha256.clone(),
+                manifest: ManifestKey::None,
+            };
+            if !earlier.iter().any(|it| it.version == alone) {
+                left.push(alone);
+            }
+        }
+        left
     }
 
     pub(crate) fn removed(&mut self) {
@@ -346,6 +361,29 @@ mod tests {
         let mut history = History::of(vec![half]);
         history.pinned(with(one.clone()), 2);
         assert_eq!(history.served[0].version, with(one));
+    }
+
+    #[test]
+    fn a_rollback_leaves_the_later_versions_and_their_modules_without_a_manifest() {
+        let with = |n, manifest| VersionKey {
+            manifest: ManifestKey::of(Some(manifest)),
+            ..version(n)
+        };
+        let mut history = deployed(&[1]);
+        for served in [with(1, "good"), with(1, "bad"), with(2, "bad")] {
+            history.deployed(served, 2);
+        }
+
+        assert_eq!(
+            history.left_by_rollback(&with(1, "good"), &[&with(3, "new")]),
+            [
+                with(1, "bad"),
+                with(2, "bad"),
+                version(2),
+                with(3, "new"),
+                version(3)
+            ]
+        );
     }
 
     #[test]

@@ -161,6 +161,29 @@ impl Versions {
         })
     }
 
+    /// The version that a rollback keeps in service, even if its module was removed since. `None` without a rollback.
+    pub(crate) fn last_before_rollback(&self, stem: &str) -> Option<StoredVersion> {
+        let history = self.history_during_rollback(stem)?;
+        self.stored(stem, &history.newest()?.version).ok()?
+    }
+
+    /// The manifest with which a module has served. `None` without a rollback.
+    pub(crate) fn manifest_before_rollback(
+        &self,
+        stem: &str,
+        sha256: &str,
+    ) -> Option<StoredManifest> {
+        let history = self.history_during_rollback(stem)?;
+        let mut served = history.served().iter();
+        let good = served.rfind(|it| !it.rolled_back && it.version.sha256 == sha256)?;
+        Some(self.stored(stem, &good.version).ok()??.manifest)
+    }
+
+    fn history_during_rollback(&self, stem: &str) -> Option<History> {
+        self.rolled_back(stem).ok().filter(|it| !it.is_empty())?;
+        self.history_with_rollbacks(stem).ok()
+    }
+
     /// Writes a change into the history, for the next runner and for `handler rollback`. Failures are logged.
     pub(crate) fn remember(&self, update: &HistoryUpdate) {
         if !self.writes() {

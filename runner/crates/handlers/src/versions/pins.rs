@@ -39,15 +39,6 @@ pub struct Pin {
     manifest_ms: Option<u64>,
 }
 
-impl Pin {
-    /// Whether this is the pin that was read `before`. It stays that pin if only its manifest's copy is gone: a deploy tool
-    /// deletes one file after the other, and the pinned module must not get the directory's manifest in between.
-    pub(crate) fn continues(&self, before: &Self) -> bool {
-        let is_same_file = self.wanted == before.wanted && self.since_ms == before.since_ms;
-        is_same_file && (self.manifest_ms == before.manifest_ms || self.manifest_ms.is_none())
-    }
-}
-
 /// The name of a pin without `.pin`; `None` for other files.
 pub(crate) fn stem(name: &str) -> Option<&str> {
     name.strip_suffix(".pin")
@@ -230,7 +221,14 @@ pub(crate) fn find(
         &file_check::stem_of(file),
     );
     let stored = |bytes: Vec<u8>| {
-        let manifest = own_manifest(dir, stem, &sha256_of(&bytes))?;
+        let sha256 = sha256_of(&bytes);
+        let mut manifest = own_manifest(dir, stem, &sha256)?;
+        // A deploy may delete the copy and leave the pin. After a rollback, the directory's manifest is likely the bad one.
+        if manifest == StoredManifest::Unknown
+            && let Some(good) = versions.and_then(|it| it.manifest_before_rollback(stem, &sha256))
+        {
+            manifest = good;
+        }
         Ok(StoredVersion { bytes, manifest })
     };
     let mut looked = Vec::new();

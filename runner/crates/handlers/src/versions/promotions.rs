@@ -45,6 +45,8 @@ impl Outline {
 #[derive(Debug, Default)]
 pub(crate) struct InDirectory {
     pub(crate) stable: Option<Outline>,
+    /// In place of `stable`, a version that was rolled back.
+    pub(crate) rolled_back: Option<Outline>,
     /// The version that serves in place of a stable file that can't.
     pub(crate) stand_in: Option<Outline>,
     pub(crate) candidate: Option<Outline>,
@@ -188,6 +190,7 @@ impl Promotions {
             self.over = found
                 .stable
                 .clone()
+                .or(found.rolled_back.clone())
                 .or(self.over.take())
                 .or(found.stand_in.clone());
             self.steps.push(Step {

@@ -42,6 +42,8 @@ pub(crate) enum Which {
 pub(crate) struct Restored {
     pub(crate) module: Arc<Module>,
     pub(crate) manifest: RestoredManifest,
+    /// Its module was removed after it served. So it may only stand in for a rolled-back version.
+    pub(crate) was_removed: bool,
 }
 
 /// The manifest of a stored version.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::kept_versions::put;
 use super::pins;
-use super::version::{ManifestKey, VersionKey};
+use super::version::VersionKey;
 use crate::Versions;
 
 const FILE: &str = "rolled-back";
@@ -36,15 +36,10 @@ impl RolledBack {
     }
 
     /// Records a rollback that leaves these versions, and goes to `target`.
-    pub fn add<'a>(&mut self, left: impl IntoIterator<Item = &'a VersionKey>, target: &VersionKey) {
+    pub fn add(&mut self, left: &[VersionKey], target: &VersionKey) {
         for version in left {
-            self.push(version.clone());
-
-            // A deploy into an emptied directory may copy the module before its manifest.
-            self.push(VersionKey {
-                sha256: version.sha256.clone(),
-                manifest: ManifestKey::None,
-            });
+            self.remove(version);
+            self.versions.push(version.clone());
         }
         self.remove(target);
 
@@ -54,11 +49,6 @@ impl RolledBack {
 
     fn remove(&mut self, version: &VersionKey) {
         self.versions.retain(|listed| listed != version);
-    }
-
-    fn push(&mut self, version: VersionKey) {
-        self.remove(&version);
-        self.versions.push(version);
     }
 }
 
@@ -97,6 +87,7 @@ impl Versions {
 
 #[cfg(test)]
 mod tests {
+    use super::super::version::ManifestKey;
     use super::*;
 
     fn version(module: &str, manifest: Option<&str>) -> VersionKey {
@@ -107,31 +98,12 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_module_is_listed_with_its_manifest_and_alone_but_not_with_a_fixed_manifest() {
-        let mut rolled_back = RolledBack::default();
-        rolled_back.add([&version("bad", Some("a"))], &version("good", Some("a")));
-
-        assert!(rolled_back.has(&version("bad", Some("a"))));
-        assert!(rolled_back.has(&version("bad", None)));
-        assert!(!rolled_back.has(&version("bad", Some("fixed"))));
-        assert!(!rolled_back.has(&version("good", Some("a"))));
-    }
-
-    #[test]
-    fn a_module_without_a_manifest_stays_allowed_if_it_is_the_target() {
-        let mut rolled_back = RolledBack::default();
-        rolled_back.add([&version("m", Some("bad"))], &version("m", None));
-
-        assert_eq!(rolled_back.versions, [version("m", Some("bad"))]);
-    }
-
-    #[test]
     fn the_target_of_a_later_rollback_may_serve_again() {
         let first = version("first", None);
         let second = version("second", None);
         let mut rolled_back = RolledBack::default();
-        rolled_back.add([&second], &first);
-        rolled_back.add([&first, &second], &second);
+        rolled_back.add(std::slice::from_ref(&second), &first);
+        rolled_back.add(&[first.clone(), second.clone()], &second);
 
         assert_eq!(rolled_back.versions, [first]);
     }

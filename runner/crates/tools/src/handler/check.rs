@@ -333,11 +333,7 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
                 .to_owned(),
         });
     }
-    let name = &survey.names[place];
-    if name
-        .in_folder()
-        .is_some_and(|it| name.rolled_back.has(&it.version))
-    {
+    if survey.names[place].rolled_back_in_folder().is_some() {
         notes.push(
             "it was rolled back: it does not serve until `hourhand handler unpin`".to_owned(),
         );

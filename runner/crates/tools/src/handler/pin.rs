@@ -53,7 +53,7 @@ pub(super) async fn rollback(
 
     let mut rolled_back = subject.name().rolled_back.clone();
     rolled_back.add(
-        subject.left_by_rollback_to(&target.version),
+        &subject.left_by_rollback_to(&target.version),
         &target.version,
     );
     if let Err(why) = subject.set_rolled_back(&rolled_back) {
@@ -85,9 +85,7 @@ pub(super) async fn pin(
     if name.is_none() {
         subject.check_promoted_is_known().await?;
     }
-    let is_kept_out = subject
-        .in_folder()
-        .is_some_and(|it| subject.name().rolled_back.has(it));
+    let is_kept_out = subject.name().rolled_back_in_folder().is_some();
     let version = match (name, subject.name().promoted()) {
         (Some(name), _) => subject.named(name, true)?,
         (None, Some((_, promoted))) => promoted.clone(),
@@ -105,6 +103,9 @@ pub(super) async fn pin(
         })?,
     };
     let target = subject.pin_to(context, &version, OnTakeover::Allow).await?;
+    if subject.name().rolled_back.has(&target.version) {
+        note("warning: this version was rolled back, and now serves again");
+    }
 
     subject.report(format!(
         "handler {kind} pinned to {}",

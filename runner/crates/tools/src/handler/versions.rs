@@ -213,17 +213,14 @@ impl<'a> ModuleVersions<'a> {
         served.map(|served| &served.version)
     }
 
-    /// The versions that a rollback to `target` leaves: those that have served since, and those that are about to serve.
-    pub(super) fn left_by_rollback_to(&self, target: &VersionKey) -> Vec<&VersionKey> {
-        let since = self.history.after(target).iter();
-        let mut left: Vec<&VersionKey> = since.map(|it| &it.version).collect();
-
+    pub(super) fn left_by_rollback_to(&self, target: &VersionKey) -> Vec<VersionKey> {
+        let mut about_to_serve = Vec::new();
         // Behind a pin, the directory may have a fix already.
         if self.name().pin.is_none() {
-            left.extend(self.promoted());
-            left.extend(self.in_folder());
+            about_to_serve.extend(self.promoted());
+            about_to_serve.extend(self.in_folder());
         }
-        left
+        self.history.left_by_rollback(target, &about_to_serve)
     }
 
     /// The version before `target`, if it has the same module, and `target` has the manifest that serves now. After a slow

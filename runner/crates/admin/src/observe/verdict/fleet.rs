@@ -115,7 +115,7 @@ fn of_ignored_files(runners: &[LiveRunner]) -> Vec<Problem> {
         ignored.map(|it| fault(&it.file, &it.reason)).collect()
     };
     shared(runners, faults, |file| {
-        let summary = format!("{file} has no effect");
+        let summary = format!("file {file} has no effect");
         Problem::new(State::Broken, Delay::IgnoredFile, summary)
             .next("remove this cause; `hourhand handler list` shows what serves")
     })

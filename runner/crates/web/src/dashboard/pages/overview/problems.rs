@@ -194,7 +194,7 @@ impl<'a> Problems<'a> {
                         "Show them",
                     )]
                 }
-                Delay::BrokenModule | Delay::Versions | Delay::IgnoredFile | Delay::NotGranted => {
+                Delay::BrokenModule | Delay::Versions | Delay::NotGranted => {
                     vec![handlers()]
                 }
                 Delay::DataLost if !is_bound => events(Sort::DataLost, "Review and acknowledge"),
