@@ -192,29 +192,23 @@ impl History {
     /// The versions that a rollback to `target` leaves: those that have served since, and those that are `about_to_serve`.
     ///
     /// Their modules also count without a manifest, because a deploy into an emptied directory may copy the module first.
-    /// That doesn't apply to a module that has served so before `target`.
     pub fn left_by_rollback(
         &self,
         target: &VersionKey,
         about_to_serve: &[&VersionKey],
     ) -> Vec<VersionKey> {
-        let end = self
+        let since = self
             .place(target)
-            .map_or(self.served.len(), |place| place + 1);
-        let (earlier, later) = self.served.split_at(end);
-        let later = later.iter().map(|it| &it.version);
+            .map_or(&[][..], |place| &self.served[place + 1..]);
+        let since = since.iter().map(|it| &it.version);
 
         let mut left = Vec::new();
-        for version in later.chain(about_to_serve.iter().copied()) {
+        for version in since.chain(about_to_serve.iter().copied()) {
             left.push(version.clone());
-
-            let alone = VersionKey {
+            left.push(VersionKey {
                 sha256: version.sha256.clone(),
                 manifest: ManifestKey::None,
-            };
-            if !earlier.iter().any(|it| it.version == alone) {
-                left.push(alone);
-            }
+            });
         }
         left
     }
@@ -378,6 +372,7 @@ mod tests {
             history.left_by_rollback(&with(1, "good"), &[&with(3, "new")]),
             [
                 with(1, "bad"),
+                version(1),
                 with(2, "bad"),
                 version(2),
                 with(3, "new"),
