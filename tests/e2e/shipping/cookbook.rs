@@ -119,3 +119,12 @@ fn an_order_is_closed_in_mariadb() {
     fs::write(newcomer.home.path().join(".my.cnf"), login).expect("a file");
     closes_the_unpaid_order(newcomer, &database, 3306, "With PostgreSQL");
 }
+
+#[test]
+fn the_test_case_of_the_example_shop_passes() {
+    let mut newcomer = Newcomer::with_the_source();
+    newcomer.types("cd examples/shop");
+
+    let shown = newcomer.types("hourhand handler test handlers/order_close.sql");
+    assert!(shown.contains("unpaid  passed"), "{shown}");
+}
