@@ -9,7 +9,6 @@ use std::{fs, io};
 use hourhand_util::own_dir;
 use serde::{Deserialize, Serialize};
 
-use super::kept_versions::put;
 use super::pins;
 use super::version::VersionKey;
 use crate::Versions;
@@ -78,10 +77,10 @@ impl Versions {
             return pins::gone(&dir.join(FILE)).map(drop);
         }
 
-        put(
-            &own_dir::make(&dir)?.join(FILE),
-            &serde_json::to_vec(rolled_back)?,
-        )
+        let path = own_dir::make(&dir)?.join(FILE);
+        let bytes = serde_json::to_vec(rolled_back)?;
+        // Synced like the pin: a list that a power cut has emptied would let the bad version serve.
+        own_dir::write_whole(&path, &bytes, fs::File::sync_all)
     }
 }
 
