@@ -5,6 +5,7 @@ use std::fs;
 use hourhand_handlers::sha256_of;
 use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::inputs::versions::marked;
+use hourhand_harness::output::check;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 use serde_json::Value;
 
@@ -306,4 +307,31 @@ fn after_a_rollback_a_broken_file_does_not_revive_a_removed_module() {
         let mut handlers = handlers["items"].as_array()?.iter();
         handlers.all(|it| it["status"] == "broken").then_some(())
     });
+}
+
+#[test]
+fn a_rollback_to_the_mixture_of_a_slow_copy_names_the_earlier_manifest() {
+    let store = STORE.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let _runner = here.runner(&[]);
+    copy(&here, "echo.wasm", "good");
+    waits_for_version(&here, "good");
+
+    // The new manifest serves with the old module, until the new module arrives.
+    here.manifest("echo", "timeout = '10s'");
+    waits_for_event(
+        &here,
+        "reload",
+        &format!("replaces {}+none", hash_of("good")),
+    );
+    copy(&here, "echo.wasm", "bad");
+    waits_until_history_has(&here, "bad");
+
+    let rollback = here.run(&["handler", "rollback", "echo"]);
+    check(&rollback, 0, &format!("`--to {}+none`", hash_of("good")));
+
+    let versions = here.json(&["handler", "versions", "echo"]);
+    for version in versions["items"].as_array().unwrap() {
+        assert_eq!(version["rolled_back"], version["in_folder"], "{version}");
+    }
 }

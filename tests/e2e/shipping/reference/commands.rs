@@ -198,9 +198,11 @@ fn the_page_has_every_command() {
 #[test]
 fn the_description_of_a_group_names_each_subcommand() {
     for group in subcommands(&definition()) {
-        let description = group
-            .get_long_about()
-            .map_or_else(|| summary(group), ToString::to_string);
+        let description = match group.get_name() {
+            // Their summaries must fit one line of the first help.
+            "job" | "handler" => group.get_long_about().expect("a description").to_string(),
+            _ => summary(group),
+        };
         let description = description
             .to_lowercase()
             .replace("roll back", "rollback")
