@@ -88,6 +88,7 @@ for_further() {
     has_server postgres || ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || missing="$missing postgresql"
     has_server pgbouncer || missing="$missing pgbouncer"
     has_server mariadbd || missing="$missing mariadb-server"
+    has_server nginx || missing="$missing nginx-light"
     want jq jq
     want openssl openssl
     # A library that is loaded into processes whose clocks are set: there is no command to look for.
@@ -106,14 +107,10 @@ for_further() {
     fi
 }
 
-for_peers() {
-    for_further
-    has_server nginx || missing="$missing nginx-light"
-}
-
 case ${1:-} in
 build) ;;
-demo | package | tests | further | peers) "for_$1" ;;
+demo | package | tests | further) "for_$1" ;;
+peers) for_further ;;
 *)
     echo "usage: scripts/build/setup.sh build|demo|package|tests|further|peers" >&2
     exit 2

@@ -20,7 +20,9 @@ const SDKS: [(&str, &str, &[&str]); 3] = [
     ),
 ];
 /// Other files, such as the backups of editors, are not copied.
-const EXTENSIONS: [&str; 8] = ["js", "json", "py", "rs", "toml", "ts", "typed", "wit"];
+const EXTENSIONS: [&str; 9] = [
+    "cjs", "js", "json", "py", "rs", "toml", "ts", "typed", "wit",
+];
 
 fn main() -> io::Result<()> {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));

@@ -2,7 +2,7 @@
 /** @import { EnqueueOptions, Handler } from "../types/index.js" */
 /** @import { Imports, WitNewJob } from "../types/runtime.js" */
 import { refusable } from "./errors.js";
-import { checkKeys, toBytes, toMs, toText, toWholeJson, wrong } from "./values.js";
+import { checkKeys, toMs, toPayload, toText, wrong } from "./values.js";
 
 /** The options that travel as metadata. */
 const RESERVED = /** @type {const} */ ([
@@ -19,7 +19,7 @@ export const OPTIONS = ["delay", "at", "id", "idUntil", "queue", "priority", "ma
 /** @type {(jobs: Imports["jobs"], kind: string | Handler, payload: unknown, options?: EnqueueOptions) => string} */
 export function enqueue(jobs, kind, payload, options = {}) {
   checkKeys("options of enqueue", options, OPTIONS);
-  const job = toNewJob(kind, toBytes(payload, toWholeJson), options);
+  const job = toNewJob(kind, payload, options);
   return refusable(() => jobs.enqueue(job));
 }
 
@@ -46,7 +46,7 @@ export function toNewJob(kind, payload, options) {
     maxAttempts,
     timeoutMs: timeout === undefined ? undefined : BigInt(toMs(timeout, "timeout")),
     meta: metaOf(options),
-    payload: toBytes(payload),
+    payload: toPayload(payload),
   };
 }
 

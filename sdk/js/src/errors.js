@@ -117,7 +117,18 @@ export function describe(value) {
 
 /** @type {(value: unknown) => string} */
 function describeOne(value) {
-  if (!isError(value)) return typeof value === "object" ? toJson(value) : String(value);
+  if (!isError(value)) return typeof value === "object" ? describeObject(value) : String(value);
   const isPlain = value.name === "Error" || OWN.some((type) => value instanceof type);
   return isPlain && value.message ? String(value.message) : Error.prototype.toString.call(value);
+}
+
+/** @type {(object: any) => string} */
+function describeObject(object) {
+  try {
+    return toJson(object);
+  } catch (error) {
+    // For example, the object refers to itself.
+    if (typeof object.message === "string") return object.message;
+    throw error;
+  }
 }

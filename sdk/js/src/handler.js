@@ -4,7 +4,7 @@
 /** @import { Job } from "./job.js" */
 import { causes, Decode, describe, isError, Permanent, Retry, Snooze } from "./errors.js";
 import { declare } from "./settings.js";
-import { readJson, toBytes, toJson, toWholeJson, wrong } from "./values.js";
+import { readJson, toBytes, toWholeJson, wrong } from "./values.js";
 
 /** The runner keeps less of a message. This bounds the copy. */
 export const MESSAGE_LENGTH_MAX = 8 << 10;
@@ -97,7 +97,7 @@ export function toResult(returned, warn) {
     throw new Permanent("expected a result, got a generator that has not run: remove yield, or loop over it");
   }
   try {
-    return toBytes(returned, warn ? toJson : toWholeJson);
+    return toBytes(returned, toWholeJson);
   } catch (cause) {
     if (cause === OUT_OF_MEMORY) throw cause;
     // The work is done, and another attempt would return the same value.

@@ -5,7 +5,7 @@
 import { toNewJob } from "./enqueue.js";
 import { describe, Permanent, StepFailed } from "./errors.js";
 import { toResult } from "./handler.js";
-import { asBytes, checkKeys, fromJson, toBytes, toMs, toText, toWholeJson, wrong } from "./values.js";
+import { asBytes, checkKeys, fromJson, toMs, toText, wrong } from "./values.js";
 
 const RULE = "a run takes one step at a time. Await each step, without Promise.all, Promise.race or forEach";
 
@@ -67,7 +67,7 @@ export class Steps {
     checkKeys("options of call", options, ["timeout", "queue", "priority", "maxAttempts", "limitKey"]);
     const { timeout, ...settings } = options;
     const ms = BigInt(toMs(timeout, "the timeout of call"));
-    const children = Array.from(payloads, (payload) => toNewJob(kind, toBytes(payload, toWholeJson), settings));
+    const children = Array.from(payloads, (payload) => toNewJob(kind, payload, settings));
     return this.#add("call", name, (name) => fromJson(this.host.call(name, children, ms)));
   };
 

@@ -46,6 +46,11 @@ export function toBytes(value, write = toJson) {
 }
 
 /** @type {(value: unknown) => Uint8Array} */
+export function toPayload(value) {
+  return toBytes(value, (json) => toWholeJson(json, checkPayloadObject));
+}
+
+/** @type {(value: unknown) => Uint8Array} */
 export function writeJson(value) {
   return encoder.encode(toWholeJson(value));
 }
@@ -93,22 +98,39 @@ export function toJson(value) {
 /** @type {Record<string, string>} */
 const INSTEAD = { Map: "use Object.fromEntries(map)", Set: "use [...set]", Promise: "await it" };
 
-/** @type {typeof toJson} For handlers. It throws where `toJson` writes `{}` or `null` in place of a value. */
-export function toWholeJson(value) {
+/** @typedef {(object: any, key: string) => void} Check */
+
+/**
+ * It throws where `toJson` writes `{}` or `null` in place of a value. `check` can reject further objects.
+ * @type {(value: unknown, check?: Check) => string}
+ */
+export function toWholeJson(value, check) {
   const text = toJson(value);
-  if (text.includes("{}") || text.includes("null")) checkWhole({ "the value": value });
+  if (text.includes("{}") || text.includes("null")) checkWhole({ "the value": value }, check);
   return text;
 }
 
-/** @type {(holder: any) => void} It makes no call for a plain value, because calls are slow in the engine. */
-function checkWhole(holder) {
+/**
+ * A result may be a `Response` or an `Error` that no code reads. In a payload, such an object is a mistake.
+ * @type {Check}
+ */
+function checkPayloadObject(object, key) {
+  const type = Object.prototype.toString.call(object).slice("[object ".length, -1);
+  if (type === "Date" && Number.isNaN(object.getTime())) throw wrong(`JSON of ${key}`, "a valid Date", "Invalid Date");
+  if (type === "Object" || INSTEAD[type] || object.length === 0 || toJson(object) !== "{}") return;
+  throw new TypeError(`JSON of ${key}: expected plain data, got a ${type}, which would be empty: convert it first`);
+}
+
+/** @type {(holder: any, check?: Check) => void} It makes no call for a plain value, because calls are slow in the engine. */
+function checkWhole(holder, check) {
   const keys = Object.keys(holder);
   for (let index = keys.length; index--; ) {
     let value = holder[keys[index]];
+    if (check && typeof value === "object" && value && !Array.isArray(value)) check(value, keys[index]);
     if (typeof value === "object" && typeof value?.toJSON === "function") value = value.toJSON(keys[index]);
     if (typeof value === "object" && value) {
       const type = value[Symbol.toStringTag];
-      if (!type || !INSTEAD[type]) checkWhole(value);
+      if (!type || !INSTEAD[type]) checkWhole(value, check);
       else throw new TypeError(`JSON of ${keys[index]}: expected plain data, got a ${type}: ${INSTEAD[type]}`);
     } else if (typeof value === "number" && value * 0 !== 0) {
       throw wrong(`JSON of ${keys[index]}`, "a finite number or null", value);

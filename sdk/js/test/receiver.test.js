@@ -8,6 +8,7 @@ import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 import { buffer, json, text } from "node:stream/consumers";
 import { test } from "node:test";
+import { format } from "node:util";
 import { Permanent, Receiver, Retry, Snooze } from "hourhand/receiver";
 
 const KEY = "a key that both sides know";
@@ -36,6 +37,8 @@ function receiverOf(run, options) {
   return { receiver, send: (...request) => shown(receiver.fetch(post(...request))) };
 }
 
+const health = (receiver) => shown(receiver.fetch(new Request("http://127.0.0.1/")));
+
 /** Nothing in `Receiver.fetch` waits for I/O, so a request has arrived after one turn of the event loop. */
 const turn = () => new Promise((resolve) => setImmediate(resolve));
 
@@ -43,10 +46,14 @@ test("what a function returns or throws decides the answer", async (t) => {
   const logged = t.mock.method(console, "error", () => {});
   const warned = t.mock.method(console, "warn", () => {});
   const throws = (error) => () => Promise.reject(error);
+  const circular = { message: "no route" };
+  circular.request = circular;
   for (const [run, expected] of [
     [() => {}, /^200 completed$/],
     [() => ({ n: 1 }), /^200 completed {"n":1}$/],
     [() => Symbol(), /^200 completed$/],
+    [() => new Set([1]), /^200 completed$/],
+    [throws(circular), /^500 retry no route$/],
     [function* () {}, /^422 permanent .*has not run/],
     [async function* () {}, /^422 permanent .*has not run/],
     [throws(new Retry("later")), /^500 retry later$/],
@@ -58,7 +65,7 @@ test("what a function returns or throws decides the answer", async (t) => {
   ]) {
     assert.match(await receiverOf(run).send(), expected);
   }
-  assert.deepEqual([logged.mock.callCount(), warned.mock.callCount()], [2, 1]);
+  assert.deepEqual([logged.mock.callCount(), warned.mock.callCount()], [3, 2]);
 });
 
 test("a function gets its job, with long integers and bytes", async () => {
@@ -77,7 +84,10 @@ test("a request that is not signed, timely and small runs nothing", async () => 
   assert.match(await send({}, { leftMs: -1 }), /^408 unavailable .*clocks/);
   assert.match(await send({ kind: "toString" }), /^404 retry .*toString: the receiver has a$/);
   for (const body of ["", "null", "{"]) assert.match(await send(body), /^400 retry/);
-  assert.match(await shown(receiver.fetch(new Request("http://127.0.0.1/"))), /^401 unavailable .*got none/);
+  assert.match(
+    await shown(receiver.fetch(new Request("http://127.0.0.1/", { method: "POST" }))),
+    /^401 unavailable .*got none/,
+  );
   const withBody = (body) => shown(receiver.fetch(new Request(post(), { body, duplex: "half" })));
   assert.match(await withBody('{"kind":"a"}'), /^401 unavailable/);
   assert.match(await withBody(new ReadableStream({ pull: (body) => body.enqueue(new Uint8Array(1e5)) })), /^413/);
@@ -86,22 +96,66 @@ test("a request that is not signed, timely and small runs nothing", async () => 
 
 test("a run keeps its slot and id beyond its deadline, and repeats get its answer", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
+  const logged = t.mock.method(console, "error", () => {});
   const runs = [];
   const { send, receiver } = receiverOf((_, job) => new Promise((end) => runs.push({ job, end })), { slots: 1 });
   const [first, impatient, patient] = [1, 1, 3].map((hours) => send({}, { id: "m", leftMs: hours * 3_600_000 }));
   await turn();
   assert.ok(!runs[0].job.signal.aborted && runs[0].job.deadline > new Date());
+  assert.match(await send(), /^503 busy/);
+  assert.equal(await health(receiver), "200 unavailable ok");
   t.mock.timers.tick(3_600_000);
+  assert.match(format(...logged.mock.calls.at(-1).arguments), /kind a has passed its deadline.*\n.* at receiverOf /);
+  assert.match(await health(receiver), /^503 unavailable functions hang/);
   assert.equal(runs[0].job.signal.reason.name, "TimeoutError");
   assert.match(await impatient, /^500 retry .*still running/);
-  assert.match(await send(), /^503 busy/);
+  assert.match(await send(), /^503 unavailable restart the receiver: .* slots: a$/);
   const closed = receiver.close().then(() => "closed");
   assert.match(await send(), /^503 unavailable .*shutting down/);
   assert.equal(await Promise.race([closed, turn()]), undefined);
   runs[0].end(7);
+  t.mock.timers.reset();
   await closed;
   for (const answer of [first, patient, send({}, { id: "m" })]) assert.equal(await answer, "200 completed 7");
   assert.equal(runs.length, 1);
+});
+
+test("at the hard limit, the attempt fails and the function keeps its slot", async (t) => {
+  t.mock.method(console, "error", () => {});
+  const { send, receiver } = receiverOf(() => new Promise(() => {}), { hardLimit: "1ms" });
+  assert.equal(await send(), "500 retry the function has passed the hard limit of 0.001 s");
+  assert.match(await health(receiver), /^503 unavailable functions hang/);
+  await receiver.close();
+  assert.throws(() => new Receiver({ secret, hardLimit: "0s" }).fetch, /hardLimit: expected 1ms to 24d/);
+});
+
+test("close waits until the server has read the last answer", async () => {
+  const events = [];
+  let end;
+  const { receiver } = receiverOf(() => new Promise((resolve) => (end = resolve)));
+  const pending = receiver.fetch(post());
+  await turn();
+  const closed = receiver.close().then(() => events.push("closed"));
+  end(7);
+
+  const response = await pending;
+  await new Promise((resolve) => setTimeout(resolve, 100));
+  events.push(await response.text());
+  await closed;
+  assert.deepEqual(events, ["7", "closed"]);
+});
+
+test("broken JSON is a dead letter, and other bytes arrive", async () => {
+  const { send, receiver } = receiverOf((payload) => payload.length);
+  const encoded = (text) => ({ payload_base64: Buffer.from(text).toString("base64") });
+  for (const text of ["{id: 7}", '\ufeff{"id": 7}', " [1,"]) {
+    assert.match(await send(encoded(text)), /^422 permanent the payload begins like JSON/);
+  }
+  for (const bytes of ["plain", "{}\n{}\n", [0x7b, 0xff]]) {
+    assert.equal(await send(encoded(bytes)), `200 completed ${bytes.length}`);
+  }
+  receiver.handler("b", { payload: (bytes) => bytes }, (bytes) => bytes.length);
+  assert.equal(await send({ kind: "b", ...encoded("{id: 7}") }), "200 completed 7");
 });
 
 test("a failed job runs again, and the memory of completed jobs is bounded", async () => {
@@ -189,6 +243,28 @@ for (const rejects of [false, true])
     child.stdin.end("done");
     assert.equal(await answer, '200 completed "done"');
     assert.deepEqual(await ended, [[rejects ? 1 : 7, null], "own listener\n"]);
+  });
+
+for (const [body, logged] of [
+  ["new Promise(() => {})", /has passed the hard limit of 0.1 s, in the function defined\n.*jobs.mjs/],
+  ["{ while (true); }", /blocked it for longer than the hard limit\n.*at hangs /s],
+])
+  test(`the command exits at the hard limit of the function () => ${body}`, async (t) => {
+    const directory = mkdtempSync(`${tmpdir()}/hourhand-`);
+    t.after(() => rmSync(directory, { recursive: true }));
+    const source = `import { Receiver } from "${new URL("../src/receiver/index.js", import.meta.url)}";
+      export const jobs = new Receiver();
+      const hangs = () => ${body};
+      jobs.handler("a", hangs);`;
+    writeFileSync(`${directory}/jobs.mjs`, source);
+
+    const env = { HOURHAND_WEBHOOK_SECRET: secret, HOURHAND_HARD_LIMIT: "100ms" };
+    const child = command(t, `${directory}/jobs.mjs`, env);
+    const url = String(await once(child.stderr, "data")).match(/http:\S+/)[0];
+    fetch(post({}, { url })).catch(() => {});
+    const [log, [code]] = await Promise.all([text(child.stderr), once(child, "exit")]);
+    assert.match(log, logged);
+    assert.equal(code, 1);
   });
 
 test("the command doesn't start without a receiver or a secret", async (t) => {

@@ -1,13 +1,13 @@
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Connection, RunQuery, SqliteConnection } from "./client.js";
-import type { Handler, Job, Parsed, Parser, Unparsed } from "./index.js";
+import type { Duration, Handler, Job, Parsed, Parser, Unparsed } from "./index.js";
 
 export { Permanent, Retry, Snooze } from "./index.js";
 
 /** Runs functions of your application for the jobs that a webhook handler posts. */
 export class Receiver {
   constructor(options?: ReceiverOptions);
-  /** Defines the function of a kind. Its payload is read as JSON, or else is a `Uint8Array`. */
+  /** Defines the function of a kind. Its payload is read as JSON. Broken JSON is a dead letter, and other bytes are a `Uint8Array`. */
   handler<Payload = unknown, Result = unknown>(kind: string, run: Receive<Payload, Result>): Handler<Payload, Result>;
   /** A payload that doesn't fit the schema is a dead letter at once. */
   handler<P extends Exclude<Parser, "bytes">, Result>(
@@ -17,11 +17,14 @@ export class Receiver {
   ): Handler<Unparsed<P>, Result>;
   /** Reading this property, or `listener`, throws if the secret is missing or invalid. */
   readonly fetch: (request: Request) => Promise<Response>;
-  /** For `node:http` and Express. Mount it before any body parser. */
-  readonly listener: (request: IncomingMessage, response: ServerResponse) => Promise<void>;
+  /** For `node:http`, Express and NestJS, and as `onRequest` in Fastify. Mount it before any body parser. */
+  readonly listener: (
+    request: IncomingMessage | { raw: IncomingMessage },
+    response: ServerResponse | { raw: ServerResponse; hijack(): unknown },
+  ) => Promise<void>;
   /** Runs a function in a test, and throws what it throws. Payload and result pass through JSON. */
   run<P, Result>(kind: string | Handler<P, Result>, payload?: P, job?: TestJob): Promise<Result>;
-  /** Rejects new jobs at no attempt's cost, and waits for the running ones. */
+  /** Rejects new jobs at no attempt's cost, and waits until the answers of the running ones have left. */
   close(): Promise<void>;
 }
 
@@ -30,6 +33,11 @@ export interface ReceiverOptions {
   secret?: string | undefined;
   /** The most jobs that run at once in this process. Default: 32. */
   slots?: number | undefined;
+  /**
+   * How long a function may run. Then its attempt fails, the health check fails, and `hourhand-receiver` finishes its
+   * other jobs and exits with 1. Default: `HOURHAND_HARD_LIMIT`, or else no limit.
+   */
+  hardLimit?: Duration | undefined;
 }
 
 export type Receive<Payload, Result> = (payload: Payload, job: ReceivedJob) => Result | Promise<Result>;

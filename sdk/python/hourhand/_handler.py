@@ -111,4 +111,7 @@ def _parse_with(parser: Any) -> Callable[[bytes], object]:
             "payload: expected bytes, a model of pydantic, or a function that checks the JSON value, got "
             f"{getattr(parser, '__name__', parser)!r}. For a dataclass, write payload=lambda value: Order(**value)"
         )
+    if getattr(parser, "model_config", {}).get("strict"):
+        # Only from JSON does a strict model take a text for a UUID, a Decimal or a time.
+        return lambda data: parser.model_validate_json(data or b"null")
     return lambda data: parse(_json(data))

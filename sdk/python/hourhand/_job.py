@@ -9,7 +9,18 @@ from ._failures import Permanent, T, asked
 from ._log import Log, log
 from ._sql import Database
 from ._state import State
-from ._values import DURATION, Duration, deadline_text, duration_ms, instant, instant_ms, message, text, to_bytes, whole
+from ._values import (
+    DURATION,
+    Duration,
+    deadline_text,
+    duration_ms,
+    instant,
+    instant_ms,
+    message,
+    payload_bytes,
+    text,
+    whole,
+)
 from .http import Http
 from .http._response import parse_retry_after
 
@@ -182,7 +193,7 @@ class Job:
             due=jobs.Due_In(delay_ms) if at is None else jobs.Due_At(instant_ms("at", at)),
             timeout_ms=None if timeout is None else duration_ms("timeout", timeout),
             meta=pairs,
-            payload=to_bytes(payload),
+            payload=payload_bytes(payload),
         )
         return asked(jobs.enqueue, job)
 
@@ -226,7 +237,9 @@ class Job:
             raise TypeError(f"payloads: expected a list with one for each job, got {type(payloads).__name__}")
         meta = [] if limit_key is None else [("hourhand.limit_key", text("limit_key", limit_key))]
         shared: Any = _settings(kind, queue, priority, max_attempts) | {"due": _host.jobs.Due_In(0), "meta": meta}
-        children = [_host.jobs.NewJob(**shared, id=None, timeout_ms=None, payload=to_bytes(one)) for one in payloads]
+        children = [
+            _host.jobs.NewJob(**shared, id=None, timeout_ms=None, payload=payload_bytes(one)) for one in payloads
+        ]
         return _steps.decoded(name, _host.steps.call(_steps.prepared(name), children, duration_ms("timeout", timeout)))
 
 

@@ -8,7 +8,7 @@ from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from itertools import accumulate
-from typing import Any
+from typing import Any, cast
 from uuid import UUID
 
 Duration = str | timedelta | float
@@ -23,6 +23,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 _MESSAGE_CHARACTERS_MAX = 8 << 10
 # The parser would use up the module's stack before Python notices, and that ends the attempt.
 _DEPTH_MAX = 500
+_SECRET_MASK = b'"**********"'
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NO_MARKS = bytes(set(range(256)) - set(b'[{]}"'))
 
@@ -146,3 +147,25 @@ def to_bytes(value: Any) -> bytes:
     if value is None:
         return b""
     return bytes(value) if type(value) is memoryview or isinstance(value, bytes | bytearray) else to_json(value)
+
+
+def payload_bytes(value: Any) -> bytes:
+    """A result may hide a secret of pydantic. In a payload, the job would get the mask in its place."""
+    data = to_bytes(value)
+    if _SECRET_MASK in data and _has_secret(value):
+        raise TypeError("payload: expected plain data, got a secret of pydantic: pass its name, or get_secret_value()")
+    return data
+
+
+def _has_secret(value: Any) -> bool:
+    if hasattr(value, "get_secret_value"):
+        return True
+    if isinstance(value, dict):
+        return any(map(_has_secret, cast(dict[object, object], value).values()))
+    if isinstance(value, list | tuple):
+        return any(map(_has_secret, cast(list[object], value)))
+    return any(map(_has_secret, getattr(value, "__dict__", {}).values())) if _is_record(value) else False
+
+
+def _is_record(value: object) -> bool:
+    return dataclasses.is_dataclass(value) or hasattr(value, "parse_obj")

@@ -1,6 +1,9 @@
 """The backend for django.tasks. tests/clients/tables.py tries the migration on each database."""
 
+import asyncio
+import os
 import sys
+import threading
 from collections.abc import Iterator
 from datetime import datetime, timezone
 from io import StringIO
@@ -9,6 +12,8 @@ from typing import Any
 
 import django
 import pytest
+from asgiref.sync import sync_to_async
+from django.apps import AppConfig
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
@@ -22,6 +27,7 @@ from signed import SECRET, signed
 
 from hourhand import Decode, Permanent, Snooze
 from hourhand.receiver import current_job
+from hourhand.receiver._attempt import _shared_loop
 from hourhand.testing import outbox_jobs
 
 BACKEND = {"BACKEND": "hourhand.django.backend.Backend", "QUEUES": []}
@@ -76,6 +82,19 @@ def travel(as_set: bool = False) -> object:
     translation.activate("de")
     zones.activate("Asia/Tokyo")
     return set(before) if as_set else before
+
+
+@tasks.task
+async def locate() -> list[int]:
+    return [id(asyncio.get_running_loop()), await sync_to_async(threading.get_ident)()]
+
+
+class SearchConfig(AppConfig):
+    name = "search_engine"
+
+
+class SiteSearchConfig(SearchConfig):
+    name = __name__
 
 
 def plain() -> None:
@@ -135,12 +154,34 @@ def test_only_tasks_run() -> None:
 def test_a_task_that_could_not_run_is_refused() -> None:
     with pytest.raises(Exception, match="write @task above"):
         tasks.task(plain).enqueue()
-    with override_settings(INSTALLED_APPS=["hourhand.django"]), pytest.raises(Exception, match="INSTALLED_APPS"):
-        once.enqueue()
     with pytest.raises(Exception, match="1 to 128 characters.*Rename the task"):
         Backend("long", {"OPTIONS": {"prefix": "x" * 120}}).validate_task(divide)
     with pytest.raises(ImproperlyConfigured, match="prefx"):
         Backend("wrong", {"OPTIONS": {"prefx": ""}})
+
+
+def test_a_task_may_be_in_an_imported_module_or_in_the_package_that_an_app_extends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with override_settings(INSTALLED_APPS=["hourhand.django"]):
+        assert TaskReceiver().run("app.test_django.divide", {"args": [4]}) == 4
+
+    (tmp_path / "search_engine.py").write_text(f"from {tasks.__name__} import task\n@task\ndef index(): return 7")
+    monkeypatch.syspath_prepend(tmp_path)
+    with override_settings(INSTALLED_APPS=[f"{__name__}.SiteSearchConfig"]):
+        assert TaskReceiver().run("app.search_engine.index") == 7
+
+
+def test_a_broken_backend_stops_no_task_of_another() -> None:
+    with override_settings(TASKS={"broken": {"BACKEND": "no.such.Backend"}, "default": BACKEND}):
+        assert TaskReceiver().run("app.test_django.divide", {"args": [4]}) == 4
+
+
+def test_async_tasks_share_a_loop_and_query_in_the_thread_of_their_job() -> None:
+    first = TaskReceiver().run("app.test_django.locate")
+    assert (
+        TaskReceiver().run("app.test_django.locate") == first == [id(_shared_loop(os.getpid())), threading.get_ident()]
+    )
 
 
 def test_a_task_closes_old_connections_but_not_that_of_a_test() -> None:

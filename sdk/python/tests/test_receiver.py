@@ -195,13 +195,14 @@ def a():
             headers, body = signed(kind)
             return outcome(client.post("/", headers=headers, content=body))
 
-        assert outcome(client.get("/")).startswith("405 unavailable")
+        assert outcome(client.get("/")) == "200 unavailable ok"
+        assert outcome(client.get("/", headers={"webhook-id": "msg_1"})).startswith("405 unavailable")
         running = ThreadPoolExecutor().submit(post, "a")
         assert server.stdout.readline() == "child -15 0\n"
         server.send_signal(number)
-        while (answer := post("b")).startswith("404"):
-            pass
-        assert answer == "503 unavailable the receiver is shutting down"
+        assert server.stderr.readline() == "the receiver stops after its running jobs\n"
+        with pytest.raises(httpx.ConnectError):
+            post("b")
         assert server.communicate("done\n", 600) == (printed, "") and server.returncode == 0
         assert running.result() == '200 completed "done"'
     finally:

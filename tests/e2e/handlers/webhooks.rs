@@ -22,6 +22,8 @@ use hourhand_harness::servers::cluster::Cluster;
 use hourhand_harness::servers::web::{Reply, Seen, Web};
 use hourhand_harness::waiting::eventually;
 
+mod application;
+mod attempts;
 mod deadlines;
 mod failures;
 mod origins;
@@ -44,7 +46,9 @@ fn settings(here: &Hourhand, more: &str) {
     let mut text = format!("{more}\n[secrets]\n");
     for (name, value) in SECRETS {
         let file = here.dir.path().join(name);
-        fs::write(&file, value).unwrap();
+        // An editor may leave a space after a webhook's secret.
+        let end = if name == "old" { " \n" } else { "" };
+        fs::write(&file, format!("{value}{end}")).unwrap();
         text += &format!("{name} = {{ file = '{}' }}\n", file.display());
     }
     fs::write(here.dir.path().join("hourhand.toml"), text).unwrap();

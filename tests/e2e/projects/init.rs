@@ -126,6 +126,9 @@ fn client_only_replaces_the_package_and_nothing_else() {
         "{fresh}"
     );
     assert!(shell(&here, "cat vendor/hourhand/LICENSE").contains("Apache License"));
+    let ignored = "git init -q; echo build/ > .gitignore; git ls-files --others --ignored --exclude-standard; \
+                   rm -r .git .gitignore";
+    assert_eq!(shell(&here, ignored), "");
     shell(
         &here,
         "cd vendor/hourhand/src; echo old > index.js; touch old.js",

@@ -16,4 +16,5 @@ mod sql_spans;
 pub(crate) mod start_check;
 pub(crate) mod timer;
 mod webhook_key;
+mod webhook_rule;
 mod webhook_run;

@@ -11,7 +11,7 @@ use hourhand_core::names::Name;
 use crate::{Handler, Snapshot};
 
 /// The most kinds that a runner serves by patterns: each is in all its heartbeats.
-pub(crate) const COVERED_MAX: usize = 1_000;
+pub const COVERED_MAX: usize = 1_000;
 
 /// Parses an entry of `kinds`.
 ///

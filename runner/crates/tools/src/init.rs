@@ -121,6 +121,8 @@ fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, CliError> {
         BASE64_STANDARD.encode(key)
     );
     variables += "export HOURHAND_WEBHOOK_URL=http://127.0.0.1:7677\n";
+    variables +=
+        "export HOURHAND_HARD_LIMIT=10m   # the receiver gives up a function that runs longer\n";
     let mut settings = include_str!("../templates/init/hourhand.toml.txt").to_owned();
     if let Some(url) = args.database.as_deref().map(str::trim) {
         Address::parse(url).map_err(|why| CliError::usage(format!("--database: {why}")))?;
@@ -189,28 +191,30 @@ fn ignore_local_files() -> io::Result<()> {
 }
 
 fn next_steps(args: &InitArgs) -> Vec<&'static str> {
-    let (install, serve) = match args.lang {
-        Lang::Python => (
-            "pip install ./vendor/hourhand",
-            "python -m hourhand.receiver jobs:receiver   # after you write jobs.py",
-        ),
-        _ => (
-            "npm install ./vendor/hourhand",
-            "node_modules/.bin/hourhand-receiver jobs.js   # after you write jobs.js",
-        ),
+    let is_django = args.lang == Lang::Python && Path::new("manage.py").exists();
+    let install = match args.lang {
+        Lang::Python => "pip install ./vendor/hourhand",
+        _ => "npm install ./vendor/hourhand",
     };
+    let serve = match args.lang {
+        _ if is_django => {
+            "python manage.py hourhand_serve   # after you add the app and the backend to your settings, and migrate"
+        }
+        Lang::Python => "python -m hourhand.receiver jobs:receiver   # after you write jobs.py",
+        _ => "node_modules/.bin/hourhand-receiver jobs.js   # after you write jobs.js",
+    };
+
     let mut steps = vec![install];
-    if !args.client_only {
-        let table =
-            "hourhand database schema app --table outbox   # prints the SQL for your migrations";
-        steps.push(". ./hourhand.env   # in each terminal");
-        steps.extend(
-            args.database
-                .as_ref()
-                .map(|_| table)
-                .into_iter()
-                .chain([serve, "hourhand run"]),
+    if args.client_only {
+        return steps;
+    }
+
+    steps.push(". ./hourhand.env   # in each terminal");
+    if args.database.is_some() && !is_django {
+        steps.push(
+            "hourhand database schema app --table outbox   # prints the SQL for your migrations",
         );
     }
+    steps.extend([serve, "hourhand run"]);
     steps
 }

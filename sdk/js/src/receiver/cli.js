@@ -4,6 +4,7 @@ import { existsSync } from "node:fs";
 import { createServer } from "node:http";
 import { pathToFileURL } from "node:url";
 import { DAY_MS } from "../settings.js";
+import { guardEventLoop } from "./guard.js";
 
 /** How long clients get to read the last answers, and the application's signal listeners to finish. */
 const LINGER_MS = 5_000;
@@ -53,13 +54,22 @@ const stopped = new Promise((stop) => {
     events.removeAllListeners(signal);
     for (const listener of [() => {}, ...own]) events.on(signal, listener);
   }
+  const exitWithOne = () => process.once("exit", () => Object.assign(process, { exitCode: 1 }));
+
+  const hardLimitMs = found[0][Symbol.for("hourhand.supervise")]?.(() => {
+    console.error("the receiver exits, because a function has passed the hard limit: have a supervisor restart it");
+    exitWithOne();
+    stop("SIGTERM");
+  });
+  if (hardLimitMs) guardEventLoop(hardLimitMs);
+
   // A closed pipe must not raise the next error while one is logged.
   process.stderr.on("error", () => {});
   // An unhandled rejection arrives here too. The job that caused the error may never end.
   process.on("uncaughtException", (error) => {
     console.error("hourhand: unhandled error:", error);
     if (events.listenerCount("uncaughtException") > 1) return;
-    process.once("exit", () => Object.assign(process, { exitCode: 1 }));
+    exitWithOne();
     const leftMs = Math.min(Math.max(lastDeadline - Date.now(), 0), DAY_MS);
     setTimeout(exit, leftMs + LINGER_MS, "stopped after the last deadline of the running jobs");
     stop("SIGTERM");

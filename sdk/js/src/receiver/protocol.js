@@ -1,4 +1,5 @@
 // Reads and verifies a runner's request, and writes the answers that a runner understands.
+import { isUtf8 } from "node:buffer";
 import { createHmac, timingSafeEqual } from "node:crypto";
 import { MIB } from "../checks.js";
 import { Decode, describe, Permanent, Retry, Snooze } from "../errors.js";
@@ -29,6 +30,37 @@ export function failure(thrown, { kind, id }) {
   return answer("retry", 500, message);
 }
 
+/**
+ * A proxy may turn a job's POST into a GET, which keeps its id.
+ * @type {(method: string | undefined, header: Header) => boolean}
+ */
+export function isHealthCheck(method, header) {
+  return (method === "GET" || method === "HEAD") && !header("webhook-id");
+}
+
+/**
+ * A function would read no field of a text that is meant as JSON, and complete. Other bytes pass, as do lines of JSON.
+ * @type {(payload: unknown) => void}
+ */
+export function refuseBrokenJson(payload) {
+  if (!(payload instanceof Uint8Array) || !isUtf8(payload)) return;
+
+  const text = Buffer.from(payload).toString();
+  const lines = text.split("\n").filter((line) => line.trim());
+  if (!/^\s*[[{]/.test(text) || lines.every(isJson)) return;
+  throw new Decode("the payload begins like JSON, but is not JSON: correct it, or read it with the setting payload");
+}
+
+/** @type {(text: string) => boolean} */
+function isJson(text) {
+  try {
+    JSON.parse(text);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
 /** @type {(secrets?: string) => Buffer[]} */
 export function keysOf(secrets = process.env.HOURHAND_WEBHOOK_SECRET ?? "") {
   return (String(secrets).match(/\S+/g) ?? [""]).map((secret) => {
@@ -50,7 +82,10 @@ export async function verified(keys, header, chunks) {
     const got = timestamp ? `${Number(timestamp)}: check the clocks of runner and receiver` : "none";
     return answer("unavailable", 401, `expected a Webhook-Timestamp within ${AGE_S_MAX} s of ${now}, got ${got}`);
   }
-  if (!chunks) return answer("unavailable", 503, "the body is already read: mount the receiver before express.json()");
+  if (!chunks) {
+    const advice = "mount the receiver before express.json(), with app.use in NestJS, or as onRequest in Fastify";
+    return answer("unavailable", 503, `the body is already read: ${advice}`);
+  }
   const tooLarge = () => answer("retry", 413, `expected a body of at most ${BODY_BYTES_MAX} bytes, got more`);
   if (Number(header("content-length")) > BODY_BYTES_MAX) return tooLarge();
   const parts = [];

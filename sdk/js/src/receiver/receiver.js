@@ -1,39 +1,40 @@
-// Runs the application's functions for the requests of a webhook handler: within its slots, and each job once at a time.
+// Runs the application's functions for the requests of a webhook handler.
 /** @import { IncomingMessage, ServerResponse } from "node:http" */
 /** @import { ReceivedJob, ReceiverOptions, TestJob } from "../../types/receiver.js" */
 /** @import { Answer, Chunks, Header } from "./protocol.js" */
-import { MIB } from "../checks.js";
 import { describe } from "../errors.js";
 import { Handler, parse, toResult } from "../handler.js";
 import { DAY_MS } from "../settings.js";
-import { checkKeys, readAny, readUnlessEmpty, toBytes, wrong } from "../values.js";
+import { checkKeys, readAny, readUnlessEmpty, toMs, toPayload, wrong } from "../values.js";
+import { Attempt } from "./attempt.js";
+import { Deliveries } from "./deliveries.js";
 import { jobOf } from "./job.js";
-import { answer, failure, keysOf, verified } from "./protocol.js";
+import { answer, failure, isHealthCheck, keysOf, refuseBrokenJson, verified } from "./protocol.js";
+import { Slots } from "./slots.js";
 
-const COMPLETED_MAX = 1_000;
-const COMPLETED_BYTES_MAX = 8 * MIB;
 /** How long a repeat waits for the running job if its runner sends no deadline. */
 const WAIT_MS_DEFAULT = 30_000;
+/** A timer of Node.js takes little more. */
+const HARD_LIMIT_MS_MAX = 24 * DAY_MS;
 
 export class Receiver {
   [Symbol.toStringTag] = "hourhand.Receiver";
-  #secret;
+  #options;
   #slots;
-  #isClosed = false;
-  /** @type {Map<string, any>} */
+  #deliveries = new Deliveries();
+  /** @type {Map<string, {handler: Handler, stack: string}>} */
   #handlers = new Map();
-  /** @type {Map<string, Promise<Answer>>} By Webhook-Id. */
-  #running = new Map();
-  /** @type {Map<string, Answer>} By Webhook-Id, the oldest first. */
-  #completed = new Map();
-  #completedBytes = 0;
+  /** @type {number | undefined} */
+  #hardLimitMs;
+  #onStuck = () => {};
 
   /** @param {ReceiverOptions} options */
   constructor(options = {}) {
-    checkKeys("options of Receiver", options, ["secret", "slots"]);
-    this.#secret = options.secret;
-    this.#slots = options.slots ?? 32;
-    if (!Number.isInteger(this.#slots) || this.#slots < 1) throw wrong("slots", "a whole number from 1", this.#slots);
+    checkKeys("options of Receiver", options, ["secret", "slots", "hardLimit"]);
+    const slots = options.slots ?? 32;
+    if (!Number.isInteger(slots) || slots < 1) throw wrong("slots", "a whole number from 1", slots);
+    this.#options = { ...options };
+    this.#slots = new Slots(slots);
   }
 
   /** @type {(kind: string, settings: any, run?: any) => Handler} */
@@ -43,30 +44,43 @@ export class Receiver {
     checkKeys(`settings of ${kind} (others belong in the manifest)`, settings, ["payload"]);
     if (settings.payload === "bytes") throw wrong("payload", "a schema or a function", settings.payload);
     if (this.#handlers.has(kind)) throw new TypeError(`kind ${kind}: expected one function, got a second`);
-    return this.#handlers.set(kind, new Handler(kind, settings, run)).get(kind);
+
+    const handler = new Handler(kind, settings, run);
+    const caller = { stack: "" };
+    Error.captureStackTrace(caller, this.handler);
+    this.#handlers.set(kind, { handler, stack: String(caller.stack).replace(/^.*\n/, "") });
+    return handler;
   }
 
   get fetch() {
-    const keys = keysOf(this.#secret);
+    const keys = this.#prepare();
     return async (/** @type {Request} */ request) => {
+      const header = (/** @type {string} */ name) => request.headers.get(name) ?? "";
       const chunks = request.bodyUsed ? undefined : (request.body ?? []);
-      const { body, ...head } = await this.#receive(keys, (name) => request.headers.get(name) ?? "", chunks);
-      return new Response(body, head);
+      const { status, headers, body } = await this.#receive(keys, request.method, header, chunks);
+      return new Response(this.#slots.isClosed ? this.#deliveries.followedBody(body) : body, { status, headers });
     };
   }
 
   get listener() {
-    const keys = keysOf(this.#secret);
-    return async (
-      /** @type {IncomingMessage & {body?: unknown}} */ request,
-      /** @type {ServerResponse} */ response,
-    ) => {
-      const raw = Buffer.isBuffer(request.body) ? [request.body] : undefined;
-      const chunks = request.readableDidRead ? raw : request.iterator({ destroyOnReturn: false });
-      const { status, headers, body } = await this.#receive(keys, (name) => `${request.headers[name] ?? ""}`, chunks);
+    const keys = this.#prepare();
+    return async (/** @type {any} */ givenRequest, /** @type {any} */ givenResponse) => {
+      // Fastify wraps both.
+      givenResponse.hijack?.();
+      /** @type {IncomingMessage} */
+      const request = givenResponse.hijack ? givenRequest.raw : givenRequest;
+      /** @type {ServerResponse} */
+      const response = givenResponse.hijack ? givenResponse.raw : givenResponse;
+
+      const header = (/** @type {string} */ name) => `${request.headers[name] ?? ""}`;
+      const raw = [givenRequest.body, givenRequest.rawBody].find(Buffer.isBuffer);
+      const chunks = request.readableDidRead ? raw && [raw] : request.iterator({ destroyOnReturn: false });
+      const { status, headers, body } = await this.#receive(keys, request.method, header, chunks);
+
       // A middleware may have answered at a timeout of its own.
       if (response.headersSent) return;
-      if (this.#isClosed || status === 413) response.setHeader("connection", "close");
+      if (this.#slots.isClosed || status === 413) response.setHeader("connection", "close");
+      this.#deliveries.followResponse(response);
       response.writeHead(status, { ...headers, "content-length": body.length }).end(body);
     };
   }
@@ -74,83 +88,98 @@ export class Receiver {
   /** @type {(handler: string | {kind: string}, payload?: unknown, fields?: TestJob) => Promise<any>} */
   async run(handler, payload, fields = {}) {
     const kind = typeof handler === "string" ? handler : handler?.kind;
-    if (!this.#handlers.has(kind)) throw new TypeError(this.#unknown(kind));
+    const found = this.#handlers.get(kind);
+    if (!found) throw new TypeError(this.#unknown(kind));
+
     const stored = { id: "test", queue: kind, attempt: 1, maxAttempts: 5, enqueuedAt: new Date(), meta: {} };
     const sent = { webhookId: crypto.randomUUID(), deadline: undefined, signal: new AbortController().signal };
     checkKeys("the job of run", fields, Object.keys({ ...stored, ...sent }));
     const job = jobOf({ kind, ...stored, ...sent, ...fields });
-    return readUnlessEmpty(await this.#call(readUnlessEmpty(toBytes(payload)) ?? null, job));
+    return readUnlessEmpty(await call(found.handler, readUnlessEmpty(toPayload(payload)) ?? null, job));
   }
 
   async close() {
-    this.#isClosed = true;
-    await Promise.all(this.#running.values());
+    await this.#slots.close();
+    await this.#deliveries.finish();
   }
 
-  /** @type {(keys: Buffer[], header: Header, chunks: Chunks | undefined) => Promise<Answer>} */
-  async #receive(keys, header, chunks) {
+  /**
+   * For `hourhand-receiver`, which may have another copy of this class. Returns the hard limit.
+   * @type {(onStuck: () => void) => number | undefined}
+   */
+  [Symbol.for("hourhand.supervise")](onStuck) {
+    this.#onStuck = onStuck;
+    return this.#hardLimitMs;
+  }
+
+  /** Reads the settings that only serving needs, and returns the signing keys. */
+  #prepare() {
+    const { secret, hardLimit } = this.#options;
+    const name = hardLimit === undefined ? "HOURHAND_HARD_LIMIT" : "hardLimit";
+    const limit = hardLimit ?? (process.env.HOURHAND_HARD_LIMIT?.trim() || undefined);
+    if (limit !== undefined) {
+      this.#hardLimitMs = toMs(limit, name);
+      if (this.#hardLimitMs < 1 || this.#hardLimitMs > HARD_LIMIT_MS_MAX) throw wrong(name, "1ms to 24d", limit);
+    }
+    return keysOf(secret);
+  }
+
+  /** @type {(keys: Buffer[], method: string | undefined, header: Header, chunks: Chunks | undefined) => Promise<Answer>} */
+  async #receive(keys, method, header, chunks) {
+    if (isHealthCheck(method, header)) return this.#slots.health();
+
     const body = await verified(keys, header, chunks).catch((error) => answer("retry", 500, describe(error)));
     if ("status" in body) return body;
     const json = /** @type {any} */ (readAny(body));
-    if (typeof json?.kind !== "string")
+    if (typeof json?.kind !== "string") {
       return answer("retry", 400, "expected a job in JSON, got a body without a kind");
-    const id = header("webhook-id");
+    }
+
     const deadline = Math.min(Number(header("hourhand-deadline")), Date.now() + DAY_MS) || undefined;
     const leftMs = deadline ? deadline - Date.now() : WAIT_MS_DEFAULT;
     const late = `the deadline passed ${-leftMs} ms before the request arrived: check the clocks of runner and receiver`;
     if (leftMs <= 0) return answer("unavailable", 408, late);
-    const earlier = this.#completed.get(id) ?? this.#running.get(id);
+
+    const webhookId = header("webhook-id");
+    const earlier = this.#slots.earlierAnswer(webhookId);
     if (earlier) return within(leftMs, earlier);
-    if (this.#isClosed) return answer("unavailable", 503, "the receiver is shutting down");
-    if (!this.#handlers.has(json.kind)) return answer("retry", 404, this.#unknown(json.kind));
-    if (this.#running.size >= this.#slots) return answer("busy", 503, `all ${this.#slots} slots are in use`);
-    const run = this.#attempt(json, id, deadline).finally(() => this.#running.delete(id));
-    this.#running.set(id, run);
-    return run;
-  }
 
-  /** @type {(json: any, webhookId: string, deadline: number | undefined) => Promise<Answer>} */
-  async #attempt(json, webhookId, deadline) {
-    const { id, kind, queue, attempt, max_attempts: maxAttempts, meta, payload_base64: base64 } = json;
-    const timeout = new AbortController();
-    const abort = () => timeout.abort(new DOMException("the job's deadline has passed", "TimeoutError"));
-    const timer = deadline && setTimeout(abort, deadline - Date.now());
-    const times = { enqueuedAt: new Date(json.enqueued_at), deadline: deadline ? new Date(deadline) : undefined };
-    const job = jobOf({ id, kind, queue, attempt, maxAttempts, meta, webhookId, signal: timeout.signal, ...times });
-    try {
-      const payload = base64 ? new Uint8Array(Buffer.from(base64, "base64")) : json.payload;
-      return this.#remember(webhookId, answer("completed", 200, await this.#call(payload, job)));
-    } catch (thrown) {
-      return failure(thrown, job);
-    } finally {
-      clearTimeout(timer);
-    }
-  }
+    const found = this.#handlers.get(json.kind);
+    const refusal = this.#slots.refusal();
+    if (refusal) return refusal;
+    if (!found) return answer("retry", 404, this.#unknown(json.kind));
 
-  /** @type {(payload: unknown, job: ReceivedJob) => Promise<Uint8Array>} */
-  async #call(payload, job) {
-    const { parser, run } = this.#handlers.get(job.kind);
-    return toResult(await run(parser ? await parse(parser, payload) : payload, job), (cause) => {
-      console.warn("hourhand: job %s of kind %s completes without a result: %s", job.id, job.kind, describe(cause));
-    });
-  }
-
-  /** @type {(webhookId: string, completed: Answer) => Answer} */
-  #remember(webhookId, completed) {
-    this.#completed.set(webhookId, completed);
-    this.#completedBytes += completed.body.length;
-    for (const [oldest, { body }] of this.#completed) {
-      if (this.#completed.size <= COMPLETED_MAX && this.#completedBytes <= COMPLETED_BYTES_MAX) break;
-      this.#completed.delete(oldest);
-      this.#completedBytes -= body.length;
-    }
-    return completed;
+    const run = (/** @type {AbortSignal} */ signal) => answerOf(found.handler, json, { webhookId, deadline, signal });
+    const limits = { deadline, hardLimitMs: this.#hardLimitMs, onStuck: this.#onStuck };
+    return this.#slots.run(webhookId, new Attempt(json, found.stack), run, limits);
   }
 
   /** @type {(kind: string) => string} */
   #unknown(kind) {
     return `no function for the kind ${kind}: the receiver has ${[...this.#handlers.keys()].join(", ") || "none"}`;
   }
+}
+
+/** @type {(handler: Handler, json: any, request: {webhookId: string, deadline?: number | undefined, signal: AbortSignal}) => Promise<Answer>} */
+async function answerOf(handler, json, { webhookId, deadline, signal }) {
+  const { id, kind, queue, attempt, max_attempts: maxAttempts, meta, payload_base64: base64 } = json;
+  const times = { enqueuedAt: new Date(json.enqueued_at), deadline: deadline ? new Date(deadline) : undefined };
+  const job = jobOf({ id, kind, queue, attempt, maxAttempts, meta, webhookId, signal, ...times });
+  try {
+    const payload = base64 ? new Uint8Array(Buffer.from(base64, "base64")) : json.payload;
+    return answer("completed", 200, await call(handler, payload, job));
+  } catch (thrown) {
+    return failure(thrown, job);
+  }
+}
+
+/** @type {(handler: any, payload: unknown, job: ReceivedJob) => Promise<Uint8Array>} */
+async function call({ parser, run }, payload, job) {
+  if (!parser) refuseBrokenJson(payload);
+  const returned = await run(parser ? await parse(parser, payload) : payload, job);
+  return toResult(returned, (cause) => {
+    console.warn("hourhand: job %s of kind %s completes without a result: %s", job.id, job.kind, describe(cause));
+  });
 }
 
 /** @type {(ms: number, earlier: Answer | Promise<Answer>) => Promise<Answer>} */

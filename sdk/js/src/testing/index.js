@@ -10,7 +10,7 @@ import { Handler, toFailure, toResult } from "../handler.js";
 import { Job } from "../job.js";
 import { unendedTransaction } from "../sql.js";
 import { Steps } from "../steps.js";
-import { asBytes, checkKeys, readAny, readUnlessEmpty, toBytes, toMs, wrong } from "../values.js";
+import { asBytes, checkKeys, readAny, readUnlessEmpty, toBytes, toMs, toPayload, wrong } from "../values.js";
 import { withFetch } from "./fetch.js";
 import { fakeJobs, fakeState, toEnqueued } from "./rules.js";
 import { fakeSql } from "./sql.js";
@@ -50,7 +50,7 @@ export class TestHost {
   async run(handler, payload) {
     if (!(handler instanceof Handler)) throw wrong("TestHost.run", "the return value of handler()", handler);
     const options = this.#options;
-    const job = jobOf(options, handler.declaration, toBytes(payload));
+    const job = jobOf(options, handler.declaration, toPayload(payload));
     const fake = new Fake(options);
     /** @type {Pick<TestRun, "outcome" | "message" | "afterMs" | "error">} */
     let ending = { outcome: "completed", message: undefined, afterMs: undefined, error: undefined };

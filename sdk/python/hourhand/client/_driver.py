@@ -4,13 +4,16 @@ import importlib
 import inspect
 import re
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 # The placeholder of each package. All others take %s. Django is listed because its cursors inherit from sqlite3's.
 _PLACEHOLDERS = {"sqlite3": "?", "aiosqlite": "?", "asyncpg": "${}", "sqlalchemy": ":job{}", "django": "%s"}
 # In turn: Django, aiosqlite, pg8000, mysql-connector, others. The `connection` of the first two is the raw one.
 _CONNECTION_OF_CURSOR = ("db", "_conn", "_c", "_connection", "connection")
+# The values of libpq's transaction status, and the bit of MySQL's server status.
+_POSTGRES_IN_TRANSACTION = (2, 3)
+_MYSQL_IN_TRANSACTION = 1
 
 
 class Driver:
@@ -41,6 +44,34 @@ class Driver:
         if "sqlite" in self._package:
             return (getattr(db, "autocommit", None) is True or db.isolation_level is None) and not db.in_transaction
         return self._package == "django" and db.get_autocommit()
+
+    @staticmethod
+    def row_count(cursor: Any) -> int:
+        # asyncpg returns a text such as "INSERT 0 1".
+        return int(cursor.split()[-1]) if isinstance(cursor, str) else cursor.rowcount
+
+    def sqlalchemy_transaction(self) -> Any:
+        """The open transaction of a session or connection of SQLAlchemy. None for other libraries."""
+        if self._package != "sqlalchemy":
+            return None
+        # A scoped session returns the real one.
+        db: Any = self._connection() if callable(self._connection) else self._connection
+        return db.get_transaction()
+
+    def is_in_transaction(self) -> bool:
+        """False if the driver doesn't show it, or if the connection is closed or belongs to a pool of psycopg."""
+        db = self._connection
+        with suppress(Exception):
+            if self._package == "asyncpg":
+                return db.is_in_transaction()
+            if hasattr(db, "info"):
+                return db.info.transaction_status in _POSTGRES_IN_TRANSACTION and not getattr(db, "_pool", None)
+            return bool(getattr(db, "in_transaction", False) or getattr(db, "server_status", 0) & _MYSQL_IN_TRANSACTION)
+        return False
+
+    def roll_back(self) -> object:
+        """Returns an awaitable for an asynchronous connection."""
+        return self._connection.execute("rollback") if self._package == "asyncpg" else self._connection.rollback()
 
     def execute(self, statement: str, *values: object, read: Callable[[Any], Any] = lambda _: None) -> Any:
         """The statement has `{}` for each value. Returns what `read` makes of the cursor."""

@@ -12,7 +12,7 @@ from typing import Any, Literal, TypedDict
 from .. import _host, _rules
 from .._job import Priority
 from .._rules import require
-from .._values import Duration, deadline_text, duration_ms, instant, instant_ms, text, to_bytes, to_json, whole
+from .._values import Duration, deadline_text, duration_ms, instant, instant_ms, payload_bytes, text, to_json, whole
 
 _JOBS_AT_ONCE = 250
 _BYTES_AT_ONCE = 256 << 10
@@ -172,7 +172,7 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
     keys = _keys({"kind": text("kind", kind), **options})
     if keys.get("delay") == 0:
         del keys["delay"]
-    job = Checked(keys, to_bytes(payload), not isinstance(payload, bytes | bytearray | memoryview))
+    job = Checked(keys, payload_bytes(payload), not isinstance(payload, bytes | bytearray | memoryview))
     _rules.check_limits(keys.get("max_attempts"), keys.get("timeout"))
     _rules.check_contents(job.payload, job.meta, {})
     for key in ("hourhand.parent", "hourhand.receipt", "hourhand.outbox_row"):

@@ -1,6 +1,7 @@
 # pyright: basic
 """A backend for `django.tasks` that enqueues through the outbox table, in the current transaction."""
 
+import sys
 import uuid
 from importlib import import_module
 from typing import Any
@@ -44,7 +45,7 @@ class Backend(import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend):
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         self.validate_task(task)
         if not task_at(path := task.module_path):
-            raise _invalid(f"expected a task at {path}: write @task above a function of a package in INSTALLED_APPS")
+            raise _invalid(f"expected a task at {path}: write @task above a function at the top of a module")
         result = new_result(task, str(uuid.uuid4()), args, kwargs, timezone.now())
         at = task.run_after
         # The receiver restores these for the task's context and signals.
@@ -64,9 +65,21 @@ class Backend(import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend):
 
 def task_at(path: str) -> Any:
     """An import runs code, so a job can cause one only within the installed apps."""
-    module, _, name = path.rpartition(".")
-    is_of_app = any(path.startswith(f"{app.name}.") for app in apps.get_app_configs()) and "__main__" not in module
-    return task if is_of_app and isinstance(task := vars(import_module(module)).get(name), base.Task) else None
+    module_name, _, name = path.rpartition(".")
+    if "__main__" in module_name:
+        return None
+
+    module = import_module(module_name) if module_name in sys.modules or _is_of_app(path) else None
+    task = module and vars(module).get(name)
+    return task if isinstance(task, base.Task) else None
+
+
+def _is_of_app(path: str) -> bool:
+    """An app may extend the configuration of another package, and use its tasks. Wagtail's search does."""
+    packages: set[str] = set()
+    for app in apps.get_app_configs():
+        packages.update(getattr(config, "name", app.name) for config in (app, *type(app).__mro__))
+    return any(path.startswith(f"{package}.") for package in packages)
 
 
 def new_result(task: Any, id: str, args: Any, kwargs: Any, enqueued_at: object) -> Any:

@@ -1,14 +1,18 @@
 # pyright: basic
 """Runs the project's tasks: for `hourhand_serve`, in a view, and in tests."""
 
+import inspect
 import os
 import socket
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
+from asgiref.sync import SyncToAsync, async_to_sync
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, transaction
 from django.http import HttpResponse
 from django.utils import timezone, translation
@@ -16,6 +20,7 @@ from django.utils import timezone, translation
 from .._failures import Permanent, Snooze
 from .._handler import Handler, inspected
 from ..receiver import ReceivedJob, Receiver
+from ..receiver._attempt import current_attempt
 from ..receiver._endpoint import UnknownKind
 from .backend import Backend, base, new_result, signals, task_at, tasks
 
@@ -25,7 +30,7 @@ class TaskReceiver(Receiver):
 
     def view(self) -> Callable[[Any], HttpResponse]:
         """A view that checks the signature instead of a CSRF token or a login. ATOMIC_REQUESTS doesn't apply."""
-        endpoint = self._endpoint(has_pool=False)
+        endpoint = self._endpoint(uses_request_thread=True)
 
         def view(request: Any) -> HttpResponse:
             answer = endpoint.answer(request.method, request.headers.get, request.read)
@@ -40,10 +45,11 @@ class TaskReceiver(Receiver):
         return view
 
     def _find(self, kind: str) -> Handler:
-        prefixes = [each.prefix for each in tasks.task_backends.all() if isinstance(each, Backend)]
-        found = (task_at(kind.removeprefix(prefix)) for prefix in prefixes if kind.startswith(prefix))
         if kind in self._handlers:
             return self._handlers[kind]
+
+        prefixes = _prefixes()
+        found = (task_at(kind.removeprefix(prefix)) for prefix in prefixes if kind.startswith(prefix))
         if (task := next(filter(None, found), None)) is None:
             raise UnknownKind(
                 f"expected a prefix of {prefixes} and the path of a @task in an installed app, got {kind}"
@@ -59,6 +65,16 @@ class TaskReceiver(Receiver):
 def run_task(job: Any, **fields: Any) -> Any:
     """Runs a job of `hourhand.testing.outbox_jobs` in a test, like `Receiver.run`."""
     return TaskReceiver().run(job.kind, job.payload_bytes, id=job.id, queue=job.queue, meta=job.meta, **fields)
+
+
+def _prefixes() -> list[str]:
+    prefixes: list[str] = []
+    for alias in tasks.task_backends:
+        # A broken backend must not stop the tasks of the others.
+        with suppress(ImproperlyConfigured):
+            if isinstance(backend := tasks.task_backends[alias], Backend):
+                prefixes.append(backend.prefix)
+    return prefixes
 
 
 def _arguments(payload: Any) -> tuple[list[Any], dict[str, Any]]:
@@ -86,11 +102,13 @@ def _run(task: Any, given: tuple[list[Any], dict[str, Any]], job: ReceivedJob) -
             object.__setattr__(result, name, value)
         send(type(task.get_backend()), task_result=result)
 
-    _close_old_connections()
+    # The transaction of a `TestCase` must outlive the task.
+    spared = [db for db in connections.all(initialized_only=True) if db.in_atomic_block]
+    _close_connections(spared)
     try:
         report(signals.task_started.send, "RUNNING", started_at=now, last_attempted_at=now)
         context = [base.TaskContext(task_result=result)] if task.takes_context else []
-        value = task.call(*context, *result.args, **result.kwargs)
+        value = _call(task, [*context, *result.args], result.kwargs)
         try:
             value = base.normalize_json(value)
         except (TypeError, ValueError, RecursionError) as error:
@@ -107,11 +125,28 @@ def _run(task: Any, given: tuple[list[Any], dict[str, Any]], job: ReceivedJob) -
         report(signals.task_finished.send_robust, "FAILED", finished_at=timezone.now())
         raise
     finally:
-        _close_old_connections()
+        _close_connections(spared)
 
 
-def _close_old_connections() -> None:
-    """As Django does around a request, but it spares the transaction of a `TestCase`."""
+def _call(task: Any, args: list[Any], kwargs: dict[str, Any]) -> object:
+    if not inspect.iscoroutinefunction(task.func):
+        return task.call(*args, **kwargs)
+
+    # `task.call` would make an event loop and close it, although a shared client needs it again for the next task.
+    # asgiref takes this loop instead, and still runs the task's queries in this thread.
+    attempt = current_attempt.get()
+    state = vars(SyncToAsync.threadlocal)
+    earlier = dict(state)
+    state.update(main_event_loop=attempt.loop(), main_event_loop_pid=os.getpid())
+    try:
+        return async_to_sync(attempt.follow)(task.acall(*args, **kwargs))
+    finally:
+        state.clear()
+        state.update(earlier)
+
+
+def _close_connections(spared: list[Any]) -> None:
+    """Even with CONN_MAX_AGE: a kept connection may be stale, or have the open transaction of an earlier task."""
     for db in connections.all(initialized_only=True):
-        if not db.in_atomic_block:
-            db.close_if_unusable_or_obsolete()
+        if db not in spared:
+            db.close()

@@ -1,25 +1,20 @@
 """Answers a request by calling the job's function: directly, as WSGI, and as ASGI."""
 
 import asyncio
-import inspect
-import os
+import gc
 import threading
-from collections.abc import Awaitable, Callable
-from concurrent.futures import Executor
-from dataclasses import dataclass
-from functools import cache
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any
 
+from .._failures import Retry
 from .._handler import Handler
-from .._runtime import arguments, summary
 from ..client._async import in_thread
-from ._job import ReceivedJob, running
-from ._protocol import Answer, Header, body_length, completion, failure, verified
+from ._attempt import Attempt, Loop
+from ._protocol import Answer, Header, body_length, completion, failure, is_health_check, log, verified
 from ._slots import Slots
-
-Loop = asyncio.AbstractEventLoop | None
-_loop_lock = threading.Lock()
+from ._transactions import Transactions, close_connections_of_thread, current_transactions
 
 
 class UnknownKind(LookupError):
@@ -31,24 +26,83 @@ class Endpoint:
     keys: list[bytes]
     slots: Slots
     find: Callable[[str], Handler]
-    pool: Executor | None
-    """Lasting threads, which keep their database connections. Without it, a job runs in the request's thread."""
+    hard_limit_s: float | None
+    uses_request_thread: bool
+    """Otherwise each attempt gets a new thread, so that it inherits no thread-local connection."""
+    needs_restart: threading.Event = field(default_factory=threading.Event)
 
     def answer(self, method: str, header: Header, read: Callable[[int], bytes], loop: Loop = None) -> Answer:
+        if is_health_check(method, header):
+            return self.slots.health()
+
         try:
             job, payload = verified(self.keys, header, read(body_length(method, header)))
         except Answer as refusal:
             return refusal
 
-        def work() -> Answer:
-            try:
-                return completion(job, call(self.find(job.kind), job, payload, loop))
-            except UnknownKind as error:
-                return Answer("retry", 404, str(error))
-            except BaseException as error:
-                return failure(job, error)
+        attempt = Attempt(job, loop)
+        if earlier_answer := self.slots.take(attempt):
+            return earlier_answer
 
-        return self.slots.run(job, lambda: self.pool.submit(work).result() if self.pool else work())
+        if self.uses_request_thread:
+            self._run_here(attempt, payload)
+        else:
+            self._run_in_new_thread(attempt, payload)
+        return attempt.answer.result()
+
+    def _run_here(self, attempt: Attempt, payload: bytes) -> None:
+        if self._start(threading.Thread(target=attempt.watch, args=[self.hard_limit_s], daemon=True), attempt):
+            self._run(attempt, payload)
+
+    def _run_in_new_thread(self, attempt: Attempt, payload: bytes) -> None:
+        thread = threading.Thread(target=self._run, args=[attempt, payload], name="hourhand", daemon=False)
+        if not self._start(thread, attempt):
+            return
+
+        attempt.watch(self.hard_limit_s)
+        if attempt.is_stuck:
+            self.needs_restart.set()
+            return
+
+        thread.join()
+        if attempt.answer.result().outcome == "retry":
+            # A thread-local connection of sqlite3 refers to itself, and would keep its locks.
+            gc.collect(1)
+
+    def _start(self, thread: threading.Thread, attempt: Attempt) -> bool:
+        try:
+            thread.start()
+        except RuntimeError as error:
+            self.slots.release(attempt, Answer("unavailable", 503, f"the receiver can't start a thread: {error}"))
+            return False
+        return True
+
+    def _run(self, attempt: Attempt, payload: bytes) -> None:
+        transactions = Transactions(attempt.is_caller)
+        token = current_transactions.set(transactions)
+        answer = Answer("retry", 500, "the receiver was interrupted")
+        try:
+            answer = self._call(attempt, payload, transactions)
+            transactions.roll_back(attempt.awaited, has_failed=answer.outcome != "completed")
+            if not self.uses_request_thread:
+                close_connections_of_thread()
+        except Exception:
+            log.exception("cannot close the transactions of job %s", attempt.job.id)
+        finally:
+            current_transactions.reset(token)
+            self.slots.release(attempt, answer)
+
+    def _call(self, attempt: Attempt, payload: bytes, transactions: Transactions) -> Answer:
+        job = attempt.job
+        try:
+            result = attempt.call(self.find(job.kind), payload)
+            if transactions.has_uncommitted_record():
+                raise Retry("expected a commit after first_time, got a return with an open transaction")
+            return completion(job, result)
+        except UnknownKind as error:
+            return Answer("retry", 404, str(error))
+        except BaseException as error:
+            return failure(job, error)
 
     def wsgi(self, environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
         def header(name: str) -> str | None:
@@ -63,49 +117,33 @@ class Endpoint:
         if scope["type"] == "lifespan":
             while (await receive())["type"] == "lifespan.startup":
                 await send({"type": "lifespan.startup.complete"})
-            await in_thread(self.slots.close)
+            self.slots.close()
+            await in_thread(self.slots.wait_for_answers)
             return await send({"type": "lifespan.shutdown.complete"})
         if scope["type"] != "http":
             return await send({"type": "websocket.close"})
-        header = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}.get
-        body, has_more, loop = bytearray(), True, asyncio.get_running_loop()
+
         try:
-            while has_more and len(body) < body_length(scope["method"], header):
-                event = await receive()
-                body += event.get("body", b"")
-                has_more = event.get("more_body")
-            answer = await in_thread(lambda: self.answer(scope["method"], header, lambda _: bytes(body), loop))
+            answer = await self._answer_asgi(scope, receive)
         except Answer as refusal:
             answer = refusal
+
         headers = [(name.encode(), value.encode()) for name, value in answer.headers.items()]
         await send({"type": "http.response.start", "status": answer.status, "headers": headers})
         await send({"type": "http.response.body", "body": answer.body})
 
+    async def _answer_asgi(self, scope: Any, receive: Any) -> Answer:
+        method = scope["method"]
+        header = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}.get
+        if is_health_check(method, header):
+            return self.slots.health()
 
-def call(handler: Handler, job: ReceivedJob, payload: bytes, loop: Loop = None) -> object:
-    token = running.set(job)
-    try:
-        result = handler.function(*arguments(handler, payload, job))
-        if not inspect.isawaitable(result):
-            return result
-        with _loop_lock:
-            loop = loop or _shared_loop(os.getpid())
-        return asyncio.run_coroutine_threadsafe(_contained(result), loop).result()
-    finally:
-        running.reset(token)
+        body = bytearray()
+        has_more = True
+        while has_more and len(body) < body_length(method, header):
+            event = await receive()
+            body += event.get("body", b"")
+            has_more = event.get("more_body")
 
-
-async def _contained(result: Awaitable[object]) -> object:
-    try:
-        return await result
-    except (KeyboardInterrupt, SystemExit) as error:
-        # These two would stop the event loop of all jobs.
-        raise RuntimeError(summary(error)) from error
-
-
-@cache
-def _shared_loop(process: int) -> asyncio.AbstractEventLoop:
-    """One event loop for all jobs of a process, because connection pools belong to a loop."""
-    loop = asyncio.new_event_loop()
-    threading.Thread(target=loop.run_forever, daemon=True).start()
-    return loop
+        loop = asyncio.get_running_loop()
+        return await in_thread(lambda: self.answer(method, header, lambda _: bytes(body), loop))

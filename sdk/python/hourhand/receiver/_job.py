@@ -6,10 +6,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
-from typing import Any
 
 from .._rules import require
 from ..client._driver import Driver
+from ._transactions import current_transactions
 
 _NOTHING = "select 1 where 0"
 
@@ -25,7 +25,7 @@ class ReceivedJob:
     max_attempts: int = 5
     enqueued_at: datetime = field(default_factory=lambda: datetime.now(timezone.utc))
     deadline: datetime | None = None
-    """When the runner stops waiting. Nothing interrupts the function then. Runners of version 0.3 send none."""
+    """When the runner stops waiting. The function goes on. Runners of version 0.3 send none."""
     meta: dict[str, str] = field(default_factory=dict[str, str])
     traceparent: str | None = None
 
@@ -35,14 +35,25 @@ class ReceivedJob:
         with _transaction_probe(driver) as (save, release):
             driver.execute(save)
             require(not driver.execute(release, read=driver.commits_at_once), "autocommit")
-        return driver.execute(*self._insertion(driver), read=_has_inserted)
+        count = driver.execute(*self._insertion(driver), read=Driver.row_count)
+        return self._has_inserted(count, driver, is_async=False)
 
     async def first_time_async(self, connection: object) -> bool:
         driver = Driver(connection)
         with _transaction_probe(driver) as (save, release):
             await driver.execute_async(save)
             require(not await driver.execute_async(release, read=driver.commits_at_once), "autocommit")
-        return await driver.execute_async(*self._insertion(driver), read=_has_inserted)
+        count = await driver.execute_async(*self._insertion(driver), read=Driver.row_count)
+        return self._has_inserted(count, driver, is_async=True)
+
+    def _has_inserted(self, count: int, driver: Driver, is_async: bool) -> bool:
+        if count not in (0, 1):
+            raise RuntimeError(
+                f"first_time: expected a row count of 0 or 1, got {count}. Call it outside of a pipeline"
+            )
+        if count == 1 and (transactions := current_transactions.get(None)):
+            transactions.recorded(driver, self.webhook_id, is_async)
+        return count == 1
 
     def _insertion(self, driver: Driver) -> tuple[str, str, int]:
         row = "into hourhand_received (id, received_ms) values ({}, {})"
@@ -59,14 +70,6 @@ def _transaction_probe(driver: Driver) -> Generator[tuple[str, str]]:
         yield (_NOTHING, _NOTHING) if driver.is_of("sqlite") else ("savepoint hourhand", "release savepoint hourhand")
     except Exception as error:
         raise RuntimeError(f"first_time: expected the open transaction of your work, got: {error}") from error
-
-
-def _has_inserted(cursor: Any) -> bool:
-    # asyncpg returns a text such as "INSERT 0 1".
-    count = int(cursor.split()[-1]) if isinstance(cursor, str) else cursor.rowcount
-    if count not in (0, 1):
-        raise RuntimeError(f"first_time: expected a row count of 0 or 1, got {count}. Call it outside of a pipeline")
-    return count == 1
 
 
 running: ContextVar[ReceivedJob] = ContextVar("hourhand.job")

@@ -83,6 +83,11 @@ def signing_keys(secret: str | None) -> list[bytes]:
     raise ValueError(f"{name}: expected whsec_ and 16 or more bytes in base64, got {got}. Use the runner's secret")
 
 
+def is_health_check(method: str, header: Header) -> bool:
+    """A proxy may turn a job's POST into a GET, which keeps its id."""
+    return method in ("GET", "HEAD") and not header("webhook-id")
+
+
 def body_length(method: str, header: Header) -> int:
     if method != "POST":
         raise Answer("unavailable", 405, f"expected a POST from a runner, got {method}")

@@ -2,10 +2,9 @@
 
 import threading
 import time
-from collections.abc import Callable
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 
-from ._job import ReceivedJob
+from ._attempt import Attempt
 from ._protocol import Answer
 
 _COMPLETED_MAX = 1000
@@ -16,43 +15,77 @@ _WAIT_S = 30
 
 class Slots:
     def __init__(self, count: int) -> None:
-        self.count = count
+        self._count = count
         self._lock = threading.Lock()
-        self._running: dict[str, Future[Answer]] = {}
+        self._running: dict[str, Attempt] = {}
         self._completed: dict[str, Answer] = {}
         self._completed_bytes = 0
         self._is_closed = False
 
-    def run(self, job: ReceivedJob, work: Callable[[], Answer]) -> Answer:
-        id, answer = job.webhook_id, Answer("retry", 500, "an earlier attempt of this job has not finished")
+    def take(self, attempt: Attempt) -> Answer | None:
+        """Returns the request's answer if the attempt gets no slot."""
+        job = attempt.job
         with self._lock:
-            if id in self._completed:
-                return self._completed[id]
-            if (first := self._running.get(id)) is None:
-                if self._is_closed:
-                    return Answer("unavailable", 503, "the receiver is shutting down")
-                if len(self._running) >= self.count:
-                    return Answer("busy", 503, f"all {self.count} slots of the receiver are in use")
-                self._running[id] = Future()
-        if first:
-            left_s = job.deadline.timestamp() - time.time() if job.deadline else _WAIT_S
-            return first.result() if wait([first], left_s).done else answer
-        try:
-            return (answer := work())
-        finally:
-            self._release(id, answer)
+            if job.webhook_id in self._completed:
+                return self._completed[job.webhook_id]
+
+            first = self._running.get(job.webhook_id)
+            if first is None:
+                refusal = self._refusal()
+                if refusal is None:
+                    self._running[job.webhook_id] = attempt
+                return refusal
+
+        left_s = job.deadline.timestamp() - time.time() if job.deadline else _WAIT_S
+        if wait([first.answer], left_s).done:
+            return first.answer.result()
+        return Answer("retry", 500, "an earlier attempt of this job has not finished")
+
+    def release(self, attempt: Attempt, answer: Answer) -> None:
+        with self._lock:
+            del self._running[attempt.job.webhook_id]
+            if answer.outcome == "completed":
+                self._remember(attempt.job.webhook_id, answer)
+
+        attempt.give_answer(answer)
+        attempt.has_ended.set()
+
+    def health(self) -> Answer:
+        """Anyone may ask, so the answer names no job. Its outcome keeps a runner from taking it for a completion."""
+        with self._lock:
+            if self._is_closed:
+                return Answer("unavailable", 503, "the receiver is shutting down")
+            if self._is_held_by_overdue() or any(attempt.is_stuck for attempt in self._running.values()):
+                return Answer("unavailable", 503, "functions hang: restart the receiver")
+        return Answer("unavailable", 200, "ok")
 
     def close(self) -> None:
-        """Refuses new jobs, and waits for the running ones."""
+        """Refuses new jobs from now on."""
         with self._lock:
-            self._is_closed, running = True, list(self._running.values())
-        wait(running)
+            self._is_closed = True
 
-    def _release(self, id: str, answer: Answer) -> None:
+    def wait_for_answers(self) -> None:
         with self._lock:
-            self._running.pop(id).set_result(answer)
-            if answer.outcome == "completed":
-                self._completed[id] = answer
-                self._completed_bytes += len(answer.body)
-            while len(self._completed) > _COMPLETED_MAX or self._completed_bytes > _COMPLETED_BYTES_MAX:
-                self._completed_bytes -= len(self._completed.pop(next(iter(self._completed))).body)
+            answers = [attempt.answer for attempt in self._running.values()]
+        wait(answers)
+
+    def _refusal(self) -> Answer | None:
+        if self._is_closed:
+            return Answer("unavailable", 503, "the receiver is shutting down")
+        if self._is_held_by_overdue():
+            kinds = ", ".join(sorted({attempt.job.kind for attempt in self._running.values()}))
+            why = f"restart the receiver: functions past their deadline hold all its {self._count} slots: {kinds}"
+            return Answer("unavailable", 503, why)
+        if len(self._running) >= self._count:
+            return Answer("busy", 503, f"all {self._count} slots of the receiver are in use")
+        return None
+
+    def _is_held_by_overdue(self) -> bool:
+        return len(self._running) >= self._count and all(attempt.is_overdue for attempt in self._running.values())
+
+    def _remember(self, webhook_id: str, answer: Answer) -> None:
+        self._completed[webhook_id] = answer
+        self._completed_bytes += len(answer.body)
+        while len(self._completed) > _COMPLETED_MAX or self._completed_bytes > _COMPLETED_BYTES_MAX:
+            oldest = next(iter(self._completed))
+            self._completed_bytes -= len(self._completed.pop(oldest).body)

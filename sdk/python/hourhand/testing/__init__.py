@@ -20,7 +20,7 @@ from .._handler import Handler, handlers
 from .._job import Job
 from .._log import Records, end_line, output
 from .._sql import SqlError
-from .._values import Duration, duration_ms, from_json, instant_ms, to_bytes, to_json
+from .._values import Duration, duration_ms, from_json, instant_ms, payload_bytes, to_json
 from ..http import HttpError, adapters
 from ..http.testing import Answer, FakeHttp, SentRequest
 from ._fake_steps import Ended, FakeSteps
@@ -93,7 +93,7 @@ class TestHost:
         if found is None:
             raise TypeError(f"expected a function with @handler as its topmost decorator, got {handler!r}")
         with self._plugged_in(bool(found.declared.get("steps"))) as fakes:
-            result, error, failure = self._attempts(found, to_bytes(payload), fakes)
+            result, error, failure = self._attempts(found, payload_bytes(payload), fakes)
         outcome, message, after_ms = _ending(failure)
         if fakes.host.has_reported_cancelled():
             outcome, message, after_ms, result = "cancelled", None, None, b""

@@ -1,12 +1,11 @@
-//! What the operator sees when one runner fails, a job keeps retrying, or one kind fills the runners.
+//! What the operator sees when one runner fails, a job is retrying, or one kind fills the runners.
 
-use super::origins::{enqueue, marked, page};
+use super::origins::enqueue;
 use super::*;
 
 on_both_stores! {
     a_runner_that_fails_alone_is_named
     a_retry_behind_a_backlog_of_another_kind_is_counted
-    a_job_that_retries_beyond_its_attempts_is_a_problem
     the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it
 }
 
@@ -69,32 +68,6 @@ fn a_retry_behind_a_backlog_of_another_kind_is_counted(on: StoreKind) {
     let _runner = here.runner(&[]);
     let is_counted = || here.json(&["stats"])["retrying"] == json!({"jobs": 1, "partial": false});
     eventually("one retry", LONG, || is_counted().then_some(()));
-}
-
-fn a_job_that_retries_beyond_its_attempts_is_a_problem(on: StoreKind) {
-    let store = on.start();
-    let web = Web::start(|seen| {
-        if job_of(seen)["id"] == "crash" {
-            page(502)
-        } else {
-            marked(200, "completed")
-        }
-    });
-    let retry = "retry = { attempts = 1, base = '1s' }";
-    let here = machine(
-        &store.url(),
-        format!("{retry}\n{}require_outcome = true", table(&web.url("/"))),
-    );
-    let _runner = here.runner(&[]);
-    here.ok(&["enqueue", "hook", "--id", "crash"]);
-    enqueue(
-        &here,
-        (0..400).map(|n| json!({"kind": "hook", "delay": format!("{}ms", n * 300)})),
-    );
-    let text = eventually("it is a problem", LONG, || {
-        stats_with(&here, "hook: 1 job delayed by retries")
-    });
-    assert!(text.contains("job crash has failed attempt "), "{text}");
 }
 
 fn the_headline_counts_retries_and_a_full_runner_names_the_kind_that_fills_it(on: StoreKind) {

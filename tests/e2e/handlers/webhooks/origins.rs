@@ -13,6 +13,7 @@ use super::*;
 on_both_stores! {
     jobs_wait_for_an_application_that_is_down_and_use_no_attempt
     the_places_of_an_origin_go_by_priority_and_then_by_turns
+    a_job_that_may_have_run_has_started_and_stays_a_suspect_on_another_runner
 }
 
 pub(super) fn marked(status: u16, outcome: &str) -> Reply {
@@ -38,6 +39,14 @@ pub(super) fn enqueue(here: &Hourhand, jobs: impl IntoIterator<Item = Value>) {
     )
     .unwrap();
     here.ok(&["enqueue", "--ndjson", "jobs.json"]);
+}
+
+/// The id of a request's job, or `probe`.
+fn id_of(seen: &Seen) -> String {
+    match seen.header("hourhand-probe") {
+        Some(_) => "probe".to_owned(),
+        None => job_of(seen)["id"].as_str().unwrap().to_owned(),
+    }
 }
 
 /// Waits until `job show` has all these words.
@@ -194,7 +203,7 @@ fn kinds_share_a_small_limit_and_each_job_runs_once() {
 }
 
 #[test]
-fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
+fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let (is_up, tried) = (
@@ -202,7 +211,9 @@ fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
         Mutex::new(BTreeSet::new()),
     );
     let up = Arc::clone(&is_up);
-    let web = Web::start(move |seen| match job_of(seen)["id"].as_str().unwrap() {
+    let web = Web::start(move |seen| match id_of(seen).as_str() {
+        "probe" if up.load(SeqCst) => marked(401, "unavailable"),
+        "probe" => page(418),
         "crash" | "unasked" => page(200),
         "closes" if !up.load(SeqCst) => Reply::Close,
         "401" if !up.load(SeqCst) => marked(401, "unavailable"),
@@ -234,6 +245,11 @@ fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
         !problems.contains("Fatal") && !problems.contains("hushword"),
         "{problems}"
     );
+    let probe = web.seen().into_iter().find(|seen| id_of(seen) == "probe");
+    let probe = probe.expect("a probe");
+    assert_eq!((&*probe.method, probe.body.len()), ("POST", 0));
+    assert_eq!(probe.header("webhook-signature"), None);
+
     is_up.store(true, SeqCst);
     for id in ids {
         assert_eq!(here.job_in(id, "completed", LONG)["attempt"], 1, "{id}");
@@ -252,7 +268,6 @@ fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
     );
     shows(&here, "snooze", &["snoozed"]);
 
-    // While other jobs get through, the page is this job's own failure. It is retried beyond its attempts.
     enqueue(
         &here,
         [
@@ -260,14 +275,51 @@ fn an_answer_without_the_mark_neither_completes_nor_kills_a_job() {
             json!({"kind": "plain", "id": "unasked"}),
         ],
     );
-    let crash = eventually("the job is blamed", LONG, || {
-        here.ok(&["enqueue", "hook", "--wait"]);
-        Some(here.job("crash")).filter(|job| {
-            job["error"]
-                .to_string()
-                .contains("without a valid Hourhand-Outcome")
-        })
-    });
-    assert_eq!(crash["state"], "scheduled");
+    let crash = here.job_in("crash", "dead", LONG);
+    assert_eq!(crash["attempt"], 1);
+    let error = crash["error"].to_string();
+    assert!(
+        error.contains("without a valid Hourhand-Outcome"),
+        "{error}"
+    );
     assert_eq!(here.job_in("unasked", "completed", LONG)["warnings"], 1);
+}
+
+fn a_job_that_may_have_run_has_started_and_stays_a_suspect_on_another_runner(on: StoreKind) {
+    let store = on.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let is_up = Arc::new(AtomicBool::new(false));
+    let up = Arc::clone(&is_up);
+    let web = Web::start(move |seen| match id_of(seen).as_str() {
+        "probe" if up.load(SeqCst) => marked(401, "unavailable"),
+        "probe" => page(404),
+        id => page(id.parse().unwrap()),
+    });
+    settings(&here, "");
+    let webhook = table(&web.url("/"));
+    let manifest = format!("retry.attempts = 1\n{webhook}require_outcome = true");
+    put(&here, "hook.toml", manifest);
+
+    let enqueue = |id| here.json(&["enqueue", "hook", "--id", id, "--id-until=started"]);
+    let mut runner = here.runner(&[]);
+    for (id, note) in [("502", "may have run: "), ("503", "waits for a probe: ")] {
+        enqueue(id);
+        shows(&here, id, &[note]);
+    }
+    runner.stop();
+
+    let requests = || {
+        web.seen()
+            .iter()
+            .filter(|seen| id_of(seen) == "503")
+            .count()
+    };
+    let requests_before = requests();
+    assert!(enqueue("502").to_string().contains("created"));
+    assert!(enqueue("503").to_string().contains("kept"));
+
+    is_up.store(true, SeqCst);
+    let _other = here.runner(&[]);
+    assert_eq!(here.job_in("503", "dead", LONG)["attempt"], 1);
+    assert_eq!(requests(), requests_before + 1);
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::delay::Delay;
 use super::report::LiveRunner;
-use super::why_waiting::{Slots, Why, why_waiting};
+use super::why_waiting::{Slots, Why, too_many_kinds, why_waiting};
 use super::work::Runs;
 use crate::json::schema;
 
@@ -160,6 +160,7 @@ fn message(Lane { queue, kind }: &Lane, why: Why<'_>) -> String {
                 "a runner that takes jobs of queue {queue}: {runner} and others with a handler do not"
             )
         }
+        Why::TooManyKinds(runner) => format!("a handler: {}", too_many_kinds(runner)),
         Why::NoHandler(None) => format!("a handler: no live runner serves kind {kind}"),
         Why::NoHandler(Some((runner, BrokenModule { kind: other, error }))) => format!(
             "a handler: no live runner serves kind {kind}. If the name is right, it may be a kind of module {other}, which does not load on {runner}: {error}"

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
+use hourhand_handlers::patterns::{COVERED_MAX, covers};
 use hourhand_store::{Backlog, BrokenModule, Lane};
 
 use super::database_wait::waits_for_database;
@@ -26,6 +27,8 @@ pub(crate) enum Why<'a> {
     OtherQueues(&'a str),
     /// No runner has a handler. The module that a runner cannot load may have had the kind among others.
     NoHandler(Option<(&'a str, &'a BrokenModule)>),
+    /// A pattern covers the kind, but this runner serves too many kinds by patterns already.
+    TooManyKinds(&'a str),
     /// No runner has a handler, and this one cannot load the module of the kind.
     Broken(&'a str, &'a BrokenModule),
     /// A database or a webhook's server is unavailable or busy. The text follows the words "waits for".
@@ -96,7 +99,7 @@ impl Why<'_> {
     pub(crate) fn delay(&self) -> Delay {
         match self {
             Self::NoRunner => Delay::NoRunner,
-            Self::OtherQueues(_) | Self::NoHandler(_) => Delay::NoHandler,
+            Self::OtherQueues(_) | Self::NoHandler(_) | Self::TooManyKinds(_) => Delay::NoHandler,
             Self::Broken(..) => Delay::BrokenModule,
             Self::Database(delay, _) => *delay,
             Self::Claims(_) => Delay::FailingClaims,
@@ -139,6 +142,13 @@ impl Why<'_> {
             Delay::NoRunner | Delay::NoHandler | Delay::BrokenModule
         )
     }
+}
+
+/// Explains [`Why::TooManyKinds`].
+pub(crate) fn too_many_kinds(runner: &str) -> String {
+    format!(
+        "{runner} is at its limit of {COVERED_MAX} kinds by patterns, so name the kind in a manifest"
+    )
 }
 
 /// Why the jobs of a lane that have been due since `due_ms` have not started. The first cause that applies counts, in the
@@ -209,6 +219,11 @@ fn why_unserved<'a>(Lane { kind, .. }: &Lane, live: &'a [LiveRunner]) -> Why<'a>
             .iter()
             .map(|module| (&*runner.info.name, module))
     });
+    let has_no_room = |runner: &&LiveRunner| {
+        let kinds = &runner.info.kinds;
+        kinds.len() > COVERED_MAX && kinds.iter().any(|served| covers(served, kind.as_str()))
+    };
+
     if live.is_empty() {
         Why::NoRunner
     } else if let Some(runner) = live.iter().find(|runner| runner.info.kinds.contains(kind)) {
@@ -218,6 +233,8 @@ fn why_unserved<'a>(Lane { kind, .. }: &Lane, live: &'a [LiveRunner]) -> Why<'a>
         .find(|(_, module)| module.kind == kind.as_str())
     {
         Why::Broken(runner, module)
+    } else if let Some(runner) = live.iter().find(has_no_room) {
+        Why::TooManyKinds(&runner.info.name)
     } else {
         Why::NoHandler(broken.next())
     }

@@ -30,11 +30,9 @@ pub(super) enum Finished {
     Now(RunReport),
     /// An earlier attempt has committed its writes, and left this report in a receipt.
     Earlier(RunReport),
-    /// Like `Now`, but a failure must not make the job a dead letter.
-    NeverLast(RunReport),
     /// The application has not taken the job, so its history gets no start.
     Unstarted(RunReport),
-    /// The job waits for this reason, and has not done its work. Its history gets the run, which is no start.
+    /// The job waits, and uses no attempt. Its history gets the run with this note, which decides whether it was a start.
     Waits(RunReport, String),
 }
 
@@ -51,9 +49,10 @@ impl<'a> Provisions<'a> {
         let handler = &route.handler;
         let mut webhook = None;
         if handler.grants.webhook.is_some() {
-            let key = Box::pin(webhook_key::of(executor, job)).await?;
+            let history = Box::pin(webhook_key::history_of(executor, job)).await?;
+            let key = Box::pin(webhook_key::of(executor, job, &history)).await?;
             guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
-            webhook = WebhookRun::begin(&executor.served.origins, job, route);
+            webhook = Box::pin(WebhookRun::begin(executor, job, route, &history)).await;
         }
         let may_have_run = job.attempt > 1 || job.crashes > 0;
         let sql = match handler.grants.sql.is_empty() {
@@ -69,7 +68,7 @@ impl<'a> Provisions<'a> {
         })
     }
 
-    /// Runs the handler, unless a database keeps it from starting.
+    /// Runs the handler, unless a database or an application keeps it from starting.
     pub(super) async fn run(
         &self,
         guest_job: GuestJob,
@@ -80,7 +79,7 @@ impl<'a> Provisions<'a> {
             job,
             handler,
             sql,
-            ..
+            webhook,
         } = self;
         let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
         let access = HostAccess {
@@ -90,7 +89,9 @@ impl<'a> Provisions<'a> {
             sql: sql.as_ref().and_then(SqlRun::peer),
             recorder,
         };
-        if sql.is_some() && access.sql.is_none() {
+        let waits_for_database = sql.is_some() && access.sql.is_none();
+        let waits_for_application = webhook.as_ref().is_some_and(|run| !run.may_send());
+        if waits_for_database || waits_for_application {
             return RunReport::before_start(RunEnd::Released(String::new()));
         }
         let (limits, stop, log) = (limits(job, handler), job.stop.clone(), Arc::clone(&job.log));

@@ -211,16 +211,13 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, route: Route) ->
     };
     let finished = provisions.finish(report).await;
     let has_started = !matches!(finished, Finished::Unstarted(_));
-    let mut attempt = Attempt {
+    let attempt = Attempt {
         backoff: handler.backoff,
         keep_results: handler.keep_results,
         ..attempt(job)
     };
-    if matches!(finished, Finished::NeverLast(_)) {
-        attempt.max = u32::MAX;
-    }
     let (mut report, journal, counted_as) = match finished {
-        Finished::Now(report) | Finished::NeverLast(report) | Finished::Unstarted(report) => {
+        Finished::Now(report) | Finished::Unstarted(report) => {
             (report, journal, route.counted_as.as_ref())
         }
         Finished::Waits(report, why) => {

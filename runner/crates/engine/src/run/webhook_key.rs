@@ -11,16 +11,31 @@ use super::receipt::key_of;
 use super::sql_run::views_of;
 use crate::shared::active_job::ActiveJob;
 
+/// The events that a webhook job has had. `None` if the store fails, or the job is stopped meanwhile.
+pub(super) async fn history_of(executor: &Executor, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
+    // A snooze and an operator's retry move the due time, so a job that is due since its enqueue has had neither.
+    if job.due_ms == job.job.enqueued_ms {
+        return Some(Vec::new());
+    }
+
+    let views = tokio::select! {
+        views = views_of(executor, job) => views.ok()?,
+        _ = job.stop.stopped() => return None,
+    };
+    let view = views.into_iter().next();
+    Some(view.map(|view| view.history).unwrap_or_default())
+}
+
 /// The key of a job, in hex digits. Like that of a receipt, it is the same in each attempt, and also after a retry of a
 /// dead letter. It changes when an operator retries a completed job, or the application would drop the job as a repeat.
 ///
-/// `None` if the store fails, or the job is stopped meanwhile.
-pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
-    // An operator's retry moves the due time to the present, so a job that is due since its enqueue has had none.
-    let life = match job.due_ms == job.job.enqueued_ms {
-        true => job.job.life_us(&[], job.taken_ms),
-        false => life_of(executor, job).await?,
-    };
+/// `None` if the store fails.
+pub(super) async fn of(
+    executor: &Executor,
+    job: &ActiveJob,
+    history: &[HistoryEvent],
+) -> Option<String> {
+    let life = life_of(executor, job, history).await?;
     let key = key_of(&executor.served.namespace, &job.job);
     Some(sha256_of(&[&key[..], &life.to_le_bytes()].concat()))
 }
@@ -30,12 +45,7 @@ pub(super) async fn of(executor: &Executor, job: &ActiveJob) -> Option<String> {
 /// A retry by version 0.3 doesn't store that time, and a full history may have dropped it. Then the number is the time of
 /// this claim, because an earlier key would make the application skip the work. Nothing shows such a retry
 /// after one that has stored a time, so that time still counts: see docs/upgrade/from-0.3.md.
-async fn life_of(executor: &Executor, job: &ActiveJob) -> Option<u64> {
-    let views = tokio::select! {
-        views = views_of(executor, job) => views.ok()?,
-        _ = job.stop.stopped() => return None,
-    };
-    let history: &[HistoryEvent] = views.first().map_or(&[], |view| &view.history);
+async fn life_of(executor: &Executor, job: &ActiveJob, history: &[HistoryEvent]) -> Option<u64> {
     let is_end =
         |event: &HistoryEvent| matches!(event.event.parse(), Ok(State::Completed | State::Dead));
     let is_unknown = !has_life(&job.job.meta)

@@ -10,26 +10,35 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
 use hourhand_handlers::{Handler, Snapshot};
+use hourhand_sandbox::Probe;
 use hourhand_sandbox::grants::Origin;
 use hourhand_store::LaneClaim;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
-pub(crate) use self::server::{End, Request, Verdict};
+use self::outage::Outage;
+pub(crate) use self::server::{End, Request};
 use self::server::{Server, Want};
 use super::in_flight::{InFlight, Room};
 use super::served::Served;
 
-mod health;
 mod limit;
+mod outage;
 mod server;
 #[cfg(test)]
 mod tests;
 
 /// How long a server counts as busy after a claim got no place. A claimer that waits looks once a second.
 const BUSY_FOR: Duration = Duration::from_secs(3);
+/// A long job keeps the other suspects waiting for at most this time.
+const TURN_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
-pub(crate) struct Origins(Mutex<HashMap<Origin, Server>>);
+pub(crate) struct Origins {
+    servers: Mutex<HashMap<Origin, Server>>,
+    /// Notified when a request fails, because a probe may be due then.
+    pub(crate) failed: Notify,
+}
 
 /// What one claim may take of the kinds that are webhooks.
 #[derive(Default)]
@@ -125,28 +134,73 @@ impl Served {
 
 impl Origins {
     fn with<T>(&self, origin: &Origin, act: impl FnOnce(&mut Server) -> T) -> T {
-        act(self.0.lock().entry(origin.clone()).or_default())
+        act(self.servers.lock().entry(origin.clone()).or_default())
     }
 
-    /// Counts the request of the job with this record number, until [`Self::end`].
-    pub(crate) fn begin(
-        &self,
-        origin: &Origin,
-        kind: &Name,
-        manifest: &str,
-        record: u64,
-    ) -> Request {
-        self.with(origin, |server| {
-            server.begin(kind, manifest, record, monotonic())
+    /// Counts a request, until [`Self::end`].
+    pub(crate) fn begin(&self, origin: &Origin, kind: &Name, manifest: &str) -> Request {
+        self.with(origin, |server| server.begin(kind, manifest, monotonic()))
+    }
+
+    /// Closes a request. Returns how often in a row the receiver was busy although it had no request of this runner.
+    pub(crate) fn end(&self, origin: &Origin, request: &Request, end: Option<End>) -> u32 {
+        self.with_log(origin, &request.manifest, |server| {
+            server.end(request, end, monotonic());
+            if server.outages.contains_key(&request.manifest) {
+                self.failed.notify_one();
+            }
+            server.lone_refusals
         })
     }
 
-    /// Closes a request, and logs the beginning and the end of an outage.
-    pub(crate) fn end(&self, origin: &Origin, request: Request, end: Option<End>) -> Verdict {
+    /// Lets one suspect run at a time. Returns the end of its turn, or `None` if another one has the turn.
+    pub(crate) fn take_turn(&self, origin: &Origin) -> Option<Monotonic> {
+        let now = monotonic();
         self.with(origin, |server| {
-            let handler = &request.manifest;
+            let is_free = server.turn_until.is_none_or(|until| until <= now);
+            is_free.then(|| *server.turn_until.insert(now + TURN_MAX))
+        })
+    }
+
+    pub(crate) fn end_turn(&self, origin: &Origin, turn: Monotonic) {
+        self.with(origin, |server| {
+            server.turn_until.take_if(|until| *until == turn);
+        });
+    }
+
+    /// The origins and manifests to probe now.
+    pub(crate) fn take_due_probes(&self, now: Monotonic) -> Vec<(Origin, String)> {
+        let mut due = Vec::new();
+        for (origin, server) in &mut *self.servers.lock() {
+            for (manifest, outage) in &mut server.outages {
+                if outage.take_due_probe(now) {
+                    due.push((origin.clone(), manifest.clone()));
+                }
+            }
+        }
+        due
+    }
+
+    pub(crate) fn next_probe_at(&self) -> Option<Monotonic> {
+        let servers = self.servers.lock();
+        let outages = servers.values().flat_map(|server| server.outages.values());
+        outages.filter_map(Outage::next_probe_at).min()
+    }
+
+    pub(crate) fn probed(&self, origin: &Origin, manifest: &str, probe: Probe) {
+        self.with_log(origin, manifest, |server| {
+            let outage = server.outages.get_mut(manifest);
+            if outage.is_some_and(|outage| outage.probed(probe, monotonic())) {
+                server.outages.remove(manifest);
+            }
+        });
+    }
+
+    /// Like [`Self::with`], and logs the beginning and the end of an outage.
+    fn with_log<T>(&self, origin: &Origin, handler: &str, act: impl FnOnce(&mut Server) -> T) -> T {
+        self.with(origin, |server| {
             let was_down = server.trouble(handler).is_some();
-            let verdict = server.end(&request, end, monotonic());
+            let result = act(server);
             match server.trouble(handler) {
                 Some(why) if !was_down => {
                     tracing::warn!(%origin, handler, why, "application unavailable: its jobs wait")
@@ -154,13 +208,13 @@ impl Origins {
                 None if was_down => tracing::info!(%origin, handler, "application available again"),
                 _ => {}
             }
-            verdict
+            result
         })
     }
 
     /// The servers that kinds wait for. Also forgets those that are idle.
     pub(crate) fn waits(&self, snapshot: &Snapshot, now: Monotonic) -> Vec<OriginWait> {
-        let (mut servers, mut waits) = (self.0.lock(), BTreeMap::new());
+        let (mut servers, mut waits) = (self.servers.lock(), BTreeMap::new());
         servers.retain(|_, server| server.tidy(now));
         for (origin, server) in &*servers {
             let busy = format!("it takes no more requests now, with {} open", server.open());

@@ -7,7 +7,6 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand_core::clock;
 use hourhand_util::units::rfc3339;
 use http::header::{CONTENT_TYPE, DATE, RETRY_AFTER};
-use http::response::Parts;
 use http::{HeaderMap, HeaderName, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -15,7 +14,7 @@ use serde_json::json;
 use super::bindings::hourhand::job::types::{Failure, Retry};
 use super::guest::GuestState;
 use super::run::Called;
-use crate::capabilities::http::webhook::{Delivery, Post};
+use crate::capabilities::http::webhook::{Delivery, Mark, Post, is_proxy_timeout};
 use crate::{GuestJob, Limits, sha256_of};
 
 /// How much of a failure's response goes into its message, in bytes.
@@ -55,19 +54,16 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
         Ok(response) => response.into_parts(),
         Err(why) => return retry(format!("POST {}: {why}", to.url), None),
     };
-    let (status, mark) = (head.status, Mark::of(&head));
+    let status = head.status;
+    let mark = Mark::of(status, &head.headers);
     let is_foreign = mark.is_none() && to.requires_outcome;
-    let meaning = mark.unwrap_or(if is_foreign {
-        Mark::Unavailable
-    } else {
-        Mark::by_status(status)
-    });
-    guest.capabilities.http.delivery = Some(match meaning {
-        Mark::Busy => Delivery::Busy,
-        Mark::Unavailable => Delivery::TurnedAway,
-        _ if mark.is_none() && matches!(status.as_u16(), 429 | 502..=504) => Delivery::Strained,
-        _ => Delivery::Answered,
-    });
+    let meaning = match mark {
+        Some(mark) => mark,
+        None if is_foreign => Mark::Retry,
+        None => meaning_of(status),
+    };
+    guest.capabilities.http.delivery = delivery_of(status, mark, to.requires_outcome);
+
     if meaning == Mark::Completed {
         if mark.is_none() && is_page(&head.headers, &answer.bytes) {
             guest.log.warn(
@@ -116,38 +112,27 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
     }
 }
 
-/// What an answer means: a value of the header `Hourhand-Outcome`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Mark {
-    Completed,
-    Retry,
-    Permanent,
-    Snooze,
-    Busy,
-    Unavailable,
+/// What an answer without `Hourhand-Outcome` means, unless the manifest requires that header.
+fn meaning_of(status: StatusCode) -> Mark {
+    match status {
+        _ if status.is_success() => Mark::Completed,
+        _ if is_final(status) => Mark::Permanent,
+        _ => Mark::Retry,
+    }
 }
 
-impl Mark {
-    fn of(head: &Parts) -> Option<Self> {
-        Some(match head.headers.get("hourhand-outcome")?.as_bytes() {
-            b"completed" if head.status.is_success() => Self::Completed,
-            // A framework can fail after the header is set, for example at its commit.
-            b"completed" | b"retry" => Self::Retry,
-            b"permanent" => Self::Permanent,
-            b"snooze" => Self::Snooze,
-            b"busy" => Self::Busy,
-            b"unavailable" => Self::Unavailable,
-            _ => return None,
-        })
-    }
-
-    fn by_status(status: StatusCode) -> Self {
-        match status {
-            _ if status.is_success() => Self::Completed,
-            _ if is_final(status) => Self::Permanent,
-            _ => Self::Retry,
-        }
-    }
+/// `None` for a proxy's size limit: it concerns this job, and shows nothing about the application.
+fn delivery_of(status: StatusCode, mark: Option<Mark>, requires_outcome: bool) -> Option<Delivery> {
+    Some(match (mark, status.as_u16()) {
+        (Some(Mark::Busy), _) => Delivery::Busy,
+        (Some(Mark::Unavailable), _) => Delivery::Unavailable,
+        (Some(_), _) => Delivery::Answered,
+        (None, 429 | 502..=504) if !requires_outcome => Delivery::Strained,
+        (None, _) if !requires_outcome => Delivery::Answered,
+        (None, 413) => return None,
+        (None, _) if is_proxy_timeout(status) => Delivery::TimedOut,
+        (None, code) => Delivery::Unmarked(code),
+    })
 }
 
 /// Whether a body is a page for people. Many frameworks also call a plain "ok" HTML.
@@ -171,6 +156,13 @@ fn advice(status: StatusCode) -> &'static str {
         300..=399 => " (redirects are not followed: set webhook.url to the final URL)",
         401 | 403 => {
             " (check that the application has the same secret, and needs no login or CSRF token)"
+        }
+        413 => {
+            " (the request is over the size limit of a proxy or server: raise that, such as client_max_body_size in nginx)"
+        }
+        _ if is_proxy_timeout(status) => {
+            " (a proxy's timeout has ended the request, and the function may still run: raise that timeout above the \
+             manifest's, such as proxy_read_timeout in nginx)"
         }
         _ => "",
     }

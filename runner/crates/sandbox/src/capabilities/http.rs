@@ -18,6 +18,7 @@ pub(crate) mod log;
 mod network;
 pub(crate) mod origin;
 mod own_client;
+pub(crate) mod probe;
 mod request_error;
 mod send;
 mod span;

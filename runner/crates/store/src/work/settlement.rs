@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use hourhand_core::effects::Effects;
 use hourhand_core::job::DELAY_MS_MAX;
+use hourhand_core::job::hidden::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::Step;
 
@@ -73,10 +74,13 @@ impl Settlement {
             self.outcome,
             Outcome::Snoozed { .. } | Outcome::Released { .. }
         );
-        self.run
-            .as_ref()
-            .is_some_and(|run| !waits || run.note.is_none())
-            || self.is_step()
+        let Some(run) = &self.run else {
+            return self.is_step();
+        };
+        let note = run.note.as_deref();
+        let may_have_run = note.is_none_or(|note| note.starts_with(MAY_HAVE_RUN_NOTE));
+
+        !waits || may_have_run || self.is_step()
     }
 
     /// When a snooze that is no start ends, in milliseconds since 1970. It counts from the end of the run, so that a slow
@@ -110,8 +114,8 @@ pub struct RunFacts {
     /// An optional human-readable note for the history event of a completion. With a completion that has no result, a note
     /// means that the handler's result was not kept, and explains why, unless it only counts warnings.
     ///
-    /// With a snooze or a release, a note names what the job waits for, and means that the run was no start. The job still
-    /// holds its ordering key. The note of a step is its name.
+    /// With a snooze or a release, a note names what the job waits for, and means that the run was no start, unless it
+    /// begins with [`MAY_HAVE_RUN_NOTE`]. The job still holds its ordering key. The note of a step is its name.
     pub note: Option<String>,
 }
 

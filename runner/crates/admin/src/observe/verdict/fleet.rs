@@ -12,7 +12,7 @@ use crate::fleet::outbox_report::{OutboxReport, STUCK_AFTER, outboxes, refused_r
 use crate::fleet::report::LiveRunner;
 
 pub(super) const REPAIR_ORIGIN: &str =
-    "start or repair the application; its jobs wait, and one of them probes";
+    "start or repair the application; its jobs wait, and use no attempts";
 
 pub(super) const DRAIN_IT: &str = "check that a runner with the setting `outbox` runs, and read its log; after a bulk insert, wait";
 

@@ -13,7 +13,7 @@ use super::words::{NAMED_MAX, jobs, listed, span};
 use super::{Problem, State};
 use crate::fleet::delay::Delay;
 use crate::fleet::report::LiveRunner;
-use crate::fleet::why_waiting::{Slots, Why, why_waiting};
+use crate::fleet::why_waiting::{Slots, Why, too_many_kinds, why_waiting};
 use crate::fleet::work::{LATELY, Runs};
 use crate::json::stats_out::is_live;
 
@@ -198,6 +198,7 @@ fn cause_and_note(kind: &Name, overdue: Pile, is_paused: bool, why: Why<'_>) -> 
         Why::NoRunner | Why::OtherQueues(_) | Why::NoHandler(_) | Why::FleetLimit => {
             (cause, String::new())
         }
+        Why::TooManyKinds(runner) => (cause, format!("; {}", too_many_kinds(runner))),
         // The module has a problem of its own, with this cause.
         Why::Broken(..) => (Delay::NoHandler, format!("; module {kind} does not load")),
         Why::Database(_, text) => (cause, format!("kind {kind} waits for {text}")),

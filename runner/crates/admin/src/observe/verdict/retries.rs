@@ -170,9 +170,7 @@ impl Retry {
         let is_blocked =
             |one: &Problem| one.cause == Delay::Key && one.queue.as_ref() == Some(&self.queue);
         let may_block = self.has_ordering_key && known.iter().any(is_blocked);
-        self.attempt > self.max_attempts
-            || keeps_failing
-            || waits_long && (few_complete || may_block)
+        keeps_failing || waits_long && (few_complete || may_block)
     }
 
     /// The problem of `count` stuck jobs, of which this is the oldest.

@@ -353,7 +353,6 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
         ("one long retry among successes", 1, 400, 600, busy, false),
         ("the default retries", 4, 200, 20, busy, false),
         ("a job that keeps failing", 3, 400, 20, busy, true),
-        ("beyond its attempts", 6, 1, 1, busy, true),
     ] {
         let failure = |ago_s: u64| HistoryEvent {
             at_us: (NOW - ago_s * 1_000) * 1_000,

@@ -7,30 +7,28 @@ use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_sandbox::Delivery;
 
-use super::health::{ASIDE, Health};
 use super::limit::{Limit, Pace};
+use super::outage::Outage;
 
 /// A receiver without a free slot gets no request for the first time, and no more than it has taken for the second.
 const FULL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 /// If long jobs have filled the limit for this time, one job of another kind may start beside them.
 const SPARE_AFTER: Duration = Duration::from_secs(1);
-/// The longest pause between two probes.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The same after a job has stepped aside. Good jobs may wait behind a row of bad ones.
-const PAUSE_ASIDE_MAX: Duration = Duration::from_millis(200);
-/// For how long a request that got through shows that the failures of another kind are no outage.
-const WORKS_FOR: Duration = Duration::from_secs(10);
 /// A kind without a request for this time starts small again, and its outage is no longer reported.
-const FORGET_AFTER: Duration = ASIDE.1.saturating_mul(2);
+const FORGET_AFTER: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub(super) struct Server {
     limit: Limit,
     /// When the receiver last had no free slot, and how many of this runner's requests it had then.
     full: Option<(Monotonic, u32)>,
+    /// How often in a row the receiver was busy although it had no request of this runner.
+    pub(super) lone_refusals: u32,
     pub(super) kinds: BTreeMap<Name, Kind>,
     /// By the name of a manifest. Manifests differ in their paths and secrets, so one may get through and another not.
-    health: BTreeMap<String, Health>,
+    pub(super) outages: BTreeMap<String, Outage>,
+    /// Until when a suspect has the origin's turn.
+    pub(super) turn_until: Option<Monotonic>,
 }
 
 #[derive(Default)]
@@ -42,8 +40,6 @@ pub(super) struct Kind {
     open: u32,
     /// When one of its requests last began or ended.
     used: Option<Monotonic>,
-    /// Since when none of its requests has got through.
-    failing: Option<Monotonic>,
     /// When a claim last got no place for it.
     pub(super) refused: Option<Monotonic>,
 }
@@ -63,10 +59,10 @@ pub(super) struct Want<'a> {
 pub(crate) struct Request {
     kind: Name,
     pub(super) manifest: String,
-    record: u64,
     sent: Monotonic,
-    /// The open requests at that time, with this one: to its origin, and of its kind.
-    open: (u32, u32),
+    /// The open requests at that time, with this one.
+    open_at_origin: u32,
+    open_of_kind: u32,
 }
 
 /// How a request ended.
@@ -76,19 +72,7 @@ pub(crate) struct End {
     pub(crate) why: Option<String>,
     pub(crate) timeout: Duration,
     pub(crate) requires_outcome: bool,
-}
-
-/// What the end of a request means for its job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// The run counts as it has ended.
-    Counts,
-    /// It counts, but is not the job's last.
-    NeverLast,
-    /// The job has not started, and keeps its place.
-    Waits,
-    /// It doesn't count, and other jobs probe for this time.
-    StepsAside(Duration),
+    pub(crate) is_retry: bool,
 }
 
 impl Server {
@@ -96,15 +80,15 @@ impl Server {
         self.kinds.values().map(|kind| kind.open).sum()
     }
 
-    /// Why only probes are sent for a manifest, if so.
+    /// Why the application of a manifest counts as unavailable, if it does.
     pub(super) fn trouble(&self, manifest: &str) -> Option<&str> {
-        self.health.get(manifest)?.trouble()
+        self.outages.get(manifest)?.reported_cause()
     }
 
     /// The next time at which a pause ends.
     pub(super) fn opens_at(&self, now: Monotonic) -> Option<Monotonic> {
-        let probes = self.health.values().filter_map(Health::probe_at);
-        probes
+        let tries = self.outages.values().filter_map(Outage::next_job_at);
+        tries
             .chain(self.full.map(|(at, _)| at + FULL.0))
             .filter(|at| *at > now)
             .min()
@@ -131,23 +115,24 @@ impl Server {
             && busy == limit
             && are_all_sent
             && self.kinds.values().all(is_still);
-        let (free, mut may_probe) = (
-            limit.saturating_sub(busy) + u32::from(is_spare),
-            are_all_sent,
-        );
+        let free = limit.saturating_sub(busy) + u32::from(is_spare);
+
         // The kind with the fewest places comes first, and then the one that has waited longest.
         wants.sort_by_key(|it| {
-            (
-                it.busy * 1_000 / it.weight,
-                self.kinds.get(it.kind).and_then(|kind| kind.used),
-            )
+            let used = self.kinds.get(it.kind).and_then(|kind| kind.used);
+            (it.busy * 1_000 / it.weight, used)
         });
+
+        let mut may_try = are_all_sent;
         for want in wants {
             let kind = self.kinds.entry(want.kind.clone()).or_default();
-            let own = match self.health.get(want.manifest).and_then(Health::probe_at) {
+            let own = match self.outages.get(want.manifest) {
                 _ if is_spare && want.busy > 0 => 0,
-                Some(at) => (at <= now && std::mem::take(&mut may_probe)).into(),
-                None => fixed.unwrap_or(kind.limit.get()).saturating_sub(want.busy),
+                Some(outage) if outage.holds_jobs() => {
+                    let is_due = outage.next_job_at().is_some_and(|at| at <= now);
+                    u32::from(is_due && std::mem::take(&mut may_try))
+                }
+                _ => fixed.unwrap_or(kind.limit.get()).saturating_sub(want.busy),
             };
             want.most = want.most.min(own).min(free);
             if want.most == 0 {
@@ -157,119 +142,103 @@ impl Server {
         free
     }
 
-    pub(super) fn begin(
-        &mut self,
-        name: &Name,
-        manifest: &str,
-        record: u64,
-        now: Monotonic,
-    ) -> Request {
-        let all = self.open() + 1;
+    pub(super) fn begin(&mut self, name: &Name, manifest: &str, now: Monotonic) -> Request {
+        if let Some(outage) = self.outages.get_mut(manifest) {
+            outage.job_sent(now);
+        }
+
+        let open_at_origin = self.open() + 1;
         let kind = self.kinds.entry(name.clone()).or_default();
-        (kind.open, kind.used) = (kind.open + 1, Some(now));
+        kind.open += 1;
+        kind.used = Some(now);
         manifest.clone_into(&mut kind.manifest);
-        self.health
-            .entry(manifest.to_owned())
-            .or_default()
-            .sent(now);
         Request {
             kind: name.clone(),
             manifest: manifest.to_owned(),
-            record,
             sent: now,
-            open: (all, kind.open),
+            open_at_origin,
+            open_of_kind: kind.open,
         }
     }
 
     /// Closes a request. Without an `end`, it shows nothing about the server.
-    pub(super) fn end(&mut self, request: &Request, end: Option<End>, now: Monotonic) -> Verdict {
-        let (
-            others,
-            Request {
-                record, sent, open, ..
-            },
-        ) = (self.open() - 1, request);
+    pub(super) fn end(&mut self, request: &Request, end: Option<End>, now: Monotonic) {
+        let others = self.open() - 1;
         let kind = self.kinds.entry(request.kind.clone()).or_default();
-        (kind.open, kind.used) = (kind.open - 1, Some(now));
-        let Some(End {
-            delivery,
-            why,
-            timeout,
-            requires_outcome,
-        }) = end
-        else {
-            return Verdict::Counts;
+        kind.open -= 1;
+        kind.used = Some(now);
+        let Some(end) = end else {
+            return;
         };
-        let health = self.health.entry(request.manifest.clone()).or_default();
-        let mut pause_max = PAUSE_MAX;
-        let limits = [(&mut self.limit, open.0), (&mut kind.limit, open.1)];
-        let verdict = match delivery {
-            Delivery::Busy => {
-                health.answered(*record, *sent);
-                self.full = Some((now, others));
-                limits.into_iter().for_each(|(limit, _)| limit.lower());
-                return Verdict::Waits;
+
+        let took = now.saturating_duration_since(request.sent);
+        let has_completed = end.why.is_none();
+        // An error may be quick because no work was done.
+        let is_quick = has_completed
+            && kind
+                .pace
+                .is_quick(took, request.open_at_origin, end.timeout);
+        let limits = [
+            (&mut self.limit, request.open_at_origin),
+            (&mut kind.limit, request.open_of_kind),
+        ];
+        for (limit, open) in limits {
+            match end.delivery {
+                Delivery::Answered if is_quick => limit.raise(open),
+                Delivery::Answered if !has_completed && took <= end.timeout / 2 => {}
+                Delivery::Answered | Delivery::Strained | Delivery::Busy => limit.lower(),
+                _ => limit.halve(open),
             }
-            Delivery::Answered | Delivery::Strained => {
-                health.answered(*record, *sent);
-                kind.failing = None;
-                let took = now.saturating_duration_since(*sent);
-                // An error may be quick because no work was done.
-                if why.is_none() && kind.pace.is_quick(took, open.0, timeout) {
-                    limits
-                        .into_iter()
-                        .for_each(|(limit, open)| limit.raise(open));
-                } else if why.is_none() || delivery == Delivery::Strained || took > timeout / 2 {
-                    limits.into_iter().for_each(|(limit, _)| limit.lower());
-                }
-                return Verdict::Counts;
-            }
-            Delivery::Unsent => Verdict::Waits,
-            Delivery::TurnedAway | Delivery::Dropped | Delivery::TimedOut => {
-                let is_free = delivery == Delivery::TurnedAway
-                    || delivery == Delivery::Dropped && requires_outcome;
-                match health.blame(*record, now) {
-                    None if delivery == Delivery::TurnedAway => return Verdict::NeverLast,
-                    Some(count) if is_free => {
-                        pause_max = PAUSE_ASIDE_MAX;
-                        Verdict::StepsAside(
-                            ASIDE
-                                .0
-                                .saturating_mul(2u32.saturating_pow(count - 1))
-                                .min(ASIDE.1),
-                        )
-                    }
-                    Some(1) => Verdict::Counts,
-                    // The attempts of one job show no outage.
-                    _ => {
-                        limits.into_iter().for_each(|(limit, _)| limit.lower());
-                        return Verdict::Counts;
-                    }
-                }
-            }
-        };
-        kind.limit.halve(open.1);
-        let since = now
-            - now
-                .saturating_duration_since(*kind.failing.get_or_insert(now))
-                .min(WORKS_FOR);
-        if verdict == Verdict::Waits || !health.has_worked_since(since) {
-            self.limit.halve(open.0);
-            health.failed(why.unwrap_or_default(), pause_max, now);
         }
-        verdict
+
+        let is_busy = end.delivery == Delivery::Busy;
+        if is_busy {
+            self.full = Some((now, others));
+        }
+        self.lone_refusals = match is_busy && others == 0 {
+            true => self.lone_refusals.saturating_add(1),
+            false => 0,
+        };
+
+        self.update_outage(request, end, now);
+    }
+
+    fn update_outage(&mut self, request: &Request, end: End, now: Monotonic) {
+        let manifest = &request.manifest;
+        let outage = self.outages.get(manifest);
+        let (is_for_probes, status) = match end.delivery {
+            Delivery::Answered | Delivery::Strained | Delivery::Busy => {
+                if outage.is_some_and(|outage| outage.is_ended_by_answer(request.sent)) {
+                    self.outages.remove(manifest);
+                }
+                return;
+            }
+            // The next job risks nothing, and a probe doesn't meet causes such as a wrong secret.
+            Delivery::Unsent | Delivery::Unavailable => (false, None),
+            Delivery::Unmarked(status) => (true, Some(status)),
+            Delivery::Dropped | Delivery::TimedOut if end.requires_outcome => (true, None),
+            // The attempts of one job show no outage.
+            Delivery::Dropped | Delivery::TimedOut if end.is_retry => return,
+            Delivery::Dropped | Delivery::TimedOut => (false, None),
+        };
+
+        let why = end.why.unwrap_or_default();
+        let entry = self.outages.entry(manifest.clone());
+        let outage = entry.or_insert_with(|| Outage::new(now));
+        if is_for_probes {
+            outage.check_by_probes(status, why, now);
+        } else {
+            outage.check_by_jobs(why, now);
+        }
     }
 
     /// Forgets the kinds that have been idle. False if none is left.
     pub(super) fn tidy(&mut self, now: Monotonic) -> bool {
         self.kinds.retain(|_, kind| {
-            kind.open > 0
-                || kind
-                    .used
-                    .max(kind.refused)
-                    .is_some_and(|at| now < at + FORGET_AFTER)
+            let last = kind.used.max(kind.refused);
+            kind.open > 0 || last.is_some_and(|at| now < at + FORGET_AFTER)
         });
-        self.health
+        self.outages
             .retain(|manifest, _| self.kinds.values().any(|kind| kind.manifest == *manifest));
         !self.kinds.is_empty()
     }

@@ -1,7 +1,7 @@
-//! The limit against simulated servers, and the verdicts on failed requests.
+//! The limit against simulated servers, and the pauses of an outage.
 
 use hourhand_admin::samples::name;
-use hourhand_sandbox::Delivery::{self, Answered, Busy, Dropped, TimedOut, TurnedAway, Unsent};
+use hourhand_sandbox::Delivery::{self, Answered, Busy, TimedOut, Unmarked, Unsent};
 
 use super::*;
 
@@ -10,6 +10,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 struct Scene {
     server: Server,
     now: Monotonic,
+    requires_outcome: bool,
+    is_retry: bool,
 }
 
 /// What a backlog met, in seconds.
@@ -26,6 +28,8 @@ impl Scene {
         Self {
             server: Server::default(),
             now: monotonic(),
+            requires_outcome: true,
+            is_retry: false,
         }
     }
 
@@ -50,24 +54,46 @@ impl Scene {
             .map(|(kind, _)| wants.iter().find(|want| want.kind == kind).unwrap().most)
     }
 
-    fn end(&mut self, request: &Request, delivery: Delivery) -> Verdict {
-        let why = (delivery != Answered).then(|| "why".to_owned());
-        self.server.end(
-            request,
-            Some(End {
-                delivery,
-                why,
-                timeout: TIMEOUT,
-                requires_outcome: true,
-            }),
-            self.now,
-        )
+    fn end(&mut self, request: &Request, delivery: Delivery) {
+        let end = End {
+            delivery,
+            why: (delivery != Answered).then(|| "why".to_owned()),
+            timeout: TIMEOUT,
+            requires_outcome: self.requires_outcome,
+            is_retry: self.is_retry,
+        };
+        self.server.end(request, Some(end), self.now);
     }
 
-    fn request(&mut self, record: u64, delivery: Delivery) -> Verdict {
+    fn request(&mut self, delivery: Delivery) {
         self.now += Duration::from_millis(1);
-        let request = self.server.begin(&name("k"), "k", record, self.now);
-        self.end(&request, delivery)
+        let request = self.server.begin(&name("k"), "k", self.now);
+        self.end(&request, delivery);
+    }
+
+    /// How many jobs of the kind `k` may start.
+    fn places(&mut self) -> u32 {
+        self.shares([("k", 0)], Some(9))[0]
+    }
+
+    /// Lets an outage last so many seconds. Returns the seconds at which a job has tried.
+    fn tries_during_outage(&mut self, seconds: u64, job: Delivery, probe: &Probe) -> Vec<u64> {
+        let began = self.now;
+        let mut tries = Vec::new();
+        self.request(job);
+
+        while self.now < began + Duration::from_secs(seconds) {
+            self.now += Duration::from_millis(100);
+            let outage = self.server.outages.get_mut("k").unwrap();
+            if outage.take_due_probe(self.now) {
+                assert!(!outage.probed(probe.clone(), self.now));
+            }
+            if self.places() > 0 {
+                tries.push((self.now - began).as_secs());
+                self.request(job);
+            }
+        }
+        tries
     }
 
     /// Runs jobs on a server with a queue and so many workers. `work` has the seconds of each job.
@@ -92,7 +118,7 @@ impl Scene {
                 );
                 open.insert(
                     (*worker, job),
-                    self.server.begin(&name(kind), kind, job, self.now),
+                    self.server.begin(&name(kind), kind, self.now),
                 );
             }
             let Some(((at, _), request)) = open.pop_first() else {
@@ -166,7 +192,7 @@ fn kinds_share_one_limit_and_long_jobs_leave_a_place() {
         [2, 2, 2]
     );
     assert_eq!(scene.shares([("a", 4), ("b", 0)], Some(10)), [6, 6]);
-    let _open = [1, 2].map(|record| scene.server.begin(&name("a"), "a", record, scene.now));
+    let _open = [1, 2].map(|_| scene.server.begin(&name("a"), "a", scene.now));
     assert_eq!(
         scene.shares([("a", 2), ("b", 0), ("c", 0)], None),
         [0, 0, 0]
@@ -180,62 +206,66 @@ fn kinds_share_one_limit_and_long_jobs_leave_a_place() {
 }
 
 #[test]
-fn in_an_outage_one_job_probes_and_a_full_receiver_gets_a_pause() {
+fn without_a_connection_one_job_tries_and_a_full_receiver_gets_a_pause() {
     let mut scene = Scene::new();
-    assert_eq!(
-        [scene.request(1, Unsent), scene.request(1, Unsent)],
-        [Verdict::Waits; 2]
-    );
+    scene.request(Unsent);
+    scene.request(Unsent);
     assert_eq!(scene.shares([("k", 0), ("other", 0)], Some(9)), [0, 9]);
+
     scene.now += Duration::from_secs(1);
-    assert_eq!(
-        [0, 1].map(|busy| scene.shares([("k", busy)], Some(9))),
-        [[1], [0]]
-    );
-    assert_eq!(scene.request(1, Busy), Verdict::Waits);
-    for (seconds, share) in [(0, 0), (1, 1), (5, 9)] {
+    assert_eq!(scene.places(), 1);
+    assert_eq!(scene.shares([("k", 1)], Some(9)), [0]);
+
+    scene.request(Busy);
+    for (seconds, places) in [(0, 0), (1, 1), (5, 9)] {
         scene.now += Duration::from_secs(seconds);
-        assert_eq!(scene.shares([("k", 0)], Some(9)), [share]);
+        assert_eq!(scene.places(), places);
     }
 }
 
 #[test]
-fn a_job_is_blamed_only_if_others_get_through() {
-    let aside = |seconds| Verdict::StepsAside(Duration::from_secs(seconds));
-    for (delivery, own) in [(TurnedAway, Verdict::NeverLast), (Dropped, Verdict::Counts)] {
-        let mut scene = Scene::new();
-        assert_eq!(
-            [1; 8].map(|record| scene.request(record, delivery)),
-            [1, 2, 4, 8, 16, 32, 60, 60].map(aside)
-        );
-        scene.request(2, Answered);
-        assert_eq!(scene.request(1, delivery), own);
-    }
+fn jobs_wait_for_a_good_probe_and_not_for_an_older_answer() {
     let mut scene = Scene::new();
-    assert_eq!(
-        [1; 5].map(|record| scene.request(record, TimedOut)),
-        [Verdict::Counts; 5]
-    );
-    assert_eq!(scene.shares([("k", 0)], None), [2]);
-    scene.request(2, TimedOut);
-    assert_eq!(scene.shares([("k", 0)], None), [0]);
+    let older = scene.server.begin(&name("k"), "k", scene.now);
+    scene.request(Unmarked(502));
+    scene.end(&older, Answered);
+    assert_eq!(scene.places(), 0);
+    assert_eq!(scene.server.trouble("k"), None);
+
+    let outage = scene.server.outages.get_mut("k").unwrap();
+    assert!(outage.take_due_probe(scene.now));
+    assert!(!outage.take_due_probe(scene.now));
+    assert!(!outage.probed(Probe::Unmarked(Some(502)), scene.now));
+    assert_eq!(outage.reported_cause(), Some("why"));
+    assert!(outage.probed(Probe::Marked, scene.now));
 }
 
 #[test]
-fn a_kind_that_fails_beside_one_that_works_is_no_outage() {
+fn the_answer_to_probes_decides_how_often_a_job_tries() {
+    let tries = |job, probe| Scene::new().tries_during_outage(200, job, &probe);
+
+    let hangs = tries(TimedOut, Probe::Unanswered("no response".to_owned()));
+    assert_eq!(hangs, [0; 0]);
+
+    let behind_a_proxy = tries(Unmarked(502), Probe::Unmarked(Some(502)));
+    assert_eq!(behind_a_proxy.len(), 5, "{behind_a_proxy:?}");
+
+    let own_receiver = tries(Unmarked(500), Probe::Unmarked(Some(401)));
+    assert!(own_receiver.len() >= 900, "{}", own_receiver.len());
+}
+
+#[test]
+fn without_require_outcome_no_probe_is_due_and_retries_show_no_outage() {
     let mut scene = Scene::new();
-    let fail = |scene: &mut Scene, record| {
-        let request = scene.server.begin(&name("bad"), "k", record, scene.now);
-        scene.end(&request, TurnedAway);
-        scene.server.trouble("k").is_some()
-    };
-    assert_eq!([1, 2].map(|record| fail(&mut scene, record)), [false, true]);
-    assert_eq!(
-        scene.server.opens_at(scene.now),
-        Some(scene.now + Duration::from_millis(200))
-    );
-    scene.request(3, Answered);
-    assert_eq!([4, 5, 6].map(|record| fail(&mut scene, record)), [false; 3]);
-    scene.now += Duration::from_secs(10);
-    assert_eq!([7, 8].map(|record| fail(&mut scene, record)), [false, true]);
+    scene.requires_outcome = false;
+    scene.request(TimedOut);
+
+    scene.is_retry = true;
+    scene.request(TimedOut);
+    assert_eq!(scene.places(), 9);
+
+    scene.is_retry = false;
+    scene.request(TimedOut);
+    assert_eq!(scene.places(), 0);
+    assert_eq!(scene.server.outages["k"].next_probe_at(), None);
 }

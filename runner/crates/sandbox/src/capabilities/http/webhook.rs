@@ -7,9 +7,11 @@ use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine as _};
 use bytes::Bytes;
 use hourhand_core::clock;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use http::{HeaderMap, HeaderValue, Request, Response, Uri};
+use http::request::Builder;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use ring::hmac;
+use tokio::runtime::Handle;
 use wasmtime_wasi_http::{Error, RequestOptions};
 
 use super::body::Outgoing;
@@ -38,12 +40,45 @@ pub enum Delivery {
     Busy,
     /// No connection came about.
     Unsent,
-    /// Something has answered in the receiver's place, or the receiver takes no jobs now.
-    TurnedAway,
+    /// The receiver takes no jobs now, and has run nothing.
+    Unavailable,
+    /// An answer with this status lacks the `Hourhand-Outcome` that the manifest requires.
+    Unmarked(u16),
     /// The connection ended without an answer.
     Dropped,
-    /// No answer came in time.
+    /// No answer came within the job's timeout, or within that of a proxy.
     TimedOut,
+}
+
+/// What an answer means: a value of the header `Hourhand-Outcome`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mark {
+    Completed,
+    Retry,
+    Permanent,
+    Snooze,
+    Busy,
+    Unavailable,
+}
+
+impl Mark {
+    pub(crate) fn of(status: StatusCode, headers: &HeaderMap) -> Option<Self> {
+        Some(match headers.get("hourhand-outcome")?.as_bytes() {
+            b"completed" if status.is_success() => Self::Completed,
+            // A framework can fail after the header is set, for example at its commit.
+            b"completed" | b"retry" => Self::Retry,
+            b"permanent" => Self::Permanent,
+            b"snooze" => Self::Snooze,
+            b"busy" => Self::Busy,
+            b"unavailable" => Self::Unavailable,
+            _ => return None,
+        })
+    }
+}
+
+/// 524 is Cloudflare's form of 504.
+pub(crate) fn is_proxy_timeout(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 504 | 524)
 }
 
 /// The URL of a webhook.
@@ -150,6 +185,7 @@ impl WebhookGrant {
         };
         let text = secret
             .0
+            .trim()
             .strip_prefix("whsec_")
             .ok_or_else(|| wrong("a secret without whsec_"))?;
         let key = BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('='));
@@ -157,6 +193,17 @@ impl WebhookGrant {
             key if key.len() < KEY_BYTES_MIN => Err(wrong("a shorter key")),
             key => Ok(key),
         }
+    }
+
+    /// What the requests of jobs and probes have in common.
+    pub(super) fn head(&self, body_bytes: usize) -> Builder {
+        let mut head = Request::post(&self.url.uri)
+            .header(CONTENT_TYPE, "application/json")
+            .header(CONTENT_LENGTH, body_bytes);
+        for (name, value) in &self.headers {
+            head = head.header(name, value.as_bytes());
+        }
+        head
     }
 
     fn signature(&self, id: &str, body: &[u8]) -> Signature {
@@ -231,23 +278,16 @@ impl Post<'_> {
         guest.usage.count_soon();
         host_usage::after_call(guest)?;
 
-        let mut request = Request::post(&self.to.url.uri)
-            .header(CONTENT_TYPE, "application/json")
-            .header(CONTENT_LENGTH, self.body.len())
+        let mut request = self
+            .to
+            .head(self.body.len())
             .header("webhook-id", self.id)
             .extension(self.to.signature(self.id, &self.body));
-        let further = self
-            .to
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()));
-        for (name, value) in further.chain(self.traceparent.map(|value| ("traceparent", value))) {
-            request = request.header(name, value.as_bytes());
+        if let Some(traceparent) = self.traceparent {
+            request = request.header("traceparent", traceparent.as_bytes());
         }
-        let body = Full::new(self.body)
-            .map_err(|never| match never {})
-            .boxed_unsync();
-        let request = request.body(Outgoing::new(body, io))?;
+        let request = request.body(body(self.body, io))?;
+
         let options = RequestOptions {
             connect_timeout: Some(CONNECT_WITHIN),
             first_byte_timeout: Some(self.timeout),
@@ -289,6 +329,11 @@ impl Post<'_> {
         body.leave();
         Ok(Ok(Response::from_parts(head, Received { bytes, cut })))
     }
+}
+
+pub(super) fn body(bytes: Bytes, io: Handle) -> Outgoing {
+    let whole = Full::new(bytes).map_err(|never| match never {});
+    Outgoing::new(whole.boxed_unsync(), io)
 }
 
 async fn read(

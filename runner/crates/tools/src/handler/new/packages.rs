@@ -9,6 +9,9 @@ pub(crate) const DIRECTORY: &str = "vendor/hourhand";
 /// Part of each copy of an SDK.
 pub(super) const LICENSE: File = ("LICENSE", include_str!("../../../templates/LICENSE"));
 
+/// Many projects ignore every directory `build`, and both packages have one.
+const GITIGNORE: File = (".gitignore", "!build/\n");
+
 // The files of each package, by their paths in its directory. `build.rs` lists them.
 const JS: &[File] = &include!(concat!(env!("OUT_DIR"), "/js.rs"));
 const PYTHON: &[File] = &include!(concat!(env!("OUT_DIR"), "/python.rs"));
@@ -20,10 +23,14 @@ pub(crate) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
         Lang::Python => PYTHON,
         Lang::Rust | Lang::Plain | Lang::Sql | Lang::Webhook => &[],
     };
-    let license = (!files.is_empty()).then_some(&LICENSE);
+    let common: &[File] = if files.is_empty() {
+        &[]
+    } else {
+        &[LICENSE, GITIGNORE]
+    };
     files
         .iter()
-        .chain(license)
+        .chain(common)
         .map(|&(path, text)| (format!("{DIRECTORY}/{path}"), text.to_owned()))
 }
 

@@ -1,0 +1,70 @@
+//! Asks whether a webhook's receiver is up, with a request that carries no job.
+//!
+//! The probe is an empty POST, because many routes take no other method, and some maintenance modes stop only POST.
+//! It has no signature, so a receiver rejects it before any work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hourhand_core::clock;
+use wasmtime_wasi_http::Error;
+
+use super::job_requests::JobRequests;
+use super::send;
+use super::webhook::{Mark, is_proxy_timeout};
+use crate::capabilities::outside::Outside;
+use crate::grants::Grants;
+use crate::{HostAccess, JobLog, Module, Sandbox};
+
+/// How long a probe may take.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a probe has met.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Probe {
+    /// An answer with `Hourhand-Outcome`: the receiver is up.
+    Marked,
+    /// Another answer with this status, or a connection that ended without one.
+    Unmarked(Option<u16>),
+    /// No connection, or no answer in time, for this reason.
+    Unanswered(String),
+}
+
+impl Sandbox {
+    /// Sends a probe within a handler's grants. `None` unless the handler is a webhook with `require_outcome`.
+    pub async fn probe(&self, module: &Module, grants: &Arc<Grants>) -> Option<Probe> {
+        let webhook = grants.webhook.as_ref().filter(|it| it.requires_outcome)?;
+        let client = &self.shared.http;
+        let head = webhook.head(0).header("hourhand-probe", "1");
+        let request = head
+            .body(super::webhook::body(Bytes::new(), client.io()))
+            .ok()?;
+
+        let access = HostAccess {
+            grants: Arc::clone(grants),
+            ..HostAccess::default()
+        };
+        let requests = JobRequests::new(
+            Arc::clone(client),
+            Outside::new(access, &self.shared.network),
+            grants.manifest_of(module.name()),
+            clock::monotonic() + PROBE_TIMEOUT,
+            Arc::new(JobLog::new(0)),
+        );
+
+        Some(match send::send(Arc::new(requests), request, None).await {
+            Ok(response) if Mark::of(response.status(), response.headers()).is_some() => {
+                Probe::Marked
+            }
+            Ok(response) if is_proxy_timeout(response.status()) => {
+                Probe::Unanswered("a proxy's timeout has ended the probe".to_owned())
+            }
+            Ok(response) => Probe::Unmarked(Some(response.status().as_u16())),
+            Err(error) if error.is_unsent || matches!(error.code, Error::ConnectionReadTimeout) => {
+                Probe::Unanswered(error.why)
+            }
+            Err(_) => Probe::Unmarked(None),
+        })
+    }
+}

@@ -1,0 +1,103 @@
+"""Rolls back the transactions that a function leaves open, so that no later job continues them."""
+
+import sys
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import cache
+from importlib import import_module
+from typing import Any
+
+from ..client._driver import Driver
+
+Awaited = Callable[[Any], Any]
+"""Returns the value, after waiting for it if it is awaitable."""
+
+_RECORD = "select 1 from hourhand_received where id = {}"
+
+
+class Transactions:
+    """Knows the sessions of SQLAlchemy that the function has used, and the connections that it gave to `first_time`."""
+
+    def __init__(self, is_function_calling: Callable[[], bool]) -> None:
+        self._is_function_calling = is_function_calling
+        self._sessions: dict[object, Any] = {}
+        """By their open transaction."""
+        self._recording_transactions: list[Any] = []
+        self._recording_drivers: list[tuple[Driver, str, bool]] = []
+        if "sqlalchemy.orm" in sys.modules:
+            _follow_sessions()
+
+    def session_began(self, session: Any, transaction: Any) -> None:
+        if transaction.parent is None and self._is_function_calling():
+            module = sys.modules.get("sqlalchemy.ext.asyncio")
+            self._sessions[transaction] = module and module.async_session(session) or session
+
+    def session_ended(self, transaction: object) -> None:
+        self._sessions.pop(transaction, None)
+
+    def recorded(self, driver: Driver, webhook_id: str, is_async: bool) -> None:
+        """Notes that `first_time` has inserted its row."""
+        if transaction := driver.sqlalchemy_transaction():
+            self._recording_transactions.append(transaction)
+        else:
+            self._recording_drivers.append((driver, webhook_id, is_async))
+
+    def has_uncommitted_record(self) -> bool:
+        return any(transaction.is_active for transaction in self._recording_transactions)
+
+    def roll_back(self, awaited: Awaited, has_failed: bool) -> None:
+        for session in list(self._sessions.values()):
+            awaited(session.rollback())
+
+        for transaction in self._recording_transactions:
+            if transaction.is_active:
+                awaited(transaction.rollback())
+
+        for driver, webhook_id, is_async in self._recording_drivers:
+            if has_failed and _is_still_open(driver, webhook_id, is_async, awaited):
+                awaited(driver.roll_back())
+
+
+def _is_still_open(driver: Driver, webhook_id: str, is_async: bool, awaited: Awaited) -> bool:
+    """A pool may have given the connection to other code since. That code's transaction doesn't see the job's row."""
+    if not driver.is_in_transaction():
+        return False
+
+    execute = driver.execute_async if is_async else driver.execute
+    try:
+        rows = awaited(execute(_RECORD, webhook_id, read=_rows))
+        return bool(awaited(rows))
+    except Exception:
+        # PostgreSQL takes no statement in a transaction that has failed.
+        return True
+
+
+def _rows(cursor: Any) -> object:
+    """The rows or their number. An asynchronous cursor returns an awaitable."""
+    return Driver.row_count(cursor) if isinstance(cursor, str) else cursor.fetchall()
+
+
+current_transactions: ContextVar[Transactions] = ContextVar("hourhand.transactions")
+
+
+@cache
+def _follow_sessions() -> None:
+    def began(session: Any, transaction: Any) -> None:
+        if transactions := current_transactions.get(None):
+            transactions.session_began(session, transaction)
+
+    def ended(_: object, transaction: object) -> None:
+        if transactions := current_transactions.get(None):
+            transactions.session_ended(transaction)
+
+    event = import_module("sqlalchemy.event")
+    session_class = import_module("sqlalchemy.orm").Session
+    event.listen(session_class, "after_transaction_create", began)
+    event.listen(session_class, "after_transaction_end", ended)
+
+
+def close_connections_of_thread() -> None:
+    """Only the garbage collector would close those of Django."""
+    if module := sys.modules.get("django.db"):
+        if import_module("django.conf").settings.configured:
+            module.connections.close_all()
