@@ -5,7 +5,7 @@
 #   setup.sh package that, and the tools that build and try the packages for PACKAGE_ARCH
 #   setup.sh tests   what the build needs, and rustfmt, clippy and Redis for make test
 #   setup.sh further that, and the databases, the toolchains and the browser of make test-all
-#   setup.sh peers   that, and the web server of make bench-peers
+#   setup.sh peers   the same, for make bench-peers
 set -eu
 
 need() { # command, what to do

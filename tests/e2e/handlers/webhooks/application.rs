@@ -65,7 +65,7 @@ impl<'a> Application<'a> {
         fs::write(self.file("nginx.conf"), settings).unwrap();
 
         let mut nginx = Command::new("/usr/sbin/nginx");
-        nginx.args(["-e", "stderr", "-c", "nginx.conf", "-p"]);
+        nginx.args(["-c", "nginx.conf", "-p"]);
         nginx.arg(self.here.dir.path());
         self.nginx = Some(self.here.spawned(nginx, |_| {}));
         eventually("nginx listens", LONG, || TcpStream::connect(&front).ok());
