@@ -148,10 +148,10 @@ test("close waits until the server has read the last answer", async () => {
 test("broken JSON is a dead letter, and other bytes arrive", async () => {
   const { send, receiver } = receiverOf((payload) => payload.length);
   const encoded = (text) => ({ payload_base64: Buffer.from(text).toString("base64") });
-  for (const text of ["{id: 7}", '\ufeff{"id": 7}', " [1,"]) {
+  for (const text of ["{id: 7}", '\ufeff{"id": 7}', ' ["a",', "\ufeff[1]"]) {
     assert.match(await send(encoded(text)), /^422 permanent the payload begins like JSON/);
   }
-  for (const bytes of ["plain", "{}\n{}\n", [0x7b, 0xff]]) {
+  for (const bytes of ["plain", "[INFO] started", "{}\n{}\n", [0x7b, 0xff]]) {
     assert.equal(await send(encoded(bytes)), `200 completed ${bytes.length}`);
   }
   receiver.handler("b", { payload: (bytes) => bytes }, (bytes) => bytes.length);
@@ -181,6 +181,23 @@ test("the listener takes a raw body, and names a parser that has consumed it", a
   const send = (path) => shown(fetch(post({}, { url: `http://127.0.0.1:${server.address().port}${path}` })));
   for (const path of ["/", "/raw"]) assert.equal(await send(path), "200 completed 7");
   assert.match(await send("/json"), /^503 unavailable .*before express.json/);
+});
+
+test("the listener takes the wrappers of Fastify, and the raw body of NestJS", async (t) => {
+  const { listener } = receiverOf(() => 7).receiver;
+  const hijack = t.mock.fn();
+  const server = createServer(async (request, response) => {
+    if (request.url === "/fastify") return listener({ raw: request }, { raw: response, hijack });
+    return listener(Object.assign(request, { rawBody: await buffer(request), body: {} }), response);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+
+  for (const path of ["/fastify", "/nest"]) {
+    const url = `http://127.0.0.1:${server.address().port}${path}`;
+    assert.equal(await shown(fetch(post({}, { url }))), "200 completed 7");
+  }
+  assert.equal(hijack.mock.callCount(), 1);
 });
 
 test("a test runs a function without a secret, and mistakes are errors at the start", async () => {

@@ -184,6 +184,14 @@ def test_async_tasks_share_a_loop_and_query_in_the_thread_of_their_job() -> None
     )
 
 
+def test_under_asgi_an_async_task_runs_on_the_servers_loop() -> None:
+    async def view() -> None:
+        loop_id, _ = await sync_to_async(TaskReceiver().run)("app.test_django.locate")
+        assert loop_id == id(asyncio.get_running_loop())
+
+    asyncio.run(view())
+
+
 def test_a_task_closes_old_connections_but_not_that_of_a_test() -> None:
     once.enqueue()
     [job] = outbox_jobs(connection)

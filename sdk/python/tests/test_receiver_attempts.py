@@ -15,7 +15,9 @@ from queue import Queue
 from typing import Any
 
 import httpx
+import peewee
 import pytest
+from playhouse.pool import PooledSqliteDatabase
 from pydantic import BaseModel, ConfigDict, SecretStr
 from signed import SECRET, signed
 from sqlalchemy import create_engine, text
@@ -163,15 +165,51 @@ def test_no_job_commits_what_another_left_in_its_session(jobs: Receiver, post: P
         db.execute(text("insert into credits values (:id)"), {"id": job.id})
         if job.id == "fails":
             raise TimeoutError
-        if job.id == "forgets":
-            job.first_time(db)
-        else:
+        if job.id != "forgets":
             db.commit()
 
     assert post(signed("a", id="fails")).status_code == 500
-    assert outcome(post(signed("a", id="forgets"))).startswith("500 retry expected a commit after first_time")
+    assert post(signed("a", id="forgets")).status_code == 200
     assert post(signed("a", id="sound")).status_code == 200
     assert credits(database) == ["sound"]
+
+
+def test_only_a_wsgi_framework_can_commit_after_the_function(jobs: Receiver, database: Path) -> None:
+    db = scoped_session(sessionmaker(create_engine(f"sqlite:///{database}")))
+
+    @jobs.handler("a")
+    def credit(job: ReceivedJob) -> None:
+        if job.first_time(db):
+            db.execute(text("insert into credits values (:id)"), {"id": job.id})
+
+    answer = asyncio.run(to_asgi(jobs.asgi(), signed("a", id="asgi")))
+    assert outcome(answer).startswith("500 retry expected a commit after first_time")
+
+    headers, body = signed("a", id="wsgi")
+    httpx.Client(transport=httpx.WSGITransport(jobs.wsgi())).post("http://app/", headers=headers, content=body)
+    db.commit()
+    assert credits(database) == ["wsgi"]
+
+
+def test_a_session_that_async_functions_share_is_left_alone(jobs: Receiver, post: Post, database: Path) -> None:
+    db = sessionmaker(create_engine(f"sqlite:///{database}"))()
+
+    @jobs.handler("a")
+    async def _() -> None:
+        db.execute(text("insert into credits values ('of another job')"))
+
+    assert post(signed("a")).status_code == 200
+    db.commit()
+    assert credits(database) == ["of another job"]
+
+
+def test_the_pool_of_peewee_gets_its_connections_back(jobs: Receiver, database: Path) -> None:
+    pool = PooledSqliteDatabase(database, max_connections=1, check_same_thread=False)
+    model = type("Credits", (peewee.Model,), {"Meta": type("Meta", (), {"database": pool})})
+    jobs.handler("a")(lambda: model.select().count())
+
+    app = jobs.asgi()
+    assert [outcome(asyncio.run(to_asgi(app, signed("a")))) for _ in range(2)] == ["200 completed 0"] * 2
 
 
 def test_a_connection_that_other_code_has_taken_is_not_rolled_back(jobs: Receiver, post: Post, database: Path) -> None:

@@ -2,7 +2,6 @@
 
 pub(crate) mod databases;
 pub(crate) mod leases;
-pub(crate) mod probes;
 pub(crate) mod pruner;
 pub(crate) mod reloads;
 pub(crate) mod rescuer;

@@ -49,7 +49,6 @@ use super::shared::run_counts::report_runs;
 use super::shared::served::Served;
 use super::shared::shutdown::Shutdown;
 use super::upkeep::databases::keep_databases;
-use super::upkeep::probes::probe_origins;
 use super::upkeep::pruner::prune;
 use super::upkeep::reloads::record_reloads;
 use super::upkeep::rescuer::Rescuer;
@@ -247,7 +246,6 @@ impl Core {
             .run(),
         );
         serving.spawn(prune(link(), in_flight(), shutdown(), monitored("prune")));
-        serving.spawn(probe_origins(self.executor.sandbox.clone(), next_due()));
         let (served, store) = (self.executor.served.clone(), self.link.store.clone());
         serving.spawn(super::steps::sweep::sweep(link(), served.clone()));
         serving.spawn(keep_databases(

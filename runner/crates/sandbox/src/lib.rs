@@ -38,7 +38,7 @@ pub use attempt::run::{GuestJob, RunReport};
 pub use attempt::stop::{Stop, StopSignal};
 pub use attempt::webhook::retry_after_ms;
 pub use capabilities::HOST_CALLS_MAX;
-pub use capabilities::http::probe::{PROBE_TIMEOUT, Probe};
+pub use capabilities::http::probe::Probe;
 pub use capabilities::http::webhook::Delivery;
 pub use capabilities::http::{HttpConnections, NoProxy, OwnClient, Proxy, Resolver};
 pub use capabilities::jobs::{RunId, enqueued_again};

@@ -12,6 +12,8 @@ import { MESSAGE_LENGTH_MAX } from "../handler.js";
 /** A payload of 1 MiB in base64, and the rest of its job. */
 const BODY_BYTES_MAX = 2 * MIB;
 const AGE_S_MAX = 300;
+/** A bracket alone may also begin a log or an INI file. `\s` matches a byte order mark. */
+const BEGINS_LIKE_JSON = /^\s*(\{|\[\s*["'{])|^\uFEFF\[/;
 
 /** @type {(outcome: string, status: number, body: string | Uint8Array, afterMs?: number) => Answer} */
 export function answer(outcome, status, body, afterMs) {
@@ -47,7 +49,7 @@ export function refuseBrokenJson(payload) {
 
   const text = Buffer.from(payload).toString();
   const lines = text.split("\n").filter((line) => line.trim());
-  if (!/^\s*[[{]/.test(text) || lines.every(isJson)) return;
+  if (!BEGINS_LIKE_JSON.test(text) || lines.every(isJson)) return;
   throw new Decode("the payload begins like JSON, but is not JSON: correct it, or read it with the setting payload");
 }
 

@@ -133,11 +133,13 @@ def _call(task: Any, args: list[Any], kwargs: dict[str, Any]) -> object:
         return task.call(*args, **kwargs)
 
     # `task.call` would make an event loop and close it, although a shared client needs it again for the next task.
-    # asgiref takes this loop instead, and still runs the task's queries in this thread.
+    # asgiref takes an ASGI server's loop or this one instead, and still runs the task's queries in this thread.
     attempt = current_attempt.get()
     state = vars(SyncToAsync.threadlocal)
     earlier = dict(state)
-    state.update(main_event_loop=attempt.loop(), main_event_loop_pid=os.getpid())
+    server_loop = state.get("main_event_loop")
+    if not (server_loop and server_loop.is_running()):
+        state.update(main_event_loop=attempt.loop(), main_event_loop_pid=os.getpid())
     try:
         return async_to_sync(attempt.follow)(task.acall(*args, **kwargs))
     finally:

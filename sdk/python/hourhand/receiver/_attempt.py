@@ -34,6 +34,7 @@ class Attempt:
         self.answer: Future[Answer] = Future()
         self.has_ended = threading.Event()
         self.is_overdue = False
+        self.has_passed_hard_limit = False
         self.is_stuck = False
         """It has passed the hard limit, and only the end of the process can end it."""
         self._loop = loop
@@ -41,7 +42,6 @@ class Attempt:
         self._thread_id = 0
         self._task: asyncio.Task[Any] | None = None
         self._loop_thread_id = 0
-        self._is_cancelled = False
 
     def call(self, handler: Handler, payload: bytes) -> object:
         self._thread_id = threading.get_ident()
@@ -62,10 +62,10 @@ class Attempt:
         with _loop_lock:
             return self._loop or _shared_loop(os.getpid())
 
-    def is_caller(self) -> bool:
-        """Whether the function itself is calling, and not a thread or task that may outlive it."""
-        if self._task and threading.get_ident() == self._loop_thread_id:
-            return asyncio.current_task() is self._task
+    def owns_session(self, is_async: bool) -> bool:
+        """Whether a session that begins now is the function's alone. Other threads and tasks may serve other jobs."""
+        if is_async:
+            return self._task is not None and asyncio.current_task() is self._task
         return threading.get_ident() == self._thread_id
 
     def give_answer(self, answer: Answer) -> None:
@@ -84,6 +84,7 @@ class Attempt:
 
         if hard_limit_s is None or self.has_ended.wait(self._began + hard_limit_s - time.monotonic()):
             return
+        self.has_passed_hard_limit = True
         limit = f"the hard limit of {hard_limit_s:g} s"
         self._log_stack(limit)
 
@@ -96,7 +97,6 @@ class Attempt:
     def _cancel(self) -> bool:
         if (task := self._task) is None:
             return False
-        self._is_cancelled = True
         task.get_loop().call_soon_threadsafe(task.cancel)
         return True
 
@@ -107,7 +107,7 @@ class Attempt:
         try:
             return await awaitable
         except asyncio.CancelledError:
-            if self._is_cancelled:
+            if self.has_passed_hard_limit:
                 raise Retry("the function has passed the hard limit, and was cancelled") from None
             raise
         except (KeyboardInterrupt, SystemExit) as error:

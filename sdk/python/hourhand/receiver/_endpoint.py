@@ -30,6 +30,7 @@ class Endpoint:
     uses_request_thread: bool
     """Otherwise each attempt gets a new thread, so that it inherits no thread-local connection."""
     needs_restart: threading.Event = field(default_factory=threading.Event)
+    _thread_state: threading.local = field(default_factory=threading.local)
 
     def answer(self, method: str, header: Header, read: Callable[[int], bytes], loop: Loop = None) -> Answer:
         if is_health_check(method, header):
@@ -60,7 +61,8 @@ class Endpoint:
             return
 
         attempt.watch(self.hard_limit_s)
-        if attempt.is_stuck:
+        if attempt.has_passed_hard_limit:
+            # Even a cancelled function may leave a thread that hangs, as with `asyncio.to_thread`.
             self.needs_restart.set()
             return
 
@@ -78,25 +80,36 @@ class Endpoint:
         return True
 
     def _run(self, attempt: Attempt, payload: bytes) -> None:
-        transactions = Transactions(attempt.is_caller)
+        transactions = Transactions(attempt.owns_session)
         token = current_transactions.set(transactions)
         answer = Answer("retry", 500, "the receiver was interrupted")
         try:
+            if earlier := vars(self._thread_state).pop("transactions", None):
+                earlier.roll_back(attempt.awaited, has_failed=False)
+
             answer = self._call(attempt, payload, transactions)
-            transactions.roll_back(attempt.awaited, has_failed=answer.outcome != "completed")
-            if not self.uses_request_thread:
-                close_connections_of_thread()
+            self._clean_up(attempt, transactions, has_failed=answer.outcome != "completed")
         except Exception:
             log.exception("cannot close the transactions of job %s", attempt.job.id)
         finally:
             current_transactions.reset(token)
             self.slots.release(attempt, answer)
 
+    def _clean_up(self, attempt: Attempt, transactions: Transactions, has_failed: bool) -> None:
+        if self.uses_request_thread and not has_failed:
+            # The framework may still commit at the end of the request. The thread's next job rolls back the rest.
+            self._thread_state.transactions = transactions
+            return
+
+        transactions.roll_back(attempt.awaited, has_failed)
+        if not self.uses_request_thread:
+            close_connections_of_thread()
+
     def _call(self, attempt: Attempt, payload: bytes, transactions: Transactions) -> Answer:
         job = attempt.job
         try:
             result = attempt.call(self.find(job.kind), payload)
-            if transactions.has_uncommitted_record():
+            if transactions.has_uncommitted_record() and not self.uses_request_thread:
                 raise Retry("expected a commit after first_time, got a return with an open transaction")
             return completion(job, result)
         except UnknownKind as error:

@@ -1,5 +1,6 @@
 """Rolls back the transactions that a function leaves open, so that no later job continues them."""
 
+import logging
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -18,9 +19,9 @@ _RECORD = "select 1 from hourhand_received where id = {}"
 class Transactions:
     """Knows the sessions of SQLAlchemy that the function has used, and the connections that it gave to `first_time`."""
 
-    def __init__(self, is_function_calling: Callable[[], bool]) -> None:
-        self._is_function_calling = is_function_calling
-        self._sessions: dict[object, Any] = {}
+    def __init__(self, owns_session: Callable[[bool], bool]) -> None:
+        self._owns_session = owns_session
+        self._sessions: dict[Any, Any] = {}
         """By their open transaction."""
         self._recording_transactions: list[Any] = []
         self._recording_drivers: list[tuple[Driver, str, bool]] = []
@@ -28,9 +29,10 @@ class Transactions:
             _follow_sessions()
 
     def session_began(self, session: Any, transaction: Any) -> None:
-        if transaction.parent is None and self._is_function_calling():
-            module = sys.modules.get("sqlalchemy.ext.asyncio")
-            self._sessions[transaction] = module and module.async_session(session) or session
+        module = sys.modules.get("sqlalchemy.ext.asyncio")
+        async_session = module and module.async_session(session)
+        if transaction.parent is None and self._owns_session(async_session is not None):
+            self._sessions[transaction] = async_session or session
 
     def session_ended(self, transaction: object) -> None:
         self._sessions.pop(transaction, None)
@@ -46,7 +48,11 @@ class Transactions:
         return any(transaction.is_active for transaction in self._recording_transactions)
 
     def roll_back(self, awaited: Awaited, has_failed: bool) -> None:
-        for session in list(self._sessions.values()):
+        for transaction, session in list(self._sessions.items()):
+            if transaction.session.get_transaction() is not transaction:
+                continue
+            if not has_failed and (session.new or session.dirty or session.deleted):
+                logging.getLogger("hourhand.receiver").warning("a function has returned without committing its changes")
             awaited(session.rollback())
 
         for transaction in self._recording_transactions:
@@ -97,7 +103,20 @@ def _follow_sessions() -> None:
 
 
 def close_connections_of_thread() -> None:
-    """Only the garbage collector would close those of Django."""
-    if module := sys.modules.get("django.db"):
-        if import_module("django.conf").settings.configured:
-            module.connections.close_all()
+    """The end of a thread neither closes Django's connections, nor returns peewee's to their pool."""
+    django_db = sys.modules.get("django.db")
+    if django_db and import_module("django.conf").settings.configured:
+        django_db.connections.close_all()
+
+    if peewee := sys.modules.get("peewee"):
+        for database in _databases_of(peewee.Model):
+            # A proxy has no method before it is initialized.
+            if hasattr(database, "is_closed") and not database.is_closed():
+                database.close()
+
+
+def _databases_of(model: Any) -> set[Any]:
+    databases: set[Any] = set()
+    for child in model.__subclasses__():
+        databases |= {child._meta.database, *_databases_of(child)}
+    return databases

@@ -131,7 +131,7 @@ fn check(front: Front, beside: Beside, language: Language, on: StoreKind) {
             application.stop();
         }
         if beside == Beside::HealthyJobs {
-            let healthy = |n| json!({"kind": "succeeds", "queue": "healthy", "delay": format!("{}ms", n * 200)});
+            let healthy = |n| json!({"kind": "succeeds", "queue": "healthy", "max_attempts": 2, "delay": format!("{}ms", n * 200)});
             enqueue(&here, (0..HEALTHY_JOBS_EACH).map(healthy));
         }
         here.ok(&["enqueue", function, "--id", function, "--max-attempts=2"]);
@@ -165,7 +165,7 @@ fn check(front: Front, beside: Beside, language: Language, on: StoreKind) {
         assert!(job["error"].to_string().contains(expected.error), "{job:#}");
     }
 
-    // They have one attempt each.
+    // One of them may lose an attempt beside the function that kills, but not a second.
     if beside == Beside::HealthyJobs {
         application.supervise();
         here.counts("healthy", "all have completed", LONG, |queue| {

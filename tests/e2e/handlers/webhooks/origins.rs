@@ -13,7 +13,7 @@ use super::*;
 on_both_stores! {
     jobs_wait_for_an_application_that_is_down_and_use_no_attempt
     the_places_of_an_origin_go_by_priority_and_then_by_turns
-    a_job_that_may_have_run_has_started_and_stays_a_suspect_on_another_runner
+    a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failure
 }
 
 pub(super) fn marked(status: u16, outcome: &str) -> Reply {
@@ -285,7 +285,7 @@ fn an_answer_without_the_mark_is_free_until_a_probe_is_good() {
     assert_eq!(here.job_in("unasked", "completed", LONG)["warnings"], 1);
 }
 
-fn a_job_that_may_have_run_has_started_and_stays_a_suspect_on_another_runner(on: StoreKind) {
+fn a_job_that_may_have_run_has_started_and_another_runner_counts_its_next_failure(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let is_up = Arc::new(AtomicBool::new(false));
@@ -302,7 +302,11 @@ fn a_job_that_may_have_run_has_started_and_stays_a_suspect_on_another_runner(on:
 
     let enqueue = |id| here.json(&["enqueue", "hook", "--id", id, "--id-until=started"]);
     let mut runner = here.runner(&[]);
-    for (id, note) in [("502", "may have run: "), ("503", "waits for a probe: ")] {
+    for (id, note) in [
+        ("500", "may have run: "),
+        ("502", "may have run: "),
+        ("404", "status 404"),
+    ] {
         enqueue(id);
         shows(&here, id, &[note]);
     }
@@ -311,15 +315,15 @@ fn a_job_that_may_have_run_has_started_and_stays_a_suspect_on_another_runner(on:
     let requests = || {
         web.seen()
             .iter()
-            .filter(|seen| id_of(seen) == "503")
+            .filter(|seen| id_of(seen) == "502")
             .count()
     };
     let requests_before = requests();
-    assert!(enqueue("502").to_string().contains("created"));
-    assert!(enqueue("503").to_string().contains("kept"));
+    assert!(enqueue("500").to_string().contains("created"));
+    assert!(enqueue("404").to_string().contains("kept"));
 
     is_up.store(true, SeqCst);
     let _other = here.runner(&[]);
-    assert_eq!(here.job_in("503", "dead", LONG)["attempt"], 1);
+    assert_eq!(here.job_in("502", "dead", LONG)["attempt"], 1);
     assert_eq!(requests(), requests_before + 1);
 }

@@ -42,7 +42,7 @@ const REQUEST_MARK: &str = " key:";
 
 /// The start of the note of a completion whose log has warnings. Their number follows.
 pub const WARNINGS_NOTE: &str = "warnings in its log: ";
-/// The start of the note of a snooze after a webhook's request that may have started the function.
+/// The start of the note of a snooze, or of an error, after a webhook's request that may have started the function.
 pub const MAY_HAVE_RUN_NOTE: &str = "may have run: ";
 /// Explains [`JobView::may_have_worked`].
 pub const MAY_HAVE_WORKED: &str = "its runner was lost during an attempt, which may have done its work. If it has written with the \

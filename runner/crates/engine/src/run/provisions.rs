@@ -52,7 +52,10 @@ impl<'a> Provisions<'a> {
             let history = Box::pin(webhook_key::history_of(executor, job)).await?;
             let key = Box::pin(webhook_key::of(executor, job, &history)).await?;
             guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
-            webhook = Box::pin(WebhookRun::begin(executor, job, route, &history)).await;
+            webhook = tokio::select! {
+                run = Box::pin(WebhookRun::begin(executor, job, route, &history)) => run,
+                _ = job.stop.stopped() => return None,
+            };
         }
         let may_have_run = job.attempt > 1 || job.crashes > 0;
         let sql = match handler.grants.sql.is_empty() {
@@ -90,7 +93,7 @@ impl<'a> Provisions<'a> {
             recorder,
         };
         let waits_for_database = sql.is_some() && access.sql.is_none();
-        let waits_for_application = webhook.as_ref().is_some_and(|run| !run.may_send());
+        let waits_for_application = webhook.as_ref().is_some_and(|run| run.is_held());
         if waits_for_database || waits_for_application {
             return RunReport::before_start(RunEnd::Released(String::new()));
         }

@@ -1,23 +1,21 @@
-//! The run of a webhook: it counts the request at its origin, probes before a suspect, and applies the rule for attempts.
+//! The run of a webhook: it counts the request at its origin, probes where needed, and applies the rule for attempts.
 
 use std::time::Duration;
 
-use hourhand_core::clock::Monotonic;
+use hourhand_core::job::hidden::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::{HistoryEvent, RunEnd};
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::Route;
 use hourhand_sandbox::grants::Origin;
 use hourhand_sandbox::{Delivery, Probe, RunReport};
+use tokio::task::JoinSet;
 
 use super::executor::Executor;
 use super::guest_job::limits;
 use super::provisions::Finished;
-use super::webhook_rule::{AWAITS_PROBE_NOTE, Ended, FreeFailures, Verdict};
+use super::webhook_rule::{EarlierFailures, Verdict, verdict};
 use crate::shared::active_job::ActiveJob;
 use crate::shared::origins::{End, Origins, Request, origin_of};
-
-/// The longest snooze of a suspect that waits for its turn.
-const TURN_SNOOZE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct WebhookRun<'a> {
     origins: &'a Origins,
@@ -26,17 +24,12 @@ pub(super) struct WebhookRun<'a> {
     request: Option<Request>,
     /// A candidate with another [`way`] must fail if it doesn't get through, or its canary would never be aborted.
     has_other_way: bool,
-    failures: FreeFailures,
-    turn: Option<Monotonic>,
-    check: Check,
-}
-
-/// What happened before the request.
-enum Check {
-    NotNeeded,
-    /// Another suspect is running. If one of them ends the receiver's process, the other must not lose an attempt.
-    NoTurn,
-    Probed(Probe),
+    earlier: EarlierFailures,
+    is_confirmed: bool,
+    /// Why the job is not sent, if its probe has failed.
+    held_by: Option<String>,
+    /// Holds the origin's turn until its time is over, or until this is dropped.
+    _turn: JoinSet<()>,
 }
 
 impl<'a> WebhookRun<'a> {
@@ -52,54 +45,61 @@ impl<'a> WebhookRun<'a> {
         } = route;
         let origins = &executor.served.origins;
         let origin = origin_of(stable)?;
+        let has_other_way = stable.version != handler.version && way(stable) != way(handler);
+        let earlier = EarlierFailures::of(history);
+
+        let mut turn = JoinSet::new();
+        if let Some(time) = earlier.turn {
+            let permit = origins.turn(origin).lock_owned().await;
+            turn.spawn(async move {
+                tokio::time::sleep(time).await;
+                drop(permit);
+            });
+        }
+
+        let request = origins.begin(origin, &job.job.kind, &stable.name);
+        let needs_probe = (request.needs_probe || earlier.turn.is_some()) && !has_other_way;
         let mut run = Box::new(Self {
             origins,
             origin: origin.clone(),
-            request: Some(origins.begin(origin, &job.job.kind, &stable.name)),
-            has_other_way: stable.version != handler.version && way(stable) != way(handler),
-            failures: FreeFailures::of(history),
-            turn: None,
-            check: Check::NotNeeded,
+            request: Some(request),
+            has_other_way,
+            earlier,
+            is_confirmed: false,
+            held_by: None,
+            _turn: turn,
         });
 
-        if run.failures.is_suspect && !run.has_other_way {
-            run.turn = origins.take_turn(origin);
-            run.check = match run.turn {
-                Some(_) => probe(executor, job, handler).await,
-                None => Check::NoTurn,
-            };
+        if needs_probe
+            && let Some(probe) = executor
+                .sandbox
+                .probe(&handler.module, &handler.grants)
+                .await
+        {
+            run.is_confirmed = probe == Probe::Good && earlier.turn.is_some();
+            run.held_by = origins.probed(origin, &stable.name, probe);
         }
         Some(run)
     }
 
-    pub(super) fn may_send(&self) -> bool {
-        !matches!(
-            self.check,
-            Check::NoTurn | Check::Probed(Probe::Unanswered(_))
-        )
+    pub(super) fn is_held(&self) -> bool {
+        self.held_by.is_some()
     }
 
     pub(super) fn finish(
         &mut self,
         job: &ActiveJob,
         handler: &Handler,
-        report: RunReport,
+        mut report: RunReport,
     ) -> Finished {
-        let (delivery, why) = match (&self.check, &report.end) {
-            (Check::NoTurn, _) => {
-                let note = format!("{AWAITS_PROBE_NOTE}another job without an answer runs first");
-                let time = self.failures.next_snooze().min(TURN_SNOOZE_MAX);
-                return snoozed(report, time, note);
-            }
-            (Check::Probed(Probe::Unanswered(why)), _) => {
-                (Some(Delivery::Unsent), Some(why.clone()))
-            }
-            (_, RunEnd::Completed(_)) => (report.delivery, None),
-            (_, RunEnd::Snoozed(_)) => (report.delivery, Some(String::new())),
-            (_, RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. }) => {
+        let (delivery, why) = match &report.end {
+            _ if self.is_held() => (Some(Delivery::Unsent), self.held_by.take()),
+            RunEnd::Completed(_) => (report.delivery, None),
+            RunEnd::Snoozed(_) => (report.delivery, Some(String::new())),
+            RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. } => {
                 (report.delivery, Some(message.clone()))
             }
-            (_, RunEnd::Released(_) | RunEnd::NoRoom(_) | RunEnd::Cancelled) => (None, None),
+            RunEnd::Released(_) | RunEnd::NoRoom(_) | RunEnd::Cancelled => (None, None),
         };
         let (Some(delivery), Some(to)) = (delivery, &handler.grants.webhook) else {
             return Finished::Now(report);
@@ -121,48 +121,37 @@ impl<'a> WebhookRun<'a> {
             timeout: Duration::from_millis(limits(job, handler).timeout_ms),
             requires_outcome: to.requires_outcome,
             is_retry: job.attempt > 1,
+            often_failed_job: self.earlier.are_many().then(|| job.job.id.clone()),
         };
-        let lone_refusals = self.origins.end(&self.origin, &request, Some(end));
+        let may_block_others = self.origins.end(&self.origin, &request, Some(end));
 
-        let ended = Ended {
-            delivery,
-            requires_outcome: to.requires_outcome,
-            follows_good_probe: matches!(self.check, Check::Probed(Probe::Marked)),
-            lone_refusals,
-        };
         let why = why.unwrap_or_default();
-        match ended.verdict() {
+        match verdict(delivery, self.is_confirmed) {
             Verdict::Counts => Finished::Now(report),
-            Verdict::KeepsPlace => Finished::Unstarted(RunReport {
-                end: RunEnd::Released(why),
-                ..report
-            }),
-            Verdict::Snoozes(note) => {
-                job.log.note(&why);
-                snoozed(report, self.failures.next_snooze(), format!("{note}{why}"))
+            Verdict::KeepsPlace if !may_block_others => {
+                report.end = RunEnd::Released(why);
+                Finished::Unstarted(report)
+            }
+            Verdict::KeepsPlace | Verdict::StepsAside => self.snoozed(job, report, why),
+            Verdict::MayHaveRun => self.snoozed(job, report, format!("{MAY_HAVE_RUN_NOTE}{why}")),
+            Verdict::MayHaveRunAgain => {
+                if let RunEnd::Failed { message, .. } = &mut report.end {
+                    message.insert_str(0, MAY_HAVE_RUN_NOTE);
+                }
+                Finished::Now(report)
             }
         }
     }
-}
 
-async fn probe(executor: &Executor, job: &ActiveJob, handler: &Handler) -> Check {
-    tokio::select! {
-        probe = executor.sandbox.probe(&handler.module, &handler.grants) => {
-            probe.map_or(Check::NotNeeded, Check::Probed)
-        }
-        // The sandbox sends nothing for a job that is stopped.
-        _ = job.stop.stopped() => Check::NotNeeded,
+    fn snoozed(&self, job: &ActiveJob, mut report: RunReport, note: String) -> Finished {
+        job.log.note(&note);
+
+        // Jitter spreads the jobs that have failed together.
+        let share = 1.0 - crate::random_unit() / 2.0;
+        let time = self.earlier.next_snooze().mul_f64(share);
+        report.end = RunEnd::Snoozed(time.as_millis() as u64);
+        Finished::Waits(report, note)
     }
-}
-
-/// Jitter spreads the jobs that have failed together.
-fn snoozed(report: RunReport, time: Duration, note: String) -> Finished {
-    let time = time.mul_f64(1.0 - crate::random_unit() / 2.0);
-    let report = RunReport {
-        end: RunEnd::Snoozed(time.as_millis() as u64),
-        ..report
-    };
-    Finished::Waits(report, note)
 }
 
 /// The settings that decide whether a request gets through.
@@ -181,9 +170,6 @@ impl Drop for WebhookRun<'_> {
     fn drop(&mut self) {
         if let Some(request) = &self.request {
             self.origins.end(&self.origin, request, None);
-        }
-        if let Some(turn) = self.turn {
-            self.origins.end_turn(&self.origin, turn);
         }
     }
 }

@@ -2,6 +2,7 @@
 //! the store, where they use no attempt, slot or timeout.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_admin::fleet::database_wait::{DatabaseState as State, MESSAGE_BYTES_MAX};
@@ -14,9 +15,7 @@ use hourhand_sandbox::Probe;
 use hourhand_sandbox::grants::Origin;
 use hourhand_store::LaneClaim;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
-use self::outage::Outage;
 pub(crate) use self::server::{End, Request};
 use self::server::{Server, Want};
 use super::in_flight::{InFlight, Room};
@@ -30,15 +29,9 @@ mod tests;
 
 /// How long a server counts as busy after a claim got no place. A claimer that waits looks once a second.
 const BUSY_FOR: Duration = Duration::from_secs(3);
-/// A long job keeps the other suspects waiting for at most this time.
-const TURN_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
-pub(crate) struct Origins {
-    servers: Mutex<HashMap<Origin, Server>>,
-    /// Notified when a request fails, because a probe may be due then.
-    pub(crate) failed: Notify,
-}
+pub(crate) struct Origins(Mutex<HashMap<Origin, Server>>);
 
 /// What one claim may take of the kinds that are webhooks.
 #[derive(Default)]
@@ -134,7 +127,7 @@ impl Served {
 
 impl Origins {
     fn with<T>(&self, origin: &Origin, act: impl FnOnce(&mut Server) -> T) -> T {
-        act(self.servers.lock().entry(origin.clone()).or_default())
+        act(self.0.lock().entry(origin.clone()).or_default())
     }
 
     /// Counts a request, until [`Self::end`].
@@ -142,66 +135,31 @@ impl Origins {
         self.with(origin, |server| server.begin(kind, manifest, monotonic()))
     }
 
-    /// Closes a request. Returns how often in a row the receiver was busy although it had no request of this runner.
-    pub(crate) fn end(&self, origin: &Origin, request: &Request, end: Option<End>) -> u32 {
+    /// Closes a request. Returns whether its job was refused so often that it may block the other jobs.
+    pub(crate) fn end(&self, origin: &Origin, request: &Request, end: Option<End>) -> bool {
         self.with_log(origin, &request.manifest, |server| {
-            server.end(request, end, monotonic());
-            if server.outages.contains_key(&request.manifest) {
-                self.failed.notify_one();
-            }
-            server.lone_refusals
+            server.end(request, end, monotonic())
         })
     }
 
-    /// Lets one suspect run at a time. Returns the end of its turn, or `None` if another one has the turn.
-    pub(crate) fn take_turn(&self, origin: &Origin) -> Option<Monotonic> {
-        let now = monotonic();
-        self.with(origin, |server| {
-            let is_free = server.turn_until.is_none_or(|until| until <= now);
-            is_free.then(|| *server.turn_until.insert(now + TURN_MAX))
-        })
+    /// The lock by which jobs that may have crashed the receiver take turns.
+    pub(crate) fn turn(&self, origin: &Origin) -> Arc<tokio::sync::Mutex<()>> {
+        self.with(origin, |server| Arc::clone(&server.turn))
     }
 
-    pub(crate) fn end_turn(&self, origin: &Origin, turn: Monotonic) {
-        self.with(origin, |server| {
-            server.turn_until.take_if(|until| *until == turn);
-        });
-    }
-
-    /// The origins and manifests to probe now.
-    pub(crate) fn take_due_probes(&self, now: Monotonic) -> Vec<(Origin, String)> {
-        let mut due = Vec::new();
-        for (origin, server) in &mut *self.servers.lock() {
-            for (manifest, outage) in &mut server.outages {
-                if outage.take_due_probe(now) {
-                    due.push((origin.clone(), manifest.clone()));
-                }
-            }
-        }
-        due
-    }
-
-    pub(crate) fn next_probe_at(&self) -> Option<Monotonic> {
-        let servers = self.servers.lock();
-        let outages = servers.values().flat_map(|server| server.outages.values());
-        outages.filter_map(Outage::next_probe_at).min()
-    }
-
-    pub(crate) fn probed(&self, origin: &Origin, manifest: &str, probe: Probe) {
+    /// Returns why the job of this probe must not be sent, if so.
+    pub(crate) fn probed(&self, origin: &Origin, manifest: &str, probe: Probe) -> Option<String> {
         self.with_log(origin, manifest, |server| {
-            let outage = server.outages.get_mut(manifest);
-            if outage.is_some_and(|outage| outage.probed(probe, monotonic())) {
-                server.outages.remove(manifest);
-            }
-        });
+            server.probed(manifest, probe, monotonic())
+        })
     }
 
     /// Like [`Self::with`], and logs the beginning and the end of an outage.
     fn with_log<T>(&self, origin: &Origin, handler: &str, act: impl FnOnce(&mut Server) -> T) -> T {
         self.with(origin, |server| {
-            let was_down = server.trouble(handler).is_some();
+            let was_down = server.outage_cause(handler).is_some();
             let result = act(server);
-            match server.trouble(handler) {
+            match server.outage_cause(handler) {
                 Some(why) if !was_down => {
                     tracing::warn!(%origin, handler, why, "application unavailable: its jobs wait")
                 }
@@ -214,7 +172,7 @@ impl Origins {
 
     /// The servers that kinds wait for. Also forgets those that are idle.
     pub(crate) fn waits(&self, snapshot: &Snapshot, now: Monotonic) -> Vec<OriginWait> {
-        let (mut servers, mut waits) = (self.servers.lock(), BTreeMap::new());
+        let (mut servers, mut waits) = (self.0.lock(), BTreeMap::new());
         servers.retain(|_, server| server.tidy(now));
         for (origin, server) in &*servers {
             let busy = format!("it takes no more requests now, with {} open", server.open());
@@ -225,7 +183,8 @@ impl Origins {
                 else {
                     continue;
                 };
-                let (state, why) = match server.trouble(&handler.name) {
+                let (state, why) = match server.outage_cause(&handler.name).or(kind.stuck_job(now))
+                {
                     Some(why) => (State::Unavailable, why),
                     None if kind.refused.is_some_and(|at| now < at + BUSY_FOR) => {
                         (State::Busy, &*busy)

@@ -6,7 +6,8 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hourhand_core::clock;
 use hourhand_util::units::rfc3339;
-use http::header::{CONTENT_TYPE, DATE, RETRY_AFTER};
+use http::header::{CONTENT_TYPE, DATE, RETRY_AFTER, SERVER};
+use http::response::Parts;
 use http::{HeaderMap, HeaderName, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -21,6 +22,8 @@ use crate::{GuestJob, Limits, sha256_of};
 const SHOWN_BYTES: usize = 500;
 /// How much longer than the backoff `Retry-After` can make a job wait, in milliseconds. The SDK has the same bound.
 const BEYOND_BACKOFF_MS_MAX: u64 = 2 * 3_600_000;
+/// A maintenance page or a rate limit answers within this time.
+const AT_ONCE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits) -> Called {
     let retry = |message, after_ms| Ok(Err(Failure::Retry(Retry { message, after_ms })));
@@ -50,6 +53,7 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
         body: body(job).into(),
         timeout,
     };
+    let sent = clock::monotonic();
     let (head, answer) = match post.send(guest, limits.output_bytes).await? {
         Ok(response) => response.into_parts(),
         Err(why) => return retry(format!("POST {}: {why}", to.url), None),
@@ -62,7 +66,7 @@ pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits)
         None if is_foreign => Mark::Retry,
         None => meaning_of(status),
     };
-    guest.capabilities.http.delivery = delivery_of(status, mark, to.requires_outcome);
+    guest.capabilities.http.delivery = delivery_of(&head, to.requires_outcome, sent.elapsed());
 
     if meaning == Mark::Completed {
         if mark.is_none() && is_page(&head.headers, &answer.bytes) {
@@ -122,16 +126,24 @@ fn meaning_of(status: StatusCode) -> Mark {
 }
 
 /// `None` for a proxy's size limit: it concerns this job, and shows nothing about the application.
-fn delivery_of(status: StatusCode, mark: Option<Mark>, requires_outcome: bool) -> Option<Delivery> {
-    Some(match (mark, status.as_u16()) {
+fn delivery_of(head: &Parts, requires_outcome: bool, took: Duration) -> Option<Delivery> {
+    let status = head.status;
+    // Some proxies send 503 in place of 502 or 504: Envoy for a lost connection, and Heroku at its timeout.
+    let server = head.headers.get(SERVER);
+    let is_envoy = server.is_some_and(|name| name.as_bytes().ends_with(b"envoy"));
+    let may_be_from_upstream = is_envoy || took > AT_ONCE;
+
+    Some(match (Mark::of(status, &head.headers), status.as_u16()) {
         (Some(Mark::Busy), _) => Delivery::Busy,
-        (Some(Mark::Unavailable), _) => Delivery::Unavailable,
+        (Some(Mark::Unavailable), _) => Delivery::TurnedAway,
         (Some(_), _) => Delivery::Answered,
         (None, 429 | 502..=504) if !requires_outcome => Delivery::Strained,
         (None, _) if !requires_outcome => Delivery::Answered,
         (None, 413) => return None,
         (None, _) if is_proxy_timeout(status) => Delivery::TimedOut,
-        (None, code) => Delivery::Unmarked(code),
+        (None, 300..=499) => Delivery::TurnedAway,
+        (None, 503) if !may_be_from_upstream => Delivery::TurnedAway,
+        (None, _) => Delivery::Unknown,
     })
 }
 
@@ -209,4 +221,54 @@ pub fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
         return Some((seconds.ceil() as u64).saturating_mul(1_000));
     }
     Some(ms_of(asked)?.saturating_sub(text(DATE).and_then(ms_of).unwrap_or_else(clock::wall_ms)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_shows_whether_the_function_can_have_started() {
+        use Delivery::{Answered, Strained, TimedOut, TurnedAway, Unknown};
+        let other = ("server", "nginx");
+
+        for (status, header, took_s, required, not_required) in [
+            (
+                504,
+                ("hourhand-outcome", "retry"),
+                0,
+                Some(Answered),
+                Answered,
+            ),
+            (
+                401,
+                ("hourhand-outcome", "unavailable"),
+                0,
+                Some(TurnedAway),
+                TurnedAway,
+            ),
+            (200, other, 0, Some(Unknown), Answered),
+            (302, other, 0, Some(TurnedAway), Answered),
+            (413, other, 0, None, Answered),
+            (429, other, 0, Some(TurnedAway), Strained),
+            (502, other, 0, Some(Unknown), Strained),
+            (503, other, 0, Some(TurnedAway), Strained),
+            (503, other, 30, Some(Unknown), Strained),
+            (503, ("server", "istio-envoy"), 0, Some(Unknown), Strained),
+            (504, other, 60, Some(TimedOut), Strained),
+        ] {
+            let response = http::Response::builder()
+                .status(status)
+                .header(header.0, header.1);
+            let (head, ()) = response.body(()).unwrap().into_parts();
+            let took = Duration::from_secs(took_s);
+
+            assert_eq!(delivery_of(&head, true, took), required, "{head:?}");
+            assert_eq!(
+                delivery_of(&head, false, took),
+                Some(not_required),
+                "{head:?}"
+            );
+        }
+    }
 }

@@ -1,11 +1,12 @@
 //! The requests of this runner to one origin: how many may start, and what their ends show. No IO and no clock.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
-use hourhand_core::names::Name;
-use hourhand_sandbox::Delivery;
+use hourhand_core::names::{JobId, Name};
+use hourhand_sandbox::{Delivery, Probe};
 
 use super::limit::{Limit, Pace};
 use super::outage::Outage;
@@ -16,6 +17,10 @@ const FULL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_s
 const SPARE_AFTER: Duration = Duration::from_secs(1);
 /// A kind without a request for this time starts small again, and its outage is no longer reported.
 const FORGET_AFTER: Duration = Duration::from_secs(120);
+/// A job that keeps failing is reported for a little longer than it snoozes.
+const STUCK_FOR: Duration = Duration::from_secs(70);
+/// From this many lone refusals on, a job steps aside each time their number has doubled. Each snooze hides a start delay.
+const LONE_REFUSALS_MIN: u32 = 8;
 
 #[derive(Default)]
 pub(super) struct Server {
@@ -23,12 +28,11 @@ pub(super) struct Server {
     /// When the receiver last had no free slot, and how many of this runner's requests it had then.
     full: Option<(Monotonic, u32)>,
     /// How often in a row the receiver was busy although it had no request of this runner.
-    pub(super) lone_refusals: u32,
+    lone_refusals: u32,
     pub(super) kinds: BTreeMap<Name, Kind>,
     /// By the name of a manifest. Manifests differ in their paths and secrets, so one may get through and another not.
-    pub(super) outages: BTreeMap<String, Outage>,
-    /// Until when a suspect has the origin's turn.
-    pub(super) turn_until: Option<Monotonic>,
+    outages: BTreeMap<String, Outage>,
+    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -42,6 +46,15 @@ pub(super) struct Kind {
     used: Option<Monotonic>,
     /// When a claim last got no place for it.
     pub(super) refused: Option<Monotonic>,
+    /// When a job last failed that keeps failing for free, and the text that reports it.
+    stuck: Option<(Monotonic, String)>,
+}
+
+impl Kind {
+    pub(super) fn stuck_job(&self, now: Monotonic) -> Option<&str> {
+        let (failed, text) = self.stuck.as_ref()?;
+        (now < *failed + STUCK_FOR).then_some(text)
+    }
 }
 
 /// A kind that may have due jobs.
@@ -59,6 +72,7 @@ pub(super) struct Want<'a> {
 pub(crate) struct Request {
     kind: Name,
     pub(super) manifest: String,
+    pub(crate) needs_probe: bool,
     sent: Monotonic,
     /// The open requests at that time, with this one.
     open_at_origin: u32,
@@ -73,6 +87,8 @@ pub(crate) struct End {
     pub(crate) timeout: Duration,
     pub(crate) requires_outcome: bool,
     pub(crate) is_retry: bool,
+    /// The job's id, if it has had many free failures before.
+    pub(crate) often_failed_job: Option<JobId>,
 }
 
 impl Server {
@@ -81,14 +97,14 @@ impl Server {
     }
 
     /// Why the application of a manifest counts as unavailable, if it does.
-    pub(super) fn trouble(&self, manifest: &str) -> Option<&str> {
+    pub(super) fn outage_cause(&self, manifest: &str) -> Option<&str> {
         self.outages.get(manifest)?.reported_cause()
     }
 
     /// The next time at which a pause ends.
     pub(super) fn opens_at(&self, now: Monotonic) -> Option<Monotonic> {
-        let tries = self.outages.values().filter_map(Outage::next_job_at);
-        tries
+        let checks = self.outages.values().map(|outage| outage.check_at);
+        checks
             .chain(self.full.map(|(at, _)| at + FULL.0))
             .filter(|at| *at > now)
             .min()
@@ -123,14 +139,13 @@ impl Server {
             (it.busy * 1_000 / it.weight, used)
         });
 
-        let mut may_try = are_all_sent;
+        let mut may_check = are_all_sent;
         for want in wants {
             let kind = self.kinds.entry(want.kind.clone()).or_default();
             let own = match self.outages.get(want.manifest) {
                 _ if is_spare && want.busy > 0 => 0,
                 Some(outage) if outage.holds_jobs() => {
-                    let is_due = outage.next_job_at().is_some_and(|at| at <= now);
-                    u32::from(is_due && std::mem::take(&mut may_try))
+                    u32::from(outage.check_at <= now && std::mem::take(&mut may_check))
                 }
                 _ => fixed.unwrap_or(kind.limit.get()).saturating_sub(want.busy),
             };
@@ -143,8 +158,10 @@ impl Server {
     }
 
     pub(super) fn begin(&mut self, name: &Name, manifest: &str, now: Monotonic) -> Request {
+        let mut needs_probe = false;
         if let Some(outage) = self.outages.get_mut(manifest) {
-            outage.job_sent(now);
+            outage.check_began(now);
+            needs_probe = outage.needs_probe;
         }
 
         let open_at_origin = self.open() + 1;
@@ -155,21 +172,47 @@ impl Server {
         Request {
             kind: name.clone(),
             manifest: manifest.to_owned(),
+            needs_probe,
             sent: now,
             open_at_origin,
             open_of_kind: kind.open,
         }
     }
 
-    /// Closes a request. Without an `end`, it shows nothing about the server.
-    pub(super) fn end(&mut self, request: &Request, end: Option<End>, now: Monotonic) {
+    /// Returns why the job of this probe must not be sent, if so.
+    pub(super) fn probed(
+        &mut self,
+        manifest: &str,
+        probe: Probe,
+        now: Monotonic,
+    ) -> Option<String> {
+        if probe == Probe::Good {
+            self.outages.remove(manifest);
+        }
+        let (Probe::Rejected(why) | Probe::Unanswered(why)) = &probe else {
+            return None;
+        };
+
+        let outage = self.outage(manifest, now);
+        outage.needs_probe = true;
+        (!outage.take_fallback(&probe, now)).then(|| why.clone())
+    }
+
+    /// Closes a request. Without an `end`, it shows nothing about the server. Returns whether the job may block others.
+    pub(super) fn end(&mut self, request: &Request, end: Option<End>, now: Monotonic) -> bool {
         let others = self.open() - 1;
         let kind = self.kinds.entry(request.kind.clone()).or_default();
         kind.open -= 1;
         kind.used = Some(now);
         let Some(end) = end else {
-            return;
+            return false;
         };
+
+        if let Some(id) = &end.often_failed_job {
+            let is_free = matches!(end.delivery, Delivery::TurnedAway | Delivery::Unknown);
+            let why = end.why.as_ref().filter(|_| is_free);
+            kind.stuck = why.map(|why| (now, format!("job {id} keeps failing: {why}")));
+        }
 
         let took = now.saturating_duration_since(request.sent);
         let has_completed = end.why.is_none();
@@ -201,12 +244,13 @@ impl Server {
         };
 
         self.update_outage(request, end, now);
+        self.lone_refusals >= LONE_REFUSALS_MIN && self.lone_refusals.is_power_of_two()
     }
 
     fn update_outage(&mut self, request: &Request, end: End, now: Monotonic) {
         let manifest = &request.manifest;
         let outage = self.outages.get(manifest);
-        let (is_for_probes, status) = match end.delivery {
+        let needs_probe = match end.delivery {
             Delivery::Answered | Delivery::Strained | Delivery::Busy => {
                 if outage.is_some_and(|outage| outage.is_ended_by_answer(request.sent)) {
                     self.outages.remove(manifest);
@@ -214,22 +258,21 @@ impl Server {
                 return;
             }
             // The next job risks nothing, and a probe doesn't meet causes such as a wrong secret.
-            Delivery::Unsent | Delivery::Unavailable => (false, None),
-            Delivery::Unmarked(status) => (true, Some(status)),
-            Delivery::Dropped | Delivery::TimedOut if end.requires_outcome => (true, None),
+            Delivery::Unsent | Delivery::TurnedAway => false,
+            _ if end.requires_outcome => true,
             // The attempts of one job show no outage.
-            Delivery::Dropped | Delivery::TimedOut if end.is_retry => return,
-            Delivery::Dropped | Delivery::TimedOut => (false, None),
+            _ if end.is_retry => return,
+            _ => false,
         };
 
-        let why = end.why.unwrap_or_default();
-        let entry = self.outages.entry(manifest.clone());
-        let outage = entry.or_insert_with(|| Outage::new(now));
-        if is_for_probes {
-            outage.check_by_probes(status, why, now);
-        } else {
-            outage.check_by_jobs(why, now);
-        }
+        let outage = self.outage(manifest, now);
+        outage.needs_probe |= needs_probe;
+        outage.failed(end.why.unwrap_or_default(), now);
+    }
+
+    fn outage(&mut self, manifest: &str, now: Monotonic) -> &mut Outage {
+        let entry = self.outages.entry(manifest.to_owned());
+        entry.or_insert_with(|| Outage::new(now))
     }
 
     /// Forgets the kinds that have been idle. False if none is left.

@@ -1,7 +1,8 @@
 //! The limit against simulated servers, and the pauses of an outage.
 
 use hourhand_admin::samples::name;
-use hourhand_sandbox::Delivery::{self, Answered, Busy, TimedOut, Unmarked, Unsent};
+use hourhand_core::names::JobId;
+use hourhand_sandbox::Delivery::{self, Answered, Busy, TimedOut, TurnedAway, Unknown, Unsent};
 
 use super::*;
 
@@ -12,6 +13,7 @@ struct Scene {
     now: Monotonic,
     requires_outcome: bool,
     is_retry: bool,
+    often_failed_job: Option<JobId>,
 }
 
 /// What a backlog met, in seconds.
@@ -30,6 +32,7 @@ impl Scene {
             now: monotonic(),
             requires_outcome: true,
             is_retry: false,
+            often_failed_job: None,
         }
     }
 
@@ -54,21 +57,22 @@ impl Scene {
             .map(|(kind, _)| wants.iter().find(|want| want.kind == kind).unwrap().most)
     }
 
-    fn end(&mut self, request: &Request, delivery: Delivery) {
+    fn end(&mut self, request: &Request, delivery: Delivery) -> bool {
         let end = End {
             delivery,
             why: (delivery != Answered).then(|| "why".to_owned()),
             timeout: TIMEOUT,
             requires_outcome: self.requires_outcome,
             is_retry: self.is_retry,
+            often_failed_job: self.often_failed_job.clone(),
         };
-        self.server.end(request, Some(end), self.now);
+        self.server.end(request, Some(end), self.now)
     }
 
-    fn request(&mut self, delivery: Delivery) {
+    fn request(&mut self, delivery: Delivery) -> bool {
         self.now += Duration::from_millis(1);
         let request = self.server.begin(&name("k"), "k", self.now);
-        self.end(&request, delivery);
+        self.end(&request, delivery)
     }
 
     /// How many jobs of the kind `k` may start.
@@ -76,24 +80,24 @@ impl Scene {
         self.shares([("k", 0)], Some(9))[0]
     }
 
-    /// Lets an outage last so many seconds. Returns the seconds at which a job has tried.
-    fn tries_during_outage(&mut self, seconds: u64, job: Delivery, probe: &Probe) -> Vec<u64> {
-        let began = self.now;
-        let mut tries = Vec::new();
-        self.request(job);
+    /// Lets an outage last 200 seconds. Returns how many jobs were sent after its first one.
+    fn jobs_sent_in_outage(&mut self, probe: &Probe) -> usize {
+        self.request(Unknown);
 
-        while self.now < began + Duration::from_secs(seconds) {
-            self.now += Duration::from_millis(100);
-            let outage = self.server.outages.get_mut("k").unwrap();
-            if outage.take_due_probe(self.now) {
-                assert!(!outage.probed(probe.clone(), self.now));
+        let mut sent = 0;
+        for _ in 0..200 {
+            self.now += Duration::from_secs(1);
+            if self.places() == 0 {
+                continue;
             }
-            if self.places() > 0 {
-                tries.push((self.now - began).as_secs());
-                self.request(job);
-            }
+
+            let request = self.server.begin(&name("k"), "k", self.now);
+            assert!(request.needs_probe);
+            let is_held = self.server.probed("k", probe.clone(), self.now).is_some();
+            self.end(&request, if is_held { Unsent } else { Unknown });
+            sent += usize::from(!is_held);
         }
-        tries
+        sent
     }
 
     /// Runs jobs on a server with a queue and so many workers. `work` has the seconds of each job.
@@ -224,38 +228,58 @@ fn without_a_connection_one_job_tries_and_a_full_receiver_gets_a_pause() {
 }
 
 #[test]
-fn jobs_wait_for_a_good_probe_and_not_for_an_older_answer() {
+fn a_good_probe_ends_an_outage_and_an_older_answer_does_not() {
     let mut scene = Scene::new();
     let older = scene.server.begin(&name("k"), "k", scene.now);
-    scene.request(Unmarked(502));
+    scene.request(Unknown);
     scene.end(&older, Answered);
-    assert_eq!(scene.places(), 0);
-    assert_eq!(scene.server.trouble("k"), None);
+    assert_eq!(scene.places(), 1);
 
-    let outage = scene.server.outages.get_mut("k").unwrap();
-    assert!(outage.take_due_probe(scene.now));
-    assert!(!outage.take_due_probe(scene.now));
-    assert!(!outage.probed(Probe::Unmarked(Some(502)), scene.now));
-    assert_eq!(outage.reported_cause(), Some("why"));
-    assert!(outage.probed(Probe::Marked, scene.now));
+    assert_eq!(scene.server.probed("k", Probe::Good, scene.now), None);
+    assert_eq!(scene.places(), 9);
 }
 
 #[test]
-fn the_answer_to_probes_decides_how_often_a_job_tries() {
-    let tries = |job, probe| Scene::new().tries_during_outage(200, job, &probe);
-
-    let hangs = tries(TimedOut, Probe::Unanswered("no response".to_owned()));
-    assert_eq!(hangs, [0; 0]);
-
-    let behind_a_proxy = tries(Unmarked(502), Probe::Unmarked(Some(502)));
-    assert_eq!(behind_a_proxy.len(), 5, "{behind_a_proxy:?}");
-
-    let own_receiver = tries(Unmarked(500), Probe::Unmarked(Some(401)));
-    assert!(own_receiver.len() >= 900, "{}", own_receiver.len());
+fn the_answer_to_probes_decides_how_often_a_job_is_sent() {
+    for (probe, sent) in [
+        (Probe::Unanswered("no response".to_owned()), 0),
+        (Probe::Rejected("status 502".to_owned()), 3),
+        (Probe::Unmarked, 105),
+    ] {
+        assert_eq!(Scene::new().jobs_sent_in_outage(&probe), sent, "{probe:?}");
+    }
 }
 
 #[test]
-fn without_require_outcome_no_probe_is_due_and_retries_show_no_outage() {
+fn a_job_that_is_refused_alone_steps_aside_ever_more_rarely() {
+    let mut scene = Scene::new();
+    let steps_aside = Vec::from_iter((1..100).filter(|_| scene.request(Busy)));
+    assert_eq!(steps_aside, [8, 16, 32, 64]);
+}
+
+#[test]
+fn a_job_that_keeps_failing_for_free_is_named_until_it_gets_an_answer() {
+    let mut scene = Scene::new();
+    let stuck = |scene: &Scene| {
+        scene.server.kinds[&name("k")]
+            .stuck_job(scene.now)
+            .map(str::to_owned)
+    };
+
+    let id = JobId::new("j7").ok();
+    for (job, delivery, expected) in [
+        (id.clone(), TurnedAway, Some("job j7 keeps failing: why")),
+        (None, Answered, Some("job j7 keeps failing: why")),
+        (id, Answered, None),
+    ] {
+        scene.often_failed_job = job;
+        scene.request(delivery);
+        assert_eq!(stuck(&scene).as_deref(), expected);
+    }
+}
+
+#[test]
+fn without_require_outcome_no_probe_is_needed_and_retries_show_no_outage() {
     let mut scene = Scene::new();
     scene.requires_outcome = false;
     scene.request(TimedOut);
@@ -267,5 +291,5 @@ fn without_require_outcome_no_probe_is_due_and_retries_show_no_outage() {
     scene.is_retry = false;
     scene.request(TimedOut);
     assert_eq!(scene.places(), 0);
-    assert_eq!(scene.server.outages["k"].next_probe_at(), None);
+    assert!(!scene.server.begin(&name("k"), "k", scene.now).needs_probe);
 }

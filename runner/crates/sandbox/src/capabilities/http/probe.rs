@@ -18,15 +18,17 @@ use crate::grants::Grants;
 use crate::{HostAccess, JobLog, Module, Sandbox};
 
 /// How long a probe may take.
-pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a probe has met.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Probe {
     /// An answer with `Hourhand-Outcome`: the receiver is up.
-    Marked,
-    /// Another answer with this status, or a connection that ended without one.
-    Unmarked(Option<u16>),
+    Good,
+    /// Another answer, or a connection that ended without one. A user's own receiver may do either.
+    Unmarked,
+    /// A 502 or 503, as from a proxy whose application is down, with the text for it.
+    Rejected(String),
     /// No connection, or no answer in time, for this reason.
     Unanswered(String),
 }
@@ -55,16 +57,19 @@ impl Sandbox {
 
         Some(match send::send(Arc::new(requests), request, None).await {
             Ok(response) if Mark::of(response.status(), response.headers()).is_some() => {
-                Probe::Marked
+                Probe::Good
             }
             Ok(response) if is_proxy_timeout(response.status()) => {
                 Probe::Unanswered("a proxy's timeout has ended the probe".to_owned())
             }
-            Ok(response) => Probe::Unmarked(Some(response.status().as_u16())),
+            Ok(response) if matches!(response.status().as_u16(), 502 | 503) => {
+                let status = response.status().as_u16();
+                Probe::Rejected(format!("status {status} without a valid Hourhand-Outcome"))
+            }
             Err(error) if error.is_unsent || matches!(error.code, Error::ConnectionReadTimeout) => {
                 Probe::Unanswered(error.why)
             }
-            Err(_) => Probe::Unmarked(None),
+            Ok(_) | Err(_) => Probe::Unmarked,
         })
     }
 }

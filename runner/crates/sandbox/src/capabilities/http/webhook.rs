@@ -40,11 +40,11 @@ pub enum Delivery {
     Busy,
     /// No connection came about.
     Unsent,
-    /// The receiver takes no jobs now, and has run nothing.
-    Unavailable,
-    /// An answer with this status lacks the `Hourhand-Outcome` that the manifest requires.
-    Unmarked(u16),
-    /// The connection ended without an answer.
+    /// The receiver takes no jobs now, or something in front of it has rejected the request.
+    TurnedAway,
+    /// The `Hourhand-Outcome` that the manifest requires has not come, and the function may have started.
+    Unknown,
+    /// The connection ended without an answer, and the manifest requires no `Hourhand-Outcome`.
     Dropped,
     /// No answer came within the job's timeout, or within that of a proxy.
     TimedOut,
@@ -303,7 +303,10 @@ impl Post<'_> {
                     // With TLS 1.3, a server refuses a client's certificate after the handshake.
                     Error::ConnectionTerminated
                     | Error::HttpProtocolError
-                    | Error::TlsAlertReceived { .. } => Some(Delivery::Dropped),
+                    | Error::TlsAlertReceived { .. } => match self.to.requires_outcome {
+                        true => Some(Delivery::Unknown),
+                        false => Some(Delivery::Dropped),
+                    },
                     _ => None,
                 };
                 guest.capabilities.http.delivery = delivery;
