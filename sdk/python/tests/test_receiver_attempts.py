@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from decimal import Decimal
+from io import BytesIO
 from pathlib import Path
 from queue import Queue
 from typing import Any
@@ -185,9 +186,18 @@ def test_only_a_wsgi_framework_can_commit_after_the_function(jobs: Receiver, dat
     answer = asyncio.run(to_asgi(jobs.asgi(), signed("a", id="asgi")))
     assert outcome(answer).startswith("500 retry expected a commit after first_time")
 
-    headers, body = signed("a", id="wsgi")
-    httpx.Client(transport=httpx.WSGITransport(jobs.wsgi())).post("http://app/", headers=headers, content=body)
-    db.commit()
+    def request(end_transaction: Any) -> None:
+        headers, body = signed("a", id="wsgi")
+        environ = {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in headers.items()}
+        environ |= {"REQUEST_METHOD": "POST", "CONTENT_LENGTH": str(len(body)), "wsgi.input": BytesIO(body)}
+        response = jobs.wsgi()(environ, lambda *_: None)
+        end_transaction()
+        response.close()
+        assert not db().in_transaction()
+
+    request(end_transaction=lambda: None)
+    assert credits(database) == []
+    request(end_transaction=db.commit)
     assert credits(database) == ["wsgi"]
 
 

@@ -5,6 +5,7 @@ import gc
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -21,6 +22,16 @@ class UnknownKind(LookupError):
     """The application has no function for a job."""
 
 
+class _WsgiBody(list[bytes]):
+    """The server calls `close` after the request. Until then, a framework may commit the function's work."""
+
+    clean_up: Callable[[], None] | None = None
+
+    def close(self) -> None:
+        if self.clean_up:
+            self.clean_up()
+
+
 @dataclass(repr=False)
 class Endpoint:
     keys: list[bytes]
@@ -30,9 +41,15 @@ class Endpoint:
     uses_request_thread: bool
     """Otherwise each attempt gets a new thread, so that it inherits no thread-local connection."""
     needs_restart: threading.Event = field(default_factory=threading.Event)
-    _thread_state: threading.local = field(default_factory=threading.local)
 
-    def answer(self, method: str, header: Header, read: Callable[[int], bytes], loop: Loop = None) -> Answer:
+    def answer(
+        self,
+        method: str,
+        header: Header,
+        read: Callable[[int], bytes],
+        loop: Loop = None,
+        wsgi_body: _WsgiBody | None = None,
+    ) -> Answer:
         if is_health_check(method, header):
             return self.slots.health()
 
@@ -46,17 +63,17 @@ class Endpoint:
             return earlier_answer
 
         if self.uses_request_thread:
-            self._run_here(attempt, payload)
+            self._run_here(attempt, payload, wsgi_body)
         else:
             self._run_in_new_thread(attempt, payload)
         return attempt.answer.result()
 
-    def _run_here(self, attempt: Attempt, payload: bytes) -> None:
+    def _run_here(self, attempt: Attempt, payload: bytes, wsgi_body: _WsgiBody | None) -> None:
         if self._start(threading.Thread(target=attempt.watch, args=[self.hard_limit_s], daemon=True), attempt):
-            self._run(attempt, payload)
+            self._run(attempt, payload, wsgi_body)
 
     def _run_in_new_thread(self, attempt: Attempt, payload: bytes) -> None:
-        thread = threading.Thread(target=self._run, args=[attempt, payload], name="hourhand", daemon=False)
+        thread = threading.Thread(target=self._run, args=[attempt, payload, None], name="hourhand", daemon=False)
         if not self._start(thread, attempt):
             return
 
@@ -75,55 +92,64 @@ class Endpoint:
         try:
             thread.start()
         except RuntimeError as error:
-            self.slots.release(attempt, Answer("unavailable", 503, f"the receiver can't start a thread: {error}"))
+            self.slots.release(
+                attempt, Answer("unavailable", 503, f"the receiver can't start a thread: {error}"), is_final=False
+            )
             return False
         return True
 
-    def _run(self, attempt: Attempt, payload: bytes) -> None:
+    def _run(self, attempt: Attempt, payload: bytes, wsgi_body: _WsgiBody | None) -> None:
         transactions = Transactions(attempt.owns_session)
-        token = current_transactions.set(transactions)
         answer = Answer("retry", 500, "the receiver was interrupted")
+        is_final = False
         try:
-            if earlier := vars(self._thread_state).pop("transactions", None):
-                earlier.roll_back(attempt.awaited, has_failed=False)
+            answer = self._call(attempt, payload, transactions, must_commit=wsgi_body is None)
+            has_completed = answer.outcome == "completed"
+            clean_up = partial(self._clean_up, attempt, transactions, has_failed=not has_completed)
 
-            answer = self._call(attempt, payload, transactions)
-            self._clean_up(attempt, transactions, has_failed=answer.outcome != "completed")
-        except Exception:
-            log.exception("cannot close the transactions of job %s", attempt.job.id)
+            if has_completed and wsgi_body is not None and transactions.are_open():
+                # If the framework's commit fails, the job's repeat must run again.
+                wsgi_body.clean_up = clean_up
+            else:
+                is_final = has_completed
+                clean_up()
         finally:
-            current_transactions.reset(token)
-            self.slots.release(attempt, answer)
+            self.slots.release(attempt, answer, is_final)
 
-    def _clean_up(self, attempt: Attempt, transactions: Transactions, has_failed: bool) -> None:
-        if self.uses_request_thread and not has_failed:
-            # The framework may still commit at the end of the request. The thread's next job rolls back the rest.
-            self._thread_state.transactions = transactions
-            return
-
-        transactions.roll_back(attempt.awaited, has_failed)
-        if not self.uses_request_thread:
-            close_connections_of_thread()
-
-    def _call(self, attempt: Attempt, payload: bytes, transactions: Transactions) -> Answer:
+    def _call(self, attempt: Attempt, payload: bytes, transactions: Transactions, must_commit: bool) -> Answer:
         job = attempt.job
+        token = current_transactions.set(transactions)
         try:
             result = attempt.call(self.find(job.kind), payload)
-            if transactions.has_uncommitted_record() and not self.uses_request_thread:
+            if must_commit and transactions.has_uncommitted_record():
                 raise Retry("expected a commit after first_time, got a return with an open transaction")
             return completion(job, result)
         except UnknownKind as error:
             return Answer("retry", 404, str(error))
         except BaseException as error:
             return failure(job, error)
+        finally:
+            current_transactions.reset(token)
+
+    def _clean_up(self, attempt: Attempt, transactions: Transactions, has_failed: bool) -> None:
+        try:
+            if not has_failed and transactions.have_changes():
+                log.warning("job %s of kind %s has not committed its changes", attempt.job.id, attempt.job.kind)
+            transactions.roll_back(attempt.awaited, has_failed)
+            if not self.uses_request_thread:
+                close_connections_of_thread()
+        except Exception:
+            log.exception("cannot close the transactions of job %s", attempt.job.id)
 
     def wsgi(self, environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
         def header(name: str) -> str | None:
             return environ.get(("" if name == "content-length" else "HTTP_") + name.upper().replace("-", "_"))
 
-        answer = self.answer(environ["REQUEST_METHOD"], header, environ["wsgi.input"].read)
+        body = _WsgiBody()
+        answer = self.answer(environ["REQUEST_METHOD"], header, environ["wsgi.input"].read, wsgi_body=body)
         start_response(f"{answer.status} {HTTPStatus(answer.status).phrase}", list(answer.headers.items()))
-        return [answer.body]
+        body.append(answer.body)
+        return body
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         """ASGI. The job goes on, and keeps its slot, if the server cancels this call."""

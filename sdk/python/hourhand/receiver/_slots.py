@@ -41,10 +41,11 @@ class Slots:
             return first.answer.result()
         return Answer("retry", 500, "an earlier attempt of this job has not finished")
 
-    def release(self, attempt: Attempt, answer: Answer) -> None:
+    def release(self, attempt: Attempt, answer: Answer, is_final: bool) -> None:
+        """A final answer also serves later repeats."""
         with self._lock:
             del self._running[attempt.job.webhook_id]
-            if answer.outcome == "completed":
+            if is_final:
                 self._remember(attempt.job.webhook_id, answer)
 
         attempt.give_answer(answer)

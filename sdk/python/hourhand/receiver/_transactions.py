@@ -1,6 +1,5 @@
 """Rolls back the transactions that a function leaves open, so that no later job continues them."""
 
-import logging
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -47,12 +46,19 @@ class Transactions:
     def has_uncommitted_record(self) -> bool:
         return any(transaction.is_active for transaction in self._recording_transactions)
 
+    def are_open(self) -> bool:
+        return bool(self._open_sessions()) or self.has_uncommitted_record()
+
+    def have_changes(self) -> bool:
+        has_objects = any(session.new or session.dirty or session.deleted for session in self._open_sessions())
+        return has_objects or self.has_uncommitted_record()
+
+    def _open_sessions(self) -> list[Any]:
+        """Other code may have ended a transaction, and begun its own."""
+        return [session for begun, session in self._sessions.items() if begun.session.get_transaction() is begun]
+
     def roll_back(self, awaited: Awaited, has_failed: bool) -> None:
-        for transaction, session in list(self._sessions.items()):
-            if transaction.session.get_transaction() is not transaction:
-                continue
-            if not has_failed and (session.new or session.dirty or session.deleted):
-                logging.getLogger("hourhand.receiver").warning("a function has returned without committing its changes")
+        for session in self._open_sessions():
             awaited(session.rollback())
 
         for transaction in self._recording_transactions:
@@ -110,8 +116,8 @@ def close_connections_of_thread() -> None:
 
     if peewee := sys.modules.get("peewee"):
         for database in _databases_of(peewee.Model):
-            # A proxy has no method before it is initialized.
-            if hasattr(database, "is_closed") and not database.is_closed():
+            # Without `thread_safe`, all threads share one connection. A proxy lacks it until it is initialized.
+            if getattr(database, "thread_safe", False) and not database.is_closed():
                 database.close()
 
 

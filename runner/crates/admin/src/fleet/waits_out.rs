@@ -205,6 +205,24 @@ mod tests {
     use crate::samples::{name, sample};
 
     #[test]
+    fn a_kind_beyond_the_limit_of_patterns_has_that_reason() {
+        let mut ready = JobView {
+            state: State::Ready,
+            ..sample()
+        };
+        ready.job.kind = name("app.late");
+        let mut full = runner(&["app."], Report::default());
+        let covered = (0..1_000).map(|n| name(&format!("app.{n}")));
+        full.info.kinds.extend(covered);
+
+        let wait = waits_for(&ready, None, &[full], false, None).remove(0);
+        assert!(
+            wait.message.contains("limit of 1000 kinds by patterns"),
+            "{wait:?}"
+        );
+    }
+
+    #[test]
     fn a_waiting_job_has_its_reasons() {
         let ready = JobView {
             state: State::Ready,

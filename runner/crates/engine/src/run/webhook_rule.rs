@@ -9,14 +9,13 @@ use hourhand_core::job::hidden::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::HistoryEvent;
 use hourhand_sandbox::Delivery;
 
+use crate::shared::origins::Turn;
+
 /// A job snoozes for this time after its first free failure, and then for twice as long each time.
 const SNOOZE_FIRST: Duration = Duration::from_secs(1);
 const SNOOZE_MAX: Duration = Duration::from_secs(60);
 /// From so many free failures on, a job is reported.
 const FAILURES_REPORTED: u32 = 5;
-/// One restart can fail many jobs at once, so their first turns are short. They suffice for a quick job to end.
-const TURN_FIRST: Duration = Duration::from_millis(250);
-const TURN_LATER: Duration = Duration::from_secs(300);
 
 /// What the end of a request means for its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,8 +49,10 @@ pub(super) fn verdict(delivery: Delivery, is_confirmed: bool) -> Verdict {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct EarlierFailures {
     free: u32,
-    /// `Some` if the job may have run. The next such job waits this long for it, so that a crash charges only one of them.
-    pub(super) turn: Option<Duration>,
+    /// `Some` if the job may have run.
+    pub(super) turn: Option<Turn>,
+    /// Whether the last failure was a free one without a start.
+    pub(super) was_turned_away: bool,
 }
 
 impl EarlierFailures {
@@ -61,10 +62,14 @@ impl EarlierFailures {
             let note = event.message.as_deref();
             let may_have_run = note.is_some_and(|note| note.starts_with(MAY_HAVE_RUN_NOTE));
             match event.event.as_str() {
-                "retry" if may_have_run => failures.turn = Some(TURN_LATER),
+                "retry" if may_have_run => {
+                    failures.turn = Some(Turn::Long);
+                    failures.was_turned_away = false;
+                }
                 "snoozed" if note.is_some() => {
                     failures.free += 1;
-                    failures.turn = failures.turn.or(may_have_run.then_some(TURN_FIRST));
+                    failures.was_turned_away = !may_have_run;
+                    failures.turn = failures.turn.or(may_have_run.then_some(Turn::Short));
                 }
                 "retry" | "snoozed" | "requeued" => failures = Self::default(),
                 _ => {}
@@ -124,15 +129,19 @@ mod tests {
         for (events, turn, snooze_s) in [
             (vec![], None, 1),
             (vec![turned_away], None, 2),
-            (vec![free, turned_away], Some(TURN_FIRST), 4),
-            (vec![free; 40], Some(TURN_FIRST), 60),
-            (vec![free, counted, free], Some(TURN_LATER), 4),
+            (vec![free, turned_away], Some(Turn::Short), 4),
+            (vec![free; 40], Some(Turn::Short), 60),
+            (vec![free, counted, free], Some(Turn::Long), 4),
             (vec![free, ("retry", Some("POST"))], None, 1),
             (vec![free, ("snoozed", None)], None, 1),
             (vec![free, ("requeued", Some("by ada"))], None, 1),
         ] {
             let failures = EarlierFailures::of(&Vec::from_iter(events.iter().map(event)));
             assert_eq!(failures.turn, turn, "{events:?}");
+            assert_eq!(
+                failures.was_turned_away,
+                events.last() == Some(&turned_away)
+            );
             assert_eq!(failures.next_snooze().as_secs(), snooze_s, "{events:?}");
         }
     }

@@ -8,14 +8,17 @@ use hourhand_handlers::Handler;
 use hourhand_handlers::route::Route;
 use hourhand_sandbox::grants::Origin;
 use hourhand_sandbox::{Delivery, Probe, RunReport};
-use tokio::task::JoinSet;
 
 use super::executor::Executor;
 use super::guest_job::limits;
 use super::provisions::Finished;
 use super::webhook_rule::{EarlierFailures, Verdict, verdict};
 use crate::shared::active_job::ActiveJob;
-use crate::shared::origins::{End, Origins, Request, origin_of};
+use crate::shared::origins::{End, HeldTurn, Origins, Request, origin_of};
+
+/// A proxy's rate limit may let a probe pass, and so reject the request directly after it.
+const PAUSE_FOR_RATE_LIMIT: Duration = Duration::from_secs(1);
+const NO_TURN: &str = "waits for another job that may have crashed the receiver";
 
 pub(super) struct WebhookRun<'a> {
     origins: &'a Origins,
@@ -28,8 +31,7 @@ pub(super) struct WebhookRun<'a> {
     is_confirmed: bool,
     /// Why the job is not sent, if its probe has failed.
     held_by: Option<String>,
-    /// Holds the origin's turn until its time is over, or until this is dropped.
-    _turn: JoinSet<()>,
+    turn: Option<HeldTurn>,
 }
 
 impl<'a> WebhookRun<'a> {
@@ -48,17 +50,13 @@ impl<'a> WebhookRun<'a> {
         let has_other_way = stable.version != handler.version && way(stable) != way(handler);
         let earlier = EarlierFailures::of(history);
 
-        let mut turn = JoinSet::new();
-        if let Some(time) = earlier.turn {
-            let permit = origins.turn(origin).lock_owned().await;
-            turn.spawn(async move {
-                tokio::time::sleep(time).await;
-                drop(permit);
-            });
-        }
+        let turn = match earlier.turn {
+            Some(turn) => origins.turns(origin).take(turn).await,
+            None => None,
+        };
 
         let request = origins.begin(origin, &job.job.kind, &stable.name);
-        let needs_probe = (request.needs_probe || earlier.turn.is_some()) && !has_other_way;
+        let needs_probe = request.needs_probe || earlier.turn.is_some();
         let mut run = Box::new(Self {
             origins,
             origin: origin.clone(),
@@ -67,23 +65,34 @@ impl<'a> WebhookRun<'a> {
             earlier,
             is_confirmed: false,
             held_by: None,
-            _turn: turn,
+            turn,
         });
 
-        if needs_probe
-            && let Some(probe) = executor
-                .sandbox
-                .probe(&handler.module, &handler.grants)
-                .await
-        {
-            run.is_confirmed = probe == Probe::Good && earlier.turn.is_some();
-            run.held_by = origins.probed(origin, &stable.name, probe);
+        if needs_probe && !has_other_way && !run.lacks_turn() {
+            run.probe(executor, handler, &stable.name).await;
         }
         Some(run)
     }
 
+    async fn probe(&mut self, executor: &Executor, handler: &Handler, manifest: &str) {
+        let sent = executor.sandbox.probe(&handler.module, &handler.grants);
+        let Some(probe) = sent.await else {
+            return;
+        };
+        self.is_confirmed = probe == Probe::Good && self.earlier.turn.is_some();
+        self.held_by = self.origins.probed(&self.origin, manifest, probe);
+
+        if self.is_confirmed && self.earlier.was_turned_away {
+            tokio::time::sleep(PAUSE_FOR_RATE_LIMIT).await;
+        }
+    }
+
     pub(super) fn is_held(&self) -> bool {
-        self.held_by.is_some()
+        self.lacks_turn() || self.held_by.is_some()
+    }
+
+    fn lacks_turn(&self) -> bool {
+        self.earlier.turn.is_some() && self.turn.is_none()
     }
 
     pub(super) fn finish(
@@ -93,6 +102,7 @@ impl<'a> WebhookRun<'a> {
         mut report: RunReport,
     ) -> Finished {
         let (delivery, why) = match &report.end {
+            _ if self.lacks_turn() => return self.snoozed(job, report, NO_TURN.to_owned()),
             _ if self.is_held() => (Some(Delivery::Unsent), self.held_by.take()),
             RunEnd::Completed(_) => (report.delivery, None),
             RunEnd::Snoozed(_) => (report.delivery, Some(String::new())),

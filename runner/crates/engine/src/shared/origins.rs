@@ -2,7 +2,6 @@
 //! the store, where they use no attempt, slot or timeout.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_admin::fleet::database_wait::{DatabaseState as State, MESSAGE_BYTES_MAX};
@@ -18,6 +17,8 @@ use parking_lot::Mutex;
 
 pub(crate) use self::server::{End, Request};
 use self::server::{Server, Want};
+use self::turns::Turns;
+pub(crate) use self::turns::{HeldTurn, Turn};
 use super::in_flight::{InFlight, Room};
 use super::served::Served;
 
@@ -26,6 +27,7 @@ mod outage;
 mod server;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 /// How long a server counts as busy after a claim got no place. A claimer that waits looks once a second.
 const BUSY_FOR: Duration = Duration::from_secs(3);
@@ -142,9 +144,8 @@ impl Origins {
         })
     }
 
-    /// The lock by which jobs that may have crashed the receiver take turns.
-    pub(crate) fn turn(&self, origin: &Origin) -> Arc<tokio::sync::Mutex<()>> {
-        self.with(origin, |server| Arc::clone(&server.turn))
+    pub(crate) fn turns(&self, origin: &Origin) -> Turns {
+        self.with(origin, |server| server.turns.clone())
     }
 
     /// Returns why the job of this probe must not be sent, if so.

@@ -1,7 +1,6 @@
 //! The requests of this runner to one origin: how many may start, and what their ends show. No IO and no clock.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
@@ -10,6 +9,7 @@ use hourhand_sandbox::{Delivery, Probe};
 
 use super::limit::{Limit, Pace};
 use super::outage::Outage;
+use super::turns::Turns;
 
 /// A receiver without a free slot gets no request for the first time, and no more than it has taken for the second.
 const FULL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
@@ -32,7 +32,7 @@ pub(super) struct Server {
     pub(super) kinds: BTreeMap<Name, Kind>,
     /// By the name of a manifest. Manifests differ in their paths and secrets, so one may get through and another not.
     outages: BTreeMap<String, Outage>,
-    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
+    pub(super) turns: Turns,
 }
 
 #[derive(Default)]
