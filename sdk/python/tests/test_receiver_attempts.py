@@ -20,8 +20,8 @@ import peewee
 import pytest
 from playhouse.pool import PooledSqliteDatabase
 from pydantic import BaseModel, ConfigDict, SecretStr
-from signed import SECRET, signed
-from sqlalchemy import create_engine, text
+from signed import SECRET, Request, signed
+from sqlalchemy import create_engine, select, text
 from sqlalchemy.orm import scoped_session, sessionmaker
 from test_receiver import ENV, Post, outcome, post, to_asgi  # noqa: F401
 
@@ -46,6 +46,13 @@ def database(tmp_path: Path) -> Path:
 def credits(database: Path) -> list[str]:
     with closing(sqlite3.connect(database)) as db:
         return [job for (job,) in db.execute("select job from credits")]
+
+
+def wsgi_body(jobs: Receiver, request: Request) -> Any:
+    headers, body = request
+    environ = {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in headers.items()}
+    environ |= {"REQUEST_METHOD": "POST", "CONTENT_LENGTH": str(len(body)), "wsgi.input": BytesIO(body)}
+    return jobs.wsgi()(environ, lambda *_: None)
 
 
 def health(jobs: Receiver) -> str:
@@ -186,19 +193,38 @@ def test_only_a_wsgi_framework_can_commit_after_the_function(jobs: Receiver, dat
     answer = asyncio.run(to_asgi(jobs.asgi(), signed("a", id="asgi")))
     assert outcome(answer).startswith("500 retry expected a commit after first_time")
 
-    def request(end_transaction: Any) -> None:
-        headers, body = signed("a", id="wsgi")
-        environ = {f"HTTP_{name.upper().replace('-', '_')}": value for name, value in headers.items()}
-        environ |= {"REQUEST_METHOD": "POST", "CONTENT_LENGTH": str(len(body)), "wsgi.input": BytesIO(body)}
-        response = jobs.wsgi()(environ, lambda *_: None)
-        end_transaction()
-        response.close()
-        assert not db().in_transaction()
+    wsgi_body(jobs, signed("a", id="wsgi")).close()
+    assert credits(database) == [] and not db().in_transaction()
 
-    request(end_transaction=lambda: None)
-    assert credits(database) == []
-    request(end_transaction=db.commit)
+    body = wsgi_body(jobs, signed("a", id="wsgi"))
+    db.commit()
+    body.close()
     assert credits(database) == ["wsgi"]
+
+
+@pytest.mark.parametrize(("work", "runs"), [("reads", 1), ("commits and reads", 1), ("writes", 2), ("driver", 2)])
+def test_under_wsgi_a_repeat_runs_again_only_if_a_commit_was_left(
+    jobs: Receiver, database: Path, work: str, runs: int
+) -> None:
+    db = scoped_session(sessionmaker(create_engine(f"sqlite:///{database}")))
+    driver = sqlite3.connect(database)
+    were_clean: list[bool] = []
+
+    @jobs.handler("a")
+    def _(job: ReceivedJob) -> None:
+        were_clean.append(not db().in_transaction())
+        if work == "driver":
+            job.first_time(driver)
+        if work in ("writes", "commits and reads"):
+            db.execute(text("insert into credits values (1)"))
+        if work == "commits and reads":
+            db.commit()
+        db.execute(select(1))
+
+    # As after an error in Flask's `after_request`, nothing closes the first body.
+    wsgi_body(jobs, signed("a", id="x"))
+    wsgi_body(jobs, signed("a", id="x")).close()
+    assert were_clean == [True] * runs
 
 
 def test_a_session_that_async_functions_share_is_left_alone(jobs: Receiver, post: Post, database: Path) -> None:

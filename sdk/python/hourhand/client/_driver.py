@@ -51,12 +51,12 @@ class Driver:
         return int(cursor.split()[-1]) if isinstance(cursor, str) else cursor.rowcount
 
     def sqlalchemy_transaction(self) -> Any:
-        """The open transaction of a session or connection of SQLAlchemy. None for other libraries."""
+        """The open transaction of a session or connection of SQLAlchemy from 1.4 on. Otherwise None."""
         if self._package != "sqlalchemy":
             return None
         # A scoped session returns the real one.
         db: Any = self._connection() if callable(self._connection) else self._connection
-        return db.get_transaction()
+        return db.get_transaction() if hasattr(db, "get_transaction") else None
 
     def is_in_transaction(self) -> bool:
         """False if the driver doesn't show it, or if the connection is closed or belongs to a pool of psycopg."""

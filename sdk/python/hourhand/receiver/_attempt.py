@@ -33,6 +33,8 @@ class Attempt:
         self.job = job
         self.answer: Future[Answer] = Future()
         self.has_ended = threading.Event()
+        self.is_final = False
+        """It has completed, and left nothing to commit. Its answer also serves repeats."""
         self.is_overdue = False
         self.has_passed_hard_limit = False
         self.is_stuck = False

@@ -28,8 +28,13 @@ class _WsgiBody(list[bytes]):
     clean_up: Callable[[], None] | None = None
 
     def close(self) -> None:
-        if self.clean_up:
-            self.clean_up()
+        if clean_up := self.clean_up:
+            self.clean_up = None
+            clean_up()
+
+
+_last_of_thread = threading.local()
+"""Has the thread's last `_WsgiBody`. Flask closes none after an error in `after_request`."""
 
 
 @dataclass(repr=False)
@@ -92,16 +97,13 @@ class Endpoint:
         try:
             thread.start()
         except RuntimeError as error:
-            self.slots.release(
-                attempt, Answer("unavailable", 503, f"the receiver can't start a thread: {error}"), is_final=False
-            )
+            self.slots.release(attempt, Answer("unavailable", 503, f"the receiver can't start a thread: {error}"))
             return False
         return True
 
     def _run(self, attempt: Attempt, payload: bytes, wsgi_body: _WsgiBody | None) -> None:
         transactions = Transactions(attempt.owns_session)
         answer = Answer("retry", 500, "the receiver was interrupted")
-        is_final = False
         try:
             answer = self._call(attempt, payload, transactions, must_commit=wsgi_body is None)
             has_completed = answer.outcome == "completed"
@@ -109,12 +111,13 @@ class Endpoint:
 
             if has_completed and wsgi_body is not None and transactions.are_open():
                 # If the framework's commit fails, the job's repeat must run again.
+                attempt.is_final = not transactions.may_have_changes()
                 wsgi_body.clean_up = clean_up
             else:
-                is_final = has_completed
+                attempt.is_final = has_completed
                 clean_up()
         finally:
-            self.slots.release(attempt, answer, is_final)
+            self.slots.release(attempt, answer)
 
     def _call(self, attempt: Attempt, payload: bytes, transactions: Transactions, must_commit: bool) -> Answer:
         job = attempt.job
@@ -133,7 +136,7 @@ class Endpoint:
 
     def _clean_up(self, attempt: Attempt, transactions: Transactions, has_failed: bool) -> None:
         try:
-            if not has_failed and transactions.have_changes():
+            if not has_failed and transactions.has_uncommitted_objects():
                 log.warning("job %s of kind %s has not committed its changes", attempt.job.id, attempt.job.kind)
             transactions.roll_back(attempt.awaited, has_failed)
             if not self.uses_request_thread:
@@ -145,7 +148,11 @@ class Endpoint:
         def header(name: str) -> str | None:
             return environ.get(("" if name == "content-length" else "HTTP_") + name.upper().replace("-", "_"))
 
+        if earlier_body := vars(_last_of_thread).get("body"):
+            earlier_body.close()
+
         body = _WsgiBody()
+        _last_of_thread.body = body
         answer = self.answer(environ["REQUEST_METHOD"], header, environ["wsgi.input"].read, wsgi_body=body)
         start_response(f"{answer.status} {HTTPStatus(answer.status).phrase}", list(answer.headers.items()))
         body.append(answer.body)

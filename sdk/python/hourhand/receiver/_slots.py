@@ -37,15 +37,18 @@ class Slots:
                 return refusal
 
         left_s = job.deadline.timestamp() - time.time() if job.deadline else _WAIT_S
-        if wait([first.answer], left_s).done:
-            return first.answer.result()
-        return Answer("retry", 500, "an earlier attempt of this job has not finished")
+        if not wait([first.answer], left_s).done:
+            return Answer("retry", 500, "an earlier attempt of this job has not finished")
 
-    def release(self, attempt: Attempt, answer: Answer, is_final: bool) -> None:
-        """A final answer also serves later repeats."""
+        answer = first.answer.result()
+        if answer.outcome == "completed" and not first.is_final:
+            return Answer("retry", 500, "an earlier attempt of this job has returned before its commit")
+        return answer
+
+    def release(self, attempt: Attempt, answer: Answer) -> None:
         with self._lock:
             del self._running[attempt.job.webhook_id]
-            if is_final:
+            if attempt.is_final:
                 self._remember(attempt.job.webhook_id, answer)
 
         attempt.give_answer(answer)

@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from functools import cache
 from importlib import import_module
 from typing import Any
+from weakref import WeakSet
 
 from ..client._driver import Driver
 
@@ -22,6 +23,7 @@ class Transactions:
         self._owns_session = owns_session
         self._sessions: dict[Any, Any] = {}
         """By their open transaction."""
+        self._writing_sessions: WeakSet[Any] = WeakSet()
         self._recording_transactions: list[Any] = []
         self._recording_drivers: list[tuple[Driver, str, bool]] = []
         if "sqlalchemy.orm" in sys.modules:
@@ -33,8 +35,13 @@ class Transactions:
         if transaction.parent is None and self._owns_session(async_session is not None):
             self._sessions[transaction] = async_session or session
 
-    def session_ended(self, transaction: object) -> None:
+    def session_ended(self, session: Any, transaction: Any) -> None:
         self._sessions.pop(transaction, None)
+        if transaction.parent is None:
+            self._writing_sessions.discard(session)
+
+    def session_writes(self, session: Any) -> None:
+        self._writing_sessions.add(session)
 
     def recorded(self, driver: Driver, webhook_id: str, is_async: bool) -> None:
         """Notes that `first_time` has inserted its row."""
@@ -47,11 +54,15 @@ class Transactions:
         return any(transaction.is_active for transaction in self._recording_transactions)
 
     def are_open(self) -> bool:
-        return bool(self._open_sessions()) or self.has_uncommitted_record()
+        return bool(self._open_sessions()) or self.may_have_changes()
 
-    def have_changes(self) -> bool:
-        has_objects = any(session.new or session.dirty or session.deleted for session in self._open_sessions())
-        return has_objects or self.has_uncommitted_record()
+    def may_have_changes(self) -> bool:
+        has_written = any(session.in_transaction() for session in self._writing_sessions)
+        has_driver = any(driver.is_in_transaction() for driver, *_ in self._recording_drivers)
+        return has_written or has_driver or self.has_uncommitted_objects() or self.has_uncommitted_record()
+
+    def has_uncommitted_objects(self) -> bool:
+        return any(session.new or session.dirty or session.deleted for session in self._open_sessions())
 
     def _open_sessions(self) -> list[Any]:
         """Other code may have ended a transaction, and begun its own."""
@@ -98,14 +109,28 @@ def _follow_sessions() -> None:
         if transactions := current_transactions.get(None):
             transactions.session_began(session, transaction)
 
-    def ended(_: object, transaction: object) -> None:
+    def ended(session: object, transaction: object) -> None:
         if transactions := current_transactions.get(None):
-            transactions.session_ended(transaction)
+            transactions.session_ended(session, transaction)
+
+    def writes(session: object, *_: object) -> None:
+        if transactions := current_transactions.get(None):
+            transactions.session_writes(session)
+
+    def executes(state: Any) -> None:
+        if not state.is_select:
+            writes(state.session)
 
     event = import_module("sqlalchemy.event")
     session_class = import_module("sqlalchemy.orm").Session
+    # Versions before 1.4 lack this, and an event below.
+    if not hasattr(session_class, "get_transaction"):
+        return
+
     event.listen(session_class, "after_transaction_create", began)
     event.listen(session_class, "after_transaction_end", ended)
+    event.listen(session_class, "after_flush", writes)
+    event.listen(session_class, "do_orm_execute", executes)
 
 
 def close_connections_of_thread() -> None:

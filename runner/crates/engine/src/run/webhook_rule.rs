@@ -11,6 +11,8 @@ use hourhand_sandbox::Delivery;
 
 use crate::shared::origins::Turn;
 
+/// The note of a job that lets another one have the long turn.
+pub(super) const NO_TURN_NOTE: &str = "waits for another job that may have crashed the receiver";
 /// A job snoozes for this time after its first free failure, and then for twice as long each time.
 const SNOOZE_FIRST: Duration = Duration::from_secs(1);
 const SNOOZE_MAX: Duration = Duration::from_secs(60);
@@ -51,8 +53,8 @@ pub(super) struct EarlierFailures {
     free: u32,
     /// `Some` if the job may have run.
     pub(super) turn: Option<Turn>,
-    /// Whether the last failure was a free one without a start.
-    pub(super) was_turned_away: bool,
+    /// How often it was turned away since it last may have run.
+    pub(super) turned_away: u32,
 }
 
 impl EarlierFailures {
@@ -61,15 +63,19 @@ impl EarlierFailures {
         for event in history {
             let note = event.message.as_deref();
             let may_have_run = note.is_some_and(|note| note.starts_with(MAY_HAVE_RUN_NOTE));
+            if may_have_run {
+                failures.turned_away = 0;
+            }
+
             match event.event.as_str() {
-                "retry" if may_have_run => {
-                    failures.turn = Some(Turn::Long);
-                    failures.was_turned_away = false;
+                "retry" if may_have_run => failures.turn = Some(Turn::Long),
+                "snoozed" if may_have_run => {
+                    failures.free += 1;
+                    failures.turn.get_or_insert(Turn::Short);
                 }
                 "snoozed" if note.is_some() => {
                     failures.free += 1;
-                    failures.was_turned_away = !may_have_run;
-                    failures.turn = failures.turn.or(may_have_run.then_some(Turn::Short));
+                    failures.turned_away += u32::from(note != Some(NO_TURN_NOTE));
                 }
                 "retry" | "snoozed" | "requeued" => failures = Self::default(),
                 _ => {}
@@ -130,6 +136,12 @@ mod tests {
             (vec![], None, 1),
             (vec![turned_away], None, 2),
             (vec![free, turned_away], Some(Turn::Short), 4),
+            (vec![turned_away, free], Some(Turn::Short), 4),
+            (
+                vec![counted, ("snoozed", Some(NO_TURN_NOTE))],
+                Some(Turn::Long),
+                2,
+            ),
             (vec![free; 40], Some(Turn::Short), 60),
             (vec![free, counted, free], Some(Turn::Long), 4),
             (vec![free, ("retry", Some("POST"))], None, 1),
@@ -139,7 +151,7 @@ mod tests {
             let failures = EarlierFailures::of(&Vec::from_iter(events.iter().map(event)));
             assert_eq!(failures.turn, turn, "{events:?}");
             assert_eq!(
-                failures.was_turned_away,
+                failures.turned_away > 0,
                 events.last() == Some(&turned_away)
             );
             assert_eq!(failures.next_snooze().as_secs(), snooze_s, "{events:?}");

@@ -12,13 +12,12 @@ use hourhand_sandbox::{Delivery, Probe, RunReport};
 use super::executor::Executor;
 use super::guest_job::limits;
 use super::provisions::Finished;
-use super::webhook_rule::{EarlierFailures, Verdict, verdict};
+use super::webhook_rule::{EarlierFailures, NO_TURN_NOTE, Verdict, verdict};
 use crate::shared::active_job::ActiveJob;
 use crate::shared::origins::{End, HeldTurn, Origins, Request, origin_of};
 
-/// A proxy's rate limit may let a probe pass, and so reject the request directly after it.
+/// A proxy's rate limit may let a probe pass, and so reject the request directly after it. Each rejection adds this pause.
 const PAUSE_FOR_RATE_LIMIT: Duration = Duration::from_secs(1);
-const NO_TURN: &str = "waits for another job that may have crashed the receiver";
 
 pub(super) struct WebhookRun<'a> {
     origins: &'a Origins,
@@ -82,8 +81,8 @@ impl<'a> WebhookRun<'a> {
         self.is_confirmed = probe == Probe::Good && self.earlier.turn.is_some();
         self.held_by = self.origins.probed(&self.origin, manifest, probe);
 
-        if self.is_confirmed && self.earlier.was_turned_away {
-            tokio::time::sleep(PAUSE_FOR_RATE_LIMIT).await;
+        if self.is_confirmed && self.earlier.turned_away > 0 {
+            tokio::time::sleep(PAUSE_FOR_RATE_LIMIT * self.earlier.turned_away).await;
         }
     }
 
@@ -102,7 +101,7 @@ impl<'a> WebhookRun<'a> {
         mut report: RunReport,
     ) -> Finished {
         let (delivery, why) = match &report.end {
-            _ if self.lacks_turn() => return self.snoozed(job, report, NO_TURN.to_owned()),
+            _ if self.lacks_turn() => return self.snoozed(job, report, NO_TURN_NOTE.to_owned()),
             _ if self.is_held() => (Some(Delivery::Unsent), self.held_by.take()),
             RunEnd::Completed(_) => (report.delivery, None),
             RunEnd::Snoozed(_) => (report.delivery, Some(String::new())),
@@ -123,6 +122,8 @@ impl<'a> WebhookRun<'a> {
             return Finished::Now(report);
         };
 
+        let verdict = verdict(delivery, self.is_confirmed);
+
         // Alerts show the cause, and a path may be a secret.
         let prefix = format!("POST {}: ", to.url);
         let end = End {
@@ -131,12 +132,13 @@ impl<'a> WebhookRun<'a> {
             timeout: Duration::from_millis(limits(job, handler).timeout_ms),
             requires_outcome: to.requires_outcome,
             is_retry: job.attempt > 1,
+            is_free_failure: matches!(verdict, Verdict::StepsAside | Verdict::MayHaveRun),
             often_failed_job: self.earlier.are_many().then(|| job.job.id.clone()),
         };
         let may_block_others = self.origins.end(&self.origin, &request, Some(end));
 
         let why = why.unwrap_or_default();
-        match verdict(delivery, self.is_confirmed) {
+        match verdict {
             Verdict::Counts => Finished::Now(report),
             Verdict::KeepsPlace if !may_block_others => {
                 report.end = RunEnd::Released(why);

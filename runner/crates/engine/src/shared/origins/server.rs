@@ -87,6 +87,7 @@ pub(crate) struct End {
     pub(crate) timeout: Duration,
     pub(crate) requires_outcome: bool,
     pub(crate) is_retry: bool,
+    pub(crate) is_free_failure: bool,
     /// The job's id, if it has had many free failures before.
     pub(crate) often_failed_job: Option<JobId>,
 }
@@ -209,8 +210,7 @@ impl Server {
         };
 
         if let Some(id) = &end.often_failed_job {
-            let is_free = matches!(end.delivery, Delivery::TurnedAway | Delivery::Unknown);
-            let why = end.why.as_ref().filter(|_| is_free);
+            let why = end.why.as_ref().filter(|_| end.is_free_failure);
             kind.stuck = why.map(|why| (now, format!("job {id} keeps failing: {why}")));
         }
 

@@ -64,6 +64,7 @@ impl Scene {
             timeout: TIMEOUT,
             requires_outcome: self.requires_outcome,
             is_retry: self.is_retry,
+            is_free_failure: matches!(delivery, TurnedAway | Unknown),
             often_failed_job: self.often_failed_job.clone(),
         };
         self.server.end(request, Some(end), self.now)
