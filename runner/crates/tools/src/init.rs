@@ -121,8 +121,7 @@ fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, CliError> {
         BASE64_STANDARD.encode(key)
     );
     variables += "export HOURHAND_WEBHOOK_URL=http://127.0.0.1:7677\n";
-    variables +=
-        "export HOURHAND_HARD_LIMIT=10m   # the receiver gives up a function that runs longer\n";
+    variables += "export HOURHAND_HARD_LIMIT=10m\n";
     let mut settings = include_str!("../templates/init/hourhand.toml.txt").to_owned();
     if let Some(url) = args.database.as_deref().map(str::trim) {
         Address::parse(url).map_err(|why| CliError::usage(format!("--database: {why}")))?;

@@ -43,9 +43,9 @@ fn expected(function: &str, front: Front, beside: Beside) -> Expected {
         ("hangs", ..) => ("dead", 2, 0..=1, ""),
         // The first failure is free.
         ("kills", Front::Nothing, _) => ("dead", 2, 3..=3, "connection"),
-        // A restart may have used the free failure. The receiver may also come back between a bad probe and the request.
+        // A restart may have used the free failure.
         ("kills", _, Beside::Restarts) => ("dead", 2, 2..=3, "status 502"),
-        ("kills", ..) => ("dead", 2, 3..=4, "status 502"),
+        ("kills", ..) => ("dead", 2, 3..=3, "status 502"),
         _ => unreachable!("no function {function}"),
     };
     Expected {
