@@ -22,7 +22,7 @@ from playhouse.pool import PooledSqliteDatabase
 from pydantic import BaseModel, ConfigDict, SecretStr
 from signed import SECRET, Request, signed
 from sqlalchemy import create_engine, select, text
-from sqlalchemy.orm import scoped_session, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
 from test_receiver import ENV, Post, outcome, post, to_asgi  # noqa: F401
 
 from hourhand.receiver import ReceivedJob, Receiver
@@ -180,6 +180,39 @@ def test_no_job_commits_what_another_left_in_its_session(jobs: Receiver, post: P
     assert post(signed("a", id="forgets")).status_code == 200
     assert post(signed("a", id="sound")).status_code == 200
     assert credits(database) == ["sound"]
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Credit(Base):
+    __tablename__ = "credits"
+    job: Mapped[str] = mapped_column(primary_key=True)
+
+
+@pytest.mark.parametrize(
+    ("calls", "expected", "rows"),
+    [
+        ([], "422 permanent expected a commit", []),
+        (["flush"], "422 permanent expected a commit", []),
+        (["flush", "rollback"], "200 completed", []),
+        (["flush", "commit", "begin"], "200 completed", ["x"]),
+    ],
+)
+def test_a_job_with_uncommitted_objects_does_not_complete(
+    jobs: Receiver, database: Path, calls: list[str], expected: str, rows: list[str]
+) -> None:
+    db = scoped_session(sessionmaker(create_engine(f"sqlite:///{database}")))
+
+    @jobs.handler("a")
+    def _() -> None:
+        db.add(Credit(job="x"))
+        for call in calls:
+            getattr(db, call)()
+
+    assert outcome(asyncio.run(to_asgi(jobs.asgi(), signed("a")))).startswith(expected)
+    assert credits(database) == rows
 
 
 def test_only_a_wsgi_framework_can_commit_after_the_function(jobs: Receiver, database: Path) -> None:

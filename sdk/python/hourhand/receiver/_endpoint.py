@@ -9,7 +9,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from .._failures import Retry
+from .._failures import Permanent, Retry
 from .._handler import Handler
 from ..client._async import in_thread
 from ._attempt import Attempt, Loop
@@ -126,6 +126,9 @@ class Endpoint:
             result = attempt.call(self.find(job.kind), payload)
             if must_commit and transactions.has_uncommitted_record():
                 raise Retry("expected a commit after first_time, got a return with an open transaction")
+            if must_commit and transactions.has_uncommitted_objects():
+                # A retry could repeat what the function has committed earlier.
+                raise Permanent("expected a commit or a rollback, got a return with changed objects in an open session")
             return completion(job, result)
         except UnknownKind as error:
             return Answer("retry", 404, str(error))

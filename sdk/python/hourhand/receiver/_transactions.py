@@ -24,6 +24,7 @@ class Transactions:
         self._sessions: dict[Any, Any] = {}
         """By their open transaction."""
         self._writing_sessions: WeakSet[Any] = WeakSet()
+        self._flushed_sessions: WeakSet[Any] = WeakSet()
         self._recording_transactions: list[Any] = []
         self._recording_drivers: list[tuple[Driver, str, bool]] = []
         if "sqlalchemy.orm" in sys.modules:
@@ -39,9 +40,13 @@ class Transactions:
         self._sessions.pop(transaction, None)
         if transaction.parent is None:
             self._writing_sessions.discard(session)
+            self._flushed_sessions.discard(session)
 
     def session_writes(self, session: Any) -> None:
         self._writing_sessions.add(session)
+
+    def session_flushed(self, session: Any) -> None:
+        self._flushed_sessions.add(session)
 
     def recorded(self, driver: Driver, webhook_id: str, is_async: bool) -> None:
         """Notes that `first_time` has inserted its row."""
@@ -62,7 +67,12 @@ class Transactions:
         return has_written or has_driver or self.has_uncommitted_objects() or self.has_uncommitted_record()
 
     def has_uncommitted_objects(self) -> bool:
-        return any(session.new or session.dirty or session.deleted for session in self._open_sessions())
+        """Unlike a statement, which may only read or match no row, a changed object is certain to need a commit."""
+        for session in self._open_sessions():
+            has_flushed = getattr(session, "sync_session", session) in self._flushed_sessions
+            if has_flushed or session.new or session.deleted or any(map(session.is_modified, session.dirty)):
+                return True
+        return False
 
     def _open_sessions(self) -> list[Any]:
         """Other code may have ended a transaction, and begun its own."""
@@ -113,13 +123,13 @@ def _follow_sessions() -> None:
         if transactions := current_transactions.get(None):
             transactions.session_ended(session, transaction)
 
-    def writes(session: object, *_: object) -> None:
+    def flushed(session: object, _: object) -> None:
         if transactions := current_transactions.get(None):
-            transactions.session_writes(session)
+            transactions.session_flushed(session)
 
     def executes(state: Any) -> None:
-        if not state.is_select:
-            writes(state.session)
+        if not state.is_select and (transactions := current_transactions.get(None)):
+            transactions.session_writes(state.session)
 
     event = import_module("sqlalchemy.event")
     session_class = import_module("sqlalchemy.orm").Session
@@ -129,7 +139,7 @@ def _follow_sessions() -> None:
 
     event.listen(session_class, "after_transaction_create", began)
     event.listen(session_class, "after_transaction_end", ended)
-    event.listen(session_class, "after_flush", writes)
+    event.listen(session_class, "after_flush", flushed)
     event.listen(session_class, "do_orm_execute", executes)
 
 
