@@ -68,6 +68,8 @@ fn init_keeps_secrets_private_and_gives_a_fresh_clone_its_own() {
         ])
     );
     assert_eq!(variable(&here, "HOURHAND_DATABASE_URL"), url);
+    assert_eq!(variable(&here, "HOURHAND_HARD_LIMIT"), "10m");
+    assert!(shell(&here, "cat handlers/app.toml").contains("\nparallel = 64 "));
     assert_eq!(
         shell(&here, "cat hourhand.toml handlers/app.toml")
             .matches(r#"["shop.*", "mail"]"#)
@@ -88,6 +90,20 @@ fn init_keeps_secrets_private_and_gives_a_fresh_clone_its_own() {
     assert_eq!(
         shell(&here, "cat .gitignore"),
         "dist\nhourhand.env\nhourhand.db*\n.hourhand/\n*-outbox-lock\n"
+    );
+}
+
+#[test]
+fn the_next_steps_of_a_django_project_are_those_of_its_tutorial() {
+    let here = Session::folder();
+    shell(&here, "touch manage.py");
+
+    let answer = here.json(&["init", "--lang", "python", "--database", "sqlite:db"]);
+    let steps = answer["next"].to_string();
+    assert!(steps.contains("manage.py hourhand_serve"), "{steps}");
+    assert!(
+        !steps.contains("jobs.py") && !steps.contains("database schema"),
+        "{steps}"
     );
 }
 

@@ -9,7 +9,7 @@ use hourhand_harness::paths::repository;
 
 use super::*;
 
-/// The path `/impatient` has a timeout of a second, in place of nginx's minute.
+/// The path `/impatient` has a timeout of a second, in place of nginx's minute. `/limited` has a rate limit without a burst.
 const NGINX_SETTINGS: &str = "
 daemon off;
 master_process off;
@@ -19,10 +19,12 @@ events {}
 http {
     client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
     access_log off;
+    limit_req_zone $server_addr zone=all:1m rate=2r/s;
     server {
         listen FRONT;
         location / { proxy_pass http://BACK; proxy_read_timeout 1h; }
         location /impatient { proxy_pass http://BACK; proxy_read_timeout 1s; }
+        location /limited { proxy_pass http://BACK; limit_req zone=all; }
     }
 }";
 

@@ -219,6 +219,30 @@ fn the_size_limit_of_a_proxy_uses_attempts_and_is_named() {
 }
 
 #[test]
+fn a_rate_limit_that_the_probe_uses_up_neither_stalls_nor_kills_the_job() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &[]);
+    let mut application = Application::start(&here, Language::Python);
+    application.start_nginx();
+    settings(&here, "");
+    let webhook = table(&application.url("/limited"));
+    put(
+        &here,
+        "succeeds.toml",
+        format!("{webhook}require_outcome = true"),
+    );
+    let _runner = here.runner(&[]);
+
+    application.stop();
+    here.ok(&["enqueue", "succeeds", "--id=limited", "--max-attempts=1"]);
+    wait_for_outage(&here, "limited");
+    application.supervise();
+
+    here.job_in("limited", "completed", LONG);
+    assert_eq!(application.runs("limited"), 1);
+}
+
+#[test]
 fn stats_names_the_functions_that_hold_all_slots() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
