@@ -11,12 +11,12 @@ use hourhand_sandbox::Delivery;
 
 use crate::shared::origins::Turn;
 
-/// The note of a job that lets another one have the long turn.
+/// The note of a job that snoozes because another job holds [`Turn::Long`].
 pub(super) const NO_TURN_NOTE: &str = "waits for another job that may have crashed the receiver";
 /// A job snoozes for this time after its first free failure, and then for twice as long each time.
 const SNOOZE_FIRST: Duration = Duration::from_secs(1);
 const SNOOZE_MAX: Duration = Duration::from_secs(60);
-/// From so many free failures on, a job is reported.
+/// `stats` names a job after this number of failures that used no attempt.
 const FAILURES_REPORTED: u32 = 5;
 
 /// What the end of a request means for its job.
@@ -34,15 +34,14 @@ pub(super) enum Verdict {
     MayHaveRunAgain,
 }
 
-/// `is_confirmed` means that the job may have run before, and that a good probe came directly before this request.
-pub(super) fn verdict(delivery: Delivery, is_confirmed: bool) -> Verdict {
+pub(super) fn verdict(delivery: Delivery, is_repeat_after_good_probe: bool) -> Verdict {
     match delivery {
         Delivery::Answered | Delivery::Strained | Delivery::TimedOut | Delivery::Dropped => {
             Verdict::Counts
         }
         Delivery::Busy | Delivery::Unsent => Verdict::KeepsPlace,
         Delivery::TurnedAway => Verdict::StepsAside,
-        Delivery::Unknown if is_confirmed => Verdict::MayHaveRunAgain,
+        Delivery::Unknown if is_repeat_after_good_probe => Verdict::MayHaveRunAgain,
         Delivery::Unknown => Verdict::MayHaveRun,
     }
 }
@@ -53,7 +52,7 @@ pub(super) struct EarlierFailures {
     free: u32,
     /// `Some` if the job may have run.
     pub(super) turn: Option<Turn>,
-    /// How often it was turned away since it last may have run.
+    /// The rejected requests since the last request that may have started the function.
     pub(super) turned_away: u32,
 }
 

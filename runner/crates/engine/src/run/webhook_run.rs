@@ -27,7 +27,7 @@ pub(super) struct WebhookRun<'a> {
     /// A candidate with another [`way`] must fail if it doesn't get through, or its canary would never be aborted.
     has_other_way: bool,
     earlier: EarlierFailures,
-    is_confirmed: bool,
+    is_repeat_after_good_probe: bool,
     /// Why the job is not sent, if its probe has failed.
     held_by: Option<String>,
     turn: Option<HeldTurn>,
@@ -62,7 +62,7 @@ impl<'a> WebhookRun<'a> {
             request: Some(request),
             has_other_way,
             earlier,
-            is_confirmed: false,
+            is_repeat_after_good_probe: false,
             held_by: None,
             turn,
         });
@@ -78,10 +78,10 @@ impl<'a> WebhookRun<'a> {
         let Some(probe) = sent.await else {
             return;
         };
-        self.is_confirmed = probe == Probe::Good && self.earlier.turn.is_some();
+        self.is_repeat_after_good_probe = probe == Probe::Good && self.earlier.turn.is_some();
         self.held_by = self.origins.probed(&self.origin, manifest, probe);
 
-        if self.is_confirmed && self.earlier.turned_away > 0 {
+        if self.is_repeat_after_good_probe && self.earlier.turned_away > 0 {
             tokio::time::sleep(PAUSE_FOR_RATE_LIMIT * self.earlier.turned_away).await;
         }
     }
@@ -122,7 +122,7 @@ impl<'a> WebhookRun<'a> {
             return Finished::Now(report);
         };
 
-        let verdict = verdict(delivery, self.is_confirmed);
+        let verdict = verdict(delivery, self.is_repeat_after_good_probe);
 
         // Alerts show the cause, and a path may be a secret.
         let prefix = format!("POST {}: ", to.url);

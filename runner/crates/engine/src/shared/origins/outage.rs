@@ -5,12 +5,12 @@ use std::time::Duration;
 use hourhand_core::clock::Monotonic;
 use hourhand_sandbox::Probe;
 
-/// An outage is reported from so many failed requests on.
+/// The runner reports an outage after this number of consecutive failed requests.
 const FAILURES_MIN: u32 = 2;
 /// The pause before the next check grows by this step with each failure.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A job that checks may be a long one. The next job waits for it at most this long.
+/// If the checking job is still running after this time, the next job may check too.
 const CHECK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often a job is sent although a proxy rejects the probes. A user's own receiver may crash on each probe.
 const FALLBACK_EVERY: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ impl Outage {
         self.why = why;
     }
 
-    /// Whether this is the job that is sent despite its probe.
+    /// Whether to send the job although its probe has failed. That happens once in [`FALLBACK_EVERY`].
     pub(super) fn take_fallback(&mut self, probe: &Probe, now: Monotonic) -> bool {
         let is_due = matches!(probe, Probe::Rejected(_)) && self.fallback_at <= now;
         if is_due {

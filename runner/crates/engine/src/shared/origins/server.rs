@@ -19,7 +19,7 @@ const SPARE_AFTER: Duration = Duration::from_secs(1);
 const FORGET_AFTER: Duration = Duration::from_secs(120);
 /// A job that keeps failing is reported for a little longer than it snoozes.
 const STUCK_FOR: Duration = Duration::from_secs(70);
-/// From this many lone refusals on, a job steps aside each time their number has doubled. Each snooze hides a start delay.
+/// A job snoozes at the 8th, 16th, 32nd and so on of [`Server::lone_refusals`]. More snoozes would hide its start delay.
 const LONE_REFUSALS_MIN: u32 = 8;
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ pub(super) struct Kind {
     used: Option<Monotonic>,
     /// When a claim last got no place for it.
     pub(super) refused: Option<Monotonic>,
-    /// When a job last failed that keeps failing for free, and the text that reports it.
+    /// For a job that keeps failing without using attempts: the time of its last failure, and the text for `stats`.
     stuck: Option<(Monotonic, String)>,
 }
 

@@ -20,7 +20,7 @@ use crate::{HostAccess, JobLog, Module, Sandbox};
 /// How long a probe may take.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a probe has met.
+/// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Probe {
     /// An answer with `Hourhand-Outcome`: the receiver is up.
