@@ -27,11 +27,14 @@
 //! | Rust | sent as |
 //! |---|---|
 //! | `None` | `NULL` |
-//! | `bool`, integers, floats | the same; an integer beyond `i64` as text |
+//! | `bool`, integers, floats | the same |
+//! | `rust_decimal::Decimal`, `BigDecimal` | a number with all its digits |
 //! | strings, enum variants without data, and types that serde writes as a string | text |
-//! | `SystemTime` | text: RFC 3339 in UTC, with microseconds |
+//! | `SystemTime`, `chrono::DateTime`, `jiff::Timestamp`, `time::OffsetDateTime` | text: RFC 3339 in UTC |
+//! | dates and times without a zone, of chrono, jiff and time | text |
+//! | `jiff::Zoned` | text with the name of its zone. For a time column, pass its `timestamp()` |
 //! | `Vec<u8>`, `&[u8]`, `[u8; N]` | bytes |
-//! | other lists of the first four | an array |
+//! | other lists of these | the elements of `in ($1)`. Elsewhere an array, or JSON |
 //! | structs, maps, nested lists, and anything in [`Json`] | JSON |
 //!
 //! # Rows
@@ -45,6 +48,7 @@
 //! | integers | any number that fits exactly, also a decimal |
 //! | floats | a float, or an integer that fits exactly. Never a decimal: read that as `String` or as a decimal type |
 //! | `String` | text, numbers, the text of JSON, and every type that has no [`Value`] of its own |
+//! | `SystemTime`, and the dates and times of chrono, jiff and time | a time column, or its text. A time without a zone counts as UTC |
 //! | `Vec<u8>` | bytes |
 //! | enums | the name of a variant, or JSON |
 //! | lists, structs, maps | an array, JSON, or text that holds JSON |
@@ -56,6 +60,7 @@ mod error;
 pub(crate) mod exchange;
 pub(crate) mod parameters;
 mod row;
+mod times;
 mod value;
 
 use serde::Serialize;

@@ -8,6 +8,7 @@ mod half_written;
 mod hosts;
 mod isolation;
 mod limits;
+mod matrix;
 mod mysql;
 mod names;
 mod once;

@@ -43,6 +43,8 @@ function lowerText(text) {
 
 /** @type {[RegExp, string][]} */
 const REWRITES = [
+  // A text is a value and no document, so a leading U+FEFF belongs to it.
+  [/new TextDecoder\(\)/g, 'new TextDecoder("utf-8", { ignoreBOM: true })'],
   [/^\s*_debugLog\([\s\S]*?\);$/gm, ""],
   // Most jobs read neither of their two lists, `meta` and `facts`.
   [

@@ -74,7 +74,8 @@ export function send(host, name, statement, parameters, from) {
   }
   const text = textOf(statement);
   const sent = [];
-  for (let at = 0; at < parameters.length; at++) sent[at] = toValue(parameters[at], at + 1);
+  const convert = host.showsNumbersAsText ? toValue : toTypedValue;
+  for (let at = 0; at < parameters.length; at++) sent[at] = convert(parameters[at], at + 1);
   try {
     return host.run(name, text.toWellFormed(), sent);
   } catch (/** @type {any} */ error) {
@@ -115,6 +116,21 @@ function toError({ tag, val }) {
   const { message, sqlstate, code, constraintName } = val;
   const details = { sqlstate, code: code || undefined, constraint: constraintName };
   return new SqlError(`${message} (SQLSTATE ${sqlstate}${code ? `, code ${code}` : ""})`, details);
+}
+
+/**
+ * Like `toValue`, but long integers and the elements of a list keep their types, as JSON.
+ * @type {typeof toValue}
+ */
+function toTypedValue(value, number) {
+  const plain = toValue(value, number);
+  if (plain.tag === "text" && typeof value === "bigint") return { tag: "json", val: plain.val };
+  if (plain.tag !== "texts") return plain;
+
+  const elements = [...value];
+  const hasTypes = elements.some((element) => ["number", "bigint", "boolean"].includes(typeof element));
+  const fitsJson = elements.every((element) => typeof element !== "number" || Number.isFinite(element));
+  return hasTypes && fitsJson ? { tag: "json", val: toWholeJson(elements) } : plain;
 }
 
 /** @type {(value: any, number: number) => WitValue} */

@@ -24,7 +24,11 @@ export interface Imports {
     delete(key: string): void;
     increment(key: string, by: bigint): bigint;
   };
-  sql: { run(database: string, statement: string, parameters: WitValue[]): WitRows };
+  sql: {
+    run(database: string, statement: string, parameters: WitValue[]): WitRows;
+    /** `TestHost` shows long integers and the elements of lists as texts. */
+    showsNumbersAsText?: boolean;
+  };
   steps: {
     begin(name: string, catches: boolean): { tag: "run" | "value" | "failed"; val: string };
     end(value: string): never;

@@ -1,6 +1,7 @@
 """Statements to the databases that the manifest grants. Values travel beside a statement, never in its text."""
 
 import json
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime, time, timezone
@@ -94,7 +95,9 @@ class Database:
         return Rows(columns, rows, answer.changed, answer.last_id)
 
     def _send(self, statement: str, parameters: tuple[object, ...]) -> _host.Sql.Rows:
-        sent = [to_value(parameter, number) for number, parameter in enumerate(parameters, 1)]
+        # TestHost shows decimals and the elements of lists as texts.
+        convert = to_value if isinstance(_host.sql, _host.Sql) else _to_typed_value
+        sent = [convert(parameter, number) for number, parameter in enumerate(parameters, 1)]
         try:
             return _host.sql.run(text("database", self.name), text("statement", statement), sent)
         except _host.Err as error:
@@ -108,6 +111,41 @@ def _to_error(cause: _host.Sql.Error_Refused | _host.Sql.Error_Failed) -> SqlErr
     code = f", code {failed.code}" if failed.code else ""
     message = f"{failed.message} (SQLSTATE {failed.sqlstate}{code})"
     return SqlError(message, sqlstate=failed.sqlstate, code=failed.code or None, constraint=failed.constraint_name)
+
+
+def _to_typed_value(value: object, number: int) -> _host.SqlValue:
+    """Like to_value, but decimals, long integers and the elements of a list keep their types, as JSON."""
+    plain = to_value(value, number)
+
+    if isinstance(plain, _host.sql.Value_Text) and _is_finite_number(value):
+        digits = plain.value
+        is_integer = "." not in digits and -(2**63) <= int(digits) < 2**63
+        return _host.sql.Value_Integer(int(digits)) if is_integer else _host.sql.Value_Json(digits)
+
+    if isinstance(plain, _host.sql.Value_Texts):
+        items = [item.value if isinstance(item, Enum) else item for item in cast(Iterable[object], value)]
+        if any(isinstance(item, int | float | Decimal) for item in items):
+            return _to_typed_list(items, plain)
+
+    return plain
+
+
+def _to_typed_list(items: list[object], texts: _host.Sql.Value_Texts) -> _host.SqlValue:
+    elements: list[str] = []
+    for item, item_text in zip(items, texts.value, strict=True):
+        if item_text is None or not isinstance(item, int | float | Decimal):
+            elements.append(json.dumps(item_text, ensure_ascii=False))
+        elif _is_finite_number(item):
+            elements.append(item_text)
+        else:
+            return texts
+    return _host.sql.Value_Json(f"[{','.join(elements)}]")
+
+
+def _is_finite_number(value: object) -> bool:
+    if isinstance(value, Decimal):
+        return value.is_finite()
+    return isinstance(value, int) or (isinstance(value, float) and math.isfinite(value))
 
 
 def to_value(value: object, number: int) -> _host.SqlValue:

@@ -1,12 +1,13 @@
 //! From the value of a column to what serde reads.
 
-use std::fmt;
+use std::{fmt, vec};
 
 use serde::de::value::SeqDeserializer;
 use serde::de::{self, Deserializer, Expected, IntoDeserializer, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
 
 use super::Value;
+use super::times::TimeType;
 
 /// The largest integer up to which a float has all of them.
 const EXACT_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
@@ -113,6 +114,16 @@ fn from_json<T>(
 }
 
 impl Cell<'_> {
+    /// The numbers from which a `T` is read, if that is a time type which reads numbers.
+    fn time_numbers<T>(&self) -> Option<SeqDeserializer<vec::IntoIter<i64>, Mismatch>> {
+        let Value::Text(text) = &self.value else {
+            return None;
+        };
+        let numbers = TimeType::of::<T>()?.numbers_from_column(text)?;
+
+        Some(SeqDeserializer::new(numbers.into_iter()))
+    }
+
     fn integer<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         let text = match &self.value {
             Value::Text(text) => text,
@@ -173,6 +184,10 @@ impl<'de> Deserializer<'de> for Cell<'_> {
     type Error = Mismatch;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+        if let Some(numbers) = self.time_numbers::<V::Value>() {
+            return numbers.deserialize_any(visitor);
+        }
+
         match self.value {
             Value::Null => visitor.visit_unit(),
             Value::Boolean(value) => visitor.visit_bool(value),
@@ -209,6 +224,10 @@ impl<'de> Deserializer<'de> for Cell<'_> {
             Value::Integer(number) => visitor.visit_string(number.to_string()),
             Value::Real(number) => visitor.visit_string(number.to_string()),
             Value::Json(text) => visitor.visit_string(text),
+            Value::Text(text) => {
+                let time = TimeType::of::<V::Value>().and_then(|it| it.text_from_column(&text));
+                visitor.visit_string(time.unwrap_or(text))
+            }
             _ => self.deserialize_byte_buf(visitor),
         }
     }
@@ -256,6 +275,10 @@ impl<'de> Deserializer<'de> for Cell<'_> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+        if let Some(numbers) = self.time_numbers::<V::Value>() {
+            return numbers.deserialize_any(visitor);
+        }
+
         match &self.value {
             Value::Text(text) => from_json(text, |json| json.deserialize_any(visitor)),
             _ => self.deserialize_any(visitor),

@@ -2,17 +2,26 @@
 
 use std::any::type_name;
 use std::fmt;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use serde::ser::{self, Impossible, Serialize, Serializer};
 
+use super::times::{self, TimeType};
 use super::value::{JSON, JSON_TEXT, Value};
 use crate::Refused;
 
+/// `TestHost` shows decimals and the elements of lists as texts. A runner gets them as JSON, which has numbers.
+const NUMBERS_KEEP_THEIR_TYPE: bool = cfg!(target_family = "wasm");
+
 /// The parameters in a tuple or a list. A plain value is one parameter, as `(id)` is likely meant to be `(id,)`.
 pub(crate) fn all<T: Serialize + ?Sized>(parameters: &T) -> Result<Vec<Value>, Refused> {
-    match parameters.serialize(Flat) {
+    if let Some(time) = time(parameters) {
+        return Ok(vec![time]);
+    }
+
+    match parameters.serialize(FLAT) {
         Ok(Shape::Unit) => Ok(Vec::new()),
+        Ok(Shape::One(Value::Text(digits))) if is_decimal::<T>() => Ok(vec![exact_number(digits)]),
         Ok(Shape::One(value)) => Ok(vec![value]),
         Ok(Shape::List(list)) => Ok(list.values),
         Err(Stop::Nested | Stop::Time) => Err(Refused::Invalid(format!(
@@ -26,12 +35,17 @@ pub(crate) fn all<T: Serialize + ?Sized>(parameters: &T) -> Result<Vec<Value>, R
 }
 
 fn one<T: Serialize + ?Sized>(value: &T) -> Result<Value, Stop> {
-    match value.serialize(Flat) {
+    if let Some(time) = time(value) {
+        return Ok(time);
+    }
+
+    match value.serialize(FLAT) {
         Ok(Shape::Unit) => Ok(Value::Null),
+        Ok(Shape::One(Value::Text(digits))) if is_decimal::<T>() => Ok(exact_number(digits)),
         Ok(Shape::One(value)) => Ok(value),
         Ok(Shape::List(list)) => list.flat().map_or_else(|| json(value), Ok),
         Err(Stop::Nested) => json(value),
-        Err(Stop::Time) => time(value).ok_or(Stop::Unwritable(type_name::<T>())),
+        Err(Stop::Time) => system_time(value).ok_or(Stop::Unwritable(type_name::<T>())),
         Err(stop) => Err(stop),
     }
 }
@@ -42,41 +56,44 @@ fn json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Stop> {
         .map_err(|_| Stop::Unwritable(type_name::<T>()))
 }
 
-/// A `SystemTime` as RFC 3339.
+/// A time as the text that databases read. `None` if its form in serde needs no change.
 fn time<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
-    let time: SystemTime = serde_json::from_slice(&serde_json::to_vec(value).ok()?).ok()?;
-    let since: Duration = time.duration_since(SystemTime::UNIX_EPOCH).ok()?;
-    let (mut day, second) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
-    let is_leap = |year: u32| year.is_multiple_of(if year.is_multiple_of(100) { 400 } else { 4 });
-    let mut months = (1970..=9999).flat_map(|year| {
-        let days = [
-            31,
-            28 + u64::from(is_leap(year)),
-            31,
-            30,
-            31,
-            30,
-            31,
-            31,
-            30,
-            31,
-            30,
-            31,
-        ];
-        (1..)
-            .zip(days)
-            .map(move |(month, days): (u8, _)| (year, month, days))
-    });
-    let (year, month, _) =
-        months.find(|&(.., days)| day.checked_sub(days).map(|left| day = left).is_none())?;
-    Some(Value::Text(format!(
-        "{year}-{month:02}-{:02}T{:02}:{:02}:{:02}.{:06}Z",
-        day + 1,
-        second / 3_600,
-        second / 60 % 60,
-        second % 60,
-        since.subsec_micros()
-    )))
+    let time_type = TimeType::of::<T>()?;
+    let compact = Flat {
+        is_human_readable: false,
+    };
+
+    let text = match value.serialize(compact).ok()? {
+        Shape::One(Value::Text(text)) => times::moved_to_utc(&text)?,
+        Shape::List(list) => time_type.parameter_from_numbers(&list.integers()?)?,
+        Shape::Unit | Shape::One(_) => return None,
+    };
+    Some(Value::Text(text))
+}
+
+fn system_time<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
+    let json = serde_json::to_vec(value).ok()?;
+    let time: SystemTime = serde_json::from_slice(&json).ok()?;
+
+    times::system_time_text(time).map(Value::Text)
+}
+
+fn is_decimal<T: ?Sized>() -> bool {
+    matches!(
+        times::crate_and_name::<T>(),
+        Some(("rust_decimal", "Decimal") | ("bigdecimal", "BigDecimal"))
+    )
+}
+
+/// A number that may fit neither `i64` nor `f64`. The runner sends a JSON number with all its digits.
+fn exact_number(digits: String) -> Value {
+    if !NUMBERS_KEEP_THEIR_TYPE {
+        return Value::Text(digits);
+    }
+    match digits.parse() {
+        Ok(integer) => Value::Integer(integer),
+        Err(_) => Value::Json(digits),
+    }
 }
 
 enum Shape {
@@ -138,10 +155,42 @@ impl List {
         Ok(())
     }
 
+    fn integers(&self) -> Option<Vec<i64>> {
+        let integer = |value: &Value| match value {
+            Value::Integer(integer) => Some(*integer),
+            _ => None,
+        };
+        self.values.iter().map(integer).collect()
+    }
+
+    /// The list as JSON, if it has a number or a boolean, and JSON has all its values.
+    fn typed(&self) -> Option<Value> {
+        let is_text = |value: &Value| matches!(value, Value::Null | Value::Text(_));
+        if self.values.iter().all(is_text) {
+            return None;
+        }
+
+        let mut elements = Vec::new();
+        for value in &self.values {
+            elements.push(match value {
+                Value::Null => "null".to_owned(),
+                Value::Boolean(boolean) => boolean.to_string(),
+                Value::Integer(integer) => integer.to_string(),
+                Value::Real(real) if real.is_finite() => real.to_string(),
+                Value::Text(text) => serde_json::to_string(text).ok()?,
+                _ => return None,
+            });
+        }
+        Some(Value::Json(format!("[{}]", elements.join(","))))
+    }
+
     /// Bytes or an array, unless something is nested in it.
     fn flat(self) -> Option<Value> {
         if !self.bytes.is_empty() && self.bytes.len() == self.values.len() {
             return Some(Value::Bytes(self.bytes));
+        }
+        if NUMBERS_KEEP_THEIR_TYPE && let Some(typed) = self.typed() {
+            return Some(typed);
         }
         let texts = self.values.into_iter().map(|value| match value {
             Value::Null => Some(None),
@@ -175,7 +224,14 @@ macro_rules! lists {
 lists!(SerializeSeq serialize_element, SerializeTuple serialize_element, SerializeTupleStruct serialize_field);
 
 /// Takes plain values and lists, and stops at all else.
-struct Flat;
+struct Flat {
+    /// If false, the crate time writes numbers, whatever its features are.
+    is_human_readable: bool,
+}
+
+const FLAT: Flat = Flat {
+    is_human_readable: true,
+};
 
 type Never = Impossible<Shape, Stop>;
 
@@ -190,7 +246,7 @@ macro_rules! plain {
 macro_rules! wide {
     ($($method:ident($type:ty)),*) => {$(
         fn $method(self, value: $type) -> Result<Shape, Stop> {
-            Ok(Shape::One(i64::try_from(value).map_or_else(|_| Value::Text(value.to_string()), Value::Integer)))
+            Ok(Shape::One(i64::try_from(value).map_or_else(|_| exact_number(value.to_string()), Value::Integer)))
         }
     )*};
 }
@@ -218,6 +274,10 @@ impl Serializer for Flat {
         serialize_i128(i128),
         serialize_u128(u128)
     );
+
+    fn is_human_readable(&self) -> bool {
+        self.is_human_readable
+    }
 
     fn serialize_none(self) -> Result<Shape, Stop> {
         Ok(Shape::One(Value::Null))

@@ -7,6 +7,7 @@ use std::vec;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 
 use super::cell::{Cell, Mismatch, is_json, is_none};
+use super::times::TimeType;
 use super::{Column, Rows, SqlError, Value};
 
 impl Rows {
@@ -140,6 +141,10 @@ impl<'de> Deserializer<'de> for Row<'_> {
     type Error = Mismatch;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+        if TimeType::of::<V::Value>().is_some() {
+            return self.only()?.deserialize_any(visitor);
+        }
+
         let mut names = BTreeSet::new();
         if let Some(Column { name, .. }) = self
             .columns

@@ -417,6 +417,10 @@ impl Shared {
                 .scanner
                 .scan(&self.config, &|stem| self.was_webhook(stem));
             drop(blocked);
+            // The owner of a temporary directory removes it after the stop.
+            if self.stopping.load(Ordering::Acquire) {
+                return;
+            }
             Trouble::HandlersDir.set(&self.config.dir.to_string_lossy(), scanned.as_ref().err());
             let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
             match scanned {

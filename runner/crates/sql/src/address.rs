@@ -147,8 +147,8 @@ pub(crate) struct PostgresOptions {
     pub(crate) options: Option<String>,
     pub(crate) search_path: Option<String>,
     pub(crate) target: Target,
-    /// Whether the URL declares a pooler.
-    pub(crate) is_pooled: bool,
+    /// Whether a pooler may give each transaction another session. `None` if the URL doesn't declare that.
+    pub(crate) is_pooled: Option<bool>,
 }
 
 /// `target_session_attrs`.

@@ -15,7 +15,7 @@ use crate::driver::Caller;
 use crate::pool::{Seat, Usage};
 use crate::receipts::{self, Receipt};
 use crate::transaction::Transaction;
-use crate::{Access, Grant, Listener, Verdict};
+use crate::{Access, Grant, Isolation, Listener, Verdict};
 
 /// A timeout uses no attempt if the job has waited for connections for more than its time divided by this number.
 const WAITING_PART: u32 = 10;
@@ -61,6 +61,8 @@ struct State {
     is_one_statement: bool,
     /// See [`Caller::counts_as_client`].
     counts_as_client: bool,
+    /// The level that the handler has chosen for its transaction.
+    isolation: Isolation,
     statements: u32,
     /// Whether a database has answered a statement.
     has_answers: bool,
@@ -311,6 +313,7 @@ impl Attempt {
             seat.caller = Caller {
                 listener,
                 counts_as_client,
+                isolation: Isolation::default(),
                 is_one_statement: state.is_one_statement,
                 is_trial: self.job.is_none(),
             };

@@ -7,8 +7,8 @@ use async_trait::async_trait;
 
 use crate::receipts::Receipt;
 use crate::{
-    Address, Bounds, Dialect, Error, Listener, Rows, Settings, Trouble, Value, mysql, postgres,
-    sqlite,
+    Address, Bounds, Dialect, Error, Isolation, Listener, Rows, Settings, Trouble, Value, mysql,
+    postgres, sqlite,
 };
 
 /// How long connecting and logging in may take, and how long ending a connection may take.
@@ -32,6 +32,8 @@ pub struct Caller {
     pub listener: Listener,
     /// Whether MySQL's `ROW_COUNT()` must leave out rows that keep their values, as in its own client.
     pub counts_as_client: bool,
+    /// The level of the transaction that [`Connection::begin`] begins.
+    pub isolation: Isolation,
     /// Whether its session has only one statement.
     pub is_one_statement: bool,
     /// Whether its transactions are never committed.
@@ -80,7 +82,7 @@ pub trait Connection: Send {
         Ok(self.alone(query, true).await?.number())
     }
 
-    /// Begins a transaction at READ COMMITTED, inserts the receipt, and then runs the first statement. The insert waits
+    /// Begins a transaction at the caller's level, inserts the receipt, and then runs the first statement. The insert waits
     /// for any other transaction with this key.
     ///
     /// After [`Error::Failed`], [`Error::Invalid`] and [`Error::Limit`], which are those of the first statement, the

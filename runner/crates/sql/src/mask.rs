@@ -28,7 +28,7 @@ pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
         };
         match parameter {
             Value::Null | Value::Boolean(_) => {}
-            Value::Integer(number) => find(&number.to_string()),
+            Value::Integer(number) | Value::Milliseconds(number) => find(&number.to_string()),
             Value::Real(number) => find(&number.to_string()),
             Value::Text(text) | Value::Decimal(text) | Value::Time(text) => find(text),
             Value::Json(text) => {
@@ -36,7 +36,16 @@ pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
                 // The server may quote one element of it.
                 text.split(['"', ',', '[', ']', '{', '}', ':'])
                     .take(10_000)
-                    .for_each(find);
+                    .for_each(&mut find);
+                // For `IN`, it gets the elements without their escapes.
+                if text.contains('\\') {
+                    let elements: Vec<serde_json::Value> =
+                        serde_json::from_str(text).unwrap_or_default();
+                    elements
+                        .iter()
+                        .filter_map(|element| element.as_str())
+                        .for_each(find);
+                }
             }
             Value::Bytes(bytes) => {
                 let bytes = &bytes[..bytes.len().min(MESSAGE_BYTES_MAX)];

@@ -5,6 +5,7 @@
 
 mod answer;
 mod errors;
+mod init_connect;
 mod login;
 mod setup;
 mod times;
@@ -31,7 +32,7 @@ pub(crate) use self::words::fits_in_transaction;
 use crate::address::Server;
 use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::receipts::{self, Key, Receipt};
-use crate::{ANSWER_BYTES_MAX, Error, Level, Rows, Settings, Trouble, Value};
+use crate::{ANSWER_BYTES_MAX, Error, Isolation, Level, Rows, Settings, Trouble, Value};
 
 /// The largest statement, and the largest row that is read into memory.
 const PACKET_BYTES_MAX: usize = ANSWER_BYTES_MAX + (1 << 20);
@@ -39,8 +40,8 @@ const PACKET_BYTES_MAX: usize = ANSWER_BYTES_MAX + (1 << 20);
 const PACKET_BYTES_SPARE: usize = 256;
 /// The largest outcome that is sent as a literal, which is twice as long and saves a round trip.
 const LITERAL_BYTES_MAX: usize = 16 << 10;
-/// In such a transaction, a procedure cannot commit. MySQL has temporary tables there only with this setting.
-const BEGIN_TRIAL: &str = "/*!80029 , xa_detach_on_prepare = off */; xa start";
+/// A trial has an XA transaction, in which a procedure cannot commit. MySQL has temporary tables there only with this setting.
+const TRIAL_SETTING: &str = "/*!80029 , xa_detach_on_prepare = off */";
 
 struct Mysql {
     /// `None` after it was closed.
@@ -209,9 +210,16 @@ impl Mysql {
         receipt: Option<Receipt<'_>>,
         deadline: Monotonic,
     ) -> Result<(), Error> {
+        let isolation = match self.caller.isolation {
+            Isolation::ReadCommitted => String::new(),
+            chosen => format!(
+                "; set session transaction isolation level {}",
+                chosen.words()
+            ),
+        };
         let trial = || {
             format!(
-                " {BEGIN_TRIAL} {}; savepoint hourhand",
+                " {TRIAL_SETTING}{isolation}; xa start {}; savepoint hourhand",
                 hex_literal(&receipts::key_of_a_check())
             )
         };
@@ -226,14 +234,14 @@ impl Mysql {
         }
         // The savepoint ends with the transaction, also if a procedure then begins another.
         let Some(receipt) = receipt else {
-            let begin = "; start transaction; savepoint hourhand";
+            let begin = format!("{isolation}; start transaction; savepoint hourhand");
             return self
-                .set_up(deadline, Commits::Together, begin)
+                .set_up(deadline, Commits::Together, &begin)
                 .await
                 .map_err(of_setup);
         };
         let begin = format!(
-            "; start transaction; {}; savepoint hourhand",
+            "{isolation}; start transaction; {}; savepoint hourhand",
             insert(receipt)
         );
         loop {

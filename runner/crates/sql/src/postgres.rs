@@ -5,6 +5,7 @@
 
 mod errors;
 mod flight;
+mod literals;
 mod login;
 mod prepared;
 mod steps;
@@ -12,7 +13,6 @@ mod types;
 mod values;
 mod wire;
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -20,6 +20,7 @@ use hourhand_core::clock::monotonic;
 use postgres_protocol::message::frontend;
 
 use self::flight::{Reply, Role, Session, Status, Step};
+use self::literals::{AcceptedTypes, may_be_of_types};
 use self::login::Backend;
 use self::steps::{PROBE, Scope};
 use self::types::Types;
@@ -28,8 +29,8 @@ use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Receipt};
 use crate::{
-    ANSWER_BYTES_MAX, Bounds, Dialect, Error, Excess, Rows, Settings, Statement, TimeZone, Trouble,
-    Value,
+    ANSWER_BYTES_MAX, Bounds, Dialect, Error, Excess, Isolation, Rows, Settings, Statement,
+    TimeZone, Trouble, Value,
 };
 
 /// The first words of statements that may need to run outside a transaction block.
@@ -39,12 +40,14 @@ struct Postgres {
     session: Session,
     backend: Backend,
     types: Types,
+    accepted_types: AcceptedTypes,
     is_pooled: bool,
     /// Whether the server can end a statement whose client has gone.
     can_watch_client: bool,
     /// Whether a statement without `begin` is READ COMMITTED. A serializable read can fail the transactions of others.
     is_read_committed: bool,
     is_one_statement: bool,
+    isolation: Isolation,
     idle_timeout: Duration,
     /// `Null` for that of the login.
     search_path: Value,
@@ -77,11 +80,12 @@ pub(crate) async fn connect(
     if let Some(failure) = reply.failure {
         return Err(down(failure.error.to_string()));
     }
-    let is_pooled = server.postgres.is_pooled
-        || !reply
-            .rows
-            .values
-            .contains(&Value::Integer(backend.process.into()));
+    // Every proxy invents the process id, also one that keeps sessions. So the URL has the last word.
+    let is_direct = reply
+        .rows
+        .values
+        .contains(&Value::Integer(backend.process.into()));
+    let is_pooled = server.postgres.is_pooled.unwrap_or(!is_direct);
     session.prepared.is_allowed = !is_pooled;
     let is = |index: usize| reply.rows.values.get(index) == Some(&Value::Boolean(true));
     if let Some(why) = server.postgres.target.refusal(is(3), is(4)) {
@@ -103,6 +107,7 @@ pub(crate) async fn connect(
         session,
         backend,
         types: Types::default(),
+        accepted_types: AcceptedTypes::default(),
         is_pooled,
         can_watch_client: is(2),
         is_read_committed: reply
@@ -110,6 +115,7 @@ pub(crate) async fn connect(
             .values
             .contains(&Value::Text("read committed".to_owned())),
         is_one_statement: false,
+        isolation: Isolation::default(),
         idle_timeout: settings.idle_timeout,
         search_path: server
             .postgres
@@ -190,20 +196,39 @@ impl Postgres {
         self.needs_reset = reply.failure.is_some();
     }
 
-    /// The parameters as they are sent. For a list, this asks for the type of its placeholder in the open transaction.
-    async fn parameters<'a>(&mut self, query: Query<'a>) -> Result<Cow<'a, [Value]>, Error> {
+    /// The step for a handler's statement. This may ask the server about its placeholders, in the open transaction.
+    async fn statement<'a>(&mut self, query: Query<'a>) -> Result<Step<'a>, Error> {
+        let types = self.parameter_types(query).await?;
         if !query.parameters.iter().any(values::is_list) {
-            return Ok(query.parameters.into());
+            return Ok(Step::unnamed(Role::Statement, query.text, query.parameters).typed(types));
         }
-        let steps = [Step::unnamed(Role::Described, query.text, query.parameters)];
-        let reply = self.session.fly(&steps, None).await?;
-        let types = self.accept(reply)?.parameter_types;
+
+        let described =
+            Step::unnamed(Role::Described, query.text, query.parameters).typed(types.clone());
+        let reply = self.session.fly(&[described], None).await?;
+        let resolved = self.accept_statement(reply, query)?.parameter_types;
         let adapted = self
             .types
-            .adapt(&mut self.session, (query.parameters, &types), query.bounds)
+            .adapt(
+                &mut self.session,
+                (query.parameters, &resolved),
+                query.bounds,
+            )
             .await?;
         refuse_unsendable(query.text, &adapted)?;
-        Ok(adapted.into())
+
+        Ok(Step::unnamed(Role::Statement, query.text, adapted).typed(types))
+    }
+
+    /// Like [`Self::accept`]. If a migration has outdated the known types of the statement, a repetition finds new ones.
+    fn accept_statement(&mut self, mut reply: Reply, query: Query<'_>) -> Result<Reply, Error> {
+        let is_outdated =
+            |failure: &mut _| may_be_of_types(failure) && self.accepted_types.forget(query);
+
+        match reply.failure.take_if(is_outdated) {
+            Some(failure) => Err(Error::Conflict(failure.error)),
+            None => self.accept(reply),
+        }
     }
 
     /// Begins a transaction without a statement of a handler.
@@ -238,6 +263,7 @@ impl Postgres {
             // Only here is a handler's statement named, because nothing is lost if the flight must be repeated.
             steps.push(
                 Step::unnamed(Role::Statement, query.text, query.parameters)
+                    .typed(self.accepted_types.likeliest(query))
                     .named(&mut self.session.prepared),
             );
             if commits {
@@ -254,6 +280,12 @@ impl Postgres {
             // This forgets all named statements, so there is no third round.
             self.rollback().await?;
         };
+        if reply.failure.as_ref().is_some_and(may_be_of_types) {
+            self.accepted_types.forget(query);
+            self.rollback().await?;
+            self.open(is_read_only, receipt, query.bounds).await?;
+            return self.run(query).await;
+        }
         if commits {
             self.note_reset(&mut reply);
         }
@@ -261,7 +293,7 @@ impl Postgres {
     }
 
     async fn rows(&mut self, reply: Reply, query: Query<'_>) -> Result<Rows, Error> {
-        let reply = self.accept(reply)?;
+        let reply = self.accept_statement(reply, query)?;
         let is_between = self.is_in_session || !self.needs_reset;
         if reply.command == "COMMIT" || !is_between && self.session.status == Status::Idle {
             self.is_retired = true;
@@ -284,14 +316,14 @@ impl Postgres {
     /// those of the session. A pooler keeps to one server connection until it has answered all that it has received.
     async fn unwrapped(&mut self, query: Query<'_>) -> Result<Rows, Error> {
         refuse_unsendable(query.text, query.parameters)?;
-        if query.parameters.iter().any(values::is_list) {
+        if !query.parameters.is_empty() {
             self.open(false, None, query.bounds).await?;
         }
-        let parameters = self.parameters(query).await?;
+        let statement = self.statement(query).await?;
         self.rollback().await?;
         let mut steps = self.opening(false, Scope::Session, query.bounds.deadline);
         steps.push(Step::unnamed(Role::Commit, "commit", &[]));
-        steps.push(Step::unnamed(Role::Statement, query.text, parameters));
+        steps.push(statement);
         self.session.prepared.forget();
         let reset = self.reset();
         self.session.send(&[&steps, &reset]).await?;
@@ -327,6 +359,7 @@ impl Connection for Postgres {
     fn serve(&mut self, caller: &Caller) {
         self.session.listener.clone_from(&caller.listener);
         self.is_one_statement = caller.is_one_statement;
+        self.isolation = caller.isolation;
     }
 
     fn is_pooled(&self) -> bool {
@@ -348,11 +381,7 @@ impl Connection for Postgres {
             self.session.prepared.forget();
             self.is_in_session = true;
         }
-        let mut steps = vec![Step::unnamed(
-            Role::Statement,
-            query.text,
-            self.parameters(query).await?,
-        )];
+        let mut steps = vec![self.statement(query).await?];
         if is_read_only {
             steps.insert(0, Step::unnamed(Role::Own, "begin read only", &[]));
             steps.push(Step::unnamed(Role::Commit, "commit", &[]));
@@ -383,11 +412,24 @@ impl Connection for Postgres {
         let mut steps = self.opening(is_read_only, Scope::Transaction, query.bounds.deadline);
         steps.extend([
             Step::unnamed(Role::Own, "set local lock_timeout = '250ms'", &[]),
+            Step::unnamed(Role::Own, "savepoint hourhand", &[]),
             described(),
         ]);
         let Some(failure) = self.session.fly(&steps, None).await?.failure else {
             return self.rollback().await;
         };
+        if may_be_of_types(&failure) {
+            let undo = Step::unnamed(Role::Own, "rollback to savepoint hourhand", &[]);
+            self.session.fly(&[undo], None).await?;
+            // Only the payload decides which parameters have a type.
+            let may_parse = self.parses_with_numbers(query).await == Ok(true);
+            self.rollback().await?;
+            return if may_parse {
+                Ok(())
+            } else {
+                Err(self.classify(failure))
+            };
+        }
         // A wrong number of columns has the SQLSTATE of a syntax error too. In the failed transaction, only the grammar counts.
         let again = self.session.fly(&[described()], None).await?.failure;
         self.rollback().await?;
@@ -424,8 +466,7 @@ impl Connection for Postgres {
 
     async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
         refuse_unsendable(query.text, query.parameters)?;
-        let parameters = self.parameters(query).await?;
-        let steps = [Step::unnamed(Role::Statement, query.text, parameters)];
+        let steps = [self.statement(query).await?];
         let reply = self.session.fly(&steps, Some(query.bounds)).await?;
         self.rows(reply, query).await
     }

@@ -41,13 +41,15 @@ impl Preparer {
         if earlier.iter().any(Statement::may_change_syntax) {
             return Ok(());
         }
-        let (text, parameters) = (
-            statement.text_for(self.dialect),
-            vec![Value::Null; statement.names.len()],
-        );
+        let unknown_values = vec![Value::Null; statement.names.len()];
+        let statement = Statement {
+            parameters: &unknown_values,
+            ..statement
+        };
+        let bound = statement.bind(self.dialect).map_err(Error::Invalid)?;
         let query = Query {
-            text: &text,
-            parameters: &parameters,
+            text: &bound.text,
+            parameters: &bound.parameters,
             bounds: own_bounds(),
         };
         match self.connection.prepare(query, access == Access::Read).await {

@@ -1,6 +1,7 @@
 //! The driver for SQLite files. Each connection has a thread, which blocks in place of the runner.
 
 mod errors;
+mod functions;
 mod guard;
 mod session;
 mod times;

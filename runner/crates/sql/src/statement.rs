@@ -1,15 +1,19 @@
 //! A statement with its parameters, and its first words.
 
+mod bind;
 mod decimals;
+mod isolation;
 mod lists;
 mod needs;
-mod numbered;
+mod placeholders;
 mod shape;
 mod tokens;
 
-use std::borrow::Cow;
 use std::ops::Range;
 
+pub(crate) use self::bind::Bound;
+pub use self::isolation::{Isolation, unlocked_copy};
+pub(crate) use self::lists::enclosing_parenthesis;
 pub use self::tokens::{Token, tokens};
 use crate::{Access, Dialect, Value};
 
@@ -37,57 +41,11 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// The text with the placeholders of this dialect.
-    pub fn text_for(&self, dialect: Dialect) -> Cow<'a, str> {
-        let names: Cow<'_, [_]> = match (dialect, self.names) {
-            (Dialect::Mysql, []) => numbered::places(self.text, self.parameters.len()).into(),
-            (_, names) => names.into(),
-        };
-        if names.is_empty() {
-            return self.text.into();
-        }
-        let (mut text, mut from, mut all) = (String::with_capacity(self.text.len()), 0, None);
-        let is_compared_with_next = |index: usize| {
-            let (name, Some(next)) = (&names[index], names.get(index + 1)) else {
-                return false;
-            };
-            let is_operator = |c: char| c.is_ascii_punctuation() && !"(),;_".contains(c);
-            matches!(
-                self.text[name.end..next.start].trim(),
-                "<" | ">" | "<=" | ">="
-            ) && matches!(
-                self.parameters.get(index + 1),
-                Some(Value::Integer(_) | Value::Decimal(_))
-            ) && !self.text[..name.start].trim_end().ends_with(is_operator)
-                && !self.text[next.end..].trim_start().starts_with(is_operator)
-        };
-        for (index, name) in names.iter().enumerate() {
-            text.push_str(&self.text[from..name.start]);
-            match (dialect, self.parameters.get(index)) {
-                // Two parameters without a type would be compared as text.
-                (Dialect::Postgres, Some(Value::Integer(_) | Value::Decimal(_)))
-                    if is_compared_with_next(index) =>
-                {
-                    text.push_str(&format!("${}::numeric", index + 1));
-                }
-                (Dialect::Postgres, _) => text.push_str(&format!("${}", index + 1)),
-                (_, Some(Value::Decimal(digits))) => {
-                    let all = all.get_or_insert_with(|| Vec::from_iter(tokens(dialect, self.text)));
-                    text.push_str(&decimals::placeholder(dialect, all, name, digits));
-                }
-                _ => text.push('?'),
-            }
-            from = name.end;
-        }
-        (text + &self.text[from..]).into()
-    }
-
     /// What it does to the transaction.
     ///
     /// # Errors
-    /// When it would begin or end one, which only the runner does, or as [`Self::check_lists`].
+    /// When it would begin or end one, which only the runner does.
     pub fn control(&self, dialect: Dialect, access: Access) -> Result<Control, String> {
-        self.check_lists(dialect)?;
         let words = first_words(dialect, self.text)
             .take(3)
             .map(|Token { text, .. }| text[..text.floor_char_boundary(20)].to_ascii_uppercase());

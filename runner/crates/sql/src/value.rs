@@ -1,6 +1,7 @@
 //! Values and rows, as `wit/job.wit` has them, and the limits of an answer.
 
 use hourhand_core::clock::Monotonic;
+use serde::de::IgnoredAny;
 
 use crate::Error;
 
@@ -28,14 +29,49 @@ pub enum Value {
     Json(String),
     /// An array of one dimension, with its elements as text.
     Texts(Vec<Option<String>>),
-    /// Only a parameter of a `.sql` handler: a number of JSON that is no such integer.
+    /// Only a parameter: a number of JSON that is no such integer.
     Decimal(String),
     /// Only a parameter of a `.sql` handler: a time in UTC, as `2026-01-02 03:04:05`, with microseconds unless they are 0.
-    /// Or only a date, or the digits of milliseconds since 1970.
+    /// Or only a date.
     Time(String),
+    /// Only a parameter of a `.sql` handler: a time, as milliseconds since 1970.
+    Milliseconds(i64),
 }
 
 impl Value {
+    /// The parameter for a value of JSON. `None` for a string with half of a surrogate pair.
+    pub fn from_json(json: &str) -> Option<Self> {
+        Some(match json.as_bytes().first() {
+            Some(b'n') => Self::Null,
+            Some(b't' | b'f') => Self::Boolean(json == "true"),
+            Some(b'{' | b'[') => Self::Json(json.to_owned()),
+            Some(b'"') => Self::Text(serde_json::from_str(json).ok()?),
+            _ => json
+                .parse()
+                .map_or_else(|_| Self::Decimal(json.to_owned()), Self::Integer),
+        })
+    }
+
+    /// The parameter for a module's JSON. The interface has no decimals, so the SDKs send one as a number of JSON.
+    pub fn from_json_of_module(json: String) -> Self {
+        let is_number = json.starts_with(|c: char| c == '-' || c.is_ascii_digit())
+            && json.ends_with(|c: char| c.is_ascii_digit())
+            && serde_json::from_str::<IgnoredAny>(&json).is_ok();
+
+        if is_number && json.parse::<i64>().is_err() {
+            Self::Decimal(json)
+        } else {
+            Self::Json(json)
+        }
+    }
+
+    pub(crate) fn is_list_or_object(&self) -> bool {
+        match self {
+            Self::Json(text) => text.trim_start().starts_with(['[', '{']),
+            other => matches!(other, Self::Texts(_)),
+        }
+    }
+
     /// The memory that it uses, in bytes.
     pub fn bytes(&self) -> usize {
         let text = |text: &Option<String>| {
@@ -43,7 +79,11 @@ impl Value {
         };
         size_of::<Self>()
             + match self {
-                Self::Null | Self::Boolean(_) | Self::Integer(_) | Self::Real(_) => 0,
+                Self::Null
+                | Self::Boolean(_)
+                | Self::Integer(_)
+                | Self::Real(_)
+                | Self::Milliseconds(_) => 0,
                 Self::Text(text) | Self::Json(text) | Self::Decimal(text) | Self::Time(text) => {
                     text.len()
                 }

@@ -12,6 +12,7 @@ import { wrong } from "../values.js";
  */
 export function fakeSql(statements, answer) {
   return {
+    showsNumbersAsText: true,
     run(database, text, values) {
       const statement = { database, text, parameters: values.map((value) => fromValue(value, "")) };
       statements.push(statement);

@@ -33,7 +33,7 @@ class SentStatement(NamedTuple):
     database: str
     text: str
     parameters: list[object]
-    """As the runner gets them: decimals, times and JSON are texts."""
+    """Decimals, times, JSON and the elements of lists are texts."""
 
 
 @dataclass

@@ -4,6 +4,7 @@
 
 mod home;
 mod mariadb;
+mod mysql;
 mod postgres;
 
 use std::io::Write;
@@ -15,7 +16,7 @@ use std::{fs, thread};
 
 use hourhand_sql::Dialect;
 
-use self::home::{Home, Process, output_of};
+use self::home::{Home, Process, output_of, try_output_of};
 use super::redis_server::free_port;
 use crate::waiting::poll;
 
@@ -66,6 +67,7 @@ impl DatabaseKind {
         let home = Home::new();
         match self.dialect() {
             Dialect::Postgres => postgres::fill(&home),
+            Dialect::Mysql if mysql::is_chosen() => mysql::fill(&home),
             Dialect::Mysql => mariadb::fill(&home),
             Dialect::Sqlite => drop(output_of(
                 sqlite_client(&home),
@@ -133,6 +135,9 @@ impl Database {
         self.server = match self.kind.dialect() {
             Dialect::Postgres => Some(on_port(&mut self.server_port, |p| {
                 postgres::start(home, p, settings)
+            })),
+            Dialect::Mysql if mysql::is_chosen() => Some(on_port(&mut self.server_port, |p| {
+                mysql::start(home, p, settings)
             })),
             Dialect::Mysql => Some(on_port(&mut self.server_port, |p| {
                 mariadb::start(home, p, settings)
@@ -216,6 +221,14 @@ impl Database {
         output_of(self.client(), statements)
     }
 
+    /// The same for statements that may fail.
+    ///
+    /// # Errors
+    /// What the client has printed.
+    pub fn try_sql(&self, statements: &str) -> Result<String, String> {
+        try_output_of(&mut self.client(), statements)
+    }
+
     /// The same as a superuser.
     #[track_caller]
     pub fn admin(&self, statements: &str) -> String {
@@ -247,6 +260,7 @@ impl Database {
     pub fn client(&self) -> Command {
         match self.kind.dialect() {
             Dialect::Postgres => postgres::client(&self.home, self.server_port),
+            Dialect::Mysql if mysql::is_chosen() => mysql::client(&self.home),
             Dialect::Mysql => mariadb::client(&self.home),
             Dialect::Sqlite => sqlite_client(&self.home),
         }

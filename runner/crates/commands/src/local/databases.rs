@@ -223,6 +223,9 @@ impl TrialDatabases {
             return Err(CallError::Limit(too_many_statements()));
         }
         // The dialects differ only in rare forms of comments.
+        statement
+            .check_lists(Dialect::Sqlite)
+            .map_err(CallError::Invalid)?;
         let control = statement
             .control(Dialect::Postgres, grant.access)
             .map_err(CallError::Invalid)?;

@@ -206,20 +206,47 @@ impl SqlAnswer {
 }
 
 /// Whether two values are equal, whatever their types in the database: 1 and 1.0 are, and so are two arrays.
-fn is_same(one: &Value, other: &Value) -> bool {
-    let json = |value: &Value| match value {
-        Value::Integer(number) => Some(json!(number)),
-        Value::Real(number) => Some(json!(number)),
-        Value::Json(text) | Value::Time(text) => serde_json::from_str(text).ok(),
-        Value::Texts(texts) => Some(json!(texts)),
-        _ => None,
+fn is_same(expected: &Value, got: &Value) -> bool {
+    if expected == got {
+        return true;
+    }
+    let (Some(expected), Some(got)) = (as_json(expected), as_json_or_text(expected, got)) else {
+        return false;
     };
-    let is_text = matches!((one, other), (Value::Text(one), Value::Decimal(other) | Value::Time(other)) if one == other);
-    one == other
-        || is_text
-        || json(one)
-            .zip(json(other))
-            .is_some_and(|(one, other)| content::same(&one, &other))
+
+    content::same(&expected, &got) || content::same(&expected, &with_elements_as_text(got))
+}
+
+fn as_json(value: &Value) -> Option<Json> {
+    match value {
+        Value::Integer(number) | Value::Milliseconds(number) => Some(json!(number)),
+        Value::Real(number) => Some(json!(number)),
+        Value::Json(text) | Value::Decimal(text) => serde_json::from_str(text).ok(),
+        Value::Texts(texts) => Some(json!(texts)),
+        Value::Text(text) | Value::Time(text) => Some(json!(text)),
+        Value::Null | Value::Boolean(_) | Value::Bytes(_) => None,
+    }
+}
+
+/// A case may write a number as text, which keeps the digits of a decimal.
+fn as_json_or_text(expected: &Value, got: &Value) -> Option<Json> {
+    match (expected, got) {
+        (Value::Text(_), Value::Decimal(digits)) => Some(json!(digits)),
+        (Value::Text(_), Value::Integer(number) | Value::Milliseconds(number)) => {
+            Some(json!(number.to_string()))
+        }
+        _ => as_json(got),
+    }
+}
+
+/// A case may write the numbers and booleans of a list as texts.
+fn with_elements_as_text(mut json: Json) -> Json {
+    for element in json.as_array_mut().into_iter().flatten() {
+        if element.is_number() || element.is_boolean() {
+            *element = json!(element.to_string());
+        }
+    }
+    json
 }
 
 fn values(key: &str, values: &[Json]) -> Result<Vec<Value>, String> {

@@ -224,11 +224,12 @@ impl Rotation {
                 .filter(|it| it.is_ok())
                 .for_each(|outcome| *outcome = Err(why.clone()));
         }
-        if !values
+        // A Redis that restarts forgets a password that wasn't saved, and the next start of this runner would fail.
+        let is_accepted = values
             .store
             .as_ref()
-            .is_ok_and(|url| url.expose() == self.accepted)
-        {
+            .is_ok_and(|url| url.expose() == self.accepted);
+        if !is_accepted || self.store.url.redis.has_fallen_back() {
             outcomes.insert(
                 "store".to_owned(),
                 async { self.try_store(values.store?).await }.await,

@@ -49,18 +49,22 @@ pub(crate) async fn log_in(
     opening: &Arc<Traffic>,
     questions: &[Cmd],
 ) -> Result<LoggedIn, StoreError> {
-    let mut refused = wrong_login(place, "");
+    let mut refused = None;
     for (version, login) in server.url.logins(server.is_guide) {
         match log_in_as(&login, server, place, opening, questions).await {
-            Err(error) if error.is_locked_out() => refused = error,
+            Err(error) if error.is_locked_out() => refused = Some(error),
             Ok(logged_in) if !server.url.knows(&version) => {
                 server.url.renew(&version);
+                return Ok(logged_in);
+            }
+            Ok(logged_in) if refused.is_some() => {
+                server.url.note_fallback();
                 return Ok(logged_in);
             }
             done => return done,
         }
     }
-    Err(refused)
+    Err(refused.unwrap_or_else(|| wrong_login(place, "")))
 }
 
 async fn log_in_as(

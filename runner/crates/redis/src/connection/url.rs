@@ -1,6 +1,7 @@
 //! The URL of a store, whose users and passwords can change while the store is open.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use redis::RedisConnectionInfo;
@@ -18,6 +19,8 @@ pub struct RedisUrl {
     pub(crate) text: Arc<str>,
     /// Only those that have worked, and that of the start. The newest comes first.
     versions: Arc<Mutex<Vec<String>>>,
+    /// See [`Self::has_fallen_back`].
+    has_fallen_back: Arc<AtomicBool>,
     reread: Arc<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
@@ -55,6 +58,7 @@ impl RedisUrl {
         Self {
             text: text.into(),
             versions: Arc::new(Mutex::new(vec![text.to_owned()])),
+            has_fallen_back: Arc::default(),
             reread: Arc::new(reread),
         }
     }
@@ -70,6 +74,16 @@ impl RedisUrl {
         versions.retain(|known| known != text);
         versions.insert(0, text.to_owned());
         versions.truncate(VERSIONS_MAX);
+        self.has_fallen_back.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether a server has refused the newest version since [`Self::renew`], and accepted an older one.
+    pub fn has_fallen_back(&self) -> bool {
+        self.has_fallen_back.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_fallback(&self) {
+        self.has_fallen_back.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn knows(&self, text: &str) -> bool {

@@ -211,7 +211,7 @@ impl Serialize for AsJson<'_> {
         match self.0 {
             Value::Null => to.serialize_none(),
             Value::Boolean(value) => value.serialize(to),
-            Value::Integer(value) => value.serialize(to),
+            Value::Integer(value) | Value::Milliseconds(value) => value.serialize(to),
             Value::Real(value) if value.is_finite() => value.serialize(to),
             Value::Real(value) => to.collect_str(value),
             Value::Text(text) | Value::Decimal(text) | Value::Time(text) => text.serialize(to),

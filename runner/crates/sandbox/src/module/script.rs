@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::OnceLock;
 
-use hourhand_sql::{Access, Dialect, Grant, Statement, TimeZone, Token};
+use hourhand_sql::{Access, Dialect, Grant, Isolation, Statement, TimeZone, Token, unlocked_copy};
 use hourhand_util::text;
 
 use self::split::{Fault, Splitter, is_name, name_in, refused};
@@ -47,6 +47,8 @@ pub(crate) struct Step {
     pub(crate) sources: Vec<Source>,
     /// The times in RFC 3339 that it uses without a conversion.
     raw_times: Vec<Moment>,
+    /// The warning if it changes rows that an earlier statement has copied.
+    copy_warning: Option<String>,
     /// Whether it has `RETURNING`.
     pub(crate) returns_changes: bool,
     /// For each access, why it cannot run with that. Each job asks.
@@ -188,7 +190,7 @@ impl Script {
                 .as_deref()
                 .map_err(|(at, error)| (Some(Reverse(*at)), error.to_string()))?;
             for step in steps {
-                let refusal = || step.statement().check(*dialect, access).err();
+                let refusal = || check(step, steps, *dialect, access).err();
                 if let Some(why) = step.refusals[access as usize].get_or_init(refusal) {
                     return Err((None, format!("line {}: {why}", step.line)));
                 }
@@ -229,13 +231,48 @@ impl Script {
     }
 }
 
+/// Checks that a statement of this file can run with this access.
+fn check(step: &Step, file: &[Step], dialect: Dialect, access: Access) -> Result<(), String> {
+    let statement = step.statement();
+    statement.check(dialect, access)?;
+
+    let isolation = Isolation::chosen_by(&statements(file), dialect).unwrap_or_default();
+    statement.check_isolation(dialect, access, isolation)
+}
+
+fn statements(steps: &[Step]) -> Vec<Statement<'_>> {
+    steps.iter().map(Step::statement).collect()
+}
+
 /// The dialect by the operator's settings, if they have the database.
 pub(crate) fn dialect_of(grant: &Grant) -> Option<Dialect> {
     Some(grant.settings.as_ref()?.address().ok()?.dialect())
 }
 
-/// A warning for each time in RFC 3339 that may select the wrong rows. `has_offset` is false if the schedule is in UTC.
+/// The warnings of a file, each with its line. `has_offset` is false if the schedule is in UTC.
 pub(crate) fn warnings(
+    steps: &[Step],
+    dialect: Option<Dialect>,
+    grant: &Grant,
+    has_offset: bool,
+) -> Vec<String> {
+    let mut warnings = time_warnings(steps, dialect, grant, has_offset);
+
+    let may_be_mysql = dialect.is_none_or(|dialect| dialect == Dialect::Mysql);
+    if may_be_mysql && grant.access == Access::Write {
+        for step in steps {
+            warnings.extend(
+                step.copy_warning
+                    .iter()
+                    .map(|warning| format!("line {}: {warning}", step.line)),
+            );
+        }
+    }
+    warnings
+}
+
+/// A warning for each time in RFC 3339 that may select the wrong rows.
+fn time_warnings(
     steps: &[Step],
     dialect: Option<Dialect>,
     grant: &Grant,
@@ -248,7 +285,7 @@ pub(crate) fn warnings(
     let warning = |(line, moment): (usize, Moment)| {
         let trap = match dialect {
             Some(Dialect::Sqlite) => {
-                "SQLite compares it as text, so that it is later than every time of the same day"
+                "in an expression SQLite compares it as text, so that it is later than every time of the same day"
             }
             Some(Dialect::Postgres) if moment == Moment::Scheduled && has_offset => {
                 "a timestamp without a zone drops its offset"
@@ -332,6 +369,9 @@ fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
             is_cut: true,
         });
     }
+    if let Some((index, warning)) = unlocked_copy(&statements(&steps)) {
+        steps[index].copy_warning = Some(warning);
+    }
     Ok(steps)
 }
 
@@ -397,6 +437,7 @@ fn step(line: usize, text: &str, tokens: &[Token<'_>]) -> Result<Step, Fault> {
         names: Vec::new(),
         sources: Vec::new(),
         raw_times: Vec::new(),
+        copy_warning: None,
         returns_changes: tokens.iter().any(|token| token.is("returning")),
         refusals: Default::default(),
     };

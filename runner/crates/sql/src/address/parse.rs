@@ -151,8 +151,7 @@ fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Ser
             options: parts.remove("options"),
             search_path: schema.or(parts.remove("search_path")),
             target: choice(&parts, "target_session_attrs", &targets)?.unwrap_or_default(),
-            is_pooled: choice(&parts, "pgbouncer", &[("true", true), ("false", false)])?
-                .unwrap_or_default(),
+            is_pooled: choice(&parts, "pgbouncer", &[("true", true), ("false", false)])?,
         },
     })
 }

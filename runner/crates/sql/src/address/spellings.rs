@@ -6,7 +6,8 @@ const OF_THE_CLIENT: &str = "connection_limit pool_timeout socket_timeout statem
     reaping_frequency prepared_statements advisory_locks reconnect read_timeout write_timeout supa \
     prepared_statement_cache_size keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout \
     fallback_application_name sslcompression prepareThreshold timeout min_messages \
-    check_same_thread binary_prefix allowPublicKeyRetrieval";
+    check_same_thread binary_prefix allowPublicKeyRetrieval useUnicode connectTimeout socketTimeout reWriteBatchedInserts \
+    rewriteBatchedStatements";
 
 /// The name and value that a parameter has here. `None` if it changes nothing, or asks for what the drivers always do.
 pub(super) fn translate<'a>(name: &'a str, value: &'a str) -> Option<(&'a str, &'a str)> {
@@ -14,12 +15,13 @@ pub(super) fn translate<'a>(name: &'a str, value: &'a str) -> Option<(&'a str, &
     Some(match (name, plain.as_str()) {
         _ if OF_THE_CLIENT.split(' ').any(|known| known == name) => return None,
         (
-            "encoding" | "charset" | "client_encoding",
+            "encoding" | "charset" | "client_encoding" | "characterEncoding",
             "utf8" | "utf-8" | "utf8mb3" | "utf8mb4" | "unicode",
         )
         | ("gssencmode", "disable" | "prefer")
         | ("load_balance_hosts", "disable")
         | ("ssl_disabled", "false")
+        | ("stringtype", "unspecified")
         | ("sslsni", "1") => return None,
         ("ssl", "true" | "{rejectunauthorized:true}")
         | ("sslaccept", "strict")

@@ -14,11 +14,11 @@ use crate::database::Database;
 use crate::driver::Query;
 use crate::mask::masked;
 use crate::rules::{STATEMENTS_MAX, after_failure, too_many_statements};
-use crate::statement::Control;
+use crate::statement::{Bound, Control};
 use crate::transaction::{Answered, Transaction};
 use crate::{
-    Access, Bounds, CallError, DbError, Dialect, Error, Grant, Level, Peer, Rows, Statement,
-    Verdict, mysql,
+    Access, Bounds, CallError, DbError, Dialect, Error, Grant, Isolation, Level, Peer, Rows,
+    Statement, Verdict, mysql,
 };
 
 /// How often a statement with a transaction of its own is tried, if it has surely changed nothing.
@@ -26,6 +26,8 @@ const TRIES: usize = 5;
 /// The SQLSTATEs of a statement that needs to commit: in PostgreSQL, and in an XA transaction of MySQL.
 const NEEDS_COMMIT: [&str; 4] = ["25001", "2D000", "55P04", "XAE07"];
 const NO_TRIAL: &str = "a trial cannot run this as the job would, and then roll it back: use `hourhand dev` with a copy of the database";
+const DECIMAL_AS_TEXT: &str = "a decimal such as 2.50 was compared as text, which no computed column of a view equals: \
+    add + 0.0 to the parameter for a column of numbers, or cast it to text for a column of text";
 
 /// A statement on its way.
 #[derive(Clone, Copy)]
@@ -35,6 +37,35 @@ struct Sent<'a> {
     access: Access,
     statement: Statement<'a>,
     query: Query<'a>,
+}
+
+/// Checks a statement, and writes it for its dialect. The first one decides the isolation level of the attempt.
+fn admit<'a>(
+    statement: Statement<'a>,
+    dialect: Dialect,
+    access: Access,
+    state: &mut State,
+) -> Result<(Control, Bound<'a>), String> {
+    let control = statement.check(dialect, access)?;
+
+    // A module may use other databases first.
+    let is_in_transaction = state.transactions.iter().any(Transaction::is_open);
+    if access == Access::Write && !is_in_transaction {
+        let known = match statement.file {
+            [] => std::slice::from_ref(&statement),
+            file => file,
+        };
+        state.isolation = Isolation::chosen_by(known, dialect).unwrap_or_default();
+    }
+    statement.check_isolation(dialect, access, state.isolation)?;
+
+    let mut bound = statement.bind(dialect)?;
+    if access != Access::Autocommit
+        && let Some(text) = statement.isolation_for_session(dialect)
+    {
+        bound.text = text.into();
+    }
+    Ok((control, bound))
 }
 
 impl Attempt {
@@ -52,14 +83,16 @@ impl Attempt {
         if state.statements > STATEMENTS_MAX {
             return Ok(Err(Error::Limit(too_many_statements())));
         }
-        let control = match statement.check(dialect, access) {
-            Ok(control) => control,
+        let (control, bound) = match admit(statement, dialect, access, state) {
+            Ok(admitted) => admitted,
             Err(refusal) => return Ok(Err(Error::Invalid(refusal))),
         };
-        let text = statement.text_for(dialect);
+        if bound.compares_decimal_as_text {
+            self.listener.log(Level::Warning, DECIMAL_AS_TEXT, &[]);
+        }
         let query = Query {
-            text: &text,
-            parameters: statement.parameters,
+            text: &bound.text,
+            parameters: &bound.parameters,
             bounds,
         };
         let sent = Sent {
@@ -147,7 +180,8 @@ impl Attempt {
         Ok(word.filter(|_| database.is_pooled() == Some(true)).map(|word| {
             format!(
                 "{} needs one session for several statements, and a pooler gives each transaction another: grant \
-                 \"write\", or give this handler a URL without the pooler",
+                 \"write\", or give this handler a URL without the pooler. If the proxy keeps sessions, add pgbouncer=false to \
+                 the URL",
                 word.to_uppercase()
             )
         }))
@@ -251,7 +285,9 @@ impl Attempt {
                 .push(Transaction::new(Arc::clone(sent.database), seat, None));
         }
         let index = known.unwrap_or(state.transactions.len() - 1);
-        state.transactions[index].seat.caller.counts_as_client = state.counts_as_client;
+        let caller = &mut state.transactions[index].seat.caller;
+        caller.counts_as_client = state.counts_as_client;
+        caller.isolation = state.isolation;
         Ok(&mut state.transactions[index])
     }
 

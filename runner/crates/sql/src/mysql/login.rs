@@ -75,7 +75,12 @@ async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trou
         Host::Socket(file) => plain.socket(Some(file.to_string_lossy())),
     };
     let secure = || async {
-        Ok::<_, Trouble>(open(server, plain.clone().ssl_opts(tls(&server.tls).await?)).await)
+        // Logins with IAM tokens send the password itself, so only a verified server may ask for that.
+        let options = plain
+            .clone()
+            .ssl_opts(tls(&server.tls).await?)
+            .enable_cleartext_plugin(server.tls.mode >= SslMode::VerifyCa);
+        Ok::<_, Trouble>(open(server, options).await)
     };
     let result = match server.tls.mode {
         SslMode::Disable => open(server, plain).await,
@@ -100,6 +105,9 @@ async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trou
         let advice = match &error {
             mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer) => {
                 "turn on TLS in the server, or add sslmode=disable to the URL"
+            }
+            mysql_async::Error::Driver(DriverError::CleartextPluginDisabled) => {
+                "the server asks for the password itself, which needs sslmode=verify-full or verify-ca"
             }
             error if errors::text(error).contains("UnsupportedCertVersion") => {
                 "a certificate is of X.509 version 1: issue it with an extension, which makes it version 3"

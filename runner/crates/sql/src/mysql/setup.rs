@@ -4,7 +4,7 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use mysql_async::Conn;
 
 use super::errors::{DUPLICATE, of_receipts, of_setup};
-use super::{Mysql, PACKET_BYTES_MAX, insert, login, strings};
+use super::{Mysql, PACKET_BYTES_MAX, init_connect, insert, login, strings};
 use crate::driver::CONNECT_TIME_MAX;
 use crate::receipts::{self, Receipt};
 use crate::{Access, Error, Settings, TimeZone, Trouble};
@@ -32,6 +32,8 @@ pub(super) struct Facts {
     pub(super) packet_max: usize,
     /// The time zone of a job's session.
     zone: String,
+    /// See [`init_connect::assignments`].
+    initial_settings: String,
     pub(super) caveat: Option<String>,
     /// Whether the server has refused a read-only session, as TiDB does.
     pub(super) lacks_read_only: bool,
@@ -66,6 +68,7 @@ impl Facts {
                 Some(TimeZone::Offset(zone) | TimeZone::Named(zone)) => zone.clone(),
                 _ => "+00:00".to_owned(),
             },
+            initial_settings: init_connect::assignments(conn).await?,
             lacks_read_only: false,
         })
     }
@@ -112,9 +115,10 @@ impl Mysql {
             String::new()
         };
         self.is_in_utc = zone == "+00:00";
+        let initial = &self.facts.initial_settings;
         // One statement, because ProxySQL follows no other.
         let text = format!(
-            "set names utf8mb4, autocommit = {autocommit}, time_zone = '{zone}', wait_timeout = {wait}, \
+            "set names utf8mb4, {initial}autocommit = {autocommit}, time_zone = '{zone}', wait_timeout = {wait}, \
              net_write_timeout = {idle}, innodb_lock_wait_timeout = {left}, lock_wait_timeout = {left}, {limit}, \
              {prefix}_isolation = 'READ-COMMITTED'{read_only}{more}"
         );

@@ -13,8 +13,7 @@ pub(super) fn parameter(value: &Value) -> Result<Wire, Error> {
     Ok(match value {
         Value::Null => Wire::NULL,
         Value::Boolean(value) => Wire::Int((*value).into()),
-        Value::Integer(value) => Wire::Int(*value),
-        Value::Time(text) if let Ok(ms) = text.parse() => Wire::Int(ms),
+        Value::Integer(value) | Value::Milliseconds(value) => Wire::Int(*value),
         Value::Real(value) if value.is_finite() => Wire::Double(*value),
         Value::Real(_) => {
             return Err(Error::Invalid(

@@ -5,8 +5,8 @@ use super::flight::{Failure, Role};
 use crate::{Access, Error, Trouble, receipts};
 
 /// The SQLSTATEs of a parameter whose type the server cannot infer, and of one for which it may have inferred another.
-const UNTYPED: [&str; 3] = ["42P18", "42P08", "42725"];
-const MISTYPED: [&str; 4] = ["42883", "42804", "22007", "22008"];
+const UNTYPED: [&str; 2] = ["42P18", "42P08"];
+const MISTYPED: [&str; 5] = ["42725", "42883", "42804", "22007", "22008"];
 
 impl Postgres {
     /// The meaning of an error of the server.
@@ -17,6 +17,7 @@ impl Postgres {
             mut error,
             may_be_stale,
             has_parameters,
+            ..
         }: Failure,
     ) -> Error {
         let unavailable = |from, message| Error::Unavailable(Trouble { from, message });
@@ -46,7 +47,7 @@ impl Postgres {
                         ": give the placeholder a type, as in $n::text"
                     }
                     _ if has_parameters && MISTYPED.contains(&sqlstate) => {
-                        ": the server infers the types of parameters, so cast one in an expression, as in $n::int or $n::timestamptz"
+                        ": text and null have no type of their own, so cast such a parameter in an expression, as in $n::int or $n::timestamptz"
                     }
                     "22P02" if has_parameters && error.message.contains("json") => {
                         ": for a JSON string, write to_jsonb($n::text)"

@@ -8,7 +8,7 @@ use postgres_protocol::message::frontend;
 use postgres_protocol::{IsNull, Oid};
 
 use super::prepared::{Naming, Prepared};
-use super::values::{self, BYTEA};
+use super::values::{self, BYTEA, INFERRED};
 use super::wire::{Fields, KEPT_BYTES_MAX, TOO_LONG, Wire, malformed};
 use crate::{Bounds, DbError, Error, Level, Listener, Rows, Value};
 
@@ -37,6 +37,8 @@ pub(super) struct Step<'a> {
     role: Role,
     text: &'a str,
     parameters: Cow<'a, [Value]>,
+    /// The types of the parameters, as they are declared to the server.
+    types: Vec<Oid>,
     naming: Naming,
 }
 
@@ -46,12 +48,19 @@ impl<'a> Step<'a> {
         text: &'a str,
         parameters: impl Into<Cow<'a, [Value]>>,
     ) -> Self {
+        let parameters = parameters.into();
+
         Self {
             role,
             text,
-            parameters: parameters.into(),
+            types: values::required_types(&parameters),
+            parameters,
             naming: Naming::Unnamed,
         }
+    }
+
+    pub(super) fn typed(self, types: Vec<Oid>) -> Self {
+        Self { types, ..self }
     }
 
     /// Uses a named statement where it can.
@@ -62,7 +71,7 @@ impl<'a> Step<'a> {
             &[]
         };
         Self {
-            naming: prepared.naming(self.text, checked),
+            naming: prepared.naming(self.text, checked, &self.types),
             ..self
         }
     }
@@ -78,19 +87,9 @@ impl<'a> Step<'a> {
             .map(|value| matches!(value, Value::Bytes(_)));
         if !matches!(self.naming, Naming::Known(_)) {
             // Only the types that are needed, so that the server's error for too many parameters names both numbers.
-            let typed = is_binary
-                .clone()
-                .rposition(|is| is)
-                .map_or(0, |last| last + 1);
-            frontend::parse(
-                name,
-                self.text,
-                is_binary
-                    .clone()
-                    .take(typed)
-                    .map(|is| if is { BYTEA } else { 0 }),
-                output,
-            )?;
+            let last_typed = self.types.iter().rposition(|oid| *oid != INFERRED);
+            let needed = &self.types[..last_typed.map_or(0, |last| last + 1)];
+            frontend::parse(name, self.text, needed.iter().copied(), output)?;
         }
         if matches!(self.role, Role::Statement | Role::Described)
             || matches!(self.naming, Naming::New(_))
@@ -143,6 +142,8 @@ pub(super) struct Failure {
     pub(super) may_be_stale: bool,
     /// Whether it is a statement of a handler with parameters.
     pub(super) has_parameters: bool,
+    /// Whether the server had parsed the statement before the error.
+    pub(super) is_parsed: bool,
 }
 
 /// The state of the server's transaction.
@@ -212,6 +213,7 @@ impl Session {
         bounds: Option<Bounds>,
     ) -> Result<Reply, Error> {
         let (mut reply, mut index, mut is_bound) = (Reply::default(), 0, false);
+        let mut is_parsed = false;
         loop {
             // An error can also come after the last step, when its transaction commits.
             let step = steps.get(index).or(steps.last()).ok_or_else(malformed)?;
@@ -233,6 +235,7 @@ impl Session {
             let body = self.wire.body(length, KEPT_BYTES_MAX).await?;
             let mut fields = Fields(&body);
             match (tag, step.role) {
+                (b'1', _) => is_parsed = true,
                 (b'2', _) => is_bound = true,
                 (b'N', Role::Reset) => {}
                 (b'N', _) => {
@@ -246,7 +249,7 @@ impl Session {
                         .map(|_| fields.u32())
                         .collect::<Result<Vec<_>, _>>()?;
                     if let Naming::New(name) = &step.naming {
-                        self.prepared.insert(step.text, name, &types);
+                        self.prepared.insert(step.text, name, &step.types, &types);
                     }
                     if step.role == Role::Statement
                         && values::has_misread_string(&step.parameters, &types)
@@ -272,6 +275,7 @@ impl Session {
                         _ => {}
                     }
                     (index, is_bound) = (index + 1, false);
+                    is_parsed = false;
                 }
                 (b'E', role) => match fields.error() {
                     (error, true) if error.sqlstate == TOO_LONG => {
@@ -289,6 +293,7 @@ impl Session {
                             error,
                             may_be_stale,
                             has_parameters,
+                            is_parsed: is_parsed || matches!(step.naming, Naming::Known(_)),
                         });
                     }
                 },
@@ -301,7 +306,7 @@ impl Session {
                     self.unanswered -= 1;
                     return Ok(reply);
                 }
-                (b'1' | b'n' | b'T' | b'D', _) => {}
+                (b'n' | b'T' | b'D', _) => {}
                 _ => return Err(malformed()),
             }
         }
@@ -331,6 +336,7 @@ fn rolled_back() -> Failure {
         error,
         may_be_stale: false,
         has_parameters: false,
+        is_parsed: true,
     }
 }
 

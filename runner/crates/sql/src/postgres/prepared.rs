@@ -20,9 +20,17 @@ pub(super) struct Prepared {
     pub(super) is_allowed: bool,
     /// When the server's statements were last dropped. `None` if they may differ from `known`, which is then not used.
     since: Option<Monotonic>,
-    /// By text: the name, and the types of a handler's parameters.
-    known: HashMap<String, (String, Vec<Oid>)>,
+    /// By text.
+    known: HashMap<String, Named>,
     count: u64,
+}
+
+struct Named {
+    name: String,
+    /// The types of its parameters, as they were sent.
+    declared: Vec<Oid>,
+    /// The same, as the server has completed them.
+    resolved: Vec<Oid>,
 }
 
 /// How a statement is sent.
@@ -54,7 +62,7 @@ impl Prepared {
 
     /// `checked` are the parameters of a handler. A statement is used again only if outdated types cannot change their
     /// values, as `date` would cut a time.
-    pub(super) fn naming(&mut self, text: &str, checked: &[Value]) -> Naming {
+    pub(super) fn naming(&mut self, text: &str, checked: &[Value], declared: &[Oid]) -> Naming {
         let is_plain = |value: &Value| {
             matches!(
                 value,
@@ -71,8 +79,11 @@ impl Prepared {
             return Naming::Unnamed;
         }
         match self.known.get(text) {
-            Some((name, types)) if checked.iter().zip(types).all(is_lossless) => {
-                Naming::Known(name.clone())
+            Some(known)
+                if known.declared == declared
+                    && checked.iter().zip(&known.resolved).all(is_lossless) =>
+            {
+                Naming::Known(known.name.clone())
             }
             None if self.known.len() < STATEMENTS_MAX => {
                 self.count += 1;
@@ -83,8 +94,12 @@ impl Prepared {
     }
 
     /// Notes a statement that the server has parsed and described.
-    pub(super) fn insert(&mut self, text: &str, name: &str, types: &[Oid]) {
-        self.known
-            .insert(text.to_owned(), (name.to_owned(), types.to_vec()));
+    pub(super) fn insert(&mut self, text: &str, name: &str, declared: &[Oid], resolved: &[Oid]) {
+        let named = Named {
+            name: name.to_owned(),
+            declared: declared.to_vec(),
+            resolved: resolved.to_vec(),
+        };
+        self.known.insert(text.to_owned(), named);
     }
 }

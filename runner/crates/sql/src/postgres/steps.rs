@@ -8,7 +8,7 @@ use super::Postgres;
 use super::flight::{Role, Step};
 use crate::driver::CONNECT_TIME_MAX;
 use crate::receipts::{self, Receipt};
-use crate::{Dialect, Statement, Value, tokens};
+use crate::{Dialect, Isolation, Statement, Value, tokens};
 
 /// The server's process, its isolation level, whether it can notice during a statement that the runner has crashed, whether it
 /// is a standby, and whether it is read-only.
@@ -43,6 +43,12 @@ const RECEIPT: &str = "insert into hourhand_receipts (job_key, job) values ($1, 
 /// handler's role and search path.
 const OUTCOME: &str = "with changed as (update hourhand_receipts set outcome = $2 where job_key = $1 returning 1) \
     select 1 / count(*), set_config('search_path', current_setting('hourhand.path'), true), \
+    set_config('role', current_setting('hourhand.role'), true) from changed";
+
+/// The same for SERIALIZABLE. An update reads the table, so each job would conflict with the receipts of all others.
+const OUTCOME_WITHOUT_READ: &str = "with changed as (insert into hourhand_receipts (job_key, job) values ($1, '') \
+    on conflict (job_key) do update set outcome = $2 returning outcome) \
+    select 1 / count(outcome), set_config('search_path', current_setting('hourhand.path'), true), \
     set_config('role', current_setting('hourhand.role'), true) from changed";
 
 /// After a job's statements on the table, these need the primary key, the other columns and the last right.
@@ -157,9 +163,12 @@ impl Postgres {
         scope: Scope,
         deadline: Monotonic,
     ) -> Vec<Step<'static>> {
-        let begin = match is_read_only {
-            true => "begin isolation level read committed read only",
-            false => "begin isolation level read committed",
+        let begin = match self.isolation {
+            _ if is_read_only => "begin isolation level read committed read only",
+            Isolation::ReadUncommitted => "begin isolation level read uncommitted",
+            Isolation::ReadCommitted => "begin isolation level read committed",
+            Isolation::RepeatableRead => "begin isolation level repeatable read",
+            Isolation::Serializable => "begin isolation level serializable",
         };
         self.needs_reset = true;
         self.asks_to_write = !is_read_only;
@@ -189,9 +198,13 @@ impl Postgres {
             Value::Bytes(receipt.key.to_vec()),
             Value::Bytes(outcome.to_vec()),
         ];
+        let text = match self.isolation {
+            Isolation::Serializable => OUTCOME_WITHOUT_READ,
+            _ => OUTCOME,
+        };
         [
             self.identity(Scope::Transaction),
-            self.own(Role::Outcome, OUTCOME, parameters),
+            self.own(Role::Outcome, text, parameters),
         ]
     }
 

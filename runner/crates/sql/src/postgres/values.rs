@@ -10,9 +10,14 @@ use serde_json::value::RawValue;
 
 use crate::{Error, Value};
 
+/// In place of a type: the server infers it.
+pub(super) const INFERRED: Oid = 0;
 pub(super) const BOOL: Oid = 16;
 pub(super) const BYTEA: Oid = 17;
-pub(super) const INTEGERS: [Oid; 3] = [20, 21, 23];
+pub(super) const INT4: Oid = 23;
+pub(super) const INT8: Oid = 20;
+pub(super) const INTEGERS: [Oid; 3] = [21, INT4, INT8];
+pub(super) const NUMERIC: Oid = 1700;
 /// `text`, `varchar` and `uuid`.
 pub(super) const TEXTS: [Oid; 3] = [25, 1043, 2950];
 const FLOATS: [Oid; 2] = [700, 701];
@@ -29,7 +34,20 @@ pub(super) struct Type {
     pub(super) element: Option<Oid>,
 }
 
-/// A parameter as it is sent. Only bytes have a type: the server infers the others.
+/// Bytes are sent in binary, so they need their type. All other values are sent as text.
+pub(super) fn required_type(value: &Value) -> Oid {
+    if matches!(value, Value::Bytes(_)) {
+        BYTEA
+    } else {
+        INFERRED
+    }
+}
+
+pub(super) fn required_types(values: &[Value]) -> Vec<Oid> {
+    values.iter().map(required_type).collect()
+}
+
+/// A parameter as it is sent.
 pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
     let text = match value {
         Value::Null => return None,
@@ -40,7 +58,7 @@ pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
         // A `timestamp` drops the offset, and so has UTC too.
         Value::Time(text) => format!("{text}{}", if text.contains(' ') { "+00" } else { "" }),
         Value::Boolean(boolean) => boolean.to_string(),
-        Value::Integer(number) => number.to_string(),
+        Value::Integer(number) | Value::Milliseconds(number) => number.to_string(),
         Value::Real(number) if number.is_infinite() => number.to_string() + "inity",
         Value::Real(number) => number.to_string(),
         Value::Texts(texts) => {

@@ -13,7 +13,7 @@ use rusqlite::{Batch, Connection, MAIN_DB, OpenFlags, Params, ffi};
 
 use super::errors::{convert, failed, over_memory};
 use super::guard::{Guard, VALUE_BYTES_MAX, Watched, fits_in_transaction};
-use super::{times, values};
+use super::{functions, times, values};
 use crate::driver::Query;
 use crate::error::SYNTAX_ERROR;
 use crate::receipts::{self, Key, Receipt};
@@ -72,6 +72,8 @@ impl Session {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let opened = Connection::open_with_flags(&file, flags).and_then(|mut connection| {
             Guard::install(&guard, &mut connection)?;
+            functions::install(&connection)?;
+            times::install(&connection)?;
             let id: i32 =
                 connection.pragma_query_value(None, "application_id", |row| row.get(0))?;
             Ok((connection, id))
@@ -403,7 +405,6 @@ impl Session {
 
     /// Runs a handler's statement under the guard.
     fn statement(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        times::check(&self.connection, query)?;
         // It attaches a temporary database, and has a transaction of its own.
         let is_vacuum = Statement::of(query.text).starts_with(Dialect::Sqlite, "vacuum");
         let attach = |most| {
@@ -498,7 +499,14 @@ impl Session {
             Access::Autocommit
         };
         let fail = |error| convert(error, &self.path, access);
-        let mut statement = self.compiled(query, access)?;
+        let text = times::comparable(&self.connection, query)?;
+        let mut statement = self.compiled(
+            Query {
+                text: &text,
+                ..query
+            },
+            access,
+        )?;
         values::bind(&mut statement, query.parameters, fail)?;
 
         let mut answer = Rows::default();

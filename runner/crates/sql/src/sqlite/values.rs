@@ -32,9 +32,8 @@ pub(super) fn bind(
         match value {
             Value::Null => statement.raw_bind_parameter(index, Null),
             Value::Boolean(value) => statement.raw_bind_parameter(index, value),
-            Value::Integer(value) => statement.raw_bind_parameter(index, value),
-            Value::Time(text) if let Ok(ms) = text.parse::<i64>() => {
-                statement.raw_bind_parameter(index, ms)
+            Value::Integer(value) | Value::Milliseconds(value) => {
+                statement.raw_bind_parameter(index, value)
             }
             Value::Real(value) if value.is_nan() => {
                 return Err(Error::Invalid(format!(

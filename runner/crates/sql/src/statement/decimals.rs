@@ -1,9 +1,11 @@
 //! The placeholder of a decimal. It is sent as text, with which MySQL would compute in floats, and which SQLite takes for
 //! larger than any number. So it becomes a number, except where a column decides: one of text must get all its digits.
+//!
+//! These rules guess from tokens, and released files depend on their results. Don't change or extend them.
 
 use std::ops::Range;
 
-use super::Token;
+use super::{Token, enclosing_parenthesis};
 use crate::Dialect;
 
 const OPERATORS: &str = "+ - * / % < > = ! between";
@@ -18,11 +20,7 @@ pub(super) fn placeholder(
     let before = &all[..all.partition_point(|token| token.at < name.start)];
     let after = &all[all.partition_point(|token| token.at < name.end)..];
     // The word before the parenthesis that it is in.
-    let mut depth = 0;
-    let opening = before.iter().rposition(|token| {
-        depth += i32::from(token.text == ")") - i32::from(token.text == "(");
-        depth < 0
-    });
+    let opening = enclosing_parenthesis(before);
     let outer = &before[..opening.unwrap_or(0)];
     let is_in = |words| outer.last().is_some_and(|word| word.is(words));
     let left = before
@@ -74,6 +72,15 @@ pub(super) fn placeholder(
         "(? + 0.0)"
     }
     .to_owned()
+}
+
+/// Whether the value between these tokens is compared with a column, by `=`, `<>` or `IN`.
+pub(super) fn is_compared(before: &[Token<'_>], after: &[Token<'_>]) -> bool {
+    let outer = &before[..enclosing_parenthesis(before).unwrap_or(0)];
+    let is_in_list = outer.last().is_some_and(|word| word.is("in"));
+    let is_beside_column = equals_a_column(before.iter().rev()) || equals_a_column(after.iter());
+
+    (is_in_list || is_beside_column) && !is_in_stored_value(before)
 }
 
 /// Whether these tokens, beginning with the nearest, are `=`, `!=` or `<>`, and then a column alone.
@@ -141,7 +148,8 @@ mod tests {
                 parameters: &parameters,
                 ..Statement::of(text)
             };
-            let sent = [Dialect::Mysql, Dialect::Sqlite].map(|dialect| statement.text_for(dialect));
+            let sent = [Dialect::Mysql, Dialect::Sqlite]
+                .map(|dialect| statement.bind(dialect).unwrap().text);
             assert_eq!(
                 [
                     sent[0].contains("decimal(65, 2)"),

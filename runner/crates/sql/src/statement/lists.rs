@@ -1,117 +1,103 @@
-//! Finds a list that is bound to an element of `IN (...)`. MySQL and SQLite would compare with its JSON text, so that
-//! `NOT IN` matches every row.
+//! Lists in `IN (...)`. Each element becomes a parameter of its own.
 
-use super::{Statement, Token};
-use crate::{Dialect, Value};
+use serde_json::value::RawValue;
 
-impl Statement<'_> {
-    /// Checks that each placeholder which is an element of `IN (...)` has one value.
-    ///
-    /// # Errors
-    /// When one has a list or an object. The message has the spelling of each dialect.
-    pub fn check_lists(&self, dialect: Dialect) -> Result<(), String> {
-        if !self.parameters.iter().any(is_list) {
+use super::Token;
+use crate::Value;
+
+/// The most elements of all lists in one statement. SQLite takes 32,766 parameters.
+pub(super) const ELEMENTS_MAX: usize = 30_000;
+
+/// Where a placeholder stands.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    /// It is all that `IN (...)` has.
+    WholeList,
+    /// It is one of several elements, or has parentheses of its own.
+    Element,
+    Elsewhere,
+}
+
+/// `before` and `after` are the other tokens of the statement.
+pub(super) fn position(before: &[Token<'_>], after: &[Token<'_>]) -> Position {
+    let is_followed_by = |marks| after.first().is_some_and(|next| next.is(marks));
+
+    match before {
+        [.., word, opening] if word.is("in") && opening.is("(") && is_followed_by(")") => {
+            Position::WholeList
+        }
+        _ if is_followed_by(", )") && begins_element(before) => Position::Element,
+        _ => Position::Elsewhere,
+    }
+}
+
+/// Whether an element of `IN (...)`, or of a row in it, begins after these tokens.
+fn begins_element(mut before: &[Token<'_>]) -> bool {
+    while before.last().is_some_and(|last| last.is("( ,")) {
+        let Some(opening) = enclosing_parenthesis(before) else {
+            return false;
+        };
+        let is_subquery = before
+            .get(opening + 1)
+            .is_some_and(|first| first.is("select with"));
+        if is_subquery {
+            return false;
+        }
+
+        before = &before[..opening];
+        if before.last().is_some_and(|word| word.is("in")) {
+            return true;
+        }
+    }
+    false
+}
+
+/// The index of the innermost parenthesis that is still open after these tokens.
+pub(crate) fn enclosing_parenthesis(before: &[Token<'_>]) -> Option<usize> {
+    let mut depth = 0;
+
+    before.iter().rposition(|token| {
+        depth += i32::from(token.text == ")") - i32::from(token.text == "(");
+        depth < 0
+    })
+}
+
+/// The elements of a list, if there are at most `room` of them.
+///
+/// # Errors
+/// What came in place of such a list.
+pub(super) fn elements(list: &Value, room: usize) -> Result<Vec<Value>, String> {
+    let check_length = |length: usize| {
+        if length <= room {
             return Ok(());
         }
-        // For each open parenthesis: whether it has the elements of an `IN`.
-        let mut open: Vec<bool> = Vec::new();
-        let (mut end, mut last, mut count, mut list) = (0, "", 0, None);
-        while let Some(next @ Token { at, .. }) = Token::next(dialect, self.text, end) {
-            let name = self.names.binary_search_by_key(&at, |name| name.start).ok();
-            end = name.map_or(next.end(), |it| self.names[it].end);
-            let token = &self.text[at..end];
-            if let (Some(list), "," | ")") = (list, token) {
-                return Err(refusal(list));
-            }
-            let index = match token.strip_prefix(['$', '?']) {
-                Some("") if token == "?" && dialect != Dialect::Postgres => Some(count),
-                Some(digits) => digits
-                    .parse::<usize>()
-                    .ok()
-                    .and_then(|number| number.checked_sub(1)),
-                None => name,
-            };
-            count = count.max(index.map_or(0, |index| index.saturating_add(1)));
-            let is_element = open.last() == Some(&true) && matches!(last, "(" | ",");
-            let has_list = index
-                .and_then(|index| self.parameters.get(index))
-                .is_some_and(is_list);
-            list = (is_element && has_list).then_some(token);
-            if token == "(" {
-                open.push(is_element || last.eq_ignore_ascii_case("in"));
-            } else if token == ")" {
-                open.pop();
-            } else if let (true, Some(is_in)) =
-                (token.eq_ignore_ascii_case("select"), open.last_mut())
-            {
-                *is_in = false;
-            }
-            last = token;
+        Err(format!(
+            "got {length} values, and the lists of a statement may have {ELEMENTS_MAX} in all: split the list"
+        ))
+    };
+
+    match list {
+        Value::Texts(texts) => {
+            check_length(texts.len())?;
+            let element = |text: &Option<String>| text.clone().map_or(Value::Null, Value::Text);
+            Ok(texts.iter().map(element).collect())
         }
-        Ok(())
+        Value::Json(text) => {
+            let items: Vec<&RawValue> = serde_json::from_str(text)
+                .map_err(|_| "got an object: pass its keys or its values")?;
+            check_length(items.len())?;
+            items.into_iter().map(element).collect()
+        }
+        other => Ok(vec![other.clone()]),
     }
 }
 
-fn is_list(value: &Value) -> bool {
-    match value {
-        Value::Json(text) => text.trim_start().starts_with(['[', '{']),
-        value => matches!(value, Value::Texts(_)),
-    }
-}
-
-fn refusal(name: &str) -> String {
-    format!(
-        "expected one value for {name} in IN (...), got a list or an object: on PostgreSQL write = any({name}), or \
-         <> all({name}) for NOT IN; on SQLite in (select value from json_each({name})); on MySQL and MariaDB \
-         in (select v from json_table({name}, '$[*]' columns (v bigint path '$')) as list)"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_is_refused_only_as_an_element_of_in() {
-        use Dialect::{Mysql, Postgres, Sqlite};
-        for (dialect, text, is_refused) in [
-            (
-                Mysql,
-                "a = ? and b = 'it\\'s ?' and c NOT IN/**/( ? )",
-                true,
-            ),
-            (Mysql, "a in ($1, $2, 3)", true),
-            (Sqlite, "a = '\\' and b in (f(1), (?2))", true),
-            (Sqlite, "a = ?1 and b in (?)", true),
-            (Postgres, "a ? $x$'$x$ and b = E'\\'' and c in ($2)", true),
-            (
-                Postgres,
-                "a in ($1) and b = any($2) and c in ($2::jsonb) -- in ($2)",
-                false,
-            ),
-            (
-                Sqlite,
-                "a in (?) and b in (select value from json_each(?))",
-                false,
-            ),
-            (
-                Sqlite,
-                "a in (f($2), $0, $3) and (b, c) in (select 1, $2) and 'in ($2)'",
-                false,
-            ),
-            (Mysql, "insert into t values (?, ?))", false),
-        ] {
-            for list in [Value::Json(" [1]".into()), Value::Texts(Vec::new())] {
-                let statement = Statement {
-                    parameters: &[Value::Integer(1), list],
-                    ..Statement::of(text)
-                };
-                assert_eq!(
-                    statement.control(dialect, crate::Access::Read).is_err(),
-                    is_refused,
-                    "{text}"
-                );
-            }
+fn element(item: &RawValue) -> Result<Value, String> {
+    match Value::from_json(item.get()) {
+        Some(Value::Json(_)) => {
+            Err("got a list with a list or an object in it: pass a flat list".into())
         }
+        Some(value) => Ok(value),
+        None => Err("got a text with half of a surrogate pair".into()),
     }
 }

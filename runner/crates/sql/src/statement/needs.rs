@@ -46,22 +46,18 @@ impl<'a> Statement<'a> {
             Dialect::Sqlite => sqlite::check_support(self.text)?,
             _ => {}
         }
-        if access != Access::Autocommit && self.starts_with(dialect, "set") {
-            if self.has(dialect, "serializable repeatable")
-                && first_words(dialect, self.text).any(|word| word.is("transaction"))
-                && !self.has(dialect, "session")
-            {
-                return Err("the runner's transactions are READ COMMITTED: remove this, and lock rows with FOR UPDATE".to_owned());
-            } else if access == Access::Read
-                && dialect == Dialect::Mysql
-                && self.has(dialect, READ_WRITE)
-            {
-                return Err(
-                    "the grant \"read\" keeps the session read-only: grant \"write\"".to_owned(),
-                );
-            }
+        let ends_read_only = dialect == Dialect::Mysql
+            && self.starts_with(dialect, "set")
+            && self.has(dialect, READ_WRITE);
+        if access == Access::Read && ends_read_only {
+            return Err(
+                "the grant \"read\" keeps the session read-only: grant \"write\"".to_owned(),
+            );
         }
-        if access == Access::Autocommit || self.fits_in_transaction(dialect) {
+        if access == Access::Autocommit
+            || self.fits_in_transaction(dialect)
+            || self.isolation_for_session(dialect).is_some()
+        {
             return Ok(control);
         }
         Err(format!(

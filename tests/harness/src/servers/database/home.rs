@@ -48,6 +48,14 @@ pub(super) fn program(name: &str) -> PathBuf {
 /// Runs a program that must succeed on this input. Returns what it has printed, without the last line break.
 #[track_caller]
 pub(super) fn output_of(mut command: Command, input: &str) -> String {
+    match try_output_of(&mut command, input) {
+        Ok(printed) => printed,
+        Err(printed) => panic!("{:?}: {input:.2000}\n{printed}", command.get_program()),
+    }
+}
+
+/// The same for a program that may fail. The error has its output and its errors.
+pub(super) fn try_output_of(command: &mut Command, input: &str) -> Result<String, String> {
     let mut file = tempfile::tempfile().expect("a file for the input");
     writeln!(file, "{input}")
         .and_then(|()| file.rewind())
@@ -58,12 +66,10 @@ pub(super) fn output_of(mut command: Command, input: &str) -> String {
         .expect("the program is installed");
     let [printed, errors] =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert!(
-        output.status.success(),
-        "{:?}: {input:.2000}\n{printed}{errors}",
-        command.get_program()
-    );
-    printed.strip_suffix('\n').unwrap_or(&printed).to_owned()
+    if !output.status.success() {
+        return Err(format!("{printed}{errors}"));
+    }
+    Ok(printed.strip_suffix('\n').unwrap_or(&printed).to_owned())
 }
 
 /// A private directory that belongs to the user of the servers.

@@ -25,7 +25,7 @@ type Object<'a> = BTreeMap<String, &'a RawValue>;
 /// The parameters of each statement.
 ///
 /// # Errors
-/// What the payload lacks, or where it has a list in place of one value.
+/// What the payload lacks, or where it has a list that `IN` cannot take.
 pub(super) fn parameters(
     steps: &[Step],
     dialect: Dialect,
@@ -95,7 +95,7 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
         ));
     };
     Ok(match form {
-        Form::Milliseconds => Value::Time(time.as_millisecond().to_string()),
+        Form::Milliseconds => Value::Milliseconds(time.as_millisecond()),
         Form::Day => Value::Time(day.to_string()),
         // As Django and Rails write it, so that equal times are equal texts in SQLite.
         _ => Value::Time(
@@ -116,18 +116,8 @@ struct Payload<'a> {
 impl<'a> Payload<'a> {
     fn value(&mut self, keys: &'a str) -> Result<Value, String> {
         let json = self.json(keys)?;
-        Ok(match json.as_bytes().first() {
-            Some(b'n') => Value::Null,
-            Some(b't' | b'f') => Value::Boolean(json == "true"),
-            Some(b'{' | b'[') => Value::Json(json.to_owned()),
-            Some(b'"') => Value::Text(
-                serde_json::from_str(json)
-                    .map_err(|_| "expected text, got half of a surrogate pair")?,
-            ),
-            _ => json
-                .parse()
-                .map_or_else(|_| Value::Decimal(json.to_owned()), Value::Integer),
-        })
+        Value::from_json(json)
+            .ok_or_else(|| "expected text, got half of a surrogate pair".to_owned())
     }
 
     /// The text of the value at these keys.
@@ -259,7 +249,7 @@ mod tests {
         let text = "select :hourhand.scheduled_utc, :hourhand.scheduled_ms, :hourhand.scheduled_day, :hourhand.enqueued_utc";
         let expected = vec![
             Value::Time("2025-12-31 18:00:00".into()),
-            Value::Time("1767204000000".into()),
+            Value::Milliseconds(1_767_204_000_000),
             Value::Time("2026-01-01".into()),
             Value::Time("1970-01-01 00:00:01.250000".into()),
         ];

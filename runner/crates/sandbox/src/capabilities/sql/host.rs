@@ -249,26 +249,32 @@ impl<'a> Call for Run<'a> {
     }
 }
 
-/// Both types have the same cases, apart from `$texts`.
-macro_rules! convert {
-    ($from:ty => $to:ty $(, $texts:ident)*) => {
-        impl From<$from> for $to {
-            fn from(value: $from) -> Self {
-                type Source = $from;
-                match value {
-                    Source::Null => Self::Null,
-                    Source::Boolean(value) => Self::Boolean(value),
-                    Source::Integer(value) => Self::Integer(value),
-                    Source::Real(value) => Self::Real(value),
-                    Source::Text(value) $(| Source::$texts(value))* => Self::Text(value),
-                    Source::Bytes(value) => Self::Bytes(value),
-                    Source::Json(value) => Self::Json(value),
-                    Source::Texts(value) => Self::Texts(value),
-                }
-            }
+impl From<wit::Value> for Value {
+    fn from(parameter: wit::Value) -> Self {
+        match parameter {
+            wit::Value::Null => Self::Null,
+            wit::Value::Boolean(value) => Self::Boolean(value),
+            wit::Value::Integer(value) => Self::Integer(value),
+            wit::Value::Real(value) => Self::Real(value),
+            wit::Value::Text(value) => Self::Text(value),
+            wit::Value::Bytes(value) => Self::Bytes(value),
+            wit::Value::Json(value) => Self::from_json_of_module(value),
+            wit::Value::Texts(value) => Self::Texts(value),
         }
-    };
+    }
 }
 
-convert!(wit::Value => Value);
-convert!(Value => wit::Value, Decimal, Time);
+impl From<Value> for wit::Value {
+    fn from(cell: Value) -> Self {
+        match cell {
+            Value::Null => Self::Null,
+            Value::Boolean(value) => Self::Boolean(value),
+            Value::Integer(value) | Value::Milliseconds(value) => Self::Integer(value),
+            Value::Real(value) => Self::Real(value),
+            Value::Text(value) | Value::Decimal(value) | Value::Time(value) => Self::Text(value),
+            Value::Bytes(value) => Self::Bytes(value),
+            Value::Json(value) => Self::Json(value),
+            Value::Texts(value) => Self::Texts(value),
+        }
+    }
+}

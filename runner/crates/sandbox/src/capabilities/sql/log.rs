@@ -69,6 +69,7 @@ impl RecordedValue {
             Value::Bytes(bytes) => return Self(Type::Bytes, Blob::of(bytes)),
             Value::Boolean(value) => (Type::Boolean, value.to_string()),
             Value::Integer(number) => (Type::Integer, number.to_string()),
+            Value::Milliseconds(number) => (Type::Text, number.to_string()),
             Value::Real(number) => (Type::Real, format!("{number:?}")),
             Value::Text(text) | Value::Decimal(text) | Value::Time(text) => {
                 (Type::Text, text.clone())

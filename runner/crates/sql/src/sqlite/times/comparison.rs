@@ -1,0 +1,123 @@
+//! Finds the column with which a placeholder is directly compared. Expressions don't count.
+
+use crate::Token;
+use crate::statement::enclosing_parenthesis;
+
+const OPERATORS: &str = "< > = ! not is between";
+
+/// A column, as a statement names it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Column<'a> {
+    /// Its table, or an alias.
+    pub(super) qualifier: Option<&'a str>,
+    pub(super) name: &'a str,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Operator {
+    /// `<`, `=`, `BETWEEN` and the like.
+    Comparison,
+    /// `IN` takes its collation from the column, whose name ends at this offset.
+    In { column_end: usize },
+    /// `SET column = value`.
+    Assignment,
+}
+
+/// `before` and `after` are the tokens around the value.
+pub(super) fn find<'a>(
+    before: &[Token<'a>],
+    after: &[Token<'a>],
+) -> Option<(Column<'a>, Operator)> {
+    let before = without_lower_bound(before);
+    let left = without_operators(before);
+
+    if left.len() < before.len() {
+        let is_assignment =
+            matches!(before, [.., start, _column, equals] if start.is("set ,") && equals.is("="));
+        let operator = if is_assignment {
+            Operator::Assignment
+        } else {
+            Operator::Comparison
+        };
+        return Some((last_column(left)?, operator));
+    }
+
+    let operator_count = after.iter().take_while(|token| token.is(OPERATORS)).count();
+    if operator_count > 0 {
+        return Some((
+            first_column(&after[operator_count..])?,
+            Operator::Comparison,
+        ));
+    }
+
+    column_of_list(before, after)
+}
+
+fn column_of_list<'a>(before: &[Token<'a>], after: &[Token<'a>]) -> Option<(Column<'a>, Operator)> {
+    let is_element = before.last()?.is("( ,") && after.first()?.is(", )");
+    if !is_element {
+        return None;
+    }
+
+    let opening = enclosing_parenthesis(before)?;
+    let (word, left) = before[..opening].split_last()?;
+    if !word.is("in") {
+        return None;
+    }
+
+    let left = without_operators(left);
+    let column_end = left.last()?.end();
+    Some((last_column(left)?, Operator::In { column_end }))
+}
+
+/// Cuts `low AND` from `column BETWEEN low AND`.
+fn without_lower_bound<'t, 'a>(before: &'t [Token<'a>]) -> &'t [Token<'a>] {
+    let Some((_, rest)) = before.split_last().filter(|(last, _)| last.is("and")) else {
+        return before;
+    };
+
+    match rest
+        .iter()
+        .rposition(|token| token.is("between and or where"))
+    {
+        Some(index) if rest[index].is("between") => &rest[..=index],
+        _ => before,
+    }
+}
+
+fn without_operators<'t, 'a>(mut before: &'t [Token<'a>]) -> &'t [Token<'a>] {
+    while let [rest @ .., last] = before
+        && last.is(OPERATORS)
+    {
+        before = rest;
+    }
+    before
+}
+
+fn last_column<'a>(tokens: &[Token<'a>]) -> Option<Column<'a>> {
+    match tokens {
+        [.., qualifier, dot, name] if dot.is(".") => column(Some(qualifier), name),
+        [.., name] => column(None, name),
+        [] => None,
+    }
+}
+
+fn first_column<'a>(tokens: &[Token<'a>]) -> Option<Column<'a>> {
+    match tokens {
+        [qualifier, dot, name, ..] if dot.is(".") => column(Some(qualifier), name),
+        [_function, opening, ..] if opening.is("(") => None,
+        [name, ..] => column(None, name),
+        [] => None,
+    }
+}
+
+fn column<'a>(qualifier: Option<&Token<'a>>, name: &Token<'a>) -> Option<Column<'a>> {
+    let is_name = name
+        .text
+        .starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c));
+
+    is_name.then(|| Column {
+        qualifier: qualifier.map(|token| token.text),
+        name: name.text,
+    })
+}

@@ -1,0 +1,124 @@
+use super::*;
+use crate::database::own_bounds;
+use crate::sqlite::values;
+
+/// Each column has one second before noon, noon, and one second after it.
+const TABLE: &str = "
+    create table t (plain timestamp, iso text, shifted text, mixed text, ms integer, empty text);
+    create index by_plain on t (plain);
+    insert into t (plain) values ('2026-03-01 11:59:59'), ('2026-03-01 12:00:00'), ('2026-03-01 12:00:01');
+    update t set
+        iso = strftime('%Y-%m-%dT%H:%M:%fZ', plain),
+        shifted = datetime(plain, '-5 hours') || '-05:00',
+        mixed = iif(rowid = 1, plain, replace(plain, ' ', 'T')),
+        ms = unixepoch(plain) * 1000;";
+
+fn database() -> Connection {
+    let connection = Connection::open_in_memory().unwrap();
+    install(&connection).unwrap();
+    connection.execute_batch(TABLE).unwrap();
+    connection
+}
+
+fn sent_text(connection: &Connection, text: &str, value: &Value) -> Result<String, Error> {
+    let query = Query {
+        text,
+        parameters: std::slice::from_ref(value),
+        bounds: own_bounds(),
+    };
+    comparable(connection, query).map(Cow::into_owned)
+}
+
+fn count(connection: &Connection, condition: &str, value: &Value) -> Result<i64, Error> {
+    let text = sent_text(
+        connection,
+        &format!("select count(*) from t where {condition}"),
+        value,
+    )?;
+    let mut statement = connection.prepare(&text).unwrap();
+    values::bind(&mut statement, std::slice::from_ref(value), |error| {
+        panic!("{error}")
+    })?;
+
+    Ok(statement.raw_query().next().unwrap().unwrap().get_unwrap(0))
+}
+
+#[test]
+fn each_form_of_a_time_selects_the_right_rows_of_each_form_of_column() {
+    let connection = database();
+
+    for noon in [
+        "2026-03-01 12:00:00",
+        "2026-03-01T12:00:00",
+        "2026-03-01T12:00:00Z",
+        "2026-03-01T12:00:00.000000Z",
+        "2026-03-01T20:00:00+08:00",
+    ] {
+        for column in ["plain", "iso", "t.shifted", "\"mixed\""] {
+            for (condition, expected) in [
+                ("C < $1", 1),
+                ("C <= ?", 2),
+                ("?1 < C", 1),
+                ("C = $1", 1),
+                ("C is not $1", 2),
+                ("C between $1 and $1", 1),
+                ("C not in ('x', $1)", 2),
+                ("C < datetime($1, '+' || (1) || ' second')", 2),
+            ] {
+                let condition = condition.replace('C', column);
+                let count = count(&connection, &condition, &Value::Text(noon.into()));
+
+                assert_eq!(count, Ok(expected), "{condition} with {noon}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_statement_that_needs_no_collation_keeps_its_text_and_its_index() {
+    let connection = database();
+
+    for (text, value) in [
+        ("select 1 from t where plain < ?", "2026-03-01 12:00:00.5"),
+        ("select 1 from t where iso < ?", "2026-03-01T12:00:00.500Z"),
+        ("select 1 from t where iso < ?", "2026-03-01"),
+        (
+            "select 1 from t where coalesce(plain, iso) < ?",
+            "2026-03-01T12:00:00Z",
+        ),
+        ("update t set plain = $1, ms = $1", "2026-03-01T12:00:00Z"),
+    ] {
+        let sent = sent_text(&connection, text, &Value::Text(value.into()));
+        assert_eq!(sent.as_deref(), Ok(text));
+    }
+}
+
+#[test]
+fn a_column_without_values_in_its_first_rows_gets_the_collation() {
+    let value = Value::Text("2026-03-01T12:00:00Z".into());
+    let sent = sent_text(&database(), "select 1 from t where empty < ?", &value);
+
+    assert!(sent.unwrap().contains(COLLATION));
+}
+
+#[test]
+fn a_form_that_no_collation_helps_is_refused() {
+    let connection = database();
+    let list = Value::Texts(vec![Some("2026".into()), Some("60".into())]);
+
+    for (condition, value, expected) in [
+        (
+            "ms < ?",
+            Value::Text("2026-03-01T12:00:00Z".into()),
+            "it has numbers",
+        ),
+        ("? > ms", Value::Text("2026-03-01".into()), "it has numbers"),
+        ("iso < ?", Value::Milliseconds(1), "it has text"),
+        ("plain < ?", list, "is a list"),
+    ] {
+        let refusal = count(&connection, condition, &value)
+            .unwrap_err()
+            .to_string();
+        assert!(refusal.contains(expected), "{condition}: {refusal}");
+    }
+}

@@ -1,0 +1,357 @@
+//! Writes a statement with the placeholders of its dialect, so that each parameter acts like its literal.
+//!
+//! PostgreSQL gets the types of numbers and booleans beside the text: see `postgres::literals`.
+
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::cell::LazyCell;
+use std::ops::Range;
+
+use super::lists::{self, ELEMENTS_MAX, Position, enclosing_parenthesis};
+use super::placeholders::Placeholder;
+use super::{Statement, Token, decimals, tokens};
+use crate::time_text::TimeText;
+use crate::{Dialect, Value};
+
+/// The most bytes of copied values. A module can use one large parameter in many places.
+const COPIED_BYTES_MAX: usize = 64 << 20;
+/// The functions that put their arguments into a JSON document, where text would become a string.
+const JSON_BUILDERS: &str = "json_array json_array_append json_array_insert json_arrayagg json_insert json_object \
+    json_objectagg json_replace json_set json_group_array json_group_object jsonb_array jsonb_insert jsonb_object \
+    jsonb_replace jsonb_set";
+const JSON_BUILDERS_OF_POSTGRES: &str =
+    "json_build_array json_build_object jsonb_build_array jsonb_build_object to_json to_jsonb";
+/// The functions of MySQL whose arguments are JSON documents. They reject a decimal, and take its text.
+const JSON_READERS: &str =
+    "json_contains json_overlaps json_merge json_merge_patch json_merge_preserve";
+
+/// A statement as a driver sends it.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Bound<'a> {
+    pub(crate) text: Cow<'a, str>,
+    pub(crate) parameters: Cow<'a, [Value]>,
+    /// Whether SQLite compares a column with the text of a decimal.
+    pub(crate) compares_decimal_as_text: bool,
+}
+
+impl<'a> Statement<'a> {
+    /// Checks the lists that it has in `IN (...)`.
+    ///
+    /// # Errors
+    /// When one is nested, too long, or not alone there.
+    pub fn check_lists(&self, dialect: Dialect) -> Result<(), String> {
+        if self.parameters.iter().any(Value::is_list_or_object) {
+            self.bind(dialect)?;
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// As [`Self::check_lists`].
+    pub(crate) fn bind(&self, dialect: Dialect) -> Result<Bound<'a>, String> {
+        let unchanged = Bound {
+            text: self.text.into(),
+            parameters: self.parameters.into(),
+            compares_decimal_as_text: false,
+        };
+        let depends_on_place = |value| depends_on_place(dialect, value);
+        let has_foreign_placeholders =
+            !self.names.is_empty() || dialect == Dialect::Mysql && self.text.contains("$1");
+        if !has_foreign_placeholders && !self.parameters.iter().any(depends_on_place) {
+            return Ok(unchanged);
+        }
+
+        let all = LazyCell::new(|| Vec::from_iter(tokens(dialect, self.text)));
+        let placeholders = self.placeholders(dialect);
+        let mut writer = Writer::new(dialect, *self);
+        for placeholder in &placeholders {
+            let value = &self.parameters[placeholder.index];
+            if depends_on_place(value) {
+                writer.write_by_place(placeholder, value, &all)?;
+            } else {
+                writer.write_value(placeholder, value, "?")?;
+            }
+        }
+
+        // SQLite names a column by its text, so a module's own placeholders stay if they can.
+        if placeholders.is_empty() || !has_foreign_placeholders && !writer.has_expressions {
+            return Ok(Bound {
+                compares_decimal_as_text: writer.compares_decimal_as_text,
+                ..unchanged
+            });
+        }
+        Ok(writer.finish())
+    }
+}
+
+/// False if a plain placeholder suits this value in every place.
+fn depends_on_place(dialect: Dialect, value: &Value) -> bool {
+    match value {
+        Value::Json(_) | Value::Texts(_) => true,
+        Value::Decimal(_) => dialect != Dialect::Postgres,
+        Value::Boolean(_) | Value::Time(_) => dialect == Dialect::Mysql,
+        Value::Text(text) => dialect == Dialect::Mysql && TimeText::parse(text).is_some(),
+        _ => false,
+    }
+}
+
+/// The SQL for a value at this placeholder, with `?` for the value.
+fn expression(
+    dialect: Dialect,
+    value: &Value,
+    placeholder: &Placeholder,
+    all: &[Token<'_>],
+) -> Cow<'static, str> {
+    let (before, after) = placeholder.split(all);
+    let is_argument_of =
+        |functions| function_of_argument(before, after).is_some_and(|name| name.is(functions));
+
+    match (dialect, value) {
+        (Dialect::Postgres, Value::Json(_) | Value::Texts(_))
+            if is_argument_of(JSON_BUILDERS_OF_POSTGRES) =>
+        {
+            "?::json".into()
+        }
+        (Dialect::Postgres, _) => "?".into(),
+
+        (Dialect::Sqlite, Value::Json(_) | Value::Texts(_)) if is_argument_of(JSON_BUILDERS) => {
+            "json(?)".into()
+        }
+        // MariaDB has no cast to JSON.
+        (Dialect::Mysql, Value::Json(_) | Value::Texts(_)) if is_argument_of(JSON_BUILDERS) => {
+            "json_extract(?, '$')".into()
+        }
+        // The protocol has no booleans.
+        (Dialect::Mysql, Value::Boolean(_)) => "(? is true)".into(),
+        // MySQL takes a bare placeholder there for a time of day, and drops its date.
+        (Dialect::Mysql, Value::Time(_) | Value::Text(_)) if is_argument_of("addtime subtime") => {
+            "concat(?)".into()
+        }
+        (Dialect::Mysql, Value::Decimal(_)) if is_argument_of(JSON_READERS) => "?".into(),
+        (_, Value::Decimal(digits)) => {
+            decimals::placeholder(dialect, all, &placeholder.range, digits).into()
+        }
+        _ => "?".into(),
+    }
+}
+
+/// The name of the function that gets the value between these tokens as a whole argument.
+fn function_of_argument<'a>(before: &[Token<'a>], after: &[Token<'a>]) -> Option<Token<'a>> {
+    let is_whole_argument = before.last()?.is("( ,") && after.first()?.is(", )");
+    if !is_whole_argument {
+        return None;
+    }
+
+    let opening = enclosing_parenthesis(before)?;
+    before[..opening].last().copied()
+}
+
+/// Copies a statement from left to right, and replaces its placeholders.
+struct Writer<'a> {
+    dialect: Dialect,
+    statement: Statement<'a>,
+    text: String,
+    /// The offset in the statement up to which `text` is written.
+    written_to: usize,
+    /// For PostgreSQL, the elements of lists, which follow the statement's own parameters. Otherwise one for each `?`.
+    copied: Vec<Value>,
+    copied_bytes: usize,
+    element_count: usize,
+    /// For PostgreSQL: which of the statement's own parameters the new text uses.
+    is_used: Vec<bool>,
+    /// Whether a placeholder has become more than a placeholder.
+    has_expressions: bool,
+    compares_decimal_as_text: bool,
+}
+
+impl<'a> Writer<'a> {
+    fn new(dialect: Dialect, statement: Statement<'a>) -> Self {
+        Self {
+            dialect,
+            statement,
+            text: String::with_capacity(statement.text.len()),
+            written_to: 0,
+            copied: Vec::new(),
+            copied_bytes: 0,
+            element_count: 0,
+            is_used: vec![false; statement.parameters.len()],
+            has_expressions: false,
+            compares_decimal_as_text: false,
+        }
+    }
+
+    fn write_by_place(
+        &mut self,
+        placeholder: &Placeholder,
+        value: &Value,
+        all: &[Token<'_>],
+    ) -> Result<(), String> {
+        let name = &self.statement.text[placeholder.range.clone()];
+        let (before, after) = placeholder.split(all);
+        let position = if value.is_list_or_object() {
+            lists::position(before, after)
+        } else {
+            Position::Elsewhere
+        };
+
+        match position {
+            Position::WholeList => {
+                let elements = lists::elements(value, ELEMENTS_MAX - self.element_count)
+                    .map_err(|got| format!("expected a list of values for IN ({name}), {got}"))?;
+                self.write_list(placeholder, &elements, all)
+            }
+            Position::Element => Err(format!(
+                "expected one value for {name} in IN (...), got a list or an object: give a list an IN of its own, as \
+                 in IN ({name})"
+            )),
+            Position::Elsewhere => {
+                let expression = self.expression(value, placeholder, all);
+                self.write_value(placeholder, value, &expression)
+            }
+        }
+    }
+
+    fn write_value(
+        &mut self,
+        placeholder: &Placeholder,
+        value: &Value,
+        expression: &str,
+    ) -> Result<(), String> {
+        self.has_expressions |= expression != "?";
+
+        if self.dialect != Dialect::Postgres {
+            self.copy(value)?;
+            self.replace(&placeholder.range, expression);
+            return Ok(());
+        }
+
+        self.is_used[placeholder.index] = true;
+        self.replace(
+            &placeholder.range,
+            &numbered(expression, placeholder.index + 1),
+        );
+        Ok(())
+    }
+
+    fn write_list(
+        &mut self,
+        placeholder: &Placeholder,
+        elements: &[Value],
+        all: &[Token<'_>],
+    ) -> Result<(), String> {
+        self.has_expressions = true;
+        self.element_count += elements.len();
+        if elements.is_empty() {
+            self.write_empty_list(placeholder, all);
+            return Ok(());
+        }
+
+        let mut expressions = Vec::new();
+        for element in elements {
+            self.copy(element)?;
+
+            let expression = self.expression(element, placeholder, all);
+            expressions.push(match self.dialect {
+                Dialect::Postgres => numbered(
+                    &expression,
+                    self.statement.parameters.len() + self.copied.len(),
+                ),
+                Dialect::Mysql | Dialect::Sqlite => expression.into_owned(),
+            });
+        }
+
+        self.replace(&placeholder.range, &expressions.join(", "));
+        Ok(())
+    }
+
+    /// Only SQLite takes `IN ()`. For PostgreSQL, a subquery would need the column's type.
+    fn write_empty_list(&mut self, placeholder: &Placeholder, all: &[Token<'_>]) {
+        let (before, _) = placeholder.split(all);
+        let end = placeholder.range.end;
+
+        match (self.dialect, before) {
+            (Dialect::Postgres, [.., not, _in, _opening])
+                if not.is("not") && not.at >= self.written_to =>
+            {
+                self.replace(&(not.at..end), " <> all('{}'");
+            }
+            (Dialect::Postgres, [.., word_in, _opening]) if word_in.at >= self.written_to => {
+                self.replace(&(word_in.at..end), " = any('{}'");
+            }
+            (Dialect::Mysql, _) => {
+                self.replace(&placeholder.range, "select null from dual where false")
+            }
+            _ => self.replace(&placeholder.range, ""),
+        }
+    }
+
+    fn expression(
+        &mut self,
+        value: &Value,
+        placeholder: &Placeholder,
+        all: &[Token<'_>],
+    ) -> Cow<'static, str> {
+        let expression = expression(self.dialect, value, placeholder, all);
+
+        let is_decimal_text = self.dialect == Dialect::Sqlite
+            && matches!(value, Value::Decimal(_))
+            && expression == "?";
+        if is_decimal_text {
+            let (before, after) = placeholder.split(all);
+            self.compares_decimal_as_text |= decimals::is_compared(before, after);
+        }
+        expression
+    }
+
+    fn copy(&mut self, value: &Value) -> Result<(), String> {
+        self.copied_bytes += value.bytes();
+        if self.copied_bytes > COPIED_BYTES_MAX {
+            return Err(format!(
+                "the values for all placeholders may have {COPIED_BYTES_MAX} bytes, and these have more"
+            ));
+        }
+
+        self.copied.push(value.clone());
+        Ok(())
+    }
+
+    fn replace(&mut self, range: &Range<usize>, replacement: &str) {
+        self.text
+            .push_str(&self.statement.text[self.written_to..range.start]);
+        self.text.push_str(replacement);
+        self.written_to = range.end;
+    }
+
+    fn finish(mut self) -> Bound<'a> {
+        self.text.push_str(&self.statement.text[self.written_to..]);
+
+        let parameters = match self.dialect {
+            Dialect::Mysql | Dialect::Sqlite => self.copied.into(),
+            Dialect::Postgres if self.is_used.contains(&false) || !self.copied.is_empty() => {
+                // Parameters keep their numbers, for the server's errors. An unused one needs a type, which bytes have.
+                let own = self.statement.parameters.iter().zip(self.is_used);
+                let own = own.map(|(value, is_used)| {
+                    if is_used {
+                        value.clone()
+                    } else {
+                        Value::Bytes(Vec::new())
+                    }
+                });
+                own.chain(self.copied).collect()
+            }
+            Dialect::Postgres => self.statement.parameters.into(),
+        };
+
+        Bound {
+            text: self.text.into(),
+            parameters,
+            compares_decimal_as_text: self.compares_decimal_as_text,
+        }
+    }
+}
+
+fn numbered(expression: &str, number: usize) -> String {
+    expression.replace('?', &format!("${number}"))
+}

@@ -1,0 +1,115 @@
+//! Finds the placeholders of a statement, and the parameter for each.
+
+use std::ops::Range;
+
+use super::{Statement, Token, tokens};
+use crate::Dialect;
+
+/// A `:name`, `?`, `?1` or `$1` in the text of a statement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Placeholder {
+    /// Its offsets in the text.
+    pub(crate) range: Range<usize>,
+    /// The index of its parameter.
+    pub(crate) index: usize,
+}
+
+impl Placeholder {
+    /// The tokens of the statement before it, and those after it.
+    pub(crate) fn split<'t, 'a>(&self, all: &'t [Token<'a>]) -> (&'t [Token<'a>], &'t [Token<'a>]) {
+        let start = all.partition_point(|token| token.at < self.range.start);
+        let end = all.partition_point(|token| token.at < self.range.end);
+
+        (&all[..start], &all[end..])
+    }
+}
+
+impl Statement<'_> {
+    /// Its placeholders, in the order of the text.
+    pub(crate) fn all_placeholders(&self, dialect: Dialect) -> Vec<Placeholder> {
+        if self.names.is_empty() {
+            return of_module(dialect, self.text);
+        }
+
+        let placeholder = |(index, name): (usize, &Range<usize>)| Placeholder {
+            range: name.clone(),
+            index,
+        };
+        self.names.iter().enumerate().map(placeholder).collect()
+    }
+
+    /// The same, but empty unless they use exactly its parameters. The database rejects such a statement.
+    pub(crate) fn placeholders(&self, dialect: Dialect) -> Vec<Placeholder> {
+        let found = self.all_placeholders(dialect);
+        let mut is_used = vec![false; self.parameters.len()];
+        for placeholder in &found {
+            match is_used.get_mut(placeholder.index) {
+                Some(is_used) => *is_used = true,
+                None => return Vec::new(),
+            }
+        }
+
+        if is_used.contains(&false) {
+            return Vec::new();
+        }
+        found
+    }
+}
+
+fn of_module(dialect: Dialect, text: &str) -> Vec<Placeholder> {
+    // MySQL itself has only `?`, and `$1` is a valid name there.
+    let has_numbers =
+        dialect != Dialect::Mysql || !tokens(dialect, text).any(|token| token.text == "?");
+    let mut found = Vec::new();
+    let mut highest_number = 0_usize;
+
+    for token in tokens(dialect, text) {
+        let number = match (token.text.split_at_checked(1), dialect) {
+            (Some(("?", "")), Dialect::Mysql | Dialect::Sqlite) => highest_number.checked_add(1),
+            (Some(("?", digits)), Dialect::Sqlite) => digits.parse().ok(),
+            (Some(("$", digits)), _) if has_numbers => digits.parse().ok(),
+            _ => None,
+        };
+
+        if let Some(number @ 1..) = number {
+            highest_number = highest_number.max(number);
+            found.push(Placeholder {
+                range: token.at..token.end(),
+                index: number - 1,
+            });
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Value;
+    use Dialect::{Mysql, Postgres, Sqlite};
+
+    #[test]
+    fn each_dialect_numbers_its_placeholders_outside_of_quotes() {
+        let quoted = r#"'$1?', 'it''s \' $1', "$1", `$1\`, a$1, @$1 /* $1 */ -- $1"#;
+
+        for (dialect, text, count, expected) in [
+            (Mysql, "$2, é+$1, $2", 2, &[1, 0, 1][..]),
+            (Mysql, &format!("{quoted}\n, $1"), 1, &[0]),
+            (Mysql, "$1, ?", 1, &[0]),
+            (Sqlite, "?2, ?, $1", 3, &[1, 2, 0]),
+            (Postgres, "a ? $x$ $2 $x$ and $1", 1, &[0]),
+            (Postgres, "$1, $3", 3, &[]),
+            (Postgres, "$1, $2", 1, &[]),
+            (Sqlite, "$0, $18446744073709551615, ?", 1, &[]),
+        ] {
+            let statement = Statement {
+                parameters: &vec![Value::Null; count],
+                ..Statement::of(text)
+            };
+            let placeholders = statement.placeholders(dialect);
+            let indexes: Vec<usize> = placeholders.iter().map(|it| it.index).collect();
+
+            assert_eq!(indexes, expected, "{text}");
+        }
+    }
+}
