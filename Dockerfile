@@ -5,8 +5,7 @@ FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends python3
 WORKDIR /src
 COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --release --locked -p hourhand \
+RUN cargo build --release --locked -p hourhand \
     && install -s -D target/release/hourhand /out/hourhand \
     && install -D -m 644 LICENSE /out/doc/LICENSE \
     && python3 scripts/build/notices.py "$(rustc --print host-tuple)" /out/doc

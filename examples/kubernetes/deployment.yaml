@@ -36,11 +36,9 @@ spec:
           env:
             - name: HOURHAND_CONFIG
               value: /etc/hourhand/hourhand.toml
+            # A file, so that its password can rotate.
             - name: HOURHAND_STORE
-              valueFrom:
-                secretKeyRef:
-                  name: hourhand
-                  key: store
+              value: "@/run/secrets/hourhand/store"
           ports:
             - name: http
               containerPort: 7676

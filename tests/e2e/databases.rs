@@ -1,5 +1,6 @@
 //! SQL from handlers, on real databases.
 
+mod client_session;
 mod crossings;
 pub(crate) mod deadlines;
 mod differential;
@@ -7,6 +8,7 @@ mod failover;
 mod half_written;
 mod hosts;
 mod isolation;
+mod levels;
 mod limits;
 mod matrix;
 mod mysql;

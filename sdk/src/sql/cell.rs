@@ -114,12 +114,15 @@ fn from_json<T>(
 }
 
 impl Cell<'_> {
-    /// The numbers from which a `T` is read, if that is a time type which reads numbers.
-    fn time_numbers<T>(&self) -> Option<SeqDeserializer<vec::IntoIter<i64>, Mismatch>> {
+    /// The numbers from which this type is read, if it reads numbers and the cell has a time.
+    fn time_numbers(
+        &self,
+        target: Option<TimeType>,
+    ) -> Option<SeqDeserializer<vec::IntoIter<i64>, Mismatch>> {
         let Value::Text(text) = &self.value else {
             return None;
         };
-        let numbers = TimeType::of::<T>()?.numbers_from_column(text)?;
+        let numbers = target?.numbers_from_column(text)?;
 
         Some(SeqDeserializer::new(numbers.into_iter()))
     }
@@ -184,7 +187,7 @@ impl<'de> Deserializer<'de> for Cell<'_> {
     type Error = Mismatch;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        if let Some(numbers) = self.time_numbers::<V::Value>() {
+        if let Some(numbers) = self.time_numbers(TimeType::of::<V::Value>()) {
             return numbers.deserialize_any(visitor);
         }
 
@@ -275,13 +278,25 @@ impl<'de> Deserializer<'de> for Cell<'_> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        if let Some(numbers) = self.time_numbers::<V::Value>() {
+        if let Some(numbers) = self.time_numbers(TimeType::of::<V::Value>()) {
             return numbers.deserialize_any(visitor);
         }
 
         match &self.value {
             Value::Text(text) => from_json(text, |json| json.deserialize_any(visitor)),
             _ => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Mismatch> {
+        match self.time_numbers((name == "SystemTime").then_some(TimeType::System)) {
+            Some(numbers) => numbers.deserialize_any(visitor),
+            None => self.deserialize_map(visitor),
         }
     }
 
@@ -314,7 +329,6 @@ impl<'de> Deserializer<'de> for Cell<'_> {
     same!(deserialize_string: deserialize_str());
     same!(deserialize_byte_buf: deserialize_bytes());
     same!(deserialize_seq: deserialize_tuple(usize) deserialize_tuple_struct(&str, usize));
-    same!(deserialize_map: deserialize_struct(&str, &[&str]));
     forward_to_deserialize_any!(char unit unit_struct identifier);
 }
 

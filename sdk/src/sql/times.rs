@@ -12,6 +12,7 @@ const SECONDS_END: usize = 19;
 /// A type whose form in serde differs from that of a time column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TimeType {
+    /// `SystemTime`. Serde names it itself, so [`Self::of`] doesn't.
     System,
     /// Text with an offset: `chrono::DateTime` and `jiff::Timestamp`.
     TextWithOffset,
@@ -30,7 +31,6 @@ pub(super) enum TimeType {
 impl TimeType {
     pub(super) fn of<T: ?Sized>() -> Option<Self> {
         Some(match crate_and_name::<T>()? {
-            ("std", "SystemTime") => Self::System,
             ("chrono", "DateTime") | ("jiff", "Timestamp") => Self::TextWithOffset,
             ("chrono", "NaiveDateTime") | ("jiff", "DateTime") => Self::TextWithoutOffset,
             ("jiff", "Zoned") => Self::TextWithZone,

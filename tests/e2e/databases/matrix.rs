@@ -22,7 +22,7 @@ use hourhand_harness::servers::database::DatabaseKind;
 use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::eventually;
 
-/// At the small size, one of so many cases runs. It is a prime, so that the sample has each place and each kind.
+/// At the small size, only each fifth case runs.
 const SAMPLE_STEP: usize = 5;
 /// A module sends up to three statements for a case, and an attempt may have 1,000.
 const CASES_PER_JOB: usize = 300;
@@ -152,8 +152,7 @@ fn compare(kind: DatabaseKind, modules: &[(Handler, PathBuf)]) -> String {
         site.put_with(&case.sql_kind(), "write", &case.for_sql_file());
     }
     for (handler, module) in modules {
-        let manifest =
-            "timeout = '10m'\nretry = { attempts = 1 }\n[allow]\nsql = { shop = 'write' }\n";
+        let manifest = "timeout = '10m'\nretry = { attempts = 1 }\nretention = { results = true }\n[allow]\nsql = { shop = 'write' }\n";
         site.file(&format!("{}.toml", handler.module_kind()), manifest);
         site.file(
             &format!("{}.wasm", handler.module_kind()),
@@ -199,7 +198,7 @@ fn verdict(dialect: Dialect, case: &Case, client: &Outcome, job: &Outcome) -> &'
     // PostgreSQL gives text and NULL a type only if they are literals. Its error asks for a cast.
     let has_no_type = case.values.class == Class::Text || case.values.kind == "null";
     let asks_for_cast =
-        |error: &str| dialect == Dialect::Postgres && has_no_type && error.contains("::text");
+        |error: &str| dialect == Dialect::Postgres && has_no_type && error.contains("::");
 
     match (client, job) {
         (Ok(expected), Ok(row)) if expected == row => "right",
@@ -245,7 +244,7 @@ fn in_client(site: &Site, cases: &[Case]) -> BTreeMap<usize, String> {
         let Err(error) = site.db.try_sql(&case.for_client(dialect, Quotes::AsUsual)) else {
             continue;
         };
-        // MySQL's JSON columns take only text.
+        // A decimal is stored as its text, which a JSON column of MySQL takes.
         let may_be_quoted = dialect == Dialect::Postgres || case.values.kind == "decimal";
         if !may_be_quoted
             || site

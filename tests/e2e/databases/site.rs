@@ -67,7 +67,7 @@ impl Site {
     /// The same with another grant, and more time.
     pub fn put_with(&self, stem: &str, grant: &str, text: &str) {
         let manifest = format!(
-            "timeout = '10m'\nretry = {{ attempts = 1 }}\n[allow]\nsql = {{ shop = '{grant}' }}\n"
+            "timeout = '10m'\nretry = {{ attempts = 1 }}\nretention = {{ results = true }}\n[allow]\nsql = {{ shop = '{grant}' }}\n"
         );
         self.file(&format!("{stem}.toml"), manifest);
         self.file(&format!("{stem}.sql"), text);

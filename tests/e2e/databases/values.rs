@@ -80,8 +80,7 @@ fn check(module: &Path) {
 
     for (name, db, dialect) in &databases {
         let has_arrays = dialect.table == POSTGRES.table;
-        let asked =
-            json!({"database": name, "has_arrays": has_arrays, "has_booleans": *name != "mariadb"});
+        let asked = json!({"database": name, "has_booleans": *name != "mariadb"});
         here.ok(&[
             "enqueue",
             KIND,

@@ -300,6 +300,15 @@ fn login_rotates(url: &str, query: &str, ports: &[u16]) {
     takes(&runner, "store", 1);
     reports(&here, None);
 
+    // As after a restart of a Redis that hasn't saved its users.
+    on_all("CLIENT KILL USER blue");
+    on_all("ACL SETUSER green off");
+    on_all("CLIENT KILL USER green");
+    runs("only the old login works");
+    reports(&here, Some("store: "));
+    on_all("ACL SETUSER green on");
+    reports(&here, None);
+
     fs::write(&file, "redis://:red-hushword").unwrap();
     reports(&here, Some("expected a whole URL"));
     on_all("ACL DELUSER blue");

@@ -520,7 +520,8 @@ pub(crate) fn agree(
     file_check::review(version.module.script(), &effective)
         .map_err(|why| format!("{name}: {why}"))?;
     let handler = |(kind, mut effective): (Name, manifest::Effective)| {
-        let notes = std::mem::take(&mut effective.notes);
+        let notes =
+            file_check::take_notes(&name.to_string(), version.module.script(), &mut effective);
         effective.limits.memory_bytes = effective
             .limits
             .memory_bytes

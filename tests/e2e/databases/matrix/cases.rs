@@ -105,14 +105,15 @@ pub fn all_values() -> Vec<Values> {
 
 /// The table has one row for each case.
 pub fn table(dialect: Dialect) -> String {
-    let (doc, at, zoned, real) = match dialect {
-        Postgres => ("jsonb", "timestamp", "timestamptz", "float8"),
-        Mysql => ("json", "datetime(6)", "timestamp(6) null", "double"),
-        Sqlite => ("json", "timestamp", "timestamp", "real"),
+    // SQLite's versions differ in how they turn a float into text.
+    let (doc, at, zoned, real, result) = match dialect {
+        Postgres => ("jsonb", "timestamp", "timestamptz", "float8", "text"),
+        Mysql => ("json", "datetime(6)", "timestamp(6) null", "double", "text"),
+        Sqlite => ("json", "timestamp", "timestamp", "real", "blob"),
     };
     format!(
         "create table cells (id int primary key, whole bigint, amount decimal(20, 2), ratio {real}, code varchar(60),
-            word varchar(60), flag boolean, at {at}, zoned {zoned}, iso text, day date, doc {doc}, result text)"
+            word varchar(60), flag boolean, at {at}, zoned {zoned}, iso text, day date, doc {doc}, result {result})"
     )
 }
 

@@ -13,7 +13,7 @@ function run(db, { statement, kind, values, read_back }) {
   if (JSON.stringify(read) !== JSON.stringify(sent[0])) throw new Error(`read ${JSON.stringify(read)}`);
 }
 
-handler("matrix", (cases, job) => {
+handler("javascript", (cases, job) => {
   const db = job.sql("shop");
   return cases.map((one) => {
     db.execute("savepoint a");

@@ -31,7 +31,7 @@ def run(db, case):
 
 
 @handler
-def matrix(cases, job):
+def python(cases, job):
     db = job.sql("shop")
     errors = []
     for case in cases:

@@ -22,9 +22,9 @@ function errorOf(call) {
   throw new Error(`no error from ${call}`);
 }
 
-/** @typedef {{database: string, has_arrays: boolean, has_booleans: boolean}} Asked */
+/** @typedef {{database: string, has_booleans: boolean}} Asked */
 
-handler("sql_values", (/** @type {Asked} */ { database, has_arrays, has_booleans }, job) => {
+handler("sql_values", (/** @type {Asked} */ { database, has_booleans }, job) => {
   const db = job.sql(database);
   const big = 2n ** 63n - 1n;
   const thing = {
@@ -47,7 +47,7 @@ handler("sql_values", (/** @type {Asked} */ { database, has_arrays, has_booleans
             ${new Date("2026-12-25T02:00:00.123+08:00")})`;
   same(insert(), 1);
   const { id, seen, ...read } = db.one`select * from things where note <> '$2?' and id = ${1}`;
-  same([id, read], [1, { ...thing, list: has_arrays ? list : ["1", null, String(big)], flag: has_booleans || 1 }]);
+  same([id, read], [1, { ...thing, flag: has_booleans || 1 }]);
   same(db.one`select length(${job.payload}) as bytes`, { bytes: job.payload.length });
   same(db.optional("select * from things where mood = $1", "calm"), null);
   same(db.query`select id from things union all select ${2} order by 1`, [{ id: 1 }, { id: 2 }]);

@@ -53,7 +53,6 @@ def sql_values(asked: dict[str, Any], job: Job) -> object:
     differs = {
         "uid": str(thing["uid"]),
         "mood": "glad",
-        "list": thing["list"] if asked["has_arrays"] else ["1", None, str(big)],
         "flag": asked["has_booleans"] or 1,
         "bare": [1, "a"],
         "seen": read["seen"],

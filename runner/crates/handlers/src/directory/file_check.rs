@@ -127,6 +127,24 @@ pub(crate) fn review(
         .map_or(Ok(Vec::new()), |(script, grant)| script.review(grant))
 }
 
+/// The notes on a handler of the file `name`: those on its limits and grants, and the warning for a script that can lose rows.
+pub(crate) fn take_notes(
+    name: &str,
+    script: Option<&Script>,
+    effective: &mut Effective,
+) -> Vec<String> {
+    let mut notes = std::mem::take(&mut effective.notes);
+
+    if let (Some(script), Some(grant)) = (script, effective.grants.sql.first()) {
+        notes.extend(
+            script
+                .lost_rows_warning(grant)
+                .map(|warning| format!("{name}: {warning}")),
+        );
+    }
+    notes
+}
+
 /// The kinds that another module of the directory would serve.
 fn kinds_of_file(path: &Path) -> Option<Vec<Name>> {
     let (bytes, manifest) = (

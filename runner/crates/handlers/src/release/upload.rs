@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use hourhand_core::names::Name;
-use hourhand_sandbox::{Format, declared_in};
+use hourhand_sandbox::{Format, Script, declared_in};
 use hourhand_util::problems::Problems;
 use hourhand_util::text;
 
@@ -82,13 +82,17 @@ impl Upload {
         })
     }
 
-    /// What its manifests ask for and don't get from this operator. Nothing is compiled.
+    /// What its manifests ask for and don't get from this operator, and scripts that can lose rows. Nothing is compiled.
     pub fn notes(&self, operator: &Operator) -> BTreeSet<String> {
         let notes = |module: &ModuleFiles| {
             let manifest =
                 manifest::parse(&format!("{}.toml", module.name), module.manifest.as_ref()?)
                     .ok()?;
             let declared = declared_in(&module.bytes).unwrap_or_default();
+            let is_script = module.format == Format::Sql;
+            let script = is_script
+                .then(|| Script::read(&module.bytes).ok())
+                .flatten();
             Some(
                 match manifest::effective_of(
                     &module.kinds().ok()?,
@@ -98,7 +102,9 @@ impl Upload {
                 ) {
                     Ok(all) => all
                         .into_iter()
-                        .flat_map(|(_, effective)| effective.notes)
+                        .flat_map(|(_, mut effective)| {
+                            file_check::take_notes(&module.file(), script.as_ref(), &mut effective)
+                        })
                         .collect(),
                     Err(problems) => problems.0,
                 },

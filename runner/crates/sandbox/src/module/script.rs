@@ -216,6 +216,14 @@ impl Script {
             .1)
     }
 
+    /// The warning for a deploy, if it can lose rows in the database of this grant. Blocking, like [`Self::review`].
+    pub fn lost_rows_warning(&self, grant: &Grant) -> Option<String> {
+        let dialect = dialect_of(grant);
+        let (_, steps) = self.steps(dialect, grant.access).ok()?;
+
+        copy_warning(steps, dialect, grant.access)
+    }
+
     /// Checks it for the database of this grant, and returns its warnings. Blocking: it may read the file with the URL.
     ///
     /// # Errors
@@ -257,18 +265,24 @@ pub(crate) fn warnings(
     has_offset: bool,
 ) -> Vec<String> {
     let mut warnings = time_warnings(steps, dialect, grant, has_offset);
-
-    let may_be_mysql = dialect.is_none_or(|dialect| dialect == Dialect::Mysql);
-    if may_be_mysql && grant.access == Access::Write {
-        for step in steps {
-            warnings.extend(
-                step.copy_warning
-                    .iter()
-                    .map(|warning| format!("line {}: {warning}", step.line)),
-            );
-        }
-    }
+    warnings.extend(copy_warning(steps, dialect, grant.access));
     warnings
+}
+
+fn copy_warning(steps: &[Step], dialect: Option<Dialect>, access: Access) -> Option<String> {
+    let may_be_mysql = dialect.is_none_or(|dialect| dialect == Dialect::Mysql);
+    // Without a transaction, the client's copy keeps no locks either.
+    if !may_be_mysql || access != Access::Write {
+        return None;
+    }
+
+    steps.iter().find_map(|step| {
+        Some(format!(
+            "line {}: {}",
+            step.line,
+            step.copy_warning.as_ref()?
+        ))
+    })
 }
 
 /// A warning for each time in RFC 3339 that may select the wrong rows.

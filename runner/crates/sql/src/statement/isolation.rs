@@ -170,8 +170,8 @@ pub fn unlocked_copy(file: &[Statement<'_>]) -> Option<(usize, String)> {
                 .find(|name| sources.contains(name));
             if let Some(table) = changed {
                 let warning = format!(
-                    "this changes {table} after a copy from it. On MySQL and MariaDB, READ COMMITTED lets other sessions \
-                     change {table} in between, so rows can get lost. Begin the file with: {EXAMPLE}"
+                    "on MySQL, begin the file with `{EXAMPLE}` or rows can get lost: others can change {table} between \
+                     the copy from it and this statement"
                 );
                 return Some((index, warning));
             }
