@@ -199,11 +199,17 @@ fn verdict(dialect: Dialect, case: &Case, client: &Outcome, job: &Outcome) -> &'
     let has_no_type = case.values.class == Class::Text || case.values.kind == "null";
     let asks_for_cast =
         |error: &str| dialect == Dialect::Postgres && has_no_type && error.contains("::");
+    // Unlike MariaDB, MySQL gives a string the type of the number beside it.
+    let is_converted = dialect == Dialect::Mysql
+        && std::env::var_os("HOURHAND_TEST_MYSQL").is_some()
+        && case.values.class == Class::Text
+        && matches!(case.place, Place::Expression("coalesce(@A, 0)" | "@A / 4" | "amount - @A"));
 
     match (client, job) {
         (Ok(expected), Ok(row)) if expected == row => "right",
         (Err(_), Err(_)) => "both fail",
         (Ok(_), Err(error)) if asks_for_cast(error) => "refused",
+        _ if is_converted => "converted",
         _ => "wrong",
     }
 }

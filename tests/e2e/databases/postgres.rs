@@ -153,13 +153,14 @@ fn odd_statements_get_clear_errors_and_take_no_memory(shop: &Shop, runner: &Runn
     let noise = "do $$ begin for i in 1..100 loop raise notice '%', repeat('n', 1 << 20); end loop; raise 'loud'; end $$";
     let cases = [
         (
-            bound("select $1 is null", json!([1])),
+            bound("select $1 is null", json!(["ada"])),
             "give the placeholder a type",
         ),
         (
             bound("select $1::int, $2::int", json!([1])),
             "bind message supplies",
         ),
+        (bound("select $1", json!([1, 2])), "bind message supplies"),
         (bound("select $1", json!(["a\u{0}"])), "zero byte"),
         (
             bound("select $1::text[]", json!([{"json": r#"["\u0000"]"#}])),

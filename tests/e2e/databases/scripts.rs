@@ -51,7 +51,7 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
     );
     site.put(
         "others",
-        "update orders set state = 'x'; delete from orders where id not in (:ids)",
+        "update orders set state = 'x'; delete from orders where id not in (0, :ids)",
     );
     let as_text = if kind == DatabaseKind::MariaDb {
         "concat(:state)"
@@ -63,41 +63,25 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
         format!("select id from orders where state = {as_text}"),
     );
     site.put("twice", "select id, state as id from orders where id = 8");
-    let (row, misnamed, advice) = match kind.dialect() {
+    let (misnamed, advice) = match kind.dialect() {
         Dialect::Postgres => (
-            "| PostgreSQL | `",
             "select :a is null",
             "type of :a: give the placeholder a type, as in :name::text",
         ),
         Dialect::Sqlite => (
-            "| SQLite | `",
             "create view seen as select :a",
             "parameters are not allowed",
         ),
-        Dialect::Mysql => (
-            "| MySQL, MariaDB | `",
-            "update orders set total = :a",
-            "'(:a)'",
-        ),
+        Dialect::Mysql => ("update orders set total = :a", "'(:a)'"),
     };
     site.put("misnamed", misnamed);
-    let forms = MANUAL
-        .lines()
-        .find(|line| line.starts_with(row))
-        .unwrap()
-        .split('`')
-        .skip(1)
-        .step_by(2);
-    for (stem, form) in ["listed", "unlisted"].into_iter().zip(forms) {
-        site.put(stem, format!("select id from orders where {form}"));
-    }
+    site.put("listed", "select id from orders where id in (:ids)");
+    site.put("unlisted", "select id from orders where id not in (:ids)");
     let _runner = site.here.runner(&[]);
 
     let others = site.job("others", r#"{"ids": [7, 8]}"#);
     assert_eq!(others["error"]["reason"], "decode");
-    for remedy in ["= any(:ids)", "json_each(:ids)", "json_table(:ids"] {
-        assert!(failure(&others).contains(remedy), "{others:#}");
-    }
+    assert!(failure(&others).contains("IN (:ids)"), "{others:#}");
     for (stem, id) in [("listed", 7), ("unlisted", 8)] {
         assert_eq!(
             result(&site.job(stem, r#"{"ids": [1, 7]}"#))["rows"],

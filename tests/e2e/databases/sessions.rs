@@ -128,7 +128,8 @@ fn on_postgres() {
     );
     assert_eq!(site.job("string", r#"{"a": 1.5}"#)["warnings"], 0);
     assert!(failure(&site.job("string", r#"{"a": "hello"}"#)).contains("to_jsonb(:name::text)"));
-    assert!(failure(&site.job("days", r#"{"days": 30}"#)).contains(":name::int"));
+    result(&site.job("days", r#"{"days": 30}"#));
+    assert!(failure(&site.job("days", r#"{"days": "30"}"#)).contains(":name::int"));
     assert_eq!(
         result(&site.job("many", "")),
         json!({"changed": 0, "rows_dropped": true})

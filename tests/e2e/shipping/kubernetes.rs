@@ -138,7 +138,11 @@ impl<'a> Pod<'a> {
         symlink("..2026_01_01", dir.join("..data")).expect("a link");
         for (name, content) in files.as_object().expect("files") {
             let file = dir.join("..data").join(name);
-            fs::write(&file, self.moved(text(content))).expect("a file");
+            let content = match name.as_str() {
+                "store" => self.store.clone(),
+                _ => self.moved(text(content)),
+            };
+            fs::write(&file, content).expect("a file");
             let mode = Permissions::from_mode(mode.as_u64().unwrap_or(0o644) as u32);
             fs::set_permissions(&file, mode).expect("a mode");
             symlink(format!("..data/{name}"), dir.join(name)).expect("a link");
@@ -186,19 +190,7 @@ impl<'a> Pod<'a> {
             .env("TMPDIR", self.root.join("tmp"))
             .env("HOURHAND_HTTP", address);
         for variable in list(&self.container()["env"]) {
-            let from = &variable["valueFrom"]["secretKeyRef"];
-            let value = match variable["value"].as_str() {
-                Some(value) => self.moved(value),
-                None => {
-                    assert!(
-                        text(
-                            &self.named("Secret", &from["name"])["stringData"][text(&from["key"])]
-                        )
-                        .contains("://")
-                    );
-                    self.store.clone()
-                }
-            };
+            let value = self.moved(text(&variable["value"]));
             command.env(text(&variable["name"]), value);
         }
         if let Some(user) = self.user {
