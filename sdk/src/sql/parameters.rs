@@ -24,7 +24,7 @@ pub(crate) fn all<T: Serialize + ?Sized>(parameters: &T) -> Result<Vec<Value>, R
         Ok(Shape::One(Value::Text(digits))) if is_decimal::<T>() => Ok(vec![exact_number(digits)]),
         Ok(Shape::One(value)) => Ok(vec![value]),
         Ok(Shape::List(list)) => Ok(list.values),
-        Err(Stop::Nested | Stop::Time) => Err(Refused::Invalid(format!(
+        Err(Stop::Nested | Stop::SystemTime) => Err(Refused::Invalid(format!(
             "parameters: expected a tuple, a slice or (), got {}: write one parameter as (value,)",
             type_name::<T>()
         ))),
@@ -45,7 +45,7 @@ fn one<T: Serialize + ?Sized>(value: &T) -> Result<Value, Stop> {
         Ok(Shape::One(value)) => Ok(value),
         Ok(Shape::List(list)) => list.flat().map_or_else(|| json(value), Ok),
         Err(Stop::Nested) => json(value),
-        Err(Stop::Time) => system_time(value).ok_or(Stop::Unwritable(type_name::<T>())),
+        Err(Stop::SystemTime) => system_time(value).ok_or(Stop::Unwritable(type_name::<T>())),
         Err(stop) => Err(stop),
     }
 }
@@ -107,8 +107,7 @@ enum Shape {
 enum Stop {
     /// It is to be JSON.
     Nested,
-    /// It is a `SystemTime`.
-    Time,
+    SystemTime,
     /// Has the name of the type. What serde said may quote the value.
     Unwritable(&'static str),
 }
@@ -356,7 +355,7 @@ impl Serializer for Flat {
 
     fn serialize_struct(self, name: &str, _: usize) -> Result<Never, Stop> {
         Err(if name == "SystemTime" {
-            Stop::Time
+            Stop::SystemTime
         } else {
             Stop::Nested
         })

@@ -149,7 +149,9 @@ impl DateTime {
     fn parse(text: &str) -> Option<(Self, Option<i64>)> {
         let (whole_seconds, rest) = text.split_at_checked(SECONDS_END)?;
         let (date, clock) = whole_seconds.split_once(['T', ' '])?;
-        let (fraction, offset) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
+        // Prisma writes a space before the offset.
+        let (fraction, offset) =
+            rest.split_at(rest.find(['Z', '+', '-', ' ']).unwrap_or(rest.len()));
 
         let [year, month, day] = numbers(date, '-')?;
         let [hour, minute, second] = numbers(clock, ':')?;
@@ -164,7 +166,7 @@ impl DateTime {
         let time = Self::from_numbers(&[year, ordinal, hour, minute, second, nanos(fraction)?])?;
         let offset_seconds = match offset {
             "" => None,
-            _ => Some(offset_seconds(offset)?),
+            _ => Some(offset_seconds(offset.trim_start())?),
         };
         Some((time, offset_seconds))
     }

@@ -62,6 +62,11 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
         "text",
         format!("select id from orders where state = {as_text}"),
     );
+    // On PostgreSQL, the list can have no type beside text, and the other numbers need theirs.
+    site.put(
+        "mixed",
+        "select id from orders where cast(id as char(1)) in (:ids) and :stock > :least",
+    );
     site.put("twice", "select id, state as id from orders where id = 8");
     let (misnamed, advice) = match kind.dialect() {
         Dialect::Postgres => (
@@ -88,6 +93,11 @@ fn values_are_bound_and_a_failure_writes_nothing(kind: DatabaseKind) {
             json!([{"id": id}])
         );
     }
+    let many = json!({"ids": Vec::from_iter(8..100), "stock": 100, "least": 20});
+    assert_eq!(
+        result(&site.job("mixed", &many.to_string()))["rows"],
+        json!([{"id": 8}])
+    );
     for payload in [r#"{"state": 0}"#, r#"{"state": false}"#] {
         assert_eq!(result(&site.job("text", payload))["rows"], json!([]));
     }

@@ -75,6 +75,11 @@ fn on_postgres() {
             "set search_path to tenant; insert into public.docs values ('1')",
         ),
         ("string", "write", "insert into docs values (:a)"),
+        (
+            "both",
+            "write",
+            "select jsonb_build_array(:n) as a from orders where state <> :n limit 1",
+        ),
         ("days", "write", "select now() < current_date - :days"),
         (
             "many",
@@ -128,6 +133,10 @@ fn on_postgres() {
     );
     assert_eq!(site.job("string", r#"{"a": 1.5}"#)["warnings"], 0);
     assert!(failure(&site.job("string", r#"{"a": "hello"}"#)).contains("to_jsonb(:name::text)"));
+    assert_eq!(
+        result(&site.job("both", r#"{"n": 1}"#))["rows"],
+        json!([{"a": [1]}])
+    );
     result(&site.job("days", r#"{"days": 30}"#));
     assert!(failure(&site.job("days", r#"{"days": "30"}"#)).contains(":name::int"));
     assert_eq!(

@@ -17,6 +17,9 @@ use crate::faults::{PATIENCE, claim_of, completed, connect, connect_with, job, n
 use conformance::fixture::{KEEP, completed as done, settlement};
 use hourhand_harness::servers::redis_server::RedisServer;
 
+/// The end of the advice for a missing permission.
+const SAVE: &str = ", and save it with CONFIG REWRITE or ACL SAVE";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_password_is_refused_and_never_shown() {
     let server = RedisServer::start_with_password("s3cret-right");
@@ -117,7 +120,7 @@ async fn a_user_without_permission_is_refused() {
             "{rule}: {refused:?}"
         );
         let found = store.examine().await.expect("an examination").findings;
-        let fix = format!("redis-cli ACL SETUSER <user> +{}", &rule[1..]);
+        let fix = format!("redis-cli ACL SETUSER <user> +{}{SAVE}", &rule[1..]);
         assert!(
             found.iter().any(|f| f.fix.as_ref() == Some(&fix)),
             "{rule}: {found:?}"
@@ -360,7 +363,7 @@ async fn a_user_who_may_only_use_jobs_has_no_access_to_tokens_and_counts_of_runs
     let fixes: Vec<&str> = found
         .iter()
         .filter(|f| f.check == "access")
-        .filter_map(|f| f.fix.as_deref())
+        .filter_map(|f| f.fix.as_deref()?.strip_suffix(SAVE))
         .collect();
     assert_eq!(
         fixes,

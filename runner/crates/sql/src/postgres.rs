@@ -20,7 +20,7 @@ use hourhand_core::clock::monotonic;
 use postgres_protocol::message::frontend;
 
 use self::flight::{Reply, Role, Session, Status, Step};
-use self::literals::{AcceptedTypes, may_be_of_types};
+use self::literals::{AcceptedTypes, is_type_error};
 use self::login::Backend;
 use self::steps::{PROBE, Scope};
 use self::types::Types;
@@ -223,7 +223,7 @@ impl Postgres {
     /// Like [`Self::accept`]. If a migration has outdated the known types of the statement, a repetition finds new ones.
     fn accept_statement(&mut self, mut reply: Reply, query: Query<'_>) -> Result<Reply, Error> {
         let is_outdated =
-            |failure: &mut _| may_be_of_types(failure) && self.accepted_types.forget(query);
+            |failure: &mut _| is_type_error(failure) && self.accepted_types.forget(query);
 
         match reply.failure.take_if(is_outdated) {
             Some(failure) => Err(Error::Conflict(failure.error)),
@@ -280,7 +280,7 @@ impl Postgres {
             // This forgets all named statements, so there is no third round.
             self.rollback().await?;
         };
-        if reply.failure.as_ref().is_some_and(may_be_of_types) {
+        if reply.failure.as_ref().is_some_and(is_type_error) {
             self.accepted_types.forget(query);
             self.rollback().await?;
             self.open(is_read_only, receipt, query.bounds).await?;
@@ -418,7 +418,7 @@ impl Connection for Postgres {
         let Some(failure) = self.session.fly(&steps, None).await?.failure else {
             return self.rollback().await;
         };
-        if may_be_of_types(&failure) {
+        if is_type_error(&failure) {
             let undo = Step::unnamed(Role::Own, "rollback to savepoint hourhand", &[]);
             self.session.fly(&[undo], None).await?;
             // Only the payload decides which parameters have a type.

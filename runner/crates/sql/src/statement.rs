@@ -5,6 +5,7 @@ mod decimals;
 mod isolation;
 mod lists;
 mod needs;
+mod outline;
 mod placeholders;
 mod shape;
 mod tokens;
@@ -13,7 +14,7 @@ use std::ops::Range;
 
 pub(crate) use self::bind::Bound;
 pub use self::isolation::{Isolation, unlocked_copy};
-pub(crate) use self::lists::enclosing_parenthesis;
+pub(crate) use self::outline::{Outline, Place};
 pub use self::tokens::{Token, tokens};
 use crate::{Access, Dialect, Value};
 

@@ -5,63 +5,71 @@ use jiff::civil::Date;
 
 /// The length of `2026-01-02`.
 const DATE_END: usize = 10;
-/// The length of `2026-01-02 03:04:05`.
-const SECONDS_END: usize = 19;
+/// The length of `2026-01-02 03:04`.
+const MINUTES_END: usize = 16;
 /// Enough for a fraction, an offset and the name of a zone.
 const BYTES_MAX: usize = 80;
 
-/// A date with a time of day, such as `2026-01-02 03:04:05` or `2026-01-02T03:04:05.678+08:00`.
+/// A date with a time of day, such as `2026-01-02 03:04` or `2026-01-02T03:04:05.678+08:00`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TimeText<'a> {
-    text: &'a str,
+    /// All but the zone.
+    local: &'a str,
     /// The byte between the date and the time of day.
     separator: u8,
-    /// With its point, or empty.
+    has_seconds: bool,
+    /// The digits after the point.
     fraction: &'a str,
-    /// `Z`, an offset, or empty.
+    /// Empty, or `Z` or an offset with all that follows.
     zone: &'a str,
 }
 
 impl<'a> TimeText<'a> {
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
-        let (whole_seconds, rest) = text.split_at_checked(SECONDS_END)?;
-        let is_time = has_form(whole_seconds, "0000-00-00 00:00:00")
-            || has_form(whole_seconds, "0000-00-00T00:00:00");
+        let (minutes, rest) = text.split_at_checked(MINUTES_END)?;
+        let is_time =
+            has_form(minutes, "0000-00-00 00:00") || has_form(minutes, "0000-00-00T00:00");
         if !is_time || text.len() > BYTES_MAX {
             return None;
         }
 
-        let zone = rest.trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());
-        let fraction = &rest[..rest.len() - zone.len()];
+        let zone = rest.trim_start_matches(|c: char| matches!(c, ':' | '.' | '0'..='9'));
+        let seconds = &rest[..rest.len() - zone.len()];
         let is_zone = zone.is_empty() || zone.trim_start().starts_with(['Z', '+', '-']);
 
         is_zone.then(|| Self {
-            text,
+            local: &text[..text.len() - zone.len()],
             separator: text.as_bytes()[DATE_END],
-            fraction,
+            has_seconds: !seconds.is_empty(),
+            fraction: seconds.split_once('.').map_or("", |(_, digits)| digits),
             zone,
         })
     }
 
     /// A time without a zone is in UTC, as in SQLite's functions.
     pub(crate) fn timestamp(&self) -> Option<Timestamp> {
-        let local = &self.text[..SECONDS_END + self.fraction.len()];
-        // Prisma writes a space before the offset.
-        let zone = match self.zone.trim_start() {
-            "" => "Z",
-            zone => zone,
-        };
+        // Prisma writes a space before the offset, and Go also writes words after it.
+        let offset = self.zone.split_whitespace().next().unwrap_or("Z");
 
-        format!("{local}{zone}").parse().ok()
+        format!("{}{offset}", self.local).parse().ok()
     }
 
     /// Whether texts of these two forms sort as their times do.
     pub(crate) fn sorts_with(&self, other: &Self) -> bool {
-        // A zone that follows a shorter fraction would be compared with a digit.
-        let has_aligned_fraction =
-            self.zone.is_empty() || self.fraction.len() == other.fraction.len();
+        // Django and Rails leave out a fraction of zero. Before a zone, that would compare the zone with a point.
+        let omits_zero = |shorter: &Self, longer: &Self| {
+            shorter.zone.is_empty()
+                && shorter.fraction.is_empty()
+                && longer.fraction.contains(|digit| digit != '0')
+        };
+        let has_aligned_fraction = self.fraction.len() == other.fraction.len()
+            || omits_zero(self, other)
+            || omits_zero(other, self);
 
-        self.separator == other.separator && self.zone == other.zone && has_aligned_fraction
+        self.separator == other.separator
+            && self.has_seconds == other.has_seconds
+            && self.zone == other.zone
+            && has_aligned_fraction
     }
 }
 
@@ -91,6 +99,7 @@ mod tests {
             "2026-01-02T03:04:05.500000Z",
             "2026-01-02 03:04:05.500 +00:00",
             "2026-01-01T22:04:05.5-05:00",
+            "2026-01-01 22:04:05.5 -0500 EST m=+0.1",
             "2026-01-02T04:04:05.5+01:00[Europe/Berlin]",
         ] {
             assert_eq!(
@@ -114,6 +123,8 @@ mod tests {
             ("2026-01-02 03:04:05", "1999-12-31 00:00:00.123456", true),
             ("2026-01-02T03:04:05.000Z", "1999-12-31T00:00:00.123Z", true),
             ("2026-01-02T03:04:05Z", "1999-12-31T00:00:00.123Z", false),
+            ("2026-01-02 03:04:05", "1999-12-31 00:00:00.000000", false),
+            ("2026-01-02 03:04:05", "1999-12-31 00:00", false),
             ("2026-01-02T03:04:05", "1999-12-31 00:00:00", false),
             (
                 "2026-01-02 03:04:05+08:00",

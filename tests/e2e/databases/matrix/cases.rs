@@ -69,6 +69,12 @@ pub fn all_values() -> Vec<Values> {
             json!(["19.99", "1.1"]),
             &[Sql, Rust, Python],
         ),
+        values(
+            "decimal",
+            Number,
+            json!(["2.50", "10.0"]),
+            &[Sql, Rust, Python],
+        ),
         values("text", Text, json!(["10", "9"]), all),
         values("text", Text, json!(["\u{feff}it's $1 ?", "b"]), all),
         values("time", Time, noon.clone(), all),
@@ -96,6 +102,7 @@ pub fn all_values() -> Vec<Values> {
         "jiff::civil::DateTime",
         "time::OffsetDateTime",
         "time::PrimitiveDateTime",
+        "time::UtcDateTime",
     ] {
         list.push(values(kind, Time, noon.clone(), &[Rust]));
         list.push(values(kind, Time, later.clone(), &[Rust]));
@@ -221,6 +228,7 @@ pub const PLACES: &[(&[Class], &[Dialect], Place)] = {
         (SCALARS, &[Mysql, Sqlite], Assignment("doc = json_array(@A, @B)")),
         (SCALARS, &[Mysql, Sqlite], Condition("json_extract(doc, '$.on') = @A")),
         (SCALARS, &[Mysql, Sqlite], Condition("json_extract(doc, '$.n') = @A")),
+        (SCALARS, &[Mysql], Expression("(select 'yes' from dual where json_extract('[true]', '$[0]') = @A)")),
         (SCALARS, &[Postgres], Assignment("doc = jsonb_set(doc, '{on}', to_jsonb(@A))")),
         (SCALARS, &[Postgres], Assignment("doc = jsonb_build_array(@A, @B)")),
         (SCALARS, &[Postgres], Condition("doc -> 'n' = @A")),

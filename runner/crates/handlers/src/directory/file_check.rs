@@ -138,7 +138,7 @@ pub(crate) fn take_notes(
     if let (Some(script), Some(grant)) = (script, effective.grants.sql.first()) {
         notes.extend(
             script
-                .lost_rows_warning(grant)
+                .copy_warning(grant)
                 .map(|warning| format!("{name}: {warning}")),
         );
     }

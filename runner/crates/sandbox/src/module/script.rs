@@ -217,7 +217,7 @@ impl Script {
     }
 
     /// The warning for a deploy, if it can lose rows in the database of this grant. Blocking, like [`Self::review`].
-    pub fn lost_rows_warning(&self, grant: &Grant) -> Option<String> {
+    pub fn copy_warning(&self, grant: &Grant) -> Option<String> {
         let dialect = dialect_of(grant);
         let (_, steps) = self.steps(dialect, grant.access).ok()?;
 

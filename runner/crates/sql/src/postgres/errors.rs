@@ -47,7 +47,7 @@ impl Postgres {
                         ": give the placeholder a type, as in $n::text"
                     }
                     _ if has_parameters && MISTYPED.contains(&sqlstate) => {
-                        ": text and null have no type of their own, so cast such a parameter in an expression, as in $n::int or $n::timestamptz"
+                        ": cast the parameter to the type that is needed, as in $n::int, $n::text or $n::timestamptz"
                     }
                     "22P02" if has_parameters && error.message.contains("json") => {
                         ": for a JSON string, write to_jsonb($n::text)"

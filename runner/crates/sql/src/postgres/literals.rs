@@ -4,7 +4,7 @@
 //! A parameter also works where its literal doesn't, such as a number that is compared with a text column. Such a
 //! parameter gets no type, and the server infers one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
 
 use postgres_protocol::Oid;
@@ -13,10 +13,11 @@ use super::Postgres;
 use super::flight::{Failure, Role, Status, Step};
 use super::values::{self, BOOL, INFERRED, INT4, INT8, NUMERIC};
 use crate::driver::Query;
+use crate::statement::Outline;
 use crate::{Dialect, Error, Statement, Value};
 
-/// The most parameters whose types are tried one by one. Each try is a round trip.
-const TRIED_MAX: usize = 16;
+/// The most parameters or lists whose types are tried one by one. Each try is a round trip, once for each connection.
+const GROUPS_MAX: usize = 64;
 const KNOWN_MAX: usize = 1_024;
 
 /// The types that the server has accepted, by a hash of the statement and the types of its literals.
@@ -76,7 +77,7 @@ fn literal_types(query: Query<'_>) -> Vec<Oid> {
 
     // With a type, the server would accept a parameter that the statement doesn't use.
     let mut types = required;
-    for placeholder in statement.all_placeholders(Dialect::Postgres) {
+    for placeholder in statement.placeholders(Dialect::Postgres) {
         if let Some(oid) = literal.get(placeholder.index) {
             types[placeholder.index] = *oid;
         }
@@ -84,25 +85,57 @@ fn literal_types(query: Query<'_>) -> Vec<Oid> {
     types
 }
 
+/// The indexes of the parameters that have the type of a literal. The elements of one `IN` are one group.
+fn typed_groups(query: Query<'_>, literal: &[Oid]) -> Vec<Vec<usize>> {
+    let outline = Outline::new(Dialect::Postgres, query.text);
+    let mut groups: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+
+    for placeholder in Statement::of(query.text).placeholders(Dialect::Postgres) {
+        if !matches!(
+            literal.get(placeholder.index),
+            Some(&(BOOL | INT4 | INT8 | NUMERIC))
+        ) {
+            continue;
+        }
+
+        let place = outline.place(&placeholder.range);
+        let list = place.receiver().filter(|word| word.is("in"));
+        let group_start = list.map_or(placeholder.range.start, |word| word.at);
+        groups
+            .entry(group_start)
+            .or_default()
+            .push(placeholder.index);
+    }
+    groups.into_values().collect()
+}
+
+/// `types`, but with those of `other` at these indexes.
+fn with_types_of(types: &[Oid], indexes: &[usize], other: &[Oid]) -> Vec<Oid> {
+    let mut mixed = types.to_vec();
+    for &index in indexes {
+        mixed[index] = other[index];
+    }
+    mixed
+}
+
 /// Whether the server has failed to parse a statement, and other types of its parameters may help.
-pub(super) fn may_be_of_types(failure: &Failure) -> bool {
+pub(super) fn is_type_error(failure: &Failure) -> bool {
     let sqlstate = failure.error.sqlstate.as_str();
-    let is_of_types = [
+    let has_state_of_types = [
         "42883", "42804", "42846", "42725", "42809", "42P08", "42P18", "0A000",
     ]
     .contains(&sqlstate)
         || sqlstate.starts_with("22");
 
-    failure.has_parameters && !failure.is_parsed && is_of_types
+    failure.has_parameters && !failure.is_parsed && has_state_of_types
 }
 
 impl Postgres {
     /// The types with which the server parses this statement. Leaves an open transaction as it is.
     pub(super) async fn parameter_types(&mut self, query: Query<'_>) -> Result<Vec<Oid>, Error> {
         let literal = literal_types(query);
-        let mut types = values::required_types(query.parameters);
-        if literal == types {
-            return Ok(types);
+        if literal == values::required_types(query.parameters) {
+            return Ok(literal);
         }
 
         let key = self.accepted_types.key(query.text, &literal);
@@ -113,32 +146,53 @@ impl Postgres {
             self.accepted_types.insert(key, literal.clone());
             return Ok(literal);
         }
-        if !self.parses(query, &types).await? {
-            // The statement fails with the error that its literals get.
-            return Ok(literal);
-        }
 
-        let candidates: Vec<usize> = (0..types.len())
-            .filter(|index| literal[*index] != types[*index])
-            .collect();
-        if (2..=TRIED_MAX).contains(&candidates.len()) {
-            for index in candidates {
-                types[index] = literal[index];
-                if !self.parses(query, &types).await? {
-                    types[index] = INFERRED;
+        match self.mixed_types(query, &literal).await? {
+            Some(mixed) => {
+                self.accepted_types.insert(key, mixed.clone());
+                Ok(mixed)
+            }
+            // The statement fails with the error that its literals get.
+            None => Ok(literal),
+        }
+    }
+
+    /// For a statement that the server rejects with the `literal` types: keeps as many of them as it accepts.
+    async fn mixed_types(
+        &mut self,
+        query: Query<'_>,
+        literal: &[Oid],
+    ) -> Result<Option<Vec<Oid>>, Error> {
+        let inferred = values::required_types(query.parameters);
+        let mut groups = typed_groups(query, literal);
+        groups.truncate(GROUPS_MAX);
+
+        if self.parses(query, &inferred).await? {
+            let mut accepted = inferred;
+            for group in &groups {
+                let tried = with_types_of(&accepted, group, literal);
+                if self.parses(query, &tried).await? {
+                    accepted = tried;
                 }
             }
+            return Ok(Some(accepted));
         }
 
-        self.accepted_types.insert(key, types.clone());
-        Ok(types)
+        // One parameter needs its type, and another one must have none.
+        for group in &groups {
+            let tried = with_types_of(literal, group, &inferred);
+            if self.parses(query, &tried).await? {
+                return Ok(Some(tried));
+            }
+        }
+        Ok(None)
     }
 
     /// For a statement whose values are unknown: whether it parses if one of its parameters is a number, or all are.
     pub(super) async fn parses_with_numbers(&mut self, query: Query<'_>) -> Result<bool, Error> {
         let count = query.parameters.len();
 
-        for index in 0..count.min(TRIED_MAX) {
+        for index in 0..count.min(GROUPS_MAX) {
             let mut types = vec![INFERRED; count];
             types[index] = INT4;
             if self.parses(query, &types).await? {
@@ -165,7 +219,7 @@ impl Postgres {
 
         match self.session.fly(&steps, None).await?.failure {
             None => return Ok(true),
-            Some(failure) if may_be_of_types(&failure) => {}
+            Some(failure) if is_type_error(&failure) => {}
             Some(failure) => return Err(self.classify(failure)),
         }
 

@@ -1,11 +1,12 @@
 //! Helps with a time that is directly compared with a column. SQLite itself orders all numbers before any text, and `T`
 //! after a space.
 //!
-//! The column's first rows show its form. For text in another form, the comparison gets a collation that orders times.
-//! For numbers, whose unit is unknown, the statement is refused. Don't extend this to expressions: they mean what they
-//! mean in `sqlite3`.
+//! A sample of the column shows its form. For text in another form, the comparison gets a collation that orders times.
+//! For numbers, whose unit is unknown, the statement is refused. Don't extend this to expressions on columns: they mean
+//! what they mean in `sqlite3`.
 
 mod comparison;
+mod sample;
 #[cfg(test)]
 mod tests;
 
@@ -17,17 +18,17 @@ use std::ops::Range;
 use rusqlite::Connection;
 use rusqlite::types::Value as Stored;
 
-use self::comparison::{Column, Operator};
+use self::comparison::{Column, OPERATORS, Operator};
 use crate::driver::Query;
+use crate::statement::Outline;
 use crate::time_text::{self, TimeText};
-use crate::{Dialect, Error, Statement, Token, Value, tokens};
+use crate::{Dialect, Error, Statement, Value};
 
 const COLLATION: &str = "hourhand_time";
-/// The rows of a table that are searched for values, and the most values that are taken from them.
-const SEARCHED_ROWS: usize = 1_000;
-const SAMPLED_VALUES: usize = 32;
 /// The seconds since 1970 of the years 1973 to 2286.
 const SECONDS: Range<f64> = 1e8..1e10;
+/// The same years as results of `julianday`.
+const JULIAN_DAYS: Range<f64> = 2_441_700.0..2_556_300.0;
 /// A value in the form that SQLite's `datetime` returns.
 const DATETIME_RESULT: &str = "1970-01-01 00:00:00";
 
@@ -84,29 +85,24 @@ pub(super) fn comparable<'a>(
         parameters: query.parameters,
         ..Statement::of(query.text)
     };
-    let all: Vec<Token<'_>> = tokens(Dialect::Sqlite, query.text).collect();
+    let outline = Outline::new(Dialect::Sqlite, query.text);
     let mut samples = HashMap::new();
     let mut collated_ends = BTreeSet::new();
 
-    for placeholder in statement.placeholders(Dialect::Sqlite) {
+    for placeholder in statement
+        .matching_placeholders(Dialect::Sqlite)
+        .unwrap_or_default()
+    {
         let value = &query.parameters[placeholder.index];
         let Some(form) = form_of(value) else {
             continue;
         };
-        let (before, after) = placeholder.split(&all);
-        let operand = Operand {
-            form,
-            before,
-            after,
-            end: placeholder.range.end,
-        };
-        let operand = operand.enclosing_call().unwrap_or(operand);
+        let (form, range) = operand(&outline, form, placeholder.range);
+        let place = outline.place(&range);
 
         // Arithmetic may turn milliseconds into seconds.
-        let is_scaled = operand.after.first().is_some_and(|next| next.is("/ *"));
-        let Some((column, operator)) =
-            comparison::find(operand.before, operand.after).filter(|_| !is_scaled)
-        else {
+        let is_scaled = place.after.first().is_some_and(|next| next.is("/ *"));
+        let Some((column, operator)) = comparison::find(place).filter(|_| !is_scaled) else {
             continue;
         };
         // Any column may store a module's text.
@@ -117,10 +113,16 @@ pub(super) fn comparable<'a>(
 
         let sample = samples
             .entry(column)
-            .or_insert_with(|| sample(connection, &all, column));
-        match (decide(operand.form, sample), operator) {
+            .or_insert_with(|| sample::of(connection, &outline.tokens, column));
+        let decision = match sample {
+            Some(values) => decide(form, values, is_time_of_job),
+            None if matches!(form, Form::Time(_)) => Decision::Collate,
+            None => Decision::Keep,
+        };
+
+        match (decision, operator) {
             (Decision::Refuse(advice), _) => return Err(refusal(column, advice)),
-            (Decision::Collate, Operator::Comparison) => _ = collated_ends.insert(operand.end),
+            (Decision::Collate, Operator::Comparison) => _ = collated_ends.insert(range.end),
             (Decision::Collate, Operator::In { column_end }) => {
                 _ = collated_ends.insert(column_end)
             }
@@ -146,88 +148,85 @@ fn form_of(value: &Value) -> Option<Form<'_>> {
     }
 }
 
-/// A parameter, or the call of `datetime` or `date` that converts it.
-#[derive(Clone, Copy)]
-struct Operand<'t, 'a> {
+/// The form and the offsets of what is compared: a placeholder, also in parentheses, `date(…)` or `datetime(…)`.
+fn operand<'a>(
+    outline: &Outline<'_>,
     form: Form<'a>,
-    before: &'t [Token<'a>],
-    after: &'t [Token<'a>],
-    /// Its end in the statement's text.
-    end: usize,
-}
+    placeholder: Range<usize>,
+) -> (Form<'a>, Range<usize>) {
+    let place = outline.place(&placeholder);
+    let [.., word, opening] = place.before else {
+        return (form, placeholder);
+    };
+    let is_alone = place.after.first().is_some_and(|next| next.is(")"));
 
-impl Operand<'_, '_> {
-    fn enclosing_call(self) -> Option<Self> {
-        let [before @ .., function, opening] = self.before else {
-            return None;
-        };
-        let form = match opening.text {
-            "(" if function.is("date") => Form::Date,
-            "(" if function.is("datetime") => Form::Time(TimeText::parse(DATETIME_RESULT)?),
-            _ => return None,
-        };
+    let wider = match opening.text {
+        "(" if word.is(OPERATORS) && is_alone => Some((form, opening.at)),
+        "(" if word.is("date") => Some((Form::Date, word.at)),
+        "(" if word.is("datetime") => {
+            TimeText::parse(DATETIME_RESULT).map(|time| (Form::Time(time), word.at))
+        }
+        _ => None,
+    };
+    let Some((wider_form, start)) = wider else {
+        return (form, placeholder);
+    };
 
-        let mut depth = 1;
-        let closing = self.after.iter().position(|token| {
-            depth += i32::from(token.is("(")) - i32::from(token.is(")"));
-            depth == 0
-        })?;
-
-        Some(Self {
-            form,
-            before,
-            after: &self.after[closing + 1..],
-            end: self.after[closing].end(),
-        })
-    }
+    let mut depth = 1;
+    let closing = place.after.iter().find(|token| {
+        depth += i32::from(token.is("(")) - i32::from(token.is(")"));
+        depth == 0
+    });
+    closing.map_or((form, placeholder), |closing| {
+        (wider_form, start..closing.end())
+    })
 }
 
 /// `sample` has values of the column, without `NULL`.
-fn decide(form: Form<'_>, sample: &[Stored]) -> Decision {
-    let all_are = |test: fn(&Stored) -> bool| !sample.is_empty() && sample.iter().all(test);
+fn decide(form: Form<'_>, sample: &[Stored], is_time_of_job: bool) -> Decision {
+    let numbers: Vec<f64> = sample.iter().filter_map(number).collect();
+    let has_only_numbers = !numbers.is_empty() && numbers.len() == sample.len();
+    let has_only_time_text = !sample.is_empty() && sample.iter().all(is_time_text);
+
+    // A search may compare any text with an id.
+    let may_be_time = |number: &f64| *number >= SECONDS.start || JULIAN_DAYS.contains(number);
+    let has_numeric_times = has_only_numbers && (is_time_of_job || numbers.iter().any(may_be_time));
+    let has_seconds = has_only_numbers && numbers.iter().all(|number| SECONDS.contains(number));
 
     match form {
-        Form::Time(_) | Form::Date if all_are(is_number) => Decision::Refuse(
+        Form::Time(_) | Form::Date if has_numeric_times => Decision::Refuse(
             "it has numbers, so pass a number in its unit. In a .sql file, use a parameter that ends in _ms",
         ),
-        Form::Milliseconds if all_are(is_time_text) => {
+        Form::Milliseconds if has_only_time_text => {
             Decision::Refuse("it has text, so use a parameter that ends in _utc")
         }
-        Form::Milliseconds if all_are(is_in_seconds) => {
+        Form::Milliseconds if has_seconds => {
             Decision::Refuse("it has seconds, so divide the parameter that ends in _ms by 1000")
         }
-        Form::List if all_are(is_time_text) || all_are(is_number) => Decision::Refuse(
+        Form::List if has_only_time_text || has_numeric_times => Decision::Refuse(
             "the parameter is a list. If it is a type of the crate time, rebuild the handler with this version's SDK",
         ),
-        Form::Time(parameter) => {
-            let sorts_with_parameter = |stored: &Stored| match stored {
-                Stored::Text(text) => {
-                    TimeText::parse(text).is_none_or(|time| time.sorts_with(&parameter))
-                }
-                _ => true,
-            };
-
-            // An index can't serve the collation, so a column that needs none doesn't get it.
-            if !sample.is_empty() && sample.iter().all(sorts_with_parameter) {
-                Decision::Keep
-            } else {
-                Decision::Collate
-            }
+        // An index can't serve the collation, so a column that needs none doesn't get it.
+        Form::Time(parameter) if !sample.iter().all(|stored| sorts_with(stored, &parameter)) => {
+            Decision::Collate
         }
-        Form::Date | Form::Milliseconds | Form::List => Decision::Keep,
+        _ => Decision::Keep,
     }
 }
 
-fn is_number(stored: &Stored) -> bool {
-    matches!(stored, Stored::Integer(_) | Stored::Real(_))
+fn sorts_with(stored: &Stored, parameter: &TimeText<'_>) -> bool {
+    match stored {
+        Stored::Text(text) => TimeText::parse(text).is_none_or(|time| time.sorts_with(parameter)),
+        _ => true,
+    }
 }
 
-fn is_in_seconds(stored: &Stored) -> bool {
+fn number(stored: &Stored) -> Option<f64> {
     match stored {
-        Stored::Integer(number) => SECONDS.contains(&(*number as f64)),
-        Stored::Real(number) => SECONDS.contains(number),
-        Stored::Text(text) => text.parse().is_ok_and(|number| SECONDS.contains(&number)),
-        _ => false,
+        Stored::Integer(integer) => Some(*integer as f64),
+        Stored::Real(real) => Some(*real),
+        Stored::Text(text) => text.parse().ok(),
+        Stored::Null | Stored::Blob(_) => None,
     }
 }
 
@@ -240,49 +239,4 @@ fn refusal(column: Column<'_>, advice: &str) -> Error {
         "the column {} has its times in another form than the parameter: {advice}",
         column.name
     ))
-}
-
-/// The first values of this column, from each table of the statement that has it.
-fn sample(connection: &Connection, all: &[Token<'_>], column: Column<'_>) -> Vec<Stored> {
-    let mut values = Vec::new();
-
-    for table in possible_tables(all, column) {
-        let name = column.name;
-        let text = format!(
-            "select iif(length(at) > 100, '', at) from (select {table}.{name} as at from {table} limit {SEARCHED_ROWS}) \
-             where at is not null limit {SAMPLED_VALUES}"
-        );
-        // Most of these words name no table with this column.
-        let Ok(mut statement) = connection.prepare(&text) else {
-            continue;
-        };
-        if let Ok(rows) = statement.query_map([], |row| row.get::<_, Stored>(0)) {
-            values.extend(rows.flatten());
-        }
-    }
-    values
-}
-
-/// The words that stand where a table can, and that fit the column's qualifier.
-fn possible_tables<'a>(all: &[Token<'a>], column: Column<'_>) -> BTreeSet<&'a str> {
-    let at = |index: usize| all.get(index).copied().unwrap_or_default();
-    let mut tables = BTreeSet::new();
-
-    for index in 1..all.len() {
-        let word = at(index);
-        let alias = if at(index + 1).is("as") {
-            at(index + 2)
-        } else {
-            at(index + 1)
-        };
-        let fits_qualifier = column
-            .qualifier
-            .is_none_or(|name| word.is(name) || alias.is(name));
-        let is_placeholder = word.text.starts_with(['?', '$']);
-
-        if at(index - 1).is("from update join into , .") && fits_qualifier && !is_placeholder {
-            tables.insert(word.text);
-        }
-    }
-    tables
 }

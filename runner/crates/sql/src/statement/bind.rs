@@ -9,9 +9,9 @@ use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::ops::Range;
 
-use super::lists::{self, ELEMENTS_MAX, Position, enclosing_parenthesis};
+use super::lists::{self, ELEMENTS_MAX, Position};
 use super::placeholders::Placeholder;
-use super::{Statement, Token, decimals, tokens};
+use super::{Outline, Place, Statement, decimals};
 use crate::time_text::TimeText;
 use crate::{Dialect, Value};
 
@@ -56,27 +56,33 @@ impl<'a> Statement<'a> {
             parameters: self.parameters.into(),
             compares_decimal_as_text: false,
         };
-        let depends_on_place = |value| depends_on_place(dialect, value);
-        let has_foreign_placeholders =
+        // The database knows neither `:name` nor, for MySQL, `$1`.
+        let needs_new_placeholders =
             !self.names.is_empty() || dialect == Dialect::Mysql && self.text.contains("$1");
-        if !has_foreign_placeholders && !self.parameters.iter().any(depends_on_place) {
+        let needs_places = self
+            .parameters
+            .iter()
+            .any(|value| depends_on_place(dialect, value));
+        if !needs_new_placeholders && !needs_places {
             return Ok(unchanged);
         }
+        let Some(placeholders) = self.matching_placeholders(dialect) else {
+            return Ok(unchanged);
+        };
 
-        let all = LazyCell::new(|| Vec::from_iter(tokens(dialect, self.text)));
-        let placeholders = self.placeholders(dialect);
+        let outline = LazyCell::new(|| Outline::new(dialect, self.text));
         let mut writer = Writer::new(dialect, *self);
         for placeholder in &placeholders {
             let value = &self.parameters[placeholder.index];
-            if depends_on_place(value) {
-                writer.write_by_place(placeholder, value, &all)?;
+            if depends_on_place(dialect, value) {
+                writer.write_by_place(placeholder, value, outline.place(&placeholder.range))?;
             } else {
                 writer.write_value(placeholder, value, "?")?;
             }
         }
 
         // SQLite names a column by its text, so a module's own placeholders stay if they can.
-        if placeholders.is_empty() || !has_foreign_placeholders && !writer.has_expressions {
+        if !needs_new_placeholders && !writer.has_expressions {
             return Ok(Bound {
                 compares_decimal_as_text: writer.compares_decimal_as_text,
                 ..unchanged
@@ -97,55 +103,54 @@ fn depends_on_place(dialect: Dialect, value: &Value) -> bool {
     }
 }
 
-/// The SQL for a value at this placeholder, with `?` for the value.
-fn expression(
-    dialect: Dialect,
-    value: &Value,
-    placeholder: &Placeholder,
-    all: &[Token<'_>],
-) -> Cow<'static, str> {
-    let (before, after) = placeholder.split(all);
-    let is_argument_of =
-        |functions| function_of_argument(before, after).is_some_and(|name| name.is(functions));
+/// The SQL for a value at this place. A `?` in it stands for the value.
+fn expression(dialect: Dialect, value: &Value, place: Place<'_, '_>) -> Cow<'static, str> {
+    use Dialect::{Mysql, Postgres, Sqlite};
+    let is_json = matches!(value, Value::Json(_) | Value::Texts(_));
 
     match (dialect, value) {
-        (Dialect::Postgres, Value::Json(_) | Value::Texts(_))
-            if is_argument_of(JSON_BUILDERS_OF_POSTGRES) =>
-        {
+        (Postgres, _) if is_json && place.is_argument_of(JSON_BUILDERS_OF_POSTGRES) => {
             "?::json".into()
         }
-        (Dialect::Postgres, _) => "?".into(),
+        (Postgres, _) => "?".into(),
 
-        (Dialect::Sqlite, Value::Json(_) | Value::Texts(_)) if is_argument_of(JSON_BUILDERS) => {
-            "json(?)".into()
-        }
+        (Sqlite, _) if is_json && place.is_argument_of(JSON_BUILDERS) => "json(?)".into(),
         // MariaDB has no cast to JSON.
-        (Dialect::Mysql, Value::Json(_) | Value::Texts(_)) if is_argument_of(JSON_BUILDERS) => {
+        (Mysql, _) if is_json && place.is_argument_of(JSON_BUILDERS) => {
             "json_extract(?, '$')".into()
         }
-        // The protocol has no booleans.
-        (Dialect::Mysql, Value::Boolean(_)) => "(? is true)".into(),
+        (Mysql, Value::Boolean(boolean)) => boolean_keyword(*boolean).into(),
         // MySQL takes a bare placeholder there for a time of day, and drops its date.
-        (Dialect::Mysql, Value::Time(_) | Value::Text(_)) if is_argument_of("addtime subtime") => {
+        (Mysql, Value::Time(_) | Value::Text(_)) if place.is_argument_of("addtime subtime") => {
             "concat(?)".into()
         }
-        (Dialect::Mysql, Value::Decimal(_)) if is_argument_of(JSON_READERS) => "?".into(),
-        (_, Value::Decimal(digits)) => {
-            decimals::placeholder(dialect, all, &placeholder.range, digits).into()
+
+        (Mysql, Value::Decimal(_)) if place.is_argument_of(JSON_READERS) => "?".into(),
+        (_, Value::Decimal(digits)) if place.is_argument_of(JSON_BUILDERS) => {
+            decimals::as_number(dialect, digits).into()
         }
+        (_, Value::Decimal(digits)) => decimals::placeholder(dialect, place, digits).into(),
         _ => "?".into(),
     }
 }
 
-/// The name of the function that gets the value between these tokens as a whole argument.
-fn function_of_argument<'a>(before: &[Token<'a>], after: &[Token<'a>]) -> Option<Token<'a>> {
-    let is_whole_argument = before.last()?.is("( ,") && after.first()?.is(", )");
-    if !is_whole_argument {
-        return None;
+/// The SQL for an element of a list. `is_untyped` if the list has only texts, as all lists of 0.4's SDKs do.
+fn element_expression(dialect: Dialect, element: &Value, is_untyped: bool) -> Cow<'static, str> {
+    match (dialect, element) {
+        (_, Value::Decimal(digits)) => decimals::as_number(dialect, digits).into(),
+        (Dialect::Mysql, Value::Boolean(boolean)) => boolean_keyword(*boolean).into(),
+        // It may have been an integer. Beside an expression, SQLite's `NOT IN` would then match every row.
+        (Dialect::Sqlite, Value::Text(text)) if is_untyped => match text.parse::<i64>() {
+            Ok(integer) if integer.to_string() == *text => format!("?, {integer}").into(),
+            _ => "?".into(),
+        },
+        _ => "?".into(),
     }
+}
 
-    let opening = enclosing_parenthesis(before)?;
-    before[..opening].last().copied()
+/// MySQL's protocol has no booleans, and JSON takes no expression for one.
+fn boolean_keyword(boolean: bool) -> &'static str {
+    if boolean { " true " } else { " false " }
 }
 
 /// Copies a statement from left to right, and replaces its placeholders.
@@ -186,31 +191,30 @@ impl<'a> Writer<'a> {
         &mut self,
         placeholder: &Placeholder,
         value: &Value,
-        all: &[Token<'_>],
+        place: Place<'_, '_>,
     ) -> Result<(), String> {
         let name = &self.statement.text[placeholder.range.clone()];
-        let (before, after) = placeholder.split(all);
-        let position = if value.is_list_or_object() {
-            lists::position(before, after)
-        } else {
-            Position::Elsewhere
-        };
 
-        match position {
-            Position::WholeList => {
-                let elements = lists::elements(value, ELEMENTS_MAX - self.element_count)
-                    .map_err(|got| format!("expected a list of values for IN ({name}), {got}"))?;
-                self.write_list(placeholder, &elements, all)
-            }
-            Position::Element => Err(format!(
-                "expected one value for {name} in IN (...), got a list or an object: give a list an IN of its own, as \
-                 in IN ({name})"
-            )),
-            Position::Elsewhere => {
-                let expression = self.expression(value, placeholder, all);
-                self.write_value(placeholder, value, &expression)
+        if value.is_list_or_object() {
+            match lists::position(place) {
+                Position::WholeList => return self.write_list(placeholder, value, place),
+                Position::Element => {
+                    return Err(format!(
+                        "expected one value for {name} in IN (...), got a list or an object: give a list an IN of its \
+                         own, as in IN ({name})"
+                    ));
+                }
+                Position::Elsewhere => {}
             }
         }
+
+        let expression = expression(self.dialect, value, place);
+        let is_decimal_text = self.dialect == Dialect::Sqlite
+            && matches!(value, Value::Decimal(_))
+            && expression == "?";
+        self.compares_decimal_as_text |= is_decimal_text && decimals::is_compared(place);
+
+        self.write_value(placeholder, value, &expression)
     }
 
     fn write_value(
@@ -221,57 +225,51 @@ impl<'a> Writer<'a> {
     ) -> Result<(), String> {
         self.has_expressions |= expression != "?";
 
-        if self.dialect != Dialect::Postgres {
-            self.copy(value)?;
-            self.replace(&placeholder.range, expression);
-            return Ok(());
-        }
+        let sql = if self.dialect == Dialect::Postgres {
+            self.is_used[placeholder.index] = true;
+            numbered(expression, placeholder.index + 1)
+        } else {
+            self.with_copy(value, expression)?
+        };
 
-        self.is_used[placeholder.index] = true;
-        self.replace(
-            &placeholder.range,
-            &numbered(expression, placeholder.index + 1),
-        );
+        self.replace(&placeholder.range, &sql);
         Ok(())
     }
 
     fn write_list(
         &mut self,
         placeholder: &Placeholder,
-        elements: &[Value],
-        all: &[Token<'_>],
+        list: &Value,
+        place: Place<'_, '_>,
     ) -> Result<(), String> {
+        let name = &self.statement.text[placeholder.range.clone()];
+        let elements = lists::elements(list, ELEMENTS_MAX - self.element_count)
+            .map_err(|got| format!("expected a list of values for IN ({name}), {got}"))?;
+
         self.has_expressions = true;
         self.element_count += elements.len();
         if elements.is_empty() {
-            self.write_empty_list(placeholder, all);
+            self.write_empty_list(placeholder, place);
             return Ok(());
         }
 
-        let mut expressions = Vec::new();
-        for element in elements {
-            self.copy(element)?;
-
-            let expression = self.expression(element, placeholder, all);
-            expressions.push(match self.dialect {
-                Dialect::Postgres => numbered(
-                    &expression,
-                    self.statement.parameters.len() + self.copied.len(),
-                ),
-                Dialect::Mysql | Dialect::Sqlite => expression.into_owned(),
-            });
+        let is_untyped = matches!(list, Value::Texts(_));
+        let mut parts = Vec::new();
+        for element in &elements {
+            let expression = element_expression(self.dialect, element, is_untyped);
+            parts.push(self.with_copy(element, &expression)?);
         }
 
-        self.replace(&placeholder.range, &expressions.join(", "));
+        self.replace(&placeholder.range, &parts.join(", "));
         Ok(())
     }
 
     /// Only SQLite takes `IN ()`. For PostgreSQL, a subquery would need the column's type.
-    fn write_empty_list(&mut self, placeholder: &Placeholder, all: &[Token<'_>]) {
-        let (before, _) = placeholder.split(all);
+    fn write_empty_list(&mut self, placeholder: &Placeholder, place: Place<'_, '_>) {
         let end = placeholder.range.end;
 
-        match (self.dialect, before) {
+        // The last word of a `:name` may be `not` or `in`, and is already replaced.
+        match (self.dialect, place.before) {
             (Dialect::Postgres, [.., not, _in, _opening])
                 if not.is("not") && not.at >= self.written_to =>
             {
@@ -287,34 +285,27 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn expression(
-        &mut self,
-        value: &Value,
-        placeholder: &Placeholder,
-        all: &[Token<'_>],
-    ) -> Cow<'static, str> {
-        let expression = expression(self.dialect, value, placeholder, all);
-
-        let is_decimal_text = self.dialect == Dialect::Sqlite
-            && matches!(value, Value::Decimal(_))
-            && expression == "?";
-        if is_decimal_text {
-            let (before, after) = placeholder.split(all);
-            self.compares_decimal_as_text |= decimals::is_compared(before, after);
+    /// Adds the value as a further parameter, if the expression uses it. Returns the SQL that reads that parameter.
+    fn with_copy(&mut self, value: &Value, expression: &str) -> Result<String, String> {
+        if !expression.contains('?') {
+            return Ok(expression.to_owned());
         }
-        expression
-    }
 
-    fn copy(&mut self, value: &Value) -> Result<(), String> {
         self.copied_bytes += value.bytes();
         if self.copied_bytes > COPIED_BYTES_MAX {
             return Err(format!(
                 "the values for all placeholders may have {COPIED_BYTES_MAX} bytes, and these have more"
             ));
         }
-
         self.copied.push(value.clone());
-        Ok(())
+
+        Ok(match self.dialect {
+            Dialect::Postgres => numbered(
+                expression,
+                self.statement.parameters.len() + self.copied.len(),
+            ),
+            Dialect::Mysql | Dialect::Sqlite => expression.to_owned(),
+        })
     }
 
     fn replace(&mut self, range: &Range<usize>, replacement: &str) {

@@ -1,27 +1,17 @@
 //! The placeholder of a decimal. It is sent as text, with which MySQL would compute in floats, and which SQLite takes for
 //! larger than any number. So it becomes a number, except where a column decides: one of text must get all its digits.
 //!
-//! These rules guess from tokens, and released files depend on their results. Don't change or extend them.
+//! These rules guess from tokens, and released files depend on their results. Don't extend them.
 
-use std::ops::Range;
-
-use super::{Token, enclosing_parenthesis};
+use super::{Place, Token};
 use crate::Dialect;
 
 const OPERATORS: &str = "+ - * / % < > = ! between";
 
-/// `all` are the tokens of the statement, and `name` is the place of the decimal's `:name`.
-pub(super) fn placeholder(
-    dialect: Dialect,
-    all: &[Token<'_>],
-    name: &Range<usize>,
-    digits: &str,
-) -> String {
-    let before = &all[..all.partition_point(|token| token.at < name.start)];
-    let after = &all[all.partition_point(|token| token.at < name.end)..];
-    // The word before the parenthesis that it is in.
-    let opening = enclosing_parenthesis(before);
-    let outer = &before[..opening.unwrap_or(0)];
+pub(super) fn placeholder(dialect: Dialect, place: Place<'_, '_>, digits: &str) -> String {
+    let Place { before, after, .. } = place;
+    let parenthesis = place.parenthesis();
+    let outer = parenthesis.map_or(&[][..], |parenthesis| parenthesis.before);
     let is_in = |words| outer.last().is_some_and(|word| word.is(words));
     let left = before
         .iter()
@@ -36,27 +26,19 @@ pub(super) fn placeholder(
         .unwrap_or_default();
     let is_operand = left.is(OPERATORS) || right.is(OPERATORS);
     // A result has decimals as strings.
-    let clause = before
-        .iter()
-        .rev()
-        .find(|token| token.is("select returning from where"));
-    let is_result =
-        clause.is_some_and(|clause| clause.is("select returning")) && left.is("select returning ,");
-    if is_result && opening.is_none() && !is_operand && !right.is("into") {
+    let is_result = place.is_in_result_clause() && left.is("select returning ,");
+    if is_result && parenthesis.is_none() && !is_operand && !right.is("into") {
         return "?".to_owned();
     }
-    let is_stored = !is_operand && is_in_stored_value(before);
+    let is_stored = !is_operand && place.is_in_stored_value();
     let is_of_column = equals_a_column(before.iter().rev()) && !right.is(OPERATORS);
 
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let is_plain = !digits.contains(['e', 'E']);
     if dialect == Dialect::Mysql {
         let is_text = is_of_column || is_stored && (outer.is_empty() || is_in("values ,"));
-        let fits = is_plain && whole.len() + fraction.len() <= 65 && fraction.len() <= 30;
-        return if fits && !is_text {
-            format!("cast(? as decimal(65, {}))", fraction.len())
-        } else {
+        return if is_text {
             "?".into()
+        } else {
+            as_number(dialect, digits)
         };
     }
     let is_text = is_of_column
@@ -64,23 +46,35 @@ pub(super) fn placeholder(
         || equals_a_column(after.iter()) && !left.is(OPERATORS)
         || !is_operand && (is_in("cast in") || left.text == "|" || right.text == "|");
     // These come back from a float as they are.
+    let is_plain = !digits.contains(['e', 'E']);
     let is_exact =
         is_plain && digits.len() <= 16 && !digits.ends_with('0') && !digits.contains("0.0000");
     if is_text && !is_exact {
-        "?"
+        "?".into()
     } else {
-        "(? + 0.0)"
+        as_number(dialect, digits)
     }
-    .to_owned()
 }
 
-/// Whether the value between these tokens is compared with a column, by `=`, `<>` or `IN`.
-pub(super) fn is_compared(before: &[Token<'_>], after: &[Token<'_>]) -> bool {
-    let outer = &before[..enclosing_parenthesis(before).unwrap_or(0)];
-    let is_in_list = outer.last().is_some_and(|word| word.is("in"));
-    let is_beside_column = equals_a_column(before.iter().rev()) || equals_a_column(after.iter());
+/// The SQL that turns the text of a decimal into the value of its literal.
+pub(super) fn as_number(dialect: Dialect, digits: &str) -> String {
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let fits_mysql =
+        !digits.contains(['e', 'E']) && whole.len() + fraction.len() <= 65 && fraction.len() <= 30;
 
-    (is_in_list || is_beside_column) && !is_in_stored_value(before)
+    match dialect {
+        Dialect::Mysql if fits_mysql => format!("cast(? as decimal(65, {}))", fraction.len()),
+        Dialect::Sqlite => "(? + 0.0)".into(),
+        Dialect::Mysql | Dialect::Postgres => "?".into(),
+    }
+}
+
+/// Whether the value at this place is compared with a column, by `=`, `<>` or `IN`.
+pub(super) fn is_compared(place: Place<'_, '_>) -> bool {
+    let is_beside_column =
+        equals_a_column(place.before.iter().rev()) || equals_a_column(place.after.iter());
+
+    (is_beside_column || place.is_argument_of("in")) && !place.is_in_stored_value()
 }
 
 /// Whether these tokens, beginning with the nearest, are `=`, `!=` or `<>`, and then a column alone.
@@ -91,26 +85,11 @@ fn equals_a_column<'a>(nearest_first: impl Iterator<Item = &'a Token<'a>>) -> bo
         .take_while(|token| token.is("= ! < >"))
         .count();
     let operator: String = tokens[..length].iter().map(|token| token.text).collect();
-    let is_column = |token: &&Token<'_>| {
-        token
-            .text
-            .starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c))
-    };
     ["=", "==", "!=", "=!", "<>", "><"].contains(&&*operator)
-        && tokens.get(length).is_some_and(is_column)
+        && tokens.get(length).is_some_and(|token| token.is_name())
         && tokens
             .get(length + 1)
             .is_none_or(|next| !next.is("+ - * / % >"))
-}
-
-/// Whether these tokens end within the values of an `INSERT` or an `UPDATE`, and outside of any condition.
-fn is_in_stored_value(before: &[Token<'_>]) -> bool {
-    let has = |words| before.iter().any(|token| token.is(words));
-    let last = |words| before.iter().rev().find(|token| token.is(words));
-    has("insert replace update")
-        && last("set values select where on having from")
-            .is_some_and(|clause| clause.is("set values select"))
-        && last("when then else end").is_none_or(|branch| !branch.is("when"))
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ impl Isolation {
             .iter()
             .take_while(|it| it.starts_with(dialect, "set"));
 
-        leading.find_map(|statement| Self::named(&statement.named_isolation(dialect)?))
+        leading.find_map(|statement| Self::named(&statement.isolation_words(dialect)?))
     }
 
     pub(crate) fn words(self) -> &'static str {
@@ -58,7 +58,7 @@ impl Isolation {
 
 impl Statement<'_> {
     /// The words after the place where it sets the level, in lower case and without quotes.
-    pub(super) fn named_isolation(&self, dialect: Dialect) -> Option<String> {
+    fn isolation_words(&self, dialect: Dialect) -> Option<String> {
         if dialect == Dialect::Sqlite
             || !self.starts_with(dialect, "set")
             || self.has(dialect, GLOBAL_SCOPES)
@@ -103,13 +103,19 @@ impl Statement<'_> {
             );
         }
 
-        let Some(words) = self.named_isolation(dialect) else {
+        let Some(words) = self.isolation_words(dialect) else {
             return Ok(());
         };
         let chosen = Isolation::named(&words);
 
         if access == Access::Write {
             return match chosen {
+                Some(level) if level != Isolation::ReadCommitted && self.has(dialect, "only") => {
+                    Err(
+                        "the grant \"write\" needs a transaction that can write: remove READ ONLY"
+                            .to_owned(),
+                    )
+                }
                 Some(level) if level == actual => Ok(()),
                 Some(_) => {
                     Err("choose the isolation level once, in the first statement".to_owned())
@@ -142,7 +148,7 @@ impl Statement<'_> {
             .nth(1)
             .filter(|word| word.is("transaction"))?;
         // `READ ONLY` for the session would not apply to the open transaction.
-        if self.named_isolation(dialect).is_none() || self.has(dialect, "only") {
+        if self.isolation_words(dialect).is_none() || self.has(dialect, "only") {
             return None;
         }
 

@@ -2,7 +2,7 @@
 
 use serde_json::value::RawValue;
 
-use super::Token;
+use super::Place;
 use crate::Value;
 
 /// The most elements of all lists in one statement. SQLite takes 32,766 parameters.
@@ -18,48 +18,37 @@ pub(super) enum Position {
     Elsewhere,
 }
 
-/// `before` and `after` are the other tokens of the statement.
-pub(super) fn position(before: &[Token<'_>], after: &[Token<'_>]) -> Position {
-    let is_followed_by = |marks| after.first().is_some_and(|next| next.is(marks));
+pub(super) fn position(place: Place<'_, '_>) -> Position {
+    let is_followed_by = |marks| place.after.first().is_some_and(|next| next.is(marks));
 
-    match before {
+    match place.before {
         [.., word, opening] if word.is("in") && opening.is("(") && is_followed_by(")") => {
             Position::WholeList
         }
-        _ if is_followed_by(", )") && begins_element(before) => Position::Element,
+        _ if is_followed_by(", )") && begins_element(place) => Position::Element,
         _ => Position::Elsewhere,
     }
 }
 
-/// Whether an element of `IN (...)`, or of a row in it, begins after these tokens.
-fn begins_element(mut before: &[Token<'_>]) -> bool {
-    while before.last().is_some_and(|last| last.is("( ,")) {
-        let Some(opening) = enclosing_parenthesis(before) else {
+/// Whether an element of `IN (...)`, or of a row in it, begins at this place.
+fn begins_element(mut place: Place<'_, '_>) -> bool {
+    while place.before.last().is_some_and(|last| last.is("( ,")) {
+        let Some(parenthesis) = place.parenthesis() else {
             return false;
         };
-        let is_subquery = before
-            .get(opening + 1)
+        let is_subquery = parenthesis
+            .after
+            .first()
             .is_some_and(|first| first.is("select with"));
         if is_subquery {
             return false;
         }
-
-        before = &before[..opening];
-        if before.last().is_some_and(|word| word.is("in")) {
+        if parenthesis.before.last().is_some_and(|word| word.is("in")) {
             return true;
         }
+        place = parenthesis;
     }
     false
-}
-
-/// The index of the innermost parenthesis that is still open after these tokens.
-pub(crate) fn enclosing_parenthesis(before: &[Token<'_>]) -> Option<usize> {
-    let mut depth = 0;
-
-    before.iter().rposition(|token| {
-        depth += i32::from(token.text == ")") - i32::from(token.text == "(");
-        depth < 0
-    })
 }
 
 /// The elements of a list, if there are at most `room` of them.
@@ -88,7 +77,7 @@ pub(super) fn elements(list: &Value, room: usize) -> Result<Vec<Value>, String> 
             check_length(items.len())?;
             items.into_iter().map(element).collect()
         }
-        other => Ok(vec![other.clone()]),
+        _ => Err("got one value".into()),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{Statement, Token, tokens};
+use super::{Statement, tokens};
 use crate::Dialect;
 
 /// A `:name`, `?`, `?1` or `$1` in the text of a statement.
@@ -14,19 +14,9 @@ pub(crate) struct Placeholder {
     pub(crate) index: usize,
 }
 
-impl Placeholder {
-    /// The tokens of the statement before it, and those after it.
-    pub(crate) fn split<'t, 'a>(&self, all: &'t [Token<'a>]) -> (&'t [Token<'a>], &'t [Token<'a>]) {
-        let start = all.partition_point(|token| token.at < self.range.start);
-        let end = all.partition_point(|token| token.at < self.range.end);
-
-        (&all[..start], &all[end..])
-    }
-}
-
 impl Statement<'_> {
     /// Its placeholders, in the order of the text.
-    pub(crate) fn all_placeholders(&self, dialect: Dialect) -> Vec<Placeholder> {
+    pub(crate) fn placeholders(&self, dialect: Dialect) -> Vec<Placeholder> {
         if self.names.is_empty() {
             return of_module(dialect, self.text);
         }
@@ -38,21 +28,15 @@ impl Statement<'_> {
         self.names.iter().enumerate().map(placeholder).collect()
     }
 
-    /// The same, but empty unless they use exactly its parameters. The database rejects such a statement.
-    pub(crate) fn placeholders(&self, dialect: Dialect) -> Vec<Placeholder> {
-        let found = self.all_placeholders(dialect);
+    /// The same, if they use exactly its parameters. The database rejects any other statement.
+    pub(crate) fn matching_placeholders(&self, dialect: Dialect) -> Option<Vec<Placeholder>> {
+        let placeholders = self.placeholders(dialect);
         let mut is_used = vec![false; self.parameters.len()];
-        for placeholder in &found {
-            match is_used.get_mut(placeholder.index) {
-                Some(is_used) => *is_used = true,
-                None => return Vec::new(),
-            }
-        }
 
-        if is_used.contains(&false) {
-            return Vec::new();
+        for placeholder in &placeholders {
+            *is_used.get_mut(placeholder.index)? = true;
         }
-        found
+        (!is_used.contains(&false)).then_some(placeholders)
     }
 }
 
@@ -106,7 +90,7 @@ mod tests {
                 parameters: &vec![Value::Null; count],
                 ..Statement::of(text)
             };
-            let placeholders = statement.placeholders(dialect);
+            let placeholders = statement.matching_placeholders(dialect).unwrap_or_default();
             let indexes: Vec<usize> = placeholders.iter().map(|it| it.index).collect();
 
             assert_eq!(indexes, expected, "{text}");

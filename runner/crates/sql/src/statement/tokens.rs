@@ -48,6 +48,12 @@ impl<'a> Token<'a> {
             .any(|word| word.eq_ignore_ascii_case(self.text.as_bytes()))
     }
 
+    /// Whether it can be the name of a table or a column.
+    pub(crate) fn is_name(&self) -> bool {
+        self.text
+            .starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c))
+    }
+
     /// Whether it begins or ends a comment that MySQL executes.
     pub fn is_mark(&self) -> bool {
         self.text == "*/" || self.text.starts_with("/*") && !self.is_open

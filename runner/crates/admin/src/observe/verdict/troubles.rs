@@ -60,7 +60,7 @@ fn summary_and_next_step(trouble: Trouble) -> (&'static str, &'static str) {
         Restart => ("changed settings are not in effect", "restart the runner"),
         Secrets => (
             "a new secret can’t be used",
-            "repair its file; the runner uses the old value",
+            "repair its file, or let the server accept its value; the runner uses the old value",
         ),
         Settings => (
             "new settings are invalid",

@@ -1,9 +1,9 @@
 //! Finds the column with which a placeholder is directly compared. Expressions don't count.
 
 use crate::Token;
-use crate::statement::enclosing_parenthesis;
+use crate::statement::Place;
 
-const OPERATORS: &str = "< > = ! not is between";
+pub(super) const OPERATORS: &str = "< > = ! not is between";
 
 /// A column, as a statement names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -23,12 +23,9 @@ pub(super) enum Operator {
     Assignment,
 }
 
-/// `before` and `after` are the tokens around the value.
-pub(super) fn find<'a>(
-    before: &[Token<'a>],
-    after: &[Token<'a>],
-) -> Option<(Column<'a>, Operator)> {
-    let before = without_lower_bound(before);
+pub(super) fn find<'a>(place: Place<'_, 'a>) -> Option<(Column<'a>, Operator)> {
+    let before = without_lower_bound(place.before);
+    let after = place.after;
     let left = without_operators(before);
 
     if left.len() < before.len() {
@@ -50,21 +47,10 @@ pub(super) fn find<'a>(
         ));
     }
 
-    column_of_list(before, after)
-}
-
-fn column_of_list<'a>(before: &[Token<'a>], after: &[Token<'a>]) -> Option<(Column<'a>, Operator)> {
-    let is_element = before.last()?.is("( ,") && after.first()?.is(", )");
-    if !is_element {
+    if !place.is_argument_of("in") {
         return None;
     }
-
-    let opening = enclosing_parenthesis(before)?;
-    let (word, left) = before[..opening].split_last()?;
-    if !word.is("in") {
-        return None;
-    }
-
+    let (_in, left) = place.parenthesis()?.before.split_last()?;
     let left = without_operators(left);
     let column_end = left.last()?.end();
     Some((last_column(left)?, Operator::In { column_end }))
@@ -112,11 +98,7 @@ fn first_column<'a>(tokens: &[Token<'a>]) -> Option<Column<'a>> {
 }
 
 fn column<'a>(qualifier: Option<&Token<'a>>, name: &Token<'a>) -> Option<Column<'a>> {
-    let is_name = name
-        .text
-        .starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c));
-
-    is_name.then(|| Column {
+    name.is_name().then(|| Column {
         qualifier: qualifier.map(|token| token.text),
         name: name.text,
     })

@@ -4,13 +4,14 @@ use crate::sqlite::values;
 
 /// Each column has one second before noon, noon, and one second after it.
 const TABLE: &str = "
-    create table t (plain timestamp, iso text, shifted text, mixed text, ms integer, empty text);
+    create table t (plain timestamp, iso text, shifted text, mixed text, ms integer, padded text);
     create index by_plain on t (plain);
     insert into t (plain) values ('2026-03-01 11:59:59'), ('2026-03-01 12:00:00'), ('2026-03-01 12:00:01');
     update t set
         iso = strftime('%Y-%m-%dT%H:%M:%fZ', plain),
         shifted = datetime(plain, '-5 hours') || '-05:00',
         mixed = iif(rowid = 1, plain, replace(plain, ' ', 'T')),
+        padded = plain || '.000000',
         ms = unixepoch(plain) * 1000;";
 
 fn database() -> Connection {
@@ -49,12 +50,13 @@ fn each_form_of_a_time_selects_the_right_rows_of_each_form_of_column() {
 
     for noon in [
         "2026-03-01 12:00:00",
+        "2026-03-01T12:00",
         "2026-03-01T12:00:00",
         "2026-03-01T12:00:00Z",
         "2026-03-01T12:00:00.000000Z",
         "2026-03-01T20:00:00+08:00",
     ] {
-        for column in ["plain", "iso", "t.shifted", "\"mixed\""] {
+        for column in ["plain", "padded", "iso", "t.shifted", "\"mixed\""] {
             for (condition, expected) in [
                 ("C < $1", 1),
                 ("C <= ?", 2),
@@ -82,6 +84,7 @@ fn a_statement_that_needs_no_collation_keeps_its_text_and_its_index() {
         ("select 1 from t where plain < ?", "2026-03-01 12:00:00.5"),
         ("select 1 from t where iso < ?", "2026-03-01T12:00:00.500Z"),
         ("select 1 from t where iso < ?", "2026-03-01"),
+        ("select 1 from t where rowid = ?", "2026-03-01"),
         (
             "select 1 from t where coalesce(plain, iso) < ?",
             "2026-03-01T12:00:00Z",
@@ -94,11 +97,29 @@ fn a_statement_that_needs_no_collation_keeps_its_text_and_its_index() {
 }
 
 #[test]
-fn a_column_without_values_in_its_first_rows_gets_the_collation() {
-    let value = Value::Text("2026-03-01T12:00:00Z".into());
-    let sent = sent_text(&database(), "select 1 from t where empty < ?", &value);
+fn a_column_that_is_mostly_null_is_sampled_at_its_end_or_by_its_index() {
+    let connection = database();
+    let long_table = "
+        create table long (id integer primary key, late integer, middle text, unindexed text, never text);
+        create index by_middle on long (middle);
+        create index by_never on long (never);
+        with recursive ids (id) as (select 1 union all select id + 1 from ids limit 3000)
+            insert into long (id) select id from ids;
+        update long set late = 4102444800 where id = 3000;
+        update long set middle = '2026-03-01T12:00:00Z', unindexed = '2026-03-01T12:00:00Z' where id = 1500;";
+    connection.execute_batch(long_table).unwrap();
 
-    assert!(sent.unwrap().contains(COLLATION));
+    let is_collated = |column: &str, time: &str| {
+        let text = format!("update or ignore \"long\" set id = id where long.{column} < (?)");
+        let sent = sent_text(&connection, &text, &Value::Text(time.into()));
+        sent.map(|text| text.contains(COLLATION)).ok()
+    };
+
+    assert_eq!(is_collated("late", "2026-03-01 12:00:00"), None);
+    assert_eq!(is_collated("middle", "2026-03-01 12:00:00"), Some(true));
+    assert_eq!(is_collated("middle", "2026-03-01T12:00:00Z"), Some(false));
+    assert_eq!(is_collated("never", "2026-03-01T12:00:00Z"), Some(false));
+    assert_eq!(is_collated("unindexed", "2026-03-01T12:00:00Z"), Some(true));
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn a_value_gets_the_type_of_its_literal() {
     let time = Value::Text("2026-01-02 03:04:05".into());
 
     for (dialect, text, value, expected) in [
-        (Mysql, "f(?)", &Value::Boolean(false), "f((? is true))"),
+        (Mysql, "f(?)", &Value::Boolean(false), "f( false )"),
         (
             Mysql,
             "subtime(?, '1:00')",
@@ -105,6 +105,24 @@ fn a_value_gets_the_type_of_its_literal() {
             "json_array(f(1), ?)",
             &object,
             "json_array(f(1), json_extract(?, '$'))",
+        ),
+        (
+            Sqlite,
+            "update t set a = json_array(?)",
+            &Value::Decimal("12.50".into()),
+            "update t set a = json_array((? + 0.0))",
+        ),
+        (
+            Sqlite,
+            "a + 0 in (?)",
+            &json("[1.0]"),
+            "a + 0 in ((? + 0.0))",
+        ),
+        (
+            Sqlite,
+            "a + 0 in (?)",
+            &Value::Texts(vec![Some("7".into()), Some("07".into())]),
+            "a + 0 in (?, 7, ?)",
         ),
         (Sqlite, "json_array(?)", &object, "json_array(json(?))"),
         (

@@ -1,0 +1,91 @@
+//! Reads a few values of a column, in a time that doesn't grow with its table.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+use rusqlite::types::Value as Stored;
+
+use super::comparison::Column;
+use crate::Token;
+
+/// The rows at each end of a table that are searched, and the most values that are taken from them.
+const SEARCHED_ROWS: usize = 1_000;
+const VALUES_MAX: usize = 16;
+/// The words after which a table is named.
+const BEFORE_TABLE: &str = "from update join into , . abort fail ignore replace rollback";
+
+/// Values of this column, from each table of the statement that has it. Empty if it has only `NULL`, and `None` if
+/// that is unknown.
+pub(super) fn of(
+    connection: &Connection,
+    tokens: &[Token<'_>],
+    column: Column<'_>,
+) -> Option<Vec<Stored>> {
+    let in_tables = |qualifier| {
+        let tables = possible_tables(tokens, qualifier);
+        let samples = tables
+            .into_iter()
+            .filter_map(|table| in_table(connection, table, column.name));
+
+        samples.reduce(|one, other| [one, other].concat())
+    };
+
+    // The qualifier may name a subquery, whose column comes from a table.
+    in_tables(column.qualifier).or_else(|| column.qualifier.and_then(|_| in_tables(None)))
+}
+
+fn in_table(connection: &Connection, table: &str, name: &str) -> Option<Vec<Stored>> {
+    let rows = format!("select {table}.{name} as at from {table}");
+
+    // Most words name no table with this column.
+    let mut values = select(connection, &format!("{rows} limit {SEARCHED_ROWS}"))?;
+    // A view has no rowid.
+    let last_rows = format!("{rows} order by {table}._rowid_ desc limit {SEARCHED_ROWS}");
+    values.extend(select(connection, &last_rows).unwrap_or_default());
+    if !values.is_empty() {
+        return Some(values);
+    }
+
+    let filled_rows = format!("{rows} where {table}.{name} is not null");
+    let plan = connection.query_row(&format!("explain query plan {filled_rows}"), [], |row| {
+        row.get::<_, String>(3)
+    });
+    let has_index = plan.is_ok_and(|step| step.starts_with("SEARCH"));
+    if has_index {
+        select(connection, &filled_rows)
+    } else {
+        None
+    }
+}
+
+/// The first values of these rows, without `NULL` and without long texts.
+fn select(connection: &Connection, rows: &str) -> Option<Vec<Stored>> {
+    let text = format!(
+        "select iif(length(at) > 100, '', at) from ({rows}) where at is not null limit {VALUES_MAX}"
+    );
+    let mut statement = connection.prepare(&text).ok()?;
+    let values = statement.query_map([], |row| row.get(0)).ok()?;
+
+    Some(values.flatten().collect())
+}
+
+/// The names that stand where a table can, and that fit the qualifier.
+fn possible_tables<'a>(tokens: &[Token<'a>], qualifier: Option<&str>) -> BTreeSet<&'a str> {
+    let at = |index: usize| tokens.get(index).copied().unwrap_or_default();
+    let mut tables = BTreeSet::new();
+
+    for index in 1..tokens.len() {
+        let word = at(index);
+        let alias = if at(index + 1).is("as") {
+            at(index + 2)
+        } else {
+            at(index + 1)
+        };
+        let fits_qualifier = qualifier.is_none_or(|name| word.is(name) || alias.is(name));
+
+        if word.is_name() && at(index - 1).is(BEFORE_TABLE) && fits_qualifier {
+            tables.insert(word.text);
+        }
+    }
+    tables
+}
