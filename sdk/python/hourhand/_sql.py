@@ -96,7 +96,7 @@ class Database:
 
     def _send(self, statement: str, parameters: tuple[object, ...]) -> _host.Sql.Rows:
         # TestHost shows decimals and the elements of lists as texts.
-        convert = to_value if isinstance(_host.sql, _host.Sql) else _to_typed_value
+        convert = to_value if isinstance(cast(object, _host.sql), _host.Sql) else _to_typed_value
         sent = [convert(parameter, number) for number, parameter in enumerate(parameters, 1)]
         try:
             return _host.sql.run(text("database", self.name), text("statement", statement), sent)
@@ -115,6 +115,8 @@ def _to_error(cause: _host.Sql.Error_Refused | _host.Sql.Error_Failed) -> SqlErr
 
 def _to_typed_value(value: object, number: int) -> _host.SqlValue:
     """Like to_value, but decimals, long integers and the elements of a list keep their types, as JSON."""
+    if isinstance(value, Enum):
+        return _to_typed_value(value.value, number)
     plain = to_value(value, number)
 
     if isinstance(plain, _host.sql.Value_Text) and _is_finite_number(value):

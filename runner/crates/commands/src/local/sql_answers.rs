@@ -3,6 +3,7 @@
 use hourhand_core::names::Name;
 use hourhand_sql::{CallError, DbError, Grant, Rows, Statement, Value};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use super::content::{self, BASE64};
@@ -207,14 +208,12 @@ impl SqlAnswer {
 
 /// Whether two values are equal, whatever their types in the database: 1 and 1.0 are, and so are two arrays.
 fn is_same(expected: &Value, got: &Value) -> bool {
-    if expected == got {
-        return true;
-    }
-    let (Some(expected), Some(got)) = (as_json(expected), as_json_or_text(expected, got)) else {
-        return false;
+    let equals = |got: Option<Json>| {
+        let both = as_json(expected).zip(got);
+        both.is_some_and(|(expected, got)| content::same(&expected, &got))
     };
 
-    content::same(&expected, &got) || content::same(&expected, &with_elements_as_text(got))
+    expected == got || equals(as_json(got)) || equals(with_numbers_as_text(got))
 }
 
 fn as_json(value: &Value) -> Option<Json> {
@@ -228,25 +227,22 @@ fn as_json(value: &Value) -> Option<Json> {
     }
 }
 
-/// A case may write a number as text, which keeps the digits of a decimal.
-fn as_json_or_text(expected: &Value, got: &Value) -> Option<Json> {
-    match (expected, got) {
-        (Value::Text(_), Value::Decimal(digits)) => Some(json!(digits)),
-        (Value::Text(_), Value::Integer(number) | Value::Milliseconds(number)) => {
-            Some(json!(number.to_string()))
-        }
-        _ => as_json(got),
-    }
-}
+/// A case may write a number as text, which keeps the digits of a decimal. The same holds for the elements of a list.
+fn with_numbers_as_text(value: &Value) -> Option<Json> {
+    let as_text = |element: &RawValue| match serde_json::from_str(element.get()) {
+        Ok(Json::Number(_) | Json::Bool(_)) | Err(_) => json!(element.get()),
+        Ok(other) => other,
+    };
 
-/// A case may write the numbers and booleans of a list as texts.
-fn with_elements_as_text(mut json: Json) -> Json {
-    for element in json.as_array_mut().into_iter().flatten() {
-        if element.is_number() || element.is_boolean() {
-            *element = json!(element.to_string());
+    match value {
+        Value::Decimal(digits) => Some(json!(digits)),
+        Value::Integer(number) | Value::Milliseconds(number) => Some(json!(number.to_string())),
+        Value::Json(text) => {
+            let elements: Vec<&RawValue> = serde_json::from_str(text).ok()?;
+            Some(elements.into_iter().map(as_text).collect())
         }
+        _ => None,
     }
-    json
 }
 
 fn values(key: &str, values: &[Json]) -> Result<Vec<Value>, String> {
@@ -291,4 +287,33 @@ fn value(json: &Json) -> Result<Value, String> {
             (Json::Array(_) | Json::Object(_), _) => Value::Json(json.to_string()),
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_case_may_write_the_numbers_of_a_module_as_text() {
+        let list = Value::Json(r#"[1.50, true, null, "a"]"#.into());
+
+        for (written, got, expected) in [
+            (json!("1.50"), &Value::Decimal("1.50".into()), true),
+            (json!(1.5), &Value::Decimal("1.50".into()), true),
+            (json!("1.5"), &Value::Decimal("1.50".into()), false),
+            (
+                json!({ARRAY: ["1.50", "true", {NULL: true}, "a"]}),
+                &list,
+                true,
+            ),
+            (json!([1.5, true, null, "a"]), &list, true),
+            (json!([1.5]), &list, false),
+        ] {
+            assert_eq!(
+                is_same(&value(&written).unwrap(), got),
+                expected,
+                "{written}"
+            );
+        }
+    }
 }

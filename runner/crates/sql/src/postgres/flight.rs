@@ -293,7 +293,9 @@ impl Session {
                             error,
                             may_be_stale,
                             has_parameters,
-                            is_parsed: is_parsed || matches!(step.naming, Naming::Known(_)),
+                            is_parsed: is_parsed
+                                || index >= steps.len()
+                                || matches!(step.naming, Naming::Known(_)),
                         });
                     }
                 },

@@ -202,9 +202,11 @@ impl Postgres {
         self.parses(query, &vec![INT4; count]).await
     }
 
+    /// Whether the server parses the statement with these types.
+    ///
     /// # Errors
     /// Those that don't depend on the types.
-    pub(super) async fn parses(&mut self, query: Query<'_>, types: &[Oid]) -> Result<bool, Error> {
+    async fn parses(&mut self, query: Query<'_>, types: &[Oid]) -> Result<bool, Error> {
         let own = |text| Step::unnamed(Role::Own, text, &[]);
         let release = || own("release savepoint hourhand_types");
         let described =

@@ -161,7 +161,9 @@ fn operand<'a>(
     let is_alone = place.after.first().is_some_and(|next| next.is(")"));
 
     let wider = match opening.text {
-        "(" if word.is(OPERATORS) && is_alone => Some((form, opening.at)),
+        "(" if is_alone && (word.is(OPERATORS) || word.is("where and or on when")) => {
+            Some((form, opening.at))
+        }
         "(" if word.is("date") => Some((Form::Date, word.at)),
         "(" if word.is("datetime") => {
             TimeText::parse(DATETIME_RESULT).map(|time| (Form::Time(time), word.at))
@@ -191,7 +193,7 @@ fn decide(form: Form<'_>, sample: &[Stored], is_time_of_job: bool) -> Decision {
     // A search may compare any text with an id.
     let may_be_time = |number: &f64| *number >= SECONDS.start || JULIAN_DAYS.contains(number);
     let has_numeric_times = has_only_numbers && (is_time_of_job || numbers.iter().any(may_be_time));
-    let has_seconds = has_only_numbers && numbers.iter().all(|number| SECONDS.contains(number));
+    let has_seconds = !sample.is_empty() && sample.iter().all(is_in_seconds);
 
     match form {
         Form::Time(_) | Form::Date if has_numeric_times => Decision::Refuse(
@@ -225,9 +227,16 @@ fn number(stored: &Stored) -> Option<f64> {
     match stored {
         Stored::Integer(integer) => Some(*integer as f64),
         Stored::Real(real) => Some(*real),
-        Stored::Text(text) => text.parse().ok(),
-        Stored::Null | Stored::Blob(_) => None,
+        Stored::Text(_) | Stored::Null | Stored::Blob(_) => None,
     }
+}
+
+fn is_in_seconds(stored: &Stored) -> bool {
+    let number = match stored {
+        Stored::Text(text) => text.parse().ok(),
+        other => number(other),
+    };
+    number.is_some_and(|number| SECONDS.contains(&number))
 }
 
 fn is_time_text(stored: &Stored) -> bool {

@@ -137,6 +137,8 @@ fn expression(dialect: Dialect, value: &Value, place: Place<'_, '_>) -> Cow<'sta
 /// The SQL for an element of a list. `is_untyped` if the list has only texts, as all lists of 0.4's SDKs do.
 fn element_expression(dialect: Dialect, element: &Value, is_untyped: bool) -> Cow<'static, str> {
     match (dialect, element) {
+        // A text column has all its digits, and an expression needs the number. The JSON parser has checked the digits.
+        (Dialect::Sqlite, Value::Decimal(digits)) => format!("?, {digits}").into(),
         (_, Value::Decimal(digits)) => decimals::as_number(dialect, digits).into(),
         (Dialect::Mysql, Value::Boolean(boolean)) => boolean_keyword(*boolean).into(),
         // It may have been an integer. Beside an expression, SQLite's `NOT IN` would then match every row.

@@ -61,6 +61,7 @@ fn each_form_of_a_time_selects_the_right_rows_of_each_form_of_column() {
                 ("C < $1", 1),
                 ("C <= ?", 2),
                 ("?1 < C", 1),
+                ("(?) > C", 1),
                 ("C = $1", 1),
                 ("C is not $1", 2),
                 ("C between $1 and $1", 1),
@@ -120,6 +121,22 @@ fn a_column_that_is_mostly_null_is_sampled_at_its_end_or_by_its_index() {
     assert_eq!(is_collated("middle", "2026-03-01T12:00:00Z"), Some(false));
     assert_eq!(is_collated("never", "2026-03-01T12:00:00Z"), Some(false));
     assert_eq!(is_collated("unindexed", "2026-03-01T12:00:00Z"), Some(true));
+}
+
+#[test]
+fn a_text_column_with_digits_takes_a_time_of_the_job() {
+    let connection = database();
+    connection
+        .execute_batch("update t set mixed = '1800000000'")
+        .unwrap();
+
+    let text = "update t set mixed = ?";
+    let sent = sent_text(
+        &connection,
+        text,
+        &Value::Time("2026-03-01 12:00:00".into()),
+    );
+    assert_eq!(sent.as_deref(), Ok(text));
 }
 
 #[test]

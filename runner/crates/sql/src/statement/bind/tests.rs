@@ -112,12 +112,7 @@ fn a_value_gets_the_type_of_its_literal() {
             &Value::Decimal("12.50".into()),
             "update t set a = json_array((? + 0.0))",
         ),
-        (
-            Sqlite,
-            "a + 0 in (?)",
-            &json("[1.0]"),
-            "a + 0 in ((? + 0.0))",
-        ),
+        (Sqlite, "a + 0 in (?)", &json("[1.0]"), "a + 0 in (?, 1.0)"),
         (
             Sqlite,
             "a + 0 in (?)",
