@@ -73,7 +73,7 @@ pub(super) fn elements(list: &Value, room: usize) -> Result<Vec<Value>, String> 
         }
         Value::Json(text) => {
             let items: Vec<&RawValue> = serde_json::from_str(text)
-                .map_err(|_| "got an object: pass its keys or its values")?;
+                .map_err(|_| "got an object or invalid JSON: pass a list")?;
             check_length(items.len())?;
             items.into_iter().map(element).collect()
         }
