@@ -20,7 +20,7 @@ use hourhand_core::clock::monotonic;
 use postgres_protocol::message::frontend;
 
 use self::flight::{Reply, Role, Session, Status, Step};
-use self::literals::{AcceptedTypes, is_type_error};
+use self::literals::{KnownTypes, is_type_error};
 use self::login::Backend;
 use self::steps::{PROBE, Scope};
 use self::types::Types;
@@ -40,7 +40,7 @@ struct Postgres {
     session: Session,
     backend: Backend,
     types: Types,
-    accepted_types: AcceptedTypes,
+    known_types: KnownTypes,
     is_pooled: bool,
     /// Whether the server can end a statement whose client has gone.
     can_watch_client: bool,
@@ -107,7 +107,7 @@ pub(crate) async fn connect(
         session,
         backend,
         types: Types::default(),
-        accepted_types: AcceptedTypes::default(),
+        known_types: KnownTypes::default(),
         is_pooled,
         can_watch_client: is(2),
         is_read_committed: reply
@@ -223,7 +223,7 @@ impl Postgres {
     /// Like [`Self::accept`]. If a migration has outdated the known types of the statement, a repetition finds new ones.
     fn accept_statement(&mut self, mut reply: Reply, query: Query<'_>) -> Result<Reply, Error> {
         let is_outdated =
-            |failure: &mut _| is_type_error(failure) && self.accepted_types.forget(query);
+            |failure: &mut _| is_type_error(failure) && self.known_types.forget(query);
 
         match reply.failure.take_if(is_outdated) {
             Some(failure) => Err(Error::Conflict(failure.error)),
@@ -263,7 +263,7 @@ impl Postgres {
             // Only here is a handler's statement named, because nothing is lost if the flight must be repeated.
             steps.push(
                 Step::unnamed(Role::Statement, query.text, query.parameters)
-                    .typed(self.accepted_types.likeliest(query))
+                    .typed(self.known_types.assume(query))
                     .named(&mut self.session.prepared),
             );
             if commits {
@@ -281,7 +281,7 @@ impl Postgres {
             self.rollback().await?;
         };
         if reply.failure.as_ref().is_some_and(is_type_error) {
-            self.accepted_types.forget(query);
+            self.known_types.forget(query);
             self.rollback().await?;
             self.open(is_read_only, receipt, query.bounds).await?;
             return self.run(query).await;

@@ -47,6 +47,10 @@ impl<'a> Statement<'a> {
     /// # Errors
     /// When it would begin or end one, which only the runner does.
     pub fn control(&self, dialect: Dialect, access: Access) -> Result<Control, String> {
+        if self.starts_with(dialect, "update select insert delete") {
+            return Ok(Control::None);
+        }
+
         let words = first_words(dialect, self.text)
             .take(3)
             .map(|Token { text, .. }| text[..text.floor_char_boundary(20)].to_ascii_uppercase());

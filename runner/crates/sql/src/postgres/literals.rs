@@ -5,7 +5,7 @@
 //! parameter gets no type, and the server infers one.
 
 use std::collections::{BTreeMap, HashMap};
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, Hash, Hasher};
 
 use postgres_protocol::Oid;
 
@@ -20,26 +20,36 @@ use crate::{Dialect, Error, Statement, Value};
 const GROUPS_MAX: usize = 64;
 const KNOWN_MAX: usize = 1_024;
 
-/// The types that the server has accepted, by a hash of the statement and the types of its literals.
+/// The types for each statement, by a hash of its text and the types of its values.
 #[derive(Default)]
-pub(super) struct AcceptedTypes(HashMap<u64, Vec<Oid>>);
+pub(super) struct KnownTypes(HashMap<u64, Vec<Oid>>);
 
-impl AcceptedTypes {
-    fn key(&self, text: &str, literal_types: &[Oid]) -> u64 {
-        self.0.hasher().hash_one((text, literal_types))
+impl KnownTypes {
+    fn key(&self, query: Query<'_>) -> u64 {
+        let mut hasher = self.0.hasher().build_hasher();
+
+        query.text.hash(&mut hasher);
+        for value in query.parameters {
+            literal_type(value).hash(&mut hasher);
+        }
+        hasher.finish()
     }
 
-    /// The types to try first for this statement.
-    pub(super) fn likeliest(&self, query: Query<'_>) -> Vec<Oid> {
-        let literal_types = literal_types(query);
-        let known = self.0.get(&self.key(query.text, &literal_types));
+    /// The known types, or else those of the literals. If the server rejects them, call [`Self::forget`].
+    pub(super) fn assume(&mut self, query: Query<'_>) -> Vec<Oid> {
+        let key = self.key(query);
+        if let Some(known) = self.0.get(&key) {
+            return known.clone();
+        }
 
-        known.cloned().unwrap_or(literal_types)
+        let literal = literal_types(query);
+        self.insert(key, literal.clone());
+        literal
     }
 
     /// Returns whether the statement was known.
     pub(super) fn forget(&mut self, query: Query<'_>) -> bool {
-        let key = self.key(query.text, &literal_types(query));
+        let key = self.key(query);
         self.0.remove(&key).is_some()
     }
 
@@ -133,23 +143,23 @@ pub(super) fn is_type_error(failure: &Failure) -> bool {
 impl Postgres {
     /// The types with which the server parses this statement. Leaves an open transaction as it is.
     pub(super) async fn parameter_types(&mut self, query: Query<'_>) -> Result<Vec<Oid>, Error> {
+        let key = self.known_types.key(query);
+        if let Some(known) = self.known_types.0.get(&key) {
+            return Ok(known.clone());
+        }
+
         let literal = literal_types(query);
         if literal == values::required_types(query.parameters) {
             return Ok(literal);
         }
-
-        let key = self.accepted_types.key(query.text, &literal);
-        if let Some(known) = self.accepted_types.0.get(&key) {
-            return Ok(known.clone());
-        }
         if self.parses(query, &literal).await? {
-            self.accepted_types.insert(key, literal.clone());
+            self.known_types.insert(key, literal.clone());
             return Ok(literal);
         }
 
         match self.mixed_types(query, &literal).await? {
             Some(mixed) => {
-                self.accepted_types.insert(key, mixed.clone());
+                self.known_types.insert(key, mixed.clone());
                 Ok(mixed)
             }
             // The statement fails with the error that its literals get.

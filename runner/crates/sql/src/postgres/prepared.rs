@@ -1,6 +1,5 @@
 //! The named statements of a connection without a pooler. They save the server parsing and planning.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
@@ -20,12 +19,13 @@ pub(super) struct Prepared {
     pub(super) is_allowed: bool,
     /// When the server's statements were last dropped. `None` if they may differ from `known`, which is then not used.
     since: Option<Monotonic>,
-    /// By text.
-    known: HashMap<String, Named>,
+    /// Most texts differ in length, so a search is faster than a hash of the text.
+    known: Vec<Named>,
     count: u64,
 }
 
 struct Named {
+    text: String,
     name: String,
     /// The types of its parameters, as they were sent.
     declared: Vec<Oid>,
@@ -78,7 +78,7 @@ impl Prepared {
         if !self.is_in_use() || text.len() > TEXT_BYTES_MAX || !checked.iter().all(is_plain) {
             return Naming::Unnamed;
         }
-        match self.known.get(text) {
+        match self.known.iter().find(|known| known.text == text) {
             Some(known)
                 if known.declared == declared
                     && checked.iter().zip(&known.resolved).all(is_lossless) =>
@@ -96,10 +96,12 @@ impl Prepared {
     /// Notes a statement that the server has parsed and described.
     pub(super) fn insert(&mut self, text: &str, name: &str, declared: &[Oid], resolved: &[Oid]) {
         let named = Named {
+            text: text.to_owned(),
             name: name.to_owned(),
             declared: declared.to_vec(),
             resolved: resolved.to_vec(),
         };
-        self.known.insert(text.to_owned(), named);
+        self.known.retain(|known| known.text != text);
+        self.known.push(named);
     }
 }

@@ -346,5 +346,6 @@ impl<'a> Writer<'a> {
 }
 
 fn numbered(expression: &str, number: usize) -> String {
-    expression.replace('?', &format!("${number}"))
+    let (before, after) = expression.split_once('?').unwrap_or_default();
+    format!("{before}${number}{after}")
 }
