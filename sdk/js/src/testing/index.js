@@ -134,7 +134,7 @@ class Fake {
     /** @type {NewJob[]} */
     const jobs = [];
     const { enqueue } = fakeJobs(jobs, this.options.meta ?? {}, this.jobs.length, isRun ? job : undefined);
-    const { run } = fakeSql(this.seen.statements, this.options.sql);
+    const sql = fakeSql(this.seen.statements, this.options.sql);
     /** @type {unknown[]} */
     const errors = [];
     let wake = () => {};
@@ -152,7 +152,7 @@ class Fake {
     this.imports = {
       ...this.imports,
       state: isRun ? new Proxy(state, { get: () => refuse("a handler with steps has no state") }) : state,
-      sql: { run: (...call) => admit("a SQL statement") && run(...call) },
+      sql: { ...sql, run: (...call) => admit("a SQL statement") && sql.run(...call) },
       jobs: { enqueue: (next) => admit("an enqueue or a send") && enqueue(next) },
     };
     /** @type {{ result: unknown } | undefined} */
