@@ -144,7 +144,7 @@ fn what_a_user_may_not_do_is_named_with_the_rule_that_grants_it() {
             .filter(|item| item["check"] == "access");
         let fixes: Vec<String> = items
             .map(|item| format!("{} {}", item["severity"], item["fix"]).replace('"', ""))
-            .map(|fix| fix.replace(", and save it with CONFIG REWRITE or ACL SAVE", ""))
+            .map(|fix| fix.replace(" # then CONFIG REWRITE or ACL SAVE", ""))
             .collect();
         assert!(!said.to_string().contains("pw@"), "the password is nowhere");
         (fixes.join("; "), output.status.code())

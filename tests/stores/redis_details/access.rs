@@ -18,7 +18,7 @@ use conformance::fixture::{KEEP, completed as done, settlement};
 use hourhand_harness::servers::redis_server::RedisServer;
 
 /// The end of the advice for a missing permission.
-const SAVE: &str = ", and save it with CONFIG REWRITE or ACL SAVE";
+const SAVE: &str = " # then CONFIG REWRITE or ACL SAVE";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_password_is_refused_and_never_shown() {

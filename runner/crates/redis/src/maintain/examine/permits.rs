@@ -303,7 +303,7 @@ mod tests {
         let said: Vec<_> = found
             .iter()
             .map(|f| (f.severity, f.fix.as_deref().unwrap_or_default()))
-            .filter_map(|(severity, fix)| Some((severity, fix.split_once(", and save it")?.0)))
+            .filter_map(|(severity, fix)| Some((severity, fix.split_once(" # then")?.0)))
             .collect();
         assert_eq!(
             said,

@@ -91,9 +91,9 @@ impl Server {
             true => {
                 format!("add {rules} to the user's access rules in the settings of the service")
             }
-            false => format!(
-                "redis-cli ACL SETUSER <user> {rules}, and save it with CONFIG REWRITE or ACL SAVE"
-            ),
+            false => {
+                format!("redis-cli ACL SETUSER <user> {rules} # then CONFIG REWRITE or ACL SAVE")
+            }
         }
     }
 
