@@ -310,6 +310,28 @@ fn a_pooler_refuses_what_needs_a_session_before_the_first_statement() {
 }
 
 #[test]
+fn a_proxy_that_keeps_sessions_runs_a_session_once_its_url_declares_that() {
+    let mut db = PgBouncer.prepare();
+    db.set_pooler("pool_mode = session");
+    db.start();
+    let site = Site::on(db, "");
+    site.put_with(
+        "sets",
+        "read",
+        "set lock_timeout = '2s'; select current_setting('lock_timeout') as a",
+    );
+
+    let refused = site.said("run", "sets");
+    assert!(refused.contains("add pgbouncer=false"), "{refused}");
+
+    // This rewrites the file from which the settings read the URL.
+    site.db
+        .settings_with("shop", &format!("{}?pgbouncer=false", site.db.url()));
+    let _runner = site.here.runner(&[]);
+    assert_eq!(result(&site.job("sets", ""))["rows"], json!([{"a": "2s"}]));
+}
+
+#[test]
 fn on_mariadb() {
     let site = Site::new(MariaDb);
     site.db.admin(
