@@ -1,6 +1,6 @@
 -- What is attached to a job: the logs and the journals of its attempts.
 --
--- LOGS and JOURNALS have the same form. The first line under a record id lists numbers, and each entry is under `record
+-- KEY.logs and KEY.journals have the same form. The first line under a record id lists numbers, and each entry is under `record
 -- id:number`. Programs of earlier versions list no journals: prune_journals.lua removes those.
 local hashes_in_use = nil
 
@@ -9,7 +9,7 @@ local hashes_in_use = nil
 local function each_attached(rids, visit)
   if not hashes_in_use then
     hashes_in_use = {}
-    for _, key in ipairs({ LOGS, JOURNALS }) do
+    for _, key in ipairs({ KEY.logs, KEY.journals }) do
       local entries = redis.pcall('HLEN', key)
       hashes_in_use[#hashes_in_use + 1] = type(entries) == 'number' and entries > 0 and key or nil
     end

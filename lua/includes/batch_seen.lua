@@ -3,7 +3,7 @@
 --- @include record
 --- @include name
 
--- The fields of GATES that a batch may have, without its gate: its record, its counters, and its entry in OPEN. A batch that
+-- The fields of KEY.gates that a batch may have, without its gate: its record, its counters, and its entry in KEY.open. A batch that
 -- only earlier versions have written has no record, and may have no field at all.
 local BATCH_FIELDS = { 'r', 'nc', 'nd', 'nx', '' }
 local function batch_fields(gate)
@@ -11,7 +11,7 @@ local function batch_fields(gate)
   for i, head in ipairs(BATCH_FIELDS) do
     fields[i] = head .. gate
   end
-  return redis.call('HMGET', GATES, unpack(fields))
+  return redis.call('HMGET', KEY.gates, unpack(fields))
 end
 
 -- Returns { name, letter of its state, changed_ms or 0, open, completed, dead, cancelled, { queue, name of each last job } },
@@ -19,10 +19,10 @@ end
 local function batch_seen(gate, last_jobs_max)
   local from, to = '[' .. gate .. '\31', '(' .. gate .. ' '
   local record, completed, dead, cancelled = unpack(batch_fields(gate))
-  local open, last_jobs = redis.call('ZLEXCOUNT', PLACES, from, to), {}
-  for _, line in ipairs(redis.call('ZRANGEBYLEX', LINES, from, to, 'LIMIT', '0', last_jobs_max)) do
+  local open, last_jobs = redis.call('ZLEXCOUNT', KEY.places, from, to), {}
+  for _, line in ipairs(redis.call('ZRANGEBYLEX', KEY.lines, from, to, 'LIMIT', '0', last_jobs_max)) do
     local rid = member_parse(string.match(line, '^[%d%.]*', #gate + 18) or '')
-    local job = rid and record_parse(rid, redis.call('HGET', JOBS, rid) or '')
+    local job = rid and record_parse(rid, redis.call('HGET', KEY.jobs, rid) or '')
     if job then
       local name = other_name(job)
       table.insert(last_jobs, job.queue)

@@ -1,4 +1,5 @@
 -- Since when waiting jobs are due, where none counts as due before its enqueue.
+--- @include clock
 --- @include member
 --- @include record
 
@@ -15,7 +16,7 @@ local function due_since(index, at, last, read)
     due = tonumber(due)
     -- Only a past can have a due time before the enqueue.
     local rid = #member > 14 and due < NOW_MS and member_parse(member)
-    local job = rid and record_parse(rid, redis.call('HGET', JOBS, rid) or '')
+    local job = rid and record_parse(rid, redis.call('HGET', KEY.jobs, rid) or '')
     since = math.min(since, job and math.max(due, job.enqueued) or due)
     since_budget = since_budget - (job and job.bytes + 4096 or 0)
     at = at + 1 + math.floor((last - at) / 32)

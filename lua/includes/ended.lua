@@ -1,4 +1,6 @@
--- For verbs on a job that has ended, as job_load returns it. It follows finish.lua.
+-- For verbs on a job that has ended, as job_load returns it.
+--- @include stage
+--- @include done
 
 -- Whether a job was a dead letter at `until_ms`, and still is.
 local function has_died(job, lane, until_ms)
@@ -21,6 +23,6 @@ local function count_again(job, lane)
     past.bytes = job_bytes(job, past)
     zrem(index, member)
     zadd(index, ended, done_member(past, job.rid, job.id))
-    hincr(SIZES, listed.done .. ':' .. job.letter, past.bytes - bytes)
+    hincr(KEY.sizes, listed.done .. ':' .. job.letter, past.bytes - bytes)
   end
 end

@@ -1,34 +1,47 @@
 -- Gates: how many jobs of a key, or of a kind, may run at once over all runners, and how fast they may start.
 --
 -- A job with a key waits in a lane of its own, whose kind ends with `.-`. Runners that do not know keys serve no such
--- kind. The due indexes of this lane list all its waiting jobs, as those of other lanes do. Claims take only what OPEN
+-- kind. The due indexes of this lane list all its waiting jobs, as those of other lanes do. Claims take only what KEY.open
 -- has: of each key the one job that may start next. So a million jobs behind one key delay no other.
 --
 -- A gate is `o<queue>/<key>` for an ordering key, `l<queue>:<kind>/<key>` for a key with limits, `b/<batch>` for the jobs
 -- that come after a batch, or `k<kind>`.
 --
--- LINES  all waiting jobs with a key, in the order of each key: see line_of in enqueue.lua
--- OPEN   the first of each line, while its gate has a free place: see open_entry there
--- GATES  gate -> its entry in OPEN, or '' while no place is free. `c<lane>` -> limits of each key: jobs at once, microseconds
+-- KEY.lines  all waiting jobs with a key, in the order of each key: see line_of in key_lines.lua
+-- KEY.open   the first of each line, while its gate has a free place: see open_entry there
+-- KEY.gates  gate -> its entry in KEY.open, or '' while no place is free. `c<lane>` -> limits of each key: jobs at once, microseconds
 --        between two starts, and how many may come at once; - for none.
---        `k<kind>` -> the lanes that wait for a limit. The records of batches: see note_batch in enqueue.lua
--- HOLDS  record id -> the gates in which it has a place, separated by \30. A dead letter keeps one that begins with !
+--        `k<kind>` -> the lanes that wait for a limit. The records of batches: see note_batch there
+-- KEY.holds  record id -> the gates in which it has a place, separated by \30. A dead letter keeps one that begins with !
 --        `r<until_us> <interval_us> <gate>` is a start that a rate has counted: see rates.lua
--- PLACES `gate \31 record id` for each place that is taken, all with the score 0
--- MEMBERS  record id -> its batch, until the job has ended. Each has a place in the gate of the batch
--- RESTS  gate -> when it has rested from all starts, in microseconds: from then on, its rate allows a whole burst
+-- KEY.places `gate \31 record id` for each place that is taken, all with the score 0
+-- KEY.members  record id -> its batch, until the job has ended. Each has a place in the gate of the batch
+-- KEY.rests  gate -> when it has rested from all starts, in microseconds: from then on, its rate allows a whole burst
 --
 -- All but limits, rates and the records of batches follow from the jobs. `flush` brings them up to date with everything that a script
 -- writes. Programs of earlier versions do not know them, and may end a lease or move a job. So mend_gates.lua looks at
 -- every place again and again.
+--- @include clock
+--- @include stage
 --- @include member
---- @include facts
+--- @include metadata
+--- @include marks
+--- @include key_lines
+--- @include batches
+--- @include rates
+
 local KEYED = '.-'
--- What this script leases: record id -> gates, as in HOLDS. What ends: record id -> state. And the leases that end
--- without a run: record id -> true.
-local taking, ending, not_run = {}, {}, {}
--- Waiting jobs from another store: record id -> { is_first, is_member }.
-local moving_in = {}
+-- What the script tells the gates beside its staged writes, each by record id.
+local pending = {
+  -- The gates of a job that is leased, as in KEY.holds.
+  taking = {},
+  -- The state of a job that ends, and whose record is removed.
+  ending = {},
+  -- True for a lease that ends without a run.
+  not_run = {},
+  -- { is_first, is_member } for a waiting job from another store.
+  moving_in = {},
+}
 
 local gates_made = nil
 local function gates()
@@ -37,19 +50,16 @@ local function gates()
   end
   local made, changed, order = {}, {}, {}
   local LETTERS = { 'h', 'n', 'l', 's' }
-  local function signal(lane, due)
-    redis.pcall('PUBLISH', WAKE, 'due ' .. lane .. ' ' .. due)
-  end
---- @include keys
+  local key_lines = new_key_lines()
 
-  made.taken, made.own = taken, own_gate
+  made.taken, made.own = key_lines.taken, key_lines.own_gate
 
   -- The gate of a job in a lane for keys.
   function made.of(rid, record)
-    local queue, kind, options = string.match(record or redis.call('HGET', JOBS, rid) or '',
+    local queue, kind, options = string.match(record or redis.call('HGET', KEY.jobs, rid) or '',
       '^%d*\31([^\31]*)\31([^\31]*)\31[^\31]*\31%w+\31%w*\31([^\31]*)\31')
     if queue then
-      return gate_of(queue, queue .. ':' .. kind, options, rid)
+      return key_lines.gate_of(queue, queue .. ':' .. kind, options, rid)
     end
   end
 
@@ -64,39 +74,40 @@ local function gates()
   local function refresh()
     for _, gate in ipairs(order) do
       if string.sub(gate, 1, 1) == 'k' then
-        local lanes = redis.call('HGET', GATES, gate)
+        local lanes = redis.call('HGET', KEY.gates, gate)
         if lanes then
-          redis.call('HDEL', GATES, gate)
+          redis.call('HDEL', KEY.gates, gate)
           for lane in string.gmatch(lanes, '%S+') do
-            signal(lane, NOW_TEXT)
+            key_lines.signal(lane, NOW_TEXT)
           end
         end
       else
-        show(gate)
+        key_lines.show(gate)
       end
     end
     changed, order = {}, {}
   end
 
---- @include batches
---- @include rates
+  local batches = new_batches(key_lines, pending, change, refresh)
+  local rates = new_rates(key_lines, change, refresh)
+  made.batches, made.rates = batches, rates
 
   local function take(rid, held)
     local kept = {}
     for entry in string.gmatch(held, '[^\30]+') do
       local gate = string.gsub(entry, '^!', '')
       if string.sub(gate, 1, 2) == 'b/' then
-        starts_after(gate, rid)
+        batches.starts_after(gate, rid)
       else
         kept[#kept + 1] = entry
         if string.sub(gate, 1, 1) ~= 'r' then
-          redis.call('ZADD', PLACES, '0', gate .. '\31' .. rid)
+          redis.call('ZADD', KEY.places, '0', gate .. '\31' .. rid)
           change(gate)
         end
       end
     end
     if kept[1] then
-      redis.call('HSET', HOLDS, rid, table.concat(kept, '\30'))
+      redis.call('HSET', KEY.holds, rid, table.concat(kept, '\30'))
     end
   end
 
@@ -104,20 +115,20 @@ local function gates()
   local function leave(rid, held, waits)
     local kept = nil
     for gate in string.gmatch(held, '[^\30]+') do
-      if string.sub(gate, 1, 1) == '!' and not waits and string.sub(redis.call('HGET', PAST, rid) or '', 1, 1) == 'd' then
+      if string.sub(gate, 1, 1) == '!' and not waits and string.sub(redis.call('HGET', KEY.past, rid) or '', 1, 1) == 'd' then
         kept = gate
       elseif string.sub(gate, 1, 1) == 'r' then
-        change(not_run[rid] and give_back(gate))
+        change(pending.not_run[rid] and rates.give_back(gate))
       else
         gate = string.gsub(gate, '^!', '')
-        redis.call('ZREM', PLACES, gate .. '\31' .. rid)
+        redis.call('ZREM', KEY.places, gate .. '\31' .. rid)
         change(gate)
       end
     end
     if kept then
-      redis.call('HSET', HOLDS, rid, kept)
+      redis.call('HSET', KEY.holds, rid, kept)
     else
-      redis.call('HDEL', HOLDS, rid)
+      redis.call('HDEL', KEY.holds, rid)
     end
   end
 
@@ -127,8 +138,8 @@ local function gates()
     local gate = made.of(rid)
     if gate then
       first = first and string.sub(gate, 1, 1) ~= 'l'
-      redis.call('ZREM', LINES, line_of(gate, place, not first))
-      redis.call('ZADD', LINES, '0', line_of(gate, place, first))
+      redis.call('ZREM', KEY.lines, key_lines.line_of(gate, place, not first))
+      redis.call('ZADD', KEY.lines, '0', key_lines.line_of(gate, place, first))
       change(gate)
     end
   end
@@ -138,18 +149,18 @@ local function gates()
     return string.find('\30' .. held, '\30!?o')
   end
 
-  -- The entries of OPEN for one part of a lane that are due after `from` and by `to`, as ZRANGEBYSCORE returns those of
+  -- The entries of KEY.open for one part of a lane that are due after `from` and by `to`, as ZRANGEBYSCORE returns those of
   -- a due index. `found` gets the gate of each member, and when it may start.
   function made.open(lane, part, from, to, skip, count, found)
     local start = lane.name .. '\31' .. LETTERS[part]
     local after = from == '-inf' and 0 or tonumber(string.sub(from, 2)) + 1
     local list, suspects = {}, {}
-    for _, entry in ipairs(redis.call('ZRANGEBYLEX', OPEN, '[' .. start .. rank(after), '(' .. start .. rank(tonumber(to) + 1),
+    for _, entry in ipairs(redis.call('ZRANGEBYLEX', KEY.open, '[' .. start .. key_lines.rank(after), '(' .. start .. key_lines.rank(tonumber(to) + 1),
       'LIMIT', digits(skip), digits(count))) do
       local at = tonumber(string.sub(entry, #start + 1, #start + 16))
       local member, gate, due = string.match(entry, '^([%d%.]+)\31(.*)\31(%d+)$', #start + 17)
       local is_waiting = redis.call('ZSCORE', lane[part], member)
-      if is_waiting and string.sub(gate, 1, 2) == 'b/' and taken(gate) > 0 then
+      if is_waiting and string.sub(gate, 1, 2) == 'b/' and key_lines.taken(gate) > 0 then
         -- An earlier version has added a member, and knows only the first of several last jobs.
         change(gate)
       elseif is_waiting then
@@ -161,9 +172,9 @@ local function gates()
     end
     -- A program that does not know gates has moved or removed these.
     for _, job in ipairs(suspects) do
-      redis.call('ZREM', LINES, line_of(job.gate, job, true), line_of(job.gate, job, false))
-      redis.call('ZREM', OPEN, job.entry)
-      redis.call('HSETNX', HOLDS, member_parse(job.member), '')
+      redis.call('ZREM', KEY.lines, key_lines.line_of(job.gate, job, true), key_lines.line_of(job.gate, job, false))
+      redis.call('ZREM', KEY.open, job.entry)
+      redis.call('HSETNX', KEY.holds, member_parse(job.member), '')
       change(job.gate)
     end
     refresh()
@@ -173,7 +184,7 @@ local function gates()
   -- When the first job of one part of a lane may start, and when it is due; nil if there is none.
   function made.head(lane, part)
     local start = lane .. '\31' .. LETTERS[part]
-    local entry = redis.call('ZRANGEBYLEX', OPEN, '[' .. start, '(' .. start .. ':', 'LIMIT', '0', '1')[1]
+    local entry = redis.call('ZRANGEBYLEX', KEY.open, '[' .. start, '(' .. start .. ':', 'LIMIT', '0', '1')[1]
     if entry then
       return tonumber(string.sub(entry, #start + 1, #start + 16)), tonumber(string.match(entry, '\31(%d+)$'))
     end
@@ -182,13 +193,13 @@ local function gates()
 
   -- Notes what the staged writes change. Returns a function that brings all gates up to date after them.
   function made.watch()
-    for _, key in ipairs({ LINES, OPEN, PLACES, RESTS }) do
+    for _, key in ipairs({ KEY.lines, KEY.open, KEY.places, KEY.rests }) do
       expect('zset', key)
     end
-    expect('hash', GATES)
-    expect('hash', HOLDS)
+    expect('hash', KEY.gates)
+    expect('hash', KEY.holds)
     for _, command in ipairs({ 'ZSCORE', 'ZRANGEBYLEX', 'ZLEXCOUNT', 'HSETNX' }) do
-      if not redis.acl_check_cmd(command, LINES, unpack(command == 'ZSCORE' and { '0' } or { '0', '0' })) then
+      if not redis.acl_check_cmd(command, KEY.lines, unpack(command == 'ZSCORE' and { '0' } or { '0', '0' })) then
         error({ err = 'NOPERM in scripts this user may not run ' .. command })
       end
     end
@@ -223,90 +234,90 @@ local function gates()
         end
       end
     end
-    for _, key in ipairs({ RUNNING, JOBS }) do
+    for _, key in ipairs({ KEY.running, KEY.jobs }) do
       for _, rid in ipairs(staged[key] and staged[key].del or {}) do
         job_of(rid)
       end
     end
-    for rid in pairs(taking) do
+    for rid in pairs(pending.taking) do
       job_of(rid)
     end
-    local holds, records = hmget(HOLDS, rids), staged[JOBS] and staged[JOBS].set or {}
+    local holds, records = hmget(KEY.holds, rids), staged[KEY.jobs] and staged[KEY.jobs].set or {}
     -- Whatever ends a job writes its past, or removes its record.
-    local written, batches = {}, {}
-    if redis.call('HLEN', MEMBERS) > 0 then
-      for i = 1, #(staged[PAST] and staged[PAST].set or {}), 2 do
-        written[#written + 1] = staged[PAST].set[i]
+    local written, batch_names = {}, {}
+    if redis.call('HLEN', KEY.members) > 0 then
+      for i = 1, #(staged[KEY.past] and staged[KEY.past].set or {}), 2 do
+        written[#written + 1] = staged[KEY.past].set[i]
       end
-      for _, rid in ipairs(staged[JOBS] and staged[JOBS].del or {}) do
+      for _, rid in ipairs(staged[KEY.jobs] and staged[KEY.jobs].del or {}) do
         written[#written + 1] = rid
       end
-      batches = hmget(MEMBERS, written)
+      batch_names = hmget(KEY.members, written)
     end
     return function()
-      join_batches(records)
+      batches.join(records)
       for i, rid in ipairs(written) do
-        if batches[i] then
-          leave_batch(rid, batches[i])
+        if batch_names[i] then
+          batches.leave(rid, batch_names[i])
         end
       end
       for i, rid in ipairs(rids) do
         local job, held, first = jobs[rid], holds[i], false
         if job.was and job.gate then
-          first = redis.call('ZREM', LINES, line_of(job.gate, job.was, true)) == 1
-          redis.call('ZREM', LINES, line_of(job.gate, job.was, false))
+          first = redis.call('ZREM', KEY.lines, key_lines.line_of(job.gate, job.was, true)) == 1
+          redis.call('ZREM', KEY.lines, key_lines.line_of(job.gate, job.was, false))
           change(job.gate)
         end
-        if held and redis.call('HEXISTS', RUNNING, rid) == 0 then
-          first = first or (job.now and goes_first(held) and has_run(redis.call('HGET', PAST, rid))) and true or false
+        if held and redis.call('HEXISTS', KEY.running, rid) == 0 then
+          first = first or (job.now and goes_first(held) and has_run(redis.call('HGET', KEY.past, rid))) and true or false
           leave(rid, held, job.now)
         end
-        if moving_in[rid] then
-          first = moving_in[rid].is_first and has_run(redis.call('HGET', PAST, rid)) and true or false
+        if pending.moving_in[rid] then
+          first = pending.moving_in[rid].is_first and has_run(redis.call('HGET', KEY.past, rid)) and true or false
         end
-        if taking[rid] then
-          take(rid, taking[rid])
+        if pending.taking[rid] then
+          take(rid, pending.taking[rid])
         end
         if job.now then
           line_up(rid, job.now, first)
         end
       end
-      end_batches()
-      count_starts()
+      batches.end_started()
+      rates.count_starts()
       refresh()
-      taking, ending, not_run = {}, {}, {}
+      pending.taking, pending.ending, pending.not_run = {}, {}, {}
     end
   end
 
   -- Looks at one job again, which a program that does not know gates may have changed. `job` is what job_load returns.
   -- Returns whether something was wrong.
   function made.mend(rid, job)
-    local held = redis.call('HGET', HOLDS, rid) or ''
+    local held = redis.call('HGET', KEY.holds, rid) or ''
     if job and job.leased then
       if held == '' then
-        redis.call('HDEL', HOLDS, rid)
+        redis.call('HDEL', KEY.holds, rid)
       end
       return false
     end
     local waits = job and job.letter == 'w' and string.sub(job.kind, -2) == KEYED
     if waits then
       local place = { lane = job.queue .. ':' .. job.kind, part = LETTERS[job.part], member = job.member, due = job.due }
-      line_up(rid, place, goes_first(held) and has_run(redis.call('HGET', PAST, rid)) and true or false)
+      line_up(rid, place, goes_first(held) and has_run(redis.call('HGET', KEY.past, rid)) and true or false)
     end
     leave(rid, held, waits)
     refresh()
-    return redis.call('HEXISTS', HOLDS, rid) == 0
+    return redis.call('HEXISTS', KEY.holds, rid) == 0
   end
 
   -- Whether a waiting job may start now as far as its key goes; and the job that goes before it, if there is one.
   function made.standing(rid)
     local gate = made.of(rid)
-    local entry = gate and redis.call('HGET', GATES, gate)
+    local entry = gate and redis.call('HGET', KEY.gates, gate)
     if not entry or entry == '' then
-      local place = gate and redis.call('ZRANGEBYLEX', PLACES, '[' .. gate .. '\31', '(' .. gate .. ' ', 'LIMIT', '0', '1')[1]
+      local place = gate and redis.call('ZRANGEBYLEX', KEY.places, '[' .. gate .. '\31', '(' .. gate .. ' ', 'LIMIT', '0', '1')[1]
       return not place, place and string.sub(place, #gate + 2)
     end
-    local first, more = nil, redis.call('HGET', GATES, 'm' .. gate) or ''
+    local first, more = nil, redis.call('HGET', KEY.gates, 'm' .. gate) or ''
     for at, member in string.gmatch('\30' .. entry .. '\30' .. more, '\30[^\31]*\31%a(' .. string.rep('%d', 16) .. ')([%d%.]+)') do
       if member_parse(member) == rid then
         return tonumber(at) <= NOW_MS
@@ -319,19 +330,20 @@ local function gates()
   -- How many keys have a job in a part of a lane that may start by a time, in ms.
   function made.count(lane, part, to)
     local start = lane .. '\31' .. LETTERS[part]
-    return redis.call('ZLEXCOUNT', OPEN, '[' .. start, '(' .. start .. rank(to + 1))
+    return redis.call('ZLEXCOUNT', KEY.open, '[' .. start, '(' .. start .. key_lines.rank(to + 1))
   end
 
   -- Whether a waiting job is in the line of its key.
   function made.is_lined_up(rid, lane, part, member, due)
     local gate, place = made.of(rid), { lane = lane, part = LETTERS[part], member = member, due = due }
-    return gate and (redis.call('ZSCORE', LINES, line_of(gate, place, true)) or redis.call('ZSCORE', LINES, line_of(gate, place, false)))
+    return gate and (redis.call('ZSCORE', KEY.lines, key_lines.line_of(gate, place, true))
+      or redis.call('ZSCORE', KEY.lines, key_lines.line_of(gate, place, false)))
   end
 
   -- Whether a job that has not ended goes before all others of its ordering key. `job` is what job_load returns.
   function made.is_first(job)
     local place = { lane = job.queue .. ':' .. job.kind, part = LETTERS[job.part], member = job.member, due = job.due }
-    return goes_first(redis.call('HGET', HOLDS, job.rid) or '') or redis.call('ZSCORE', LINES, line_of(made.of(job.rid), place, true))
+    return goes_first(redis.call('HGET', KEY.holds, job.rid) or '') or redis.call('ZSCORE', KEY.lines, key_lines.line_of(made.of(job.rid), place, true))
   end
 
   gates_made = made
@@ -341,16 +353,16 @@ end
 -- Called by `flush` before its writes. Returns what is to be called after them, if any gate may change. Jobs without a
 -- key cost no more than a look at the names of the indexes, and whether any job has a place.
 local function watch_gates()
-  if not OPEN then
+  if not KEY.open then
     return nil
   end
-  local concerned = next(taking)
+  local concerned = next(pending.taking)
   for _, s in ipairs(stages) do
     concerned = concerned or (s.type == 'zset' and string.sub(s.key, -4, -2) == '.-:')
   end
-  local leases, records, pasts = staged[RUNNING], staged[JOBS], staged[PAST]
+  local leases, records, pasts = staged[KEY.running], staged[KEY.jobs], staged[KEY.past]
   if not concerned and ((leases and leases.del[1]) or (records and records.del[1]) or (pasts and pasts.set[1])) then
-    local held, members = redis.pcall('HLEN', HOLDS), redis.pcall('HLEN', MEMBERS)
+    local held, members = redis.pcall('HLEN', KEY.holds), redis.pcall('HLEN', KEY.members)
     concerned = (type(held) == 'number' and held > 0) or (type(members) == 'number' and members > 0)
   end
   for i = 2, concerned and 0 or #(records and records.set or {}), 2 do

@@ -1,20 +1,21 @@
--- The globals: keys that every shard has, in the same order for every script but enqueue. Scripts that change jobs get
--- those of gates and journals too (see gates.lua and journals.lua). The keys of lanes follow from KEYS[30] on.
-local SEQ, JOBS, PAST, RUNNING, RECALLS, IDS, MEMORY = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], KEYS[7]
-local LANES, PAUSED, TOTALS, SIZES, SESSIONS, HOLDERS = KEYS[8], KEYS[9], KEYS[10], KEYS[11], KEYS[12], KEYS[13]
-local LOGS, ORPHANS, DIRT, META = KEYS[14], KEYS[15], KEYS[16], KEYS[17]
-local BUCKETS, HOLDINGS, MADE = KEYS[18], KEYS[19], KEYS[20]
-local LINES, OPEN, GATES, HOLDS, PLACES, RESTS = KEYS[21], KEYS[22], KEYS[23], KEYS[24], KEYS[25], KEYS[26]
-local MEMBERS, JOURNALS, JOURNAL_AGES = KEYS[27], KEYS[28], KEYS[29]
+-- The globals: keys that every shard has, in the same order for most scripts. Scripts that change jobs get those of gates
+-- and journals too (see gates.lua and journals.lua). The keys of lanes follow them.
+local KEY = {
+  seq = KEYS[1], jobs = KEYS[2], past = KEYS[3], running = KEYS[4], recalls = KEYS[5], ids = KEYS[6], memory = KEYS[7],
+  lanes = KEYS[8], paused = KEYS[9], totals = KEYS[10], sizes = KEYS[11], sessions = KEYS[12], holders = KEYS[13],
+  logs = KEYS[14], orphans = KEYS[15], dirt = KEYS[16], meta = KEYS[17], buckets = KEYS[18], holdings = KEYS[19], made = KEYS[20],
+  lines = KEYS[21], open = KEYS[22], gates = KEYS[23], holds = KEYS[24], places = KEYS[25], rests = KEYS[26], members = KEYS[27],
+  journals = KEYS[28], journal_ages = KEYS[29],
+  -- The channel of wake-ups is always published to with pcall. A user without permission for it gets no error after the
+  -- writes, and runners look for jobs every second anyway.
+  wake = string.sub(KEYS[1], 1, -4) .. 'wake',
+}
 local GLOBALS = 29
--- For a user who may not use gates or journals, SEQ stands in their places.
-if OPEN == SEQ then
-  OPEN = nil
+
+-- For a user who may not use gates or journals, the key of the sequence stands in their places.
+if KEY.open == KEY.seq then
+  KEY.open = nil
 end
-if JOURNALS == SEQ then
-  JOURNALS = nil
+if KEY.journals == KEY.seq then
+  KEY.journals = nil
 end
--- The channel of wake-ups shares the prefix of the keys: `<namespace>:{<shard>}:`. It is always published to with
--- pcall: a user without permission for it gets no error after the writes, and runners look for jobs every second
--- anyway.
-local WAKE = string.sub(SEQ, 1, -4) .. 'wake'

@@ -7,28 +7,32 @@
 -- The first programs of this layout, and copies of their enqueue.lua, do not look at `forget`: for them an id is taken
 -- as long as its record exists. So `prune` puts a 0 before the record id of a completed or cancelled job whose id is
 -- free. They find no such record, and others still find the job by its id.
+--- @include clock
+--- @include stage
 --- @include past
 --- @include record
+--- @include holders
+
 local ID_COST = 200
 -- Remembered ids by the time at which they are forgotten. When there are too many, those that clients have generated go
 -- first (runner/crates/client/src/prepare.rs).
-local MEMORIES = { { key = MADE, bytes = 'made_bytes' }, { key = MEMORY, bytes = 'id_bytes' } }
+local MEMORIES = { { key = KEY.made, bytes = 'made_bytes' }, { key = KEY.memory, bytes = 'id_bytes' } }
 local ENDED = { c = 'completed', x = 'cancelled', d = 'dead' }
 
 local function memory_of(field)
   -- The generated id of a job that has moved between shards is in the index like a chosen one.
   local is_made = string.find(field, '^[^/]*/spool%-')
-    or string.find(field, '^[^/]*/%d+%-%w%w%w%w%w$') and redis.call('HEXISTS', META, 'shards') == 1
+    or string.find(field, '^[^/]*/%d+%-%w%w%w%w%w$') and redis.call('HEXISTS', KEY.meta, 'shards') == 1
   return MEMORIES[is_made and 1 or 2]
 end
 
 -- Stages a remembered id for a job whose record is removed.
 local function remember(field, state, due, forget)
   local memory = memory_of(field)
-  hset(IDS, field, '~' .. state .. ' ' .. due .. ' ' .. forget)
+  hset(KEY.ids, field, '~' .. state .. ' ' .. due .. ' ' .. forget)
   -- An older job of this id may still be listed there.
   if not redis.call('ZSCORE', memory.key, field) then
-    hincr(META, memory.bytes, 2 * #field + ID_COST)
+    hincr(KEY.meta, memory.bytes, 2 * #field + ID_COST)
   end
   zadd(memory.key, forget, field)
 end
@@ -36,10 +40,10 @@ end
 -- Stages the removal of a remembered id. A newer job may have the id by now.
 local function forget_id(memory, field)
   zrem(memory.key, field)
-  hincr(META, memory.bytes, -(2 * #field + ID_COST))
-  local value = redis.call('HGET', IDS, field)
+  hincr(KEY.meta, memory.bytes, -(2 * #field + ID_COST))
+  local value = redis.call('HGET', KEY.ids, field)
   if value and string.sub(value, 1, 1) == '~' then
-    hdel(IDS, field)
+    hdel(KEY.ids, field)
   end
 end
 
@@ -49,28 +53,28 @@ local function drop_id(queue, id, rid, state, due, forget)
     return 0
   end
   local field = queue .. '/' .. id
-  if entry_record(redis.call('HGET', IDS, field)) ~= rid then
+  if entry_record(redis.call('HGET', KEY.ids, field)) ~= rid then
     return 0
   end
   if state and tonumber(forget) > NOW_MS then
     remember(field, state, due, forget)
     return 1
   end
-  hdel(IDS, field)
+  hdel(KEY.ids, field)
   return 0
 end
 
 -- Stages a new entry for the id of a job that ended and waits again, if the id was free and no newer job has it.
 local function take_id_back(job)
   local field = job.queue .. '/' .. job.id
-  if job.id ~= '' and redis.call('HGET', IDS, field) == '0' .. job.rid then
-    hset(IDS, field, job.rid)
+  if job.id ~= '' and redis.call('HGET', KEY.ids, field) == '0' .. job.rid then
+    hset(KEY.ids, field, job.rid)
   end
 end
 
 -- By how many bytes the remembered ids exceed the limit.
 local function memory_over(bytes_max)
-  local bytes = redis.call('HMGET', META, MEMORIES[1].bytes, MEMORIES[2].bytes)
+  local bytes = redis.call('HMGET', KEY.meta, MEMORIES[1].bytes, MEMORIES[2].bytes)
   return (tonumber(bytes[1]) or 0) + (tonumber(bytes[2]) or 0) - bytes_max
 end
 
@@ -93,13 +97,10 @@ end
 
 -- The past of a finished job; nil for another one.
 local function ended(rid)
-  local text = redis.call('HGET', PAST, rid)
+  local text = redis.call('HGET', KEY.past, rid)
   local past = text and past_parse(text)
   return past and ENDED[past.state] and past or nil
 end
-
---- @include facts
---- @include holders
 
 -- The job that has an id, by the id's entry in the index; nil when it is free. `state` is that of a finished job, nil
 -- for one that waits or runs. `rid` is nil once the record is gone.
@@ -107,7 +108,7 @@ local function owner_of(value)
   local state, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
   if state then
     return tonumber(forget) > NOW_MS and { state = ENDED[state], due = due, forget = forget } or nil
-  elseif redis.call('HEXISTS', JOBS, value) == 0 then
+  elseif redis.call('HEXISTS', KEY.jobs, value) == 0 then
     return nil
   end
   local past, job = ended(value), stored(value)

@@ -1,12 +1,20 @@
--- Loads a job for an operator's verb: its record, past and lease, and its place.
+-- Jobs for an operator's verbs.
+--- @include clock
+--- @include stage
+--- @include lease
+--- @include member
+--- @include record
+--- @include past
+
+-- Loads a job: its record, past and lease, and its place.
 local function job_load(rid)
-  local text = redis.call('HGET', JOBS, rid)
+  local text = redis.call('HGET', KEY.jobs, rid)
   local job = text and record_parse(rid, text)
   if not job then
     return nil
   end
   job.record_bytes = #text
-  local past, lease = redis.call('HGET', PAST, rid), redis.call('HGET', RUNNING, rid)
+  local past, lease = redis.call('HGET', KEY.past, rid), redis.call('HGET', KEY.running, rid)
   job.past = past and past_parse(past)
   job.lease = lease and lease_parse(rid, lease)
   -- A lease or a past may exist and be damaged.
@@ -43,9 +51,9 @@ end
 local recalled = {}
 local function job_recall(job, action)
   local wish = job.lease.session .. ' ' .. job.lease.token .. ' '
-  local counts = redis.call('HGET', RECALLS, job.rid) ~= wish .. 'c'
+  local counts = redis.call('HGET', KEY.recalls, job.rid) ~= wish .. 'c'
   if counts then
-    hset(RECALLS, job.rid, wish .. action)
+    hset(KEY.recalls, job.rid, wish .. action)
   end
   recalled[job.lease.session] = true
   return counts
@@ -54,25 +62,23 @@ end
 -- Call this after `flush`.
 local function publish_recalls()
   for session in pairs(recalled) do
-    redis.pcall('PUBLISH', WAKE, 'recall ' .. session)
+    redis.pcall('PUBLISH', KEY.wake, 'recall ' .. session)
   end
 end
 
--- Returns `decide(job, lane)` for each `lane, record id` from ARGV[at] on. It stops once it has read more than
---       `bytes_max` of records, so it may answer for fewer jobs.
-local function each_job(at, bytes_max, lanes, decide)
+-- Returns `decide(job, lane)` for each `lane, record id` in the rest of the arguments. It stops once it has read more than
+-- `bytes_max` of records, so it may answer for fewer jobs.
+local function each_job(arguments, bytes_max, lanes, decide)
   local answers, bytes, seen = {}, 0, {}
-  for i = at, #ARGV, 2 do
-    local job = job_load(ARGV[i + 1])
+  while arguments.remain() and bytes <= bytes_max do
+    local lane = lanes[arguments.number()]
+    local job = job_load(arguments.text())
     if not job or seen[job.rid] then
       answers[#answers + 1] = job and seen[job.rid] or 'notfound'
     else
-      answers[#answers + 1] = decide(job, lanes[tonumber(ARGV[i])])
+      answers[#answers + 1] = decide(job, lane)
       seen[job.rid] = answers[#answers]
       bytes = bytes + job.record_bytes
-    end
-    if bytes > bytes_max then
-      break
     end
   end
   return answers

@@ -1,4 +1,4 @@
--- The lanes of a script: `count queue kind queue kind ...` from ARGV[at] on, and seven keys after the globals for each:
+-- The lanes of a script: the arguments `count queue kind queue kind ...`, and seven keys after the globals for each:
 -- due high, normal, low, suspects; done completed, cancelled, dead.
 --
 -- `done` is the name of the finished indexes and their counters: the queue alone if the kind has the same name,
@@ -8,11 +8,11 @@ local function done_name(queue, kind)
   return kind == queue and queue or queue .. ':' .. kind
 end
 
-local function lanes_read(at)
+-- Returns the lanes in their order, and by name.
+local function lanes_read(arguments)
   local lanes, by_name = {}, {}
-  local count = tonumber(ARGV[at])
-  for i = 1, count do
-    local queue, kind = ARGV[at + 2 * i - 1], ARGV[at + 2 * i]
+  for i = 1, arguments.number() do
+    local queue, kind = arguments.texts(2)
     local lane = { queue = queue, kind = kind, name = queue .. ':' .. kind, words = queue .. ' ' .. kind, running = 0, done = done_name(queue, kind) }
     for part = 1, 7 do
       lane[part] = KEYS[GLOBALS + 7 * (i - 1) + part]
@@ -30,5 +30,5 @@ local function lanes_read(at)
       lane.namesake = by_name[lane.queue .. ':' .. lane.queue]
     end
   end
-  return lanes, by_name, at + 2 * count + 1
+  return lanes, by_name
 end

@@ -4,6 +4,8 @@
 -- id comes last because it may have any characters. It is empty when it was generated. The five numbers from attempt to
 -- order are in the same order in the header of a past, so that a settle can copy them.
 -- claimed_ms has a leading zero if the job is claimed only to get its key.
+--- @include clock
+
 local LEASE = '^(%S+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%S+) (%S+) (%a) (%d+) (.*)$'
 
 local function lease_parse(rid, text)
@@ -19,7 +21,7 @@ local function lease_parse(rid, text)
   }
 end
 
--- Whether the job of a lease has not started: it is prefetched, or only gets its key. enqueue.lua has the same for its text.
+-- Whether the job of a lease has not started: it is prefetched, or only gets its key. marks.lua has the same for its text.
 local function is_held(lease)
   return tonumber(lease.due) > NOW_MS or string.sub(lease.claimed, 1, 1) == '0'
 end
@@ -27,8 +29,8 @@ end
 -- Call this after `flush`. Sessions without leases leave the list of holders.
 local function drop_empty_holders(sessions)
   for session in pairs(sessions) do
-    if tonumber(redis.call('HGET', HOLDERS, session) or '0') <= 0 then
-      redis.call('HDEL', HOLDERS, session)
+    if tonumber(redis.call('HGET', KEY.holders, session) or '0') <= 0 then
+      redis.call('HDEL', KEY.holders, session)
     end
   end
 end

@@ -1,5 +1,6 @@
 -- The leases that claims write (see lease.lua). Every job goes through this, so it makes few texts, and no pattern has to
 -- look far.
+--- @include clock
 --- @include member
 -- Attempts, queue, kind and id of a record. Its priority is among its options.
 local RECORD = '^(%d*)\31([^\31]*)\31([^\31]*)\31(\30?)([^\31]*)\31%w+\31%w*\31p?([hl]?)[^\31]*\31()'

@@ -5,10 +5,13 @@
 --
 -- A requeue resets the attempts. So the number of a log is its attempt plus LIFE for each requeue since the first log.
 -- An attempt of 0 marks a requeue after which no attempt has logged anything yet; its text is empty.
+--- @include clock
+--- @include stage
+
 local LIFE = 1000000
 
 local function logs_read(rid)
-  local numbers, progress = string.match(redis.call('HGET', LOGS, rid) or '', '^([^\n]*)\n?(.*)$')
+  local numbers, progress = string.match(redis.call('HGET', KEY.logs, rid) or '', '^([^\n]*)\n?(.*)$')
   local list = { rid = rid, numbers = {}, latest = 0, progress = progress }
   for number in string.gmatch(numbers, '%d+') do
     table.insert(list.numbers, number)
@@ -19,7 +22,7 @@ end
 
 -- Stages the list.
 local function logs_list(list)
-  hset(LOGS, list.rid, table.concat(list.numbers, ' ') .. (list.progress ~= '' and '\n' .. list.progress or ''))
+  hset(KEY.logs, list.rid, table.concat(list.numbers, ' ') .. (list.progress ~= '' and '\n' .. list.progress or ''))
 end
 
 -- Stages the mark of a requeue or a step, and the list.
@@ -27,7 +30,7 @@ local function logs_mark(logs)
   if logs.latest % LIFE > 0 then
     local opening = digits(logs.latest - logs.latest % LIFE + LIFE)
     table.insert(logs.numbers, opening)
-    hset(LOGS, logs.rid .. ':' .. opening, '')
+    hset(KEY.logs, logs.rid .. ':' .. opening, '')
   end
   if #logs.numbers > 0 then
     logs_list(logs)

@@ -14,7 +14,7 @@ end
 -- A name that always leads to this job. The id is cut if both together would be too long. As in a lease, the number begins
 -- with that of the shard, which is the start of the keys' hash tag.
 local function lasting_name(job, shard)
-  local id, tail = id_of(job), '~' .. number_of((shard or string.match(IDS, '{(%d+)')) .. job.rid)
+  local id, tail = id_of(job), '~' .. number_of((shard or string.match(KEY.ids, '{(%d+)')) .. job.rid)
   local cut = math.min(#id, ID_BYTES_MAX - #tail)
   while string.find(string.sub(id, cut + 1, cut + 1), '[\128-\191]') do
     cut = cut - 1
@@ -27,6 +27,16 @@ local function is_called(job, name)
   return name == lasting_name(job) or name == lasting_name(job, '0') or (job.suffix and name == id_of(job)) or false
 end
 
+-- The record id of the job with a name in a queue; nil for none. `named_rid` is the record id in the name, or ''.
+local function rid_named(queue, name, named_rid)
+  local value = redis.call('HGET', KEY.ids, queue .. '/' .. name)
+  if value or named_rid == '' then
+    return entry_record(value) or nil
+  end
+  local job = record_parse(named_rid, redis.call('HGET', KEY.jobs, named_rid) or '')
+  return job and job.queue == queue and is_called(job, name) and named_rid or nil
+end
+
 -- The lasting name of a job whose id a newer job has, or had; '' for one that has its id.
 local lookalikes = nil
 local function other_name(job)
@@ -34,9 +44,9 @@ local function other_name(job)
   if job.suffix then
     -- No index entry leads to a generated id, unless a newer job has it by choice.
     if lookalikes == nil then
-      lookalikes = redis.call('HEXISTS', META, 'lookalikes') == 1
+      lookalikes = redis.call('HEXISTS', KEY.meta, 'lookalikes') == 1
     end
-    return lookalikes and redis.call('HEXISTS', IDS, field) == 1 and lasting_name(job) or ''
+    return lookalikes and redis.call('HEXISTS', KEY.ids, field) == 1 and lasting_name(job) or ''
   end
-  return entry_record(redis.call('HGET', IDS, field)) ~= job.rid and lasting_name(job) or ''
+  return entry_record(redis.call('HGET', KEY.ids, field)) ~= job.rid and lasting_name(job) or ''
 end

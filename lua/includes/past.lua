@@ -5,11 +5,11 @@
 -- attempt max_attempts crashes due_ms order bytes expire_ms forget_ms session token events\n`. The state is w waiting,
 -- c completed, x cancelled, d dead. bytes, expire and forget count for a finished job. session and token are those of
 -- the last settled lease. One \30 stands before the session for each conflict in a row (commit.lua), 11 at most.
--- The count of events also has the job's marks: see marks_of in enqueue.lua. max_attempts has a leading zero if the job
+-- The count of events also has the job's marks: see marks.lua. max_attempts has a leading zero if the job
 -- has run, but no run was a start.
---- @include facts
+--- @include clock
+--- @include marks
 local PAST_HEADER = '^(%a) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%d+) (%d+)\n(%d+):()'
-local EVENTS_FIRST, EVENTS_LAST = 10, 40
 
 local function past_parse(text)
   local state, attempt, max, crashes, due, order, bytes, expire, forget, session, token, events, length, at =
@@ -59,6 +59,12 @@ local function past_fresh(max, crashes, due, order)
     state = 'w', attempt = 0, max = max, crashes = crashes, due = due, order = order, bytes = 0, expire = '0', forget = '0',
     session = '-', token = '0', events = 0, result = '', tail = '',
   }
+end
+
+-- The event of a settlement, by what the runner has sent: its letter, and what follows its attempt (and, for E, its time).
+local function settled_event(attempt, event)
+  local letter = string.sub(event, 1, 1)
+  return letter .. attempt .. '\31' .. (letter == 'E' and NOW_US .. '\31' or '') .. string.sub(event, 2)
 end
 
 -- Adds an event that is no run: `E attempt time word runner reason message`, separated by \31.

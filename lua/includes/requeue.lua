@@ -1,14 +1,25 @@
 -- Requeues jobs. Attempts and crashes are reset, progress is removed, and the job gets a new place in the order. Its id,
 -- history and logs stay; later logs follow them.
+--- @include clock
+--- @include flush
+--- @include metadata
+--- @include member
+--- @include past
+--- @include holders
+--- @include ids
+--- @include done
+--- @include waiting
+--- @include logs
+
 local sequence, rejoining = nil, {}
--- The time of each requeued job's last completion goes into its metadata: see runner/crates/core/src/job/hidden.rs.
+-- The time of each requeued job's last completion goes into its metadata: see runner/crates/core/src/job/facts.rs.
 local META_COMPLETED, META_UNSURE, completions = 'hourhand.completed_us', 'hourhand.unsure_us', {}
 
 -- Writes a changed record. It can't be staged, because `flush` takes a staged record for a new job, which joins its batch.
 local function record_rewrite(rid, record)
-  redis.call('HSET', JOBS, rid, record)
-  if #record > (tonumber(redis.call('HGET', META, 'record_max') or '0') or 0) then
-    redis.call('HSET', META, 'record_max', digits(#record))
+  redis.call('HSET', KEY.jobs, rid, record)
+  if #record > (tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0') or 0) then
+    redis.call('HSET', KEY.meta, 'record_max', digits(#record))
   end
 end
 
@@ -47,9 +58,9 @@ local function requeue(job, lane, message)
     local member = done_member(past, job.rid, job.id)
     local listed = done_lane(lane, job.letter, member)
     zrem(listed[DONE[job.letter]], member)
-    hincr(SIZES, listed.done .. ':' .. job.letter, -past.bytes)
+    hincr(KEY.sizes, listed.done .. ':' .. job.letter, -past.bytes)
   end
-  rejoining[#rejoining + 1] = OPEN and DONE[job.letter] and meta_value(meta_in(job.options), 'hourhand.batch') and job or nil
+  rejoining[#rejoining + 1] = KEY.open and DONE[job.letter] and meta_value(meta_in(job.options), 'hourhand.batch') and job or nil
   completions[job.rid] = completion_of(job)
   sequence = (sequence or sequence_read()) + 1
   past.state, past.attempt, past.crashes, past.result = 'w', 0, 0, ''
@@ -60,7 +71,7 @@ local function requeue(job, lane, message)
   local logs = logs_read(job.rid)
   logs.progress = ''
   logs_mark(logs)
-  hset(PAST, job.rid, past_text(past))
+  hset(KEY.past, job.rid, past_text(past))
   wait_in(lane[part_of(job.priority, 0)], lane.name, past.due, member_long(past.order, job.rid, 0, 0))
 end
 
@@ -68,17 +79,17 @@ end
 local function flush_requeued(edited)
   flush()
   for _, job in ipairs(rejoining) do
-    gates().rejoin(job)
+    gates().batches.rejoin(job)
   end
   if edited then
     record_rewrite(edited.rid, edited.record)
   end
   -- Each record is read again, because `flush` may have written the numbers of a batch into it.
   for rid, pair in pairs(completions) do
-    record_rewrite(rid, record_with(redis.call('HGET', JOBS, rid), pair[1], pair[2]))
+    record_rewrite(rid, record_with(redis.call('HGET', KEY.jobs, rid), pair[1], pair[2]))
   end
   if sequence then
-    redis.call('SET', SEQ, digits(sequence))
+    redis.call('SET', KEY.seq, digits(sequence))
   end
   publish_heads()
 end

@@ -15,8 +15,9 @@
 -- SCHEDULES has `version wake_ms record` of each, where the version is a number of the sequence, and wake_ms a - for never.
 -- DUE is an index of the times. `meta` has the earliest of them, so that a heartbeat needs no other key.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -28,19 +29,19 @@
 --- @include base36
 
 local SCHEDULES, DUE = KEYS[#KEYS - 1], KEYS[#KEYS]
-local lanes, by_name, at = lanes_read(1)
-local most, added = tonumber(ARGV[at]), 0
-at = at + 1
-local sequence, record_max = sequence_read(), tonumber(redis.call('HGET', META, 'record_max') or '0')
+local lanes, by_name = lanes_read(arguments)
+local most = arguments.number()
+local added = 0
+local sequence, record_max = sequence_read(), tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
 local before = record_max
 expect('hash', SCHEDULES)
 expect('zset', DUE)
 -- Foreign data under this must show before the first write.
-redis.call('SCARD', LANES)
+redis.call('SCARD', KEY.lanes)
 
 -- A job of this lane, or of its lane for keys, that has not started. It may be prefetched.
 local function not_started(lane, id)
-  local rid = entry_record(redis.call('HGET', IDS, lane.queue .. '/' .. id))
+  local rid = entry_record(redis.call('HGET', KEY.ids, lane.queue .. '/' .. id))
   local job = rid and job_load(rid)
   if not job or job.queue ~= lane.queue or (job.kind ~= lane.kind and job.kind ~= lane.kind .. KEYED) then
     return nil
@@ -49,59 +50,69 @@ local function not_started(lane, id)
 end
 
 -- Stages a new job, unless one that has not ended has its id. `gone` has the records that this change deletes.
-local function add(lane, i, gone)
-  local id, due = ARGV[i + 2], math.max(tonumber(ARGV[i + 3]), 1)
+local function add(new, gone)
+  local lane, id, due = new.lane, new.id, new.due
   local field = lane.queue .. '/' .. id
-  local owner = entry_record(redis.call('HGET', IDS, field))
-  if owner and not gone[owner] and redis.call('HEXISTS', JOBS, owner) == 1 and not ended(owner) then
+  local owner = entry_record(redis.call('HGET', KEY.ids, field))
+  if owner and not gone[owner] and redis.call('HEXISTS', KEY.jobs, owner) == 1 and not ended(owner) then
     return
   end
   sequence = sequence + 1
   local rid = string.format('%014.0f', sequence)
-  local record = ARGV[i + 4] .. id .. '\31' .. base36(NOW_MS) .. '\31' .. base36(due - NOW_MS) .. ARGV[i + 5]
-  hset(JOBS, rid, record)
-  hset(IDS, field, rid)
-  hincr(TOTALS, lane.queue .. ':enqueued', 1)
-  wait_in(lane[tonumber(ARGV[i + 1])], lane.name, digits(due), new_member(rid, due, NOW_MS))
+  local record = new.before_id .. id .. '\31' .. base36(NOW_MS) .. '\31' .. base36(due - NOW_MS) .. new.after_times
+  hset(KEY.jobs, rid, record)
+  hset(KEY.ids, field, rid)
+  hincr(KEY.totals, lane.queue .. ':enqueued', 1)
+  wait_in(lane[new.part], lane.name, digits(due), new_member(rid, due, NOW_MS))
   record_max = math.max(record_max, #record)
 end
 
+local function read_deletion()
+  local lane = lanes[arguments.number()]
+  return { lane = lane, id = arguments.text() }
+end
+
+local function read_new_job()
+  local lane = lanes[arguments.number()]
+  local part, id, due, before_id, after_times = arguments.texts(5)
+  return { lane = lane, part = tonumber(part), id = id, due = math.max(tonumber(due), 1), before_id = before_id, after_times = after_times }
+end
+
 local answers = {}
-while at <= #ARGV do
-  local name, version, wake, record = ARGV[at], ARGV[at + 1], ARGV[at + 2], ARGV[at + 3]
+while arguments.remain() do
+  local name, version, wake, record = arguments.texts(4)
+  local is_late = NOW_MS >= (arguments.number() or math.huge)
+  local deletions = arguments.list(read_deletion)
+  local new_jobs = arguments.list(read_new_job)
+
   local known = string.match(redis.call('HGET', SCHEDULES, name) or '', '^(%d+) ') or '0'
-  local is_late = NOW_MS >= (tonumber(ARGV[at + 4]) or math.huge)
-  local answer, gone, doomed = known == version and not is_late and 'done' or 'stale', {}, {}
-  local count = tonumber(ARGV[at + 5])
-  at = at + 6
-  for i = at, at + 2 * count - 1, 2 do
-    local lane = lanes[tonumber(ARGV[i])]
-    local job = answer ~= 'stale' and not_started(lane, ARGV[i + 1])
+  local answer = known == version and not is_late and 'done' or 'stale'
+  local gone, doomed = {}, {}
+  for _, deletion in ipairs(deletions) do
+    local job = answer ~= 'stale' and not_started(deletion.lane, deletion.id)
     if job and job.lease then
       job_recall(job, 'r')
       answer = 'held'
     elseif job then
-      lane = by_name[job.queue .. ':' .. job.kind]
+      local lane = by_name[job.queue .. ':' .. job.kind]
       if not lane then
         return { 'keyed' }
       end
       doomed[#doomed + 1], gone[job.rid] = { job, lane }, true
     end
   end
-  at = at + 2 * count
-  count = tonumber(ARGV[at])
-  at = at + 1
+
   if answer == 'done' then
     for _, entry in ipairs(doomed) do
       local job, lane = entry[1], entry[2]
       zrem(lane[job.part], job.member)
-      hdel(JOBS, job.rid)
-      hdel(PAST, job.rid)
+      hdel(KEY.jobs, job.rid)
+      hdel(KEY.past, job.rid)
       drop_logs(job.rid)
       drop_id(job.queue, job.id, job.rid)
     end
-    for i = at, at + 6 * count - 1, 6 do
-      add(lanes[tonumber(ARGV[i])], i, gone)
+    for _, new in ipairs(new_jobs) do
+      add(new, gone)
     end
     zrem(DUE, name)
     if record == '' then
@@ -116,19 +127,18 @@ while at <= #ARGV do
       end
     end
   end
-  at = at + 6 * count
   answers[#answers + 1] = answer
 end
 if added > 0 and redis.call('HLEN', SCHEDULES) + added > most then
   return { 'full' }
 end
 if record_max > before then
-  hset(META, 'record_max', digits(record_max))
+  hset(KEY.meta, 'record_max', digits(record_max))
 end
 flush()
-redis.call('SET', SEQ, digits(sequence))
+redis.call('SET', KEY.seq, digits(sequence))
 local first = redis.call('ZRANGE', DUE, '0', '0', 'WITHSCORES')[2]
-redis.call('HSET', META, 'schedules_ms', first and digits(tonumber(first)) or '')
+redis.call('HSET', KEY.meta, 'schedules_ms', first and digits(tonumber(first)) or '')
 publish_heads()
 publish_recalls()
 return answers

@@ -1,4 +1,7 @@
 -- Puts jobs into the due indexes of their lanes, and signals lanes that have become claimable earlier.
+--- @include clock
+--- @include stage
+--- @include member
 --- @include past
 local heads = {}
 
@@ -7,7 +10,7 @@ local function new_member(rid, due, accepted)
   if tonumber(due) >= accepted then
     return rid
   end
-  hset(PAST, rid, past_text(past_fresh(0, 0, digits(tonumber(due)), rid)))
+  hset(KEY.past, rid, past_text(past_fresh(0, 0, digits(tonumber(due)), rid)))
   return member_long(rid, rid, 0, 0)
 end
 
@@ -29,10 +32,10 @@ local function publish_heads()
   for _, head in pairs(heads) do
     if not head.before then
       -- The lane may have been idle: see prune.lua.
-      redis.call('SADD', LANES, head.lane)
+      redis.call('SADD', KEY.lanes, head.lane)
     end
     if not head.before or head.due < head.before then
-      redis.pcall('PUBLISH', WAKE, 'due ' .. head.lane .. ' ' .. string.format('%.0f', head.due))
+      redis.pcall('PUBLISH', KEY.wake, 'due ' .. head.lane .. ' ' .. string.format('%.0f', head.due))
     end
   end
   heads = {}

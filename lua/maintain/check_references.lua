@@ -5,19 +5,23 @@
 -- ARGV  1 to repair else 0, what (`past`, `logs`, `recalls` or `ids`), then fields of that hash
 -- Returns for each finding: check, place, message, what was done or ''
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include record
 --- @include finish
 --- @include finding
 
+KEY.quarantine = KEYS[#KEYS]
+local mends = arguments.text() == '1'
+
 local function has_record(rid)
-  return redis.call('HEXISTS', JOBS, rid) == 1
+  return redis.call('HEXISTS', KEY.jobs, rid) == 1
 end
 
 local function sift_past(rid, text)
   if not has_record(rid) then
-    set_aside(PAST, 'past', rid, text)
+    set_aside(KEY.past, 'past', rid, text)
     found('orphan-past', 'past of ' .. rid, 'its job has no record', 'quarantined')
   end
 end
@@ -29,18 +33,18 @@ local function sift_log(field, text)
   if not rid or not has_record(rid) then
     message = 'its job has no record'
   elseif attempt ~= '' then
-    local attempts = string.match(redis.call('HGET', LOGS, rid) or '', '^[^\n]*')
+    local attempts = string.match(redis.call('HGET', KEY.logs, rid) or '', '^[^\n]*')
     message = not string.find(' ' .. attempts .. ' ', ' ' .. attempt .. ' ', 1, true) and 'its job does not list it' or nil
   end
   if message then
-    set_aside(LOGS, 'logs', field, text)
+    set_aside(KEY.logs, 'logs', field, text)
     found('orphan-log', 'log ' .. field, message, 'quarantined')
   end
 end
 
 local function sift_recall(rid, text)
-  if redis.call('HEXISTS', RUNNING, rid) == 0 then
-    set_aside(RECALLS, 'recalls', rid, text)
+  if redis.call('HEXISTS', KEY.running, rid) == 0 then
+    set_aside(KEY.recalls, 'recalls', rid, text)
     found('orphan-recall', 'recall of ' .. rid, 'no runner has its job', 'quarantined')
   end
 end
@@ -49,39 +53,40 @@ local function sift_id(field, value)
   local place, id = 'id ' .. field, string.match(field, '^[^/]*/(.*)$')
   local state, due, forget = string.match(value, '^~(%a) (%d+) (%d+)$')
   local rid = not forget and entry_record(value)
-  local text = rid and redis.call('HGET', JOBS, rid)
+  local text = rid and redis.call('HGET', KEY.jobs, rid)
   local job = text and record_parse(rid, text)
   if forget then
-    if not redis.call('ZSCORE', MEMORY, field) and not redis.call('ZSCORE', MADE, field) then
+    if not redis.call('ZSCORE', KEY.memory, field) and not redis.call('ZSCORE', KEY.made, field) then
       remember(field, state, due, forget)
       found('unlisted-id', place, 'it would be remembered for ever', 'it will be forgotten')
     end
   elseif rid and rid ~= value and not job then
     -- A program that does not know entries of free ids has removed the record.
-    hdel(IDS, field)
+    hdel(KEY.ids, field)
     return
   elseif not (job and job.id ~= '' and job.queue .. '/' .. job.id == field) then
-    set_aside(IDS, 'ids', field, value)
+    set_aside(KEY.ids, 'ids', field, value)
     found('wrong-id', place, job and 'it leads to another job' or 'it leads to no job', 'quarantined')
     return
   end
   local sequence = string.match(id or '', '^([1-9]%d*)%-%w%w%w%w%w$')
-  if sequence and #sequence <= 14 and redis.call('HGET', META, 'lookalikes') ~= '1' then
-    hset(META, 'lookalikes', '1')
+  if sequence and #sequence <= 14 and redis.call('HGET', KEY.meta, 'lookalikes') ~= '1' then
+    hset(KEY.meta, 'lookalikes', '1')
     found('unlisted-id', place, 'a new job might get the same id', 'new ids will differ from it')
   end
 end
 
-local SIFT = { past = { PAST, sift_past }, logs = { LOGS, sift_log }, recalls = { RECALLS, sift_recall }, ids = { IDS, sift_id } }
-local key, sift = SIFT[ARGV[2]][1], SIFT[ARGV[2]][2]
-for i = 3, #ARGV do
-  local value = redis.call('HGET', key, ARGV[i])
+local SIFT = { past = { KEY.past, sift_past }, logs = { KEY.logs, sift_log }, recalls = { KEY.recalls, sift_recall }, ids = { KEY.ids, sift_id } }
+local key, sift = unpack(SIFT[arguments.text()])
+while arguments.remain() do
+  local field = arguments.text()
+  local value = redis.call('HGET', key, field)
   if value then
-    sift(ARGV[i], value)
+    sift(field, value)
   end
 end
-if MENDS then
-  expect('hash', QUARANTINE)
+if mends then
+  expect('hash', KEY.quarantine)
   flush()
 end
-return findings
+return findings_reply(mends)

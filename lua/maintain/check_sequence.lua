@@ -7,25 +7,28 @@
 --
 -- Record ids come from the sequence. If it were behind, a new job would replace an old one.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include finding
 
-local order, bytes = tonumber(ARGV[2]), tonumber(ARGV[3])
-local sequence = redis.call('GET', SEQ)
+local mends = arguments.text() == '1'
+local order = arguments.number()
+local bytes = arguments.number()
+local sequence = redis.call('GET', KEY.seq)
 local raised = (tonumber(sequence or '0') or 0) < order
 if raised then
   found('sequence', 'seq', (sequence or 'nothing') .. ' is behind the last order in use, ' .. digits(order), 'raised to it')
 end
-local record_max = redis.call('HGET', META, 'record_max') or '0'
+local record_max = redis.call('HGET', KEY.meta, 'record_max') or '0'
 if not (tonumber(record_max) and tonumber(record_max) >= bytes) then
-  hset(META, 'record_max', digits(bytes))
+  hset(KEY.meta, 'record_max', digits(bytes))
   found('counter', 'meta record_max', record_max .. ' is less than a record of ' .. digits(bytes) .. ' bytes', 'raised to it')
 end
-if MENDS and #findings > 0 then
+if mends and #findings > 0 then
   flush()
   if raised then
-    redis.call('SET', SEQ, digits(order))
+    redis.call('SET', KEY.seq, digits(order))
   end
 end
-return findings
+return findings_reply(mends)

@@ -6,12 +6,12 @@
 -- Returns the last number that was taken, or 0
 --- @include globals
 --- @include clock
---- @include stage
+--- @include flush
 
 if ARGV[2] then
-  redis.call(ARGV[3] and 'HSET' or 'HDEL', META, unpack(ARGV, 2))
+  redis.call(ARGV[3] and 'HSET' or 'HDEL', KEY.meta, unpack(ARGV, 2))
   return 0
 end
 local last = digits(sequence_read() + tonumber(ARGV[1]))
-redis.call('SET', SEQ, last)
+redis.call('SET', KEY.seq, last)
 return last

@@ -5,8 +5,8 @@
 -- Returns { records, leases and entries of these indexes, lanes }
 --- @include globals
 
-local places = redis.call('HLEN', RUNNING)
+local places = redis.call('HLEN', KEY.running)
 for i = GLOBALS + 1, #KEYS do
   places = places + redis.call('ZCARD', KEYS[i])
 end
-return { redis.call('HLEN', JOBS), places, redis.call('SCARD', LANES) }
+return { redis.call('HLEN', KEY.jobs), places, redis.call('SCARD', KEY.lanes) }

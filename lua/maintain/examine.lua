@@ -12,8 +12,9 @@
 -- A job's place follows from its record, its past and its lease. An entry elsewhere is removed, and a job without a
 -- place gets it. Both happen here, in one step, so no claim sees a job twice.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -24,9 +25,11 @@
 --- @include job
 --- @include finding
 
-local PER_ITEM, DUE_PARTS = 4, 4
-local lanes, _, first = lanes_read(2)
-local PREFIX = #SEQ - 3
+KEY.quarantine = KEYS[#KEYS]
+local mends = arguments.text() == '1'
+local lanes = lanes_read(arguments)
+local DUE_PARTS = 4
+local PREFIX = #KEY.seq - 3
 local listed, unlisted, held_by, astray = {}, {}, {}, {}
 
 local function key_name(key)
@@ -64,7 +67,7 @@ local function past_is_sound(job)
   return job.readable and (job.letter == 'w' or DONE[job.letter] ~= nil)
 end
 
-local ASIDE = { [ORPHANS] = 'moved to the orphans', [DIRT] = 'moved to the dirt' }
+local ASIDE = { [KEY.orphans] = 'moved to the orphans', [KEY.dirt] = 'moved to the dirt' }
 
 -- Stages the removal of an entry from its index.
 local function entry_out(lane, part, member, score, where)
@@ -76,7 +79,7 @@ end
 
 -- Stages a job with its past for the quarantine. It must not run, because it may have ended.
 local function job_aside(job, check, message)
-  for what, key in pairs({ jobs = JOBS, past = PAST }) do
+  for what, key in pairs({ jobs = KEY.jobs, past = KEY.past }) do
     local text = redis.call('HGET', key, job.rid)
     if text then
       set_aside(key, what, job.rid, text)
@@ -95,20 +98,20 @@ local function examine_entry(lane, part, member)
   local entry = not waits and done_parse(member) or nil
   local rid = waits and member_parse(member) or entry and #entry.rid == 14 and entry.rid
   if not rid then
-    return found('wrong-entry', place, "it belongs to no job", entry_out(lane, part, member, score, DIRT))
+    return found('wrong-entry', place, "it belongs to no job", entry_out(lane, part, member, score, KEY.dirt))
   end
   local job = job_load(rid)
   if not job then
-    local why = redis.call('HEXISTS', JOBS, rid) == 1 and 'the record of its job cannot be read' or 'its job has no record'
+    local why = redis.call('HEXISTS', KEY.jobs, rid) == 1 and 'the record of its job cannot be read' or 'its job has no record'
     if entry then
-      hincr(SIZES, lane.done .. ':' .. string.sub(key, -1), -entry.bytes)
+      hincr(KEY.sizes, lane.done .. ':' .. string.sub(key, -1), -entry.bytes)
     end
-    return found('orphan-entry', place, why, entry_out(lane, part, member, score, ORPHANS))
+    return found('orphan-entry', place, why, entry_out(lane, part, member, score, KEY.orphans))
   end
   if job.leased then
-    return found('wrong-entry', place, label(job) .. ' has a lease', entry_out(lane, part, member, score, ORPHANS))
+    return found('wrong-entry', place, label(job) .. ' has a lease', entry_out(lane, part, member, score, KEY.orphans))
   elseif not past_is_sound(job) then
-    entry_out(lane, part, member, score, ORPHANS)
+    entry_out(lane, part, member, score, KEY.orphans)
     return job_aside(job, 'bad-past', 'its history cannot be read')
   end
   -- The first programs of this layout keep finished jobs of all kinds in the indexes of the queue's name.
@@ -118,7 +121,7 @@ local function examine_entry(lane, part, member)
     right, right_member, due = place_of(job, lane)
   end
   if right ~= key or right_member ~= member then
-    local mended = entry_out(lane, part, member, score, ORPHANS)
+    local mended = entry_out(lane, part, member, score, KEY.orphans)
     if here then
       put_back(job, lane, not waits and job.letter ~= 'w' and score or nil)
     end
@@ -127,14 +130,14 @@ local function examine_entry(lane, part, member)
     local message = label(job) .. ' is due at ' .. digits(due) .. ' and waits for ' .. score
     wait_in(key, lane.name, digits(due), member)
     return found('wrong-entry', place, message, 'it waits for ' .. digits(due))
-  elseif due and OPEN and string.sub(lane.kind, -2) == KEYED and not gates().is_lined_up(rid, lane.name, part, member, due) then
+  elseif due and KEY.open and string.sub(lane.kind, -2) == KEYED and not gates().is_lined_up(rid, lane.name, part, member, due) then
     astray[#astray + 1] = job
     return found('lost-job', label(job), 'it is not in the line of its key', 'put into the line')
   end
 end
 
 local function examine_lease(lane, rid, seen)
-  local text = redis.call('HGET', RUNNING, rid)
+  local text = redis.call('HGET', KEY.running, rid)
   if not text or (not lane and text ~= seen) then
     return
   end
@@ -149,10 +152,10 @@ local function examine_lease(lane, rid, seen)
   else
     return
   end
-  set_aside(RUNNING, 'running', rid, text)
+  set_aside(KEY.running, 'running', rid, text)
   if lease then
-    hincr(TOTALS, lease.queue .. ':running', -1)
-    hincr(HOLDERS, lease.session, -1)
+    hincr(KEY.totals, lease.queue .. ':running', -1)
+    hincr(KEY.holders, lease.session, -1)
     held_by[lease.session] = true
   end
   found(check, 'lease of ' .. rid, message, 'quarantined')
@@ -170,14 +173,14 @@ end
 -- Checks that an explicit id leads to its job until that has ended. Returns true if the job needs no further check.
 local function examine_id(job, lane)
   local field = job.queue .. '/' .. job.id
-  local value = redis.call('HGET', IDS, field)
+  local value = redis.call('HGET', KEY.ids, field)
   if value == job.rid or may_have_lost_id(job) then
     return false
   end
-  local other = value and redis.call('HGET', JOBS, value)
+  local other = value and redis.call('HGET', KEY.jobs, value)
   other = other and record_parse(value, other)
   if not (other and other.queue == job.queue and other.id == job.id) then
-    hset(IDS, field, job.rid)
+    hset(KEY.ids, field, job.rid)
     found('lost-id', label(job), 'its id does not lead to it', 'its id leads to it')
     return false
   elseif job.leased then
@@ -189,21 +192,21 @@ local function examine_id(job, lane)
   local part = job.letter == 'w' and job.part or DONE[job.letter]
   local score = redis.call('ZSCORE', listed[part], member)
   if score then
-    entry_out(listed, part, member, score, ORPHANS)
+    entry_out(listed, part, member, score, KEY.orphans)
   end
   job_aside(job, 'double-id', 'another job has the same id')
   return true
 end
 
 local function examine_record(lane, rid, seen)
-  local text = redis.call('HGET', JOBS, rid)
+  local text = redis.call('HGET', KEY.jobs, rid)
   if not text then
     return
   end
   local job = lane and #rid == 14 and job_load(rid)
   if not job then
     if lane or string.sub(text, 1, #seen) == seen then
-      set_aside(JOBS, 'jobs', rid, text)
+      set_aside(KEY.jobs, 'jobs', rid, text)
       found('bad-record', 'record ' .. rid, 'it cannot be read', 'quarantined')
     end
     return
@@ -212,7 +215,7 @@ local function examine_record(lane, rid, seen)
   end
   local has_ended = not job.leased and (job.letter == 'c' or job.letter == 'x')
   if listed[lane] == nil and not has_ended then
-    listed[lane] = redis.call('SISMEMBER', LANES, lane.name) == 1
+    listed[lane] = redis.call('SISMEMBER', KEY.lanes, lane.name) == 1
     if not listed[lane] then
       unlisted[#unlisted + 1] = lane.name
       found('unlisted-lane', 'lane ' .. lane.name, 'it has jobs and no runner looks there', 'listed')
@@ -236,26 +239,27 @@ local function examine_record(lane, rid, seen)
   end
 end
 
-for at = first, #ARGV, PER_ITEM do
-  local what, lane = ARGV[at], lanes[tonumber(ARGV[at + 1])]
+while arguments.remain() do
+  local what = arguments.text()
+  local lane = lanes[arguments.number()]
   if what == 'entry' then
-    examine_entry(lane, tonumber(ARGV[at + 2]), ARGV[at + 3])
+    examine_entry(lane, arguments.number(), arguments.text())
   elseif what == 'lease' then
-    examine_lease(lane, ARGV[at + 2], ARGV[at + 3])
+    examine_lease(lane, arguments.texts(2))
   else
-    examine_record(lane, ARGV[at + 2], ARGV[at + 3])
+    examine_record(lane, arguments.texts(2))
   end
 end
-if MENDS and #findings > 0 then
-  expect('hash', QUARANTINE)
+if mends and #findings > 0 then
+  expect('hash', KEY.quarantine)
   flush()
   for _, job in ipairs(astray) do
     gates().mend(job.rid, job)
   end
   for _, name in ipairs(unlisted) do
-    redis.call('SADD', LANES, name)
+    redis.call('SADD', KEY.lanes, name)
   end
   drop_empty_holders(held_by)
   publish_heads()
 end
-return findings
+return findings_reply(mends)

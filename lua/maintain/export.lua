@@ -8,8 +8,9 @@
 --       where there is none, { attempt, log, ... }, and the letters of `places_of` }.
 --       It stops after the job with which the reply exceeds bytes_max, so it may answer for fewer jobs.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -19,14 +20,14 @@
 --- @include job
 --- @include name
 
-local bytes_max = tonumber(ARGV[1])
-local lanes, _, first = lanes_read(2)
+local bytes_max = arguments.number()
+local lanes = lanes_read(arguments)
 
 local function logs_of(rid)
   local logs = {}
-  local attempts, progress = string.match(redis.call('HGET', LOGS, rid) or '', '^([^\n]*)\n?(.*)$')
+  local attempts, progress = string.match(redis.call('HGET', KEY.logs, rid) or '', '^([^\n]*)\n?(.*)$')
   for attempt in string.gmatch(attempts, '%d+') do
-    local text = redis.call('HGET', LOGS, rid .. ':' .. attempt)
+    local text = redis.call('HGET', KEY.logs, rid .. ':' .. attempt)
     if text then
       logs[#logs + 1], logs[#logs + 2] = attempt, text
     end
@@ -43,31 +44,33 @@ end
 
 -- m for a member of a batch, h for a dead letter that holds its ordering key, f for a job that goes first in its key.
 local function places_of(record)
-  local letters = redis.call('HEXISTS', MEMBERS, record.rid) == 1 and 'm' or ''
+  local letters = redis.call('HEXISTS', KEY.members, record.rid) == 1 and 'm' or ''
   local job = string.sub(record.kind, -2) == KEYED and job_load(record.rid)
   if job and DONE[job.letter] then
-    return letters .. (job.letter == 'd' and redis.call('HEXISTS', HOLDS, job.rid) == 1 and 'h' or '')
+    return letters .. (job.letter == 'd' and redis.call('HEXISTS', KEY.holds, job.rid) == 1 and 'h' or '')
   end
   return letters .. (job and gates().is_first(job) and 'f' or '')
 end
 
 local reply, bytes = { NOW_US }, 0
-for i = first, #ARGV, 2 do
-  local lane, rid, n = lanes[tonumber(ARGV[i])], ARGV[i + 1], #reply
-  local lease = redis.call('HGET', RUNNING, rid) or ''
+while arguments.remain() do
+  local lane = lanes[arguments.number()]
+  local rid = arguments.text()
+  local n = #reply
+  local lease = redis.call('HGET', KEY.running, rid) or ''
   local logs, progress = logs_of(rid)
-  local session = lease ~= '' and redis.call('HGET', SESSIONS, string.match(lease, '^%S*'))
-  reply[n + 1] = redis.call('HGET', JOBS, rid) or ''
-  reply[n + 2] = redis.call('HGET', PAST, rid) or ''
+  local session = lease ~= '' and redis.call('HGET', KEY.sessions, string.match(lease, '^%S*'))
+  reply[n + 1] = redis.call('HGET', KEY.jobs, rid) or ''
+  reply[n + 2] = redis.call('HGET', KEY.past, rid) or ''
   reply[n + 3] = lease
-  reply[n + 4] = redis.call('HGET', RECALLS, rid) or ''
+  reply[n + 4] = redis.call('HGET', KEY.recalls, rid) or ''
   reply[n + 5] = session and string.match(session, '^[^\31]*\31([^\31]*)') or ''
   reply[n + 6] = ended(rid, lane)
   reply[n + 7] = progress
   local job = record_parse(rid, reply[n + 1])
   reply[n + 8] = job and other_name(job) or ''
   reply[n + 9] = logs
-  reply[n + 10] = job and OPEN and places_of(job) or ''
+  reply[n + 10] = job and KEY.open and places_of(job) or ''
   bytes = bytes + #reply[n + 1] + #reply[n + 2]
   for _, part in ipairs(logs) do
     bytes = bytes + #part

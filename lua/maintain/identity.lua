@@ -6,5 +6,5 @@
 -- Returns the name
 --- @include globals
 
-redis.call('HSETNX', META, 'store_id', ARGV[1])
-return redis.call('HGET', META, 'store_id')
+redis.call('HSETNX', KEY.meta, 'store_id', ARGV[1])
+return redis.call('HGET', KEY.meta, 'store_id')

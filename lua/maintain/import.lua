@@ -6,8 +6,9 @@
 -- Returns for each item 1, or 0 if it has not found what it expects
 -- Errors Redis itself refuses with OOM when it is at its memory limit.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -18,21 +19,21 @@
 --- @include job
 --- @include state
 
-local lanes, by_name, at = lanes_read(1)
+local lanes, by_name = lanes_read(arguments)
 local put, known_lanes, buckets, batches = {}, {}, {}, {}
-local record_max = tonumber(redis.call('HGET', META, 'record_max') or '0')
+local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
 -- Foreign data under this must show before the first write.
-redis.call('SCARD', LANES)
+redis.call('SCARD', KEY.lanes)
 
 -- The record of the job that has an id, and how that has ended.
 local function owner_with_record(field)
-  local owner = owner_of(redis.call('HGET', IDS, field) or '') or {}
+  local owner = owner_of(redis.call('HGET', KEY.ids, field) or '') or {}
   return owner.rid, owner.state
 end
 
 local function note_lookalike(id)
   if string.find(id, '^[1-9]%d*%-%w%w%w%w%w$') then
-    hset(META, 'lookalikes', '1')
+    hset(KEY.meta, 'lookalikes', '1')
   end
 end
 
@@ -45,11 +46,11 @@ local function make_way(job)
     local member = done_member(job.past, job.rid, job.id)
     local listed = done_lane(lane, job.letter, member)
     zrem(listed[DONE[job.letter]], member)
-    hincr(SIZES, listed.done .. ':' .. job.letter, -job.past.bytes)
+    hincr(KEY.sizes, listed.done .. ':' .. job.letter, -job.past.bytes)
     -- A dead letter gives its key back.
-    taking[job.rid] = ''
+    pending.taking[job.rid] = ''
   end
-  hdel(PAST, job.rid)
+  hdel(KEY.past, job.rid)
   drop_logs(job.rid)
   drop_id(job.queue, job.id, job.rid)
 end
@@ -71,39 +72,39 @@ function put.j(lane, rid, record, past_of_job, ended_ms, progress, marks, id_fro
   end
   lane = lanes[tonumber(lane)]
   known_lanes[lane.name] = true
-  hset(JOBS, rid, record)
+  hset(KEY.jobs, rid, record)
   record_max = math.max(record_max, #record)
   if has_id then
     note_lookalike(job.id)
-    hset(IDS, field, rid)
+    hset(KEY.ids, field, rid)
   end
   if past then
-    hset(PAST, rid, past_of_job)
+    hset(KEY.past, rid, past_of_job)
   end
   local logs, attempts = { ... }, {}
   for i = 1, #logs, 2 do
     attempts[#attempts + 1] = logs[i]
-    hset(LOGS, rid .. ':' .. logs[i], logs[i + 1])
+    hset(KEY.logs, rid .. ':' .. logs[i], logs[i + 1])
   end
   if logs[1] or progress ~= '' then
-    hset(LOGS, rid, table.concat(attempts, ' ') .. (progress ~= '' and '\n' .. progress or ''))
+    hset(KEY.logs, rid, table.concat(attempts, ' ') .. (progress ~= '' and '\n' .. progress or ''))
   end
   if not past or past.state == 'w' then
     local member = past and member_long(past.order, rid, past.attempt, past.crashes) or rid
     local due = past and past.due or digits(job.enqueued + job.delay)
     wait_in(lane[part_of(job.priority, past and past.crashes or 0)], lane.name, due, member)
-    moving_in[rid] = { is_first = string.find(marks, 'f'), is_member = string.find(marks, 'm') }
+    pending.moving_in[rid] = { is_first = string.find(marks, 'f'), is_member = string.find(marks, 'm') }
     return true
   end
   if string.find(marks, 'h') then
-    taking[rid] = '!' .. gates().of(rid, record)
+    pending.taking[rid] = '!' .. gates().of(rid, record)
   end
   local name = lane.done .. ':' .. past.state
   zadd(lane[DONE[past.state]], ended_ms, done_member(past, rid, job.id))
-  hincr(SIZES, name, past.bytes)
+  hincr(KEY.sizes, name, past.bytes)
   -- The ages in this index come from the source's settings, so there is no single age any more.
-  hset(SIZES, name .. AGES, 'm')
-  hset(SIZES, name .. FREE, '0')
+  hset(KEY.sizes, name .. AGES, 'm')
+  hset(KEY.sizes, name .. FREE, '0')
   return true
 end
 
@@ -124,7 +125,7 @@ function put.q(queue, kinds, ...)
   for i, name in ipairs({ 'enqueued', 'completed', 'failed', 'dropped' }) do
     local more = tonumber((select(i, ...)))
     if more > 0 then
-      hincr(TOTALS, queue .. ':' .. name, more)
+      hincr(KEY.totals, queue .. ':' .. name, more)
     end
   end
   return true
@@ -135,7 +136,7 @@ function put.s(name, place, field, over, version, value)
   local key = KEYS[tonumber(place)]
   if not buckets[name] then
     expect('hash', key)
-    expect('hash', HOLDINGS)
+    expect('hash', KEY.holdings)
     buckets[name] = bucket_open(name, key)
   end
   local old = redis.call('HGET', key, field)
@@ -152,21 +153,21 @@ function put.b(name, state, ...)
 end
 
 local reply = {}
-while at <= #ARGV do
-  local last = at + tonumber(ARGV[at])
-  reply[#reply + 1] = put[ARGV[at + 1]](unpack(ARGV, at + 2, last)) and 1 or 0
-  at = last + 1
+while arguments.remain() do
+  local count = arguments.number()
+  local letter = arguments.text()
+  reply[#reply + 1] = put[letter](arguments.texts(count - 1)) and 1 or 0
 end
 for _, bucket in pairs(buckets) do
   bucket_close(bucket)
 end
-hset(META, 'record_max', digits(record_max))
+hset(KEY.meta, 'record_max', digits(record_max))
 flush()
 for name, batch in pairs(batches) do
-  gates().set_batch('b/' .. name, unpack(batch))
+  gates().batches.set_batch('b/' .. name, unpack(batch))
 end
 for lane in pairs(known_lanes) do
-  redis.call('SADD', LANES, lane)
+  redis.call('SADD', KEY.lanes, lane)
 end
 publish_heads()
 return reply

@@ -7,20 +7,21 @@
 --       earliest due_ms or '', the same with blocked jobs, new dead letters, the first one's end or '', completed, cancelled,
 --       dead, and of its queue: totals of enqueued, completed, failed and dropped dead jobs, leases, 1 when it is paused else 0 }
 --
--- A job that is due and waits for its key is blocked, and neither ready nor overdue. Prefetched jobs count as scheduled. Telling them from running ones means to read all leases, so it is done only while
--- there are few.
+-- A job that is due and waits for its key is blocked, and neither ready nor overdue. Prefetched jobs count as scheduled.
+-- Telling them from running ones means to read all leases, so it is done only while there are few.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include lanes
 --- @include due_since
 
 local LEASES_READ_MAX, OVERDUE_MS, NEW_DEAD_MS = 1000, 1000, 600000
-local lanes = lanes_read(1)
+local lanes = lanes_read(arguments)
 local held = {}
-if redis.call('HLEN', RUNNING) <= LEASES_READ_MAX then
-  for _, text in ipairs(redis.call('HVALS', RUNNING)) do
+if redis.call('HLEN', KEY.running) <= LEASES_READ_MAX then
+  for _, text in ipairs(redis.call('HVALS', KEY.running)) do
     local lease = lease_parse('', text)
     if lease and tonumber(lease.due) > NOW_MS then
       local name = lease.queue .. ':' .. lease.kind
@@ -30,7 +31,7 @@ if redis.call('HLEN', RUNNING) <= LEASES_READ_MAX then
 end
 
 local reply = {
-  digits(NOW_MS), redis.call('HGET', META, 'stale') or '0', redis.call('ZCARD', ORPHANS), redis.call('ZCARD', DIRT),
+  digits(NOW_MS), redis.call('HGET', KEY.meta, 'stale') or '0', redis.call('ZCARD', KEY.orphans), redis.call('ZCARD', KEY.dirt),
 }
 local function add(value)
   reply[#reply + 1] = value
@@ -43,7 +44,7 @@ local function read_open(entry)
 end
 for _, lane in ipairs(lanes) do
   local waiting, ready, overdue, blocked, head, first = 0, 0, 0, 0, nil, nil
-  local keyed = OPEN and string.sub(lane.kind, -2) == KEYED
+  local keyed = KEY.open and string.sub(lane.kind, -2) == KEYED
   for part = 1, 4 do
     local jobs = redis.call('ZCARD', lane[part])
     if jobs > 0 then
@@ -55,8 +56,8 @@ for _, lane in ipairs(lanes) do
         local free = math.min(gates().count(lane.name, part, NOW_MS), due_now)
         blocked, due_now = blocked + due_now - free, free
         overdue = overdue + gates().count(lane.name, part, NOW_MS - OVERDUE_MS)
-        local at = free > 0 and redis.call('ZLEXCOUNT', OPEN, '-', '(' .. lane.name .. '\31' .. string.sub(lane[part], -1))
-        due = at and due_since(OPEN, at, at + free - 1, read_open) or gates().head(lane.name, part)
+        local at = free > 0 and redis.call('ZLEXCOUNT', KEY.open, '-', '(' .. lane.name .. '\31' .. string.sub(lane[part], -1))
+        due = at and due_since(KEY.open, at, at + free - 1, read_open) or gates().head(lane.name, part)
       end
       ready = ready + due_now
       head = head and due and math.min(head, due) or head or due
@@ -80,11 +81,11 @@ for _, lane in ipairs(lanes) do
   add(redis.call('ZCARD', lane[6]))
   add(dead)
   local queue = lane.queue
-  local totals = redis.call('HMGET', TOTALS, queue .. ':enqueued', queue .. ':completed', queue .. ':failed',
+  local totals = redis.call('HMGET', KEY.totals, queue .. ':enqueued', queue .. ':completed', queue .. ':failed',
     queue .. ':dropped', queue .. ':running')
   for i = 1, 5 do
     add(totals[i] or '0')
   end
-  add(redis.call('SISMEMBER', PAUSED, queue))
+  add(redis.call('SISMEMBER', KEY.paused, queue))
 end
 return reply

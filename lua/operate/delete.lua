@@ -7,8 +7,9 @@
 --       record id of each job
 -- Returns for each job done, asked, notfound, or the state that does not allow it; may stop early (each_job)
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -18,10 +19,11 @@
 --- @include ended
 --- @include job
 
-local lanes, _, at = lanes_read(2)
-local dead_until = tonumber(ARGV[at])
+local bytes_max = arguments.number()
+local lanes = lanes_read(arguments)
+local dead_until = arguments.number()
 
-local answers = each_job(at + 1, tonumber(ARGV[1]), lanes, function(job, lane)
+local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
   if dead_until and not has_died(job, lane, dead_until) then
     return job_state(job)
   elseif job_is_held(job) then
@@ -32,8 +34,8 @@ local answers = each_job(at + 1, tonumber(ARGV[1]), lanes, function(job, lane)
   end
   if job.letter == 'w' then
     zrem(lane[job.part], job.member)
-    hdel(JOBS, job.rid)
-    hdel(PAST, job.rid)
+    hdel(KEY.jobs, job.rid)
+    hdel(KEY.past, job.rid)
     drop_logs(job.rid)
     drop_id(job.queue, job.id, job.rid)
     return 'done'

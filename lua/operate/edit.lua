@@ -8,8 +8,9 @@
 -- Errors HOURHAND_INVALID: a payload for the last job of a batch, or no room for a pair. Redis itself refuses with OOM when
 --        it is at its memory limit.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -21,16 +22,14 @@
 --- @include job
 --- @include logs
 --- @include requeue
+--- @include facts
 
-local META_MAX = 4096
--- The keys that don't count towards it: see runner/crates/core/src/job/hidden.rs.
-local HIDDEN = {
-  ['hourhand.awaited'] = true, ['hourhand.request'] = true, ['hourhand.follows'] = true, ['hourhand.outbox_after'] = true,
-  ['hourhand.made_id'] = true, [META_COMPLETED] = true, [META_UNSURE] = true, ['hourhand.stepped_us'] = true,
-  ['hourhand.caller'] = true,
-}
-local lanes, _, at = lanes_read(2)
-local message, requeues, payload, new_pairs = ARGV[at], ARGV[at + 1] ~= '', ARGV[at + 2], cjson.decode(ARGV[at + 3])
+local bytes_max = arguments.number()
+local lanes = lanes_read(arguments)
+local message = arguments.text()
+local requeues = arguments.text() ~= ''
+local payload = arguments.text()
+local new_pairs = cjson.decode(arguments.text())
 
 -- The options of a record with the pair in their metadata.
 local function with_pair(options, name, value)
@@ -40,7 +39,7 @@ local function with_pair(options, name, value)
   local new, meta = options_with(options, name, value)
   local bytes = 0
   for _, pair in ipairs(meta) do
-    bytes = bytes + (HIDDEN[pair[1]] and 0 or #pair[1] + #pair[2])
+    bytes = bytes + (HIDDEN_FACTS[pair[1]] and 0 or #pair[1] + #pair[2])
   end
   if bytes > META_MAX then
     error({ err = 'HOURHAND_INVALID meta of ' .. bytes .. ' bytes: expected at most ' .. META_MAX })
@@ -60,11 +59,11 @@ local function keep_place(job, lane)
   else
     count_again(job, lane)
   end
-  hset(PAST, job.rid, past_text(past))
+  hset(KEY.past, job.rid, past_text(past))
 end
 
 local edited = nil
-local answers = each_job(at + 4, tonumber(ARGV[1]), lanes, function(job, lane)
+local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
   if payload ~= '' and meta_value(meta_in(job.options), 'hourhand.after_batch') then
     error({ err = 'HOURHAND_INVALID the last job of a batch cannot be edited: its payload has the numbers of the batch' })
   elseif job_is_held(job) then
@@ -73,7 +72,7 @@ local answers = each_job(at + 4, tonumber(ARGV[1]), lanes, function(job, lane)
   elseif job.lease then
     return 'running'
   end
-  local old = redis.call('HGET', JOBS, job.rid)
+  local old = redis.call('HGET', KEY.jobs, job.rid)
   local head, options, payload_at = string.match(old, '^(' .. string.rep('[^\31]*\31', 6) .. ')([^\31]*)\31()')
   for _, pair in ipairs(new_pairs) do
     options = with_pair(options, pair[1], pair[2])

@@ -5,14 +5,16 @@
 -- ARGV  queue and id of each
 -- Returns for each 1 when it was remembered, else 0
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include ids
 
 local reply, seen = {}, {}
-for i = 1, #ARGV, 2 do
-  local field = ARGV[i] .. '/' .. ARGV[i + 1]
-  local value = not seen[field] and redis.call('HGET', IDS, field)
+while arguments.remain() do
+  local queue, id = arguments.texts(2)
+  local field = queue .. '/' .. id
+  local value = not seen[field] and redis.call('HGET', KEY.ids, field)
   seen[field] = true
   local forget = value and string.match(value, '^~%a %d+ (%d+)$')
   reply[#reply + 1] = forget and tonumber(forget) > NOW_MS and 1 or 0

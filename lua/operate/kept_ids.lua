@@ -7,17 +7,17 @@
 --       has the id, in ms since 1970; 1 when its record is kept else 0
 --- @include globals
 --- @include clock
---- @include stage
+--- @include flush
 --- @include record
 --- @include ids
 --- @include name
 
 local id, rid = ARGV[1], ARGV[2]
-local text = rid ~= '' and redis.call('HGET', JOBS, rid)
+local text = rid ~= '' and redis.call('HGET', KEY.jobs, rid)
 local numbered = text and record_parse(rid, text)
 local reply = {}
 for i = 3, #ARGV do
-  local value = redis.call('HGET', IDS, ARGV[i] .. '/' .. id)
+  local value = redis.call('HGET', KEY.ids, ARGV[i] .. '/' .. id)
   if not value and numbered and numbered.queue == ARGV[i] and is_called(numbered, id) then
     value = rid
   end

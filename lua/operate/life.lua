@@ -5,10 +5,10 @@
 -- ARGV  record id
 -- Returns { has started, was requeued }, each 1 or 0; nothing if the job is gone
 --- @include globals
---- @include facts
+--- @include marks
 
-if redis.call('HEXISTS', JOBS, ARGV[1]) == 0 then
+if redis.call('HEXISTS', KEY.jobs, ARGV[1]) == 0 then
   return {}
 end
-local past = redis.call('HGET', PAST, ARGV[1])
+local past = redis.call('HGET', KEY.past, ARGV[1])
 return { has_started(past) and 1 or 0, was_requeued(past) and 1 or 0 }

@@ -6,4 +6,4 @@
 -- Returns 1 when it was not paused before, else 0
 --- @include globals
 
-return redis.call('SADD', PAUSED, ARGV[1])
+return redis.call('SADD', KEY.paused, ARGV[1])

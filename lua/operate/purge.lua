@@ -9,18 +9,21 @@
 -- ARGV  most jobs, most bytes of records to read, the mark (empty for the current sequence); lanes
 -- Returns { how many were deleted, the mark }. Only 0 means that none is left.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
 --- @include lanes
 --- @include finish
 
-local record_max = tonumber(redis.call('HGET', META, 'record_max') or '0')
-local left = math.min(tonumber(ARGV[1]), math.max(1, math.floor(tonumber(ARGV[2]) / math.max(record_max, 1))))
-local mark = tonumber(ARGV[3]) or sequence_read()
-local lanes, by_name = lanes_read(4)
+local jobs_max = arguments.number()
+local bytes_max = arguments.number()
+local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
+local left = math.min(jobs_max, math.max(1, math.floor(bytes_max / math.max(record_max, 1))))
+local mark = arguments.number() or sequence_read()
+local lanes, by_name = lanes_read(arguments)
 local purged, rids, gone = 0, {}, {}
 
 local function remove(key, member)
@@ -31,7 +34,7 @@ local function remove(key, member)
   end
 end
 
--- Removes the job of an entry of LINES, if it waits in this queue.
+-- Removes the job of an entry of KEY.lines, if it waits in this queue.
 local function remove_lined(_, line)
   local member, lane, part = string.match(line, '\31([%d%.]+)\31([^\31]*)\31(%a)\31%d+$')
   local key = by_name[lane] and by_name[lane][PART[part] or 4]
@@ -58,9 +61,9 @@ end
 
 local has_lines, batches = false, {}
 for _, lane in ipairs(lanes) do
-  if OPEN and not has_lines and string.sub(lane.kind, -2) == '.-' then
+  if KEY.open and not has_lines and string.sub(lane.kind, -2) == '.-' then
     has_lines = true
-    purge(remove_lined, LINES, '(o' .. lane.queue .. '0', '[o' .. lane.queue .. '/')
+    purge(remove_lined, KEY.lines, '(o' .. lane.queue .. '0', '[o' .. lane.queue .. '/')
   end
   for part = 1, 4 do
     purge(remove, lane[part])
@@ -68,17 +71,17 @@ for _, lane in ipairs(lanes) do
 end
 -- The list grows: a last job may be a member of another batch.
 for _, rid in ipairs(has_lines and rids or {}) do
-  local batch = redis.call('HGET', MEMBERS, rid)
+  local batch = redis.call('HGET', KEY.members, rid)
   if batch and not batches[batch] then
     batches[batch] = true
-    for _, line in ipairs(redis.call('ZRANGEBYLEX', LINES, '[b/' .. batch .. '\31', '(b/' .. batch .. ' ')) do
-      remove_lined(LINES, line)
+    for _, line in ipairs(redis.call('ZRANGEBYLEX', KEY.lines, '[b/' .. batch .. '\31', '(b/' .. batch .. ' ')) do
+      remove_lined(KEY.lines, line)
     end
   end
 end
-for i, text in ipairs(hmget(JOBS, rids)) do
-  hdel(JOBS, rids[i])
-  hdel(PAST, rids[i])
+for i, text in ipairs(hmget(KEY.jobs, rids)) do
+  hdel(KEY.jobs, rids[i])
+  hdel(KEY.past, rids[i])
   drop_logs(rids[i])
   local record = text and record_parse(rids[i], text)
   if record then

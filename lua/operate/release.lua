@@ -5,8 +5,9 @@
 -- ARGV  bytes_max, lanes, then lane and record id of each job
 -- Returns for each job asked, running, notfound, or done if it has no lease; may stop early (each_job)
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -14,8 +15,9 @@
 --- @include lanes
 --- @include job
 
-local lanes, _, at = lanes_read(2)
-local answers = each_job(at, tonumber(ARGV[1]), lanes, function(job)
+local bytes_max = arguments.number()
+local lanes = lanes_read(arguments)
+local answers = each_job(arguments, bytes_max, lanes, function(job)
   if job_is_held(job) then
     job_recall(job, 'r')
     return 'asked'

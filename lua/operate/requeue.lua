@@ -6,8 +6,9 @@
 --       state), then lane and record id of each job
 -- Returns for each job done, asked, notfound, or the state that does not allow it; may stop early (each_job)
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -20,10 +21,12 @@
 --- @include logs
 --- @include requeue
 
-local lanes, _, at = lanes_read(2)
-local dead_until = tonumber(ARGV[at + 1])
+local bytes_max = arguments.number()
+local lanes = lanes_read(arguments)
+local message = arguments.text()
+local dead_until = arguments.number()
 
-local answers = each_job(at + 2, tonumber(ARGV[1]), lanes, function(job, lane)
+local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
   if dead_until and not has_died(job, lane, dead_until) then
     return job_state(job)
   elseif job_is_held(job) then
@@ -32,7 +35,7 @@ local answers = each_job(at + 2, tonumber(ARGV[1]), lanes, function(job, lane)
   elseif job.lease or (job.letter == 'w' and job.due <= NOW_MS) then
     return job_state(job)
   end
-  requeue(job, lane, ARGV[at])
+  requeue(job, lane, message)
   return 'done'
 end)
 flush_requeued()

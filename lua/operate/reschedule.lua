@@ -7,37 +7,18 @@
 -- Returns for each job done, asked, notfound, or the state that does not allow it; may stop early (each_job)
 -- Errors HOURHAND_INVALID: more than 100 years ahead
 --- @include globals
---- @include clock
---- @include stage
---- @include lease
---- @include member
---- @include record
---- @include past
+--- @include arguments
+--- @include flush
 --- @include lanes
---- @include waiting
---- @include job
+--- @include rescheduling
 
-local DELAY_MAX = 3155760000000
-local lanes, _, at = lanes_read(2)
-local sign, ms = string.match(ARGV[at + 1], '^([+@])(%d+)$')
-local due = sign == '+' and NOW_MS + tonumber(ms) or math.max(tonumber(ms), 1)
-if due > NOW_MS + DELAY_MAX then
-  return { err = 'HOURHAND_INVALID due time ' .. digits(due) .. ' ms: expected at most 100 years ahead' }
-end
+local bytes_max = arguments.number()
+local lanes = lanes_read(arguments)
+local message, due_text = arguments.texts(2)
+local due = due_read(due_text)
 
-local answers = each_job(at + 2, tonumber(ARGV[1]), lanes, function(job, lane)
-  if job_is_held(job) then
-    job_recall(job, 'r')
-    return 'asked'
-  elseif job.letter ~= 'w' then
-    return job_state(job)
-  end
-  zrem(lane[job.part], job.member)
-  job.past.due = digits(ARGV[at + 1] == '+0' and math.min(due, job.due) or due)
-  past_note(job.past, 'rescheduled', '', '', ARGV[at])
-  hset(PAST, job.rid, past_text(job.past))
-  wait_in(lane[job.part], lane.name, job.past.due, member_long(job.past.order, job.rid, job.past.attempt, job.past.crashes))
-  return 'done'
+local answers = each_job(arguments, bytes_max, lanes, function(job, lane)
+  return reschedule(job, lane, due_text == '+0' and math.min(due, job.due) or due, message)
 end)
 flush()
 publish_heads()

@@ -5,9 +5,11 @@
 -- ARGV  queue, lanes
 -- Returns 1 when it was paused, else 0
 --- @include globals
+--- @include arguments
 --- @include lanes
 
-local lanes = lanes_read(2)
+local queue = arguments.text()
+local lanes = lanes_read(arguments)
 local signals = {}
 for _, lane in ipairs(lanes) do
   for part = 1, 4 do
@@ -17,8 +19,8 @@ for _, lane in ipairs(lanes) do
     end
   end
 end
-local was_paused = redis.call('SREM', PAUSED, ARGV[1])
+local was_paused = redis.call('SREM', KEY.paused, queue)
 for _, signal in ipairs(signals) do
-  redis.pcall('PUBLISH', WAKE, signal)
+  redis.pcall('PUBLISH', KEY.wake, signal)
 end
 return was_paused

@@ -7,12 +7,12 @@
 -- It works in a full store too, because an abort or a rollback must. The record has a limit of its own.
 --- @include globals
 
-local known = redis.call('HMGET', META, 'canaries_version', 'canaries')
+local known = redis.call('HMGET', KEY.meta, 'canaries_version', 'canaries')
 local version, expected = tonumber(known[1] or '') or 0, tonumber(ARGV[1])
 if version ~= expected then
   local is_repeat = version == expected + 1 and known[2] == ARGV[2]
   return is_repeat and known[1] or ''
 end
 local new = string.format('%.0f', version + 1)
-redis.call('HSET', META, 'canaries_version', new, 'canaries', ARGV[2])
+redis.call('HSET', KEY.meta, 'canaries_version', new, 'canaries', ARGV[2])
 return new

@@ -6,8 +6,9 @@
 -- Returns 1, or 0 if there is no such job
 -- Errors Redis itself refuses with OOM when it is at its memory limit.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -17,14 +18,16 @@
 --- @include ended
 --- @include job
 
-local job, lanes = job_load(ARGV[1]), lanes_read(5)
+local rid, attempt, written, journal = arguments.texts(4)
+local lanes = lanes_read(arguments)
+local job = job_load(rid)
 if not job then
   return 0
 end
-journal_put(job.rid, ARGV[2], ARGV[3], ARGV[4])
+journal_put(job.rid, attempt, written, journal)
 if DONE[job.letter] then
   count_again(job, lanes[1])
-  hset(PAST, job.rid, past_text(job.past))
+  hset(KEY.past, job.rid, past_text(job.past))
   flush()
 end
 return 1

@@ -6,12 +6,12 @@
 -- Returns { how many it deleted, how many are left }
 --- @include globals
 --- @include clock
---- @include stage
+--- @include flush
 --- @include state
 
 local key = KEYS[GLOBALS + 1]
 expect('hash', key)
-expect('hash', HOLDINGS)
+expect('hash', KEY.holdings)
 local bucket, deleted = bucket_open(ARGV[1], key), 0
 local function delete(field, text)
   if text then

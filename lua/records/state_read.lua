@@ -6,7 +6,7 @@
 -- Returns { entries, bytes, then for each key: its `version value`, or nothing }
 --- @include globals
 --- @include clock
---- @include stage
+--- @include flush
 --- @include state
 
 local keys = {}

@@ -7,16 +7,16 @@
 -- Errors Redis itself refuses with OOM when it is at its memory limit.
 --- @include globals
 --- @include clock
---- @include stage
+--- @include flush
 --- @include state
 
 local key, field = KEYS[GLOBALS + 1], ARGV[2]
 expect('hash', key)
-expect('hash', HOLDINGS)
+expect('hash', KEY.holdings)
 local version = digits(sequence_read() + 1)
 local bucket = bucket_open(ARGV[1], key)
 bucket_put(bucket, field, redis.call('HGET', key, field), version, ARGV[3])
 bucket_close(bucket)
 flush()
-redis.call('SET', SEQ, version)
+redis.call('SET', KEY.seq, version)
 return version

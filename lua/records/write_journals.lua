@@ -6,18 +6,18 @@
 -- Returns a string with one letter for each: D done, S stale
 -- Errors Redis itself refuses with OOM when it is at its memory limit.
 --- @include globals
+--- @include arguments
 --- @include clock
 --- @include lease
 --- @include journals
 
-local PER_JOURNAL = 5
 local answers = {}
-for i = 1, #ARGV, PER_JOURNAL do
-  local rid, session, token = ARGV[i], ARGV[i + 1], ARGV[i + 2]
-  local text = redis.call('HGET', RUNNING, rid)
+while arguments.remain() do
+  local rid, session, token, attempt, journal = arguments.texts(5)
+  local text = redis.call('HGET', KEY.running, rid)
   local lease = text and lease_parse(rid, text)
   if lease and lease.session == session and lease.token == token then
-    journal_put(rid, ARGV[i + 3], NOW_TEXT, ARGV[i + 4])
+    journal_put(rid, attempt, NOW_TEXT, journal)
     answers[#answers + 1] = 'D'
   else
     answers[#answers + 1] = 'S'

@@ -8,8 +8,9 @@
 --       shard in which it belongs by now
 -- Returns `queue/id` of the new jobs that were skipped, because other jobs have their ids, each in a line
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include lanes
@@ -19,41 +20,43 @@
 --- @include order
 --- @include outbox
 
-local OUTBOX, ONCE, ARRIVED = KEYS[#KEYS - 1], KEYS[#KEYS], 'arrived:' .. ARGV[2]
+local OUTBOX, ONCE = KEYS[#KEYS - 1], KEYS[#KEYS]
+local once_seconds, from_shard, must_have_arrived = arguments.texts(3)
+local ARRIVED = 'arrived:' .. from_shard
 local answered = redis.call('GET', ONCE)
 if answered then
   return answered
 end
-local _, lanes, at = lanes_read(4)
-local meta = redis.call('HMGET', META, ARRIVED, 'record_max')
+local _, lanes = lanes_read(arguments)
+local meta = redis.call('HMGET', KEY.meta, ARRIVED, 'record_max')
 local arrived, record_max = tonumber(meta[1] or '0'), tonumber(meta[2] or '0')
-if arrived < tonumber(ARGV[3]) then
+if arrived < tonumber(must_have_arrived) then
   return { err = 'HOURHAND_GAP earlier jobs of the outbox were lost here, and must come first' }
 end
 local sequence, taken, skipped = sequence_read(), {}, {}
 -- Foreign data must show before the first write.
-redis.call('SCARD', LANES)
+redis.call('SCARD', KEY.lanes)
 
 local function create(job, record, more, field)
   sequence = sequence + 1
   local rid, lane = order_of(sequence), lanes[job.queue .. ':' .. job.kind]
   local text, logs = cmsgpack.unpack(more)
   local past = text and past_parse(text)
-  hset(JOBS, rid, record)
+  hset(KEY.jobs, rid, record)
   record_max = math.max(record_max, #record)
   if field then
     taken[field] = true
-    hset(IDS, field, rid)
+    hset(KEY.ids, field, rid)
     if string.find(job.id, '^[1-9]%d*%-%w%w%w%w%w$') then
-      hset(META, 'lookalikes', '1')
+      hset(KEY.meta, 'lookalikes', '1')
     end
   end
   for name, log in pairs(logs or {}) do
-    hset(LOGS, rid .. name, log)
+    hset(KEY.logs, rid .. name, log)
   end
   if past then
     past.order = rid
-    hset(PAST, rid, past_text(past))
+    hset(KEY.past, rid, past_text(past))
     wait_in(lane[part_of(job.priority, past.crashes)], lane.name, past.due, member_long(rid, rid, past.attempt, past.crashes))
   else
     wait_in(lane[part_of(job.priority, 0)], lane.name, digits(job.enqueued + job.delay), rid)
@@ -62,11 +65,11 @@ end
 
 -- The job that has this one's id here, as `owner_of` returns it.
 local function owner_here(job, field)
-  local value = redis.call('HGET', IDS, field)
+  local value = redis.call('HGET', KEY.ids, field)
   local number = not value and (string.match(job.id, '~(%d+)$') or string.match(job.id, '^(%d+)%-%w%w%w%w%w$'))
   if number then
     local rid = string.sub(string.rep('0', 14) .. number, -14)
-    local named = record_parse(rid, redis.call('HGET', JOBS, rid) or '')
+    local named = record_parse(rid, redis.call('HGET', KEY.jobs, rid) or '')
     value = named and named.queue == job.queue and is_called(named, job.id) and rid
     if value and string.find(job.id, '~', 1, true) then
       return { rid = rid }
@@ -81,22 +84,22 @@ local function arrive(letter, more, record, is_taken)
   local owner = owner_here(job, field)
   if letter == 'm' or letter == 'l' then
     -- It was acknowledged, so it stays even if its id is taken. But a shard that has lost data may send it again.
-    if not (owner and owner.rid and redis.call('HGET', JOBS, owner.rid) == record) then
+    if not (owner and owner.rid and redis.call('HGET', KEY.jobs, owner.rid) == record) then
       create(job, record, more, letter == 'm' and not owner and field)
       -- The shard that it comes from has counted it. This makes its queue known here.
-      hincr(TOTALS, job.queue .. ':enqueued', 0)
+      hincr(KEY.totals, job.queue .. ':enqueued', 0)
     end
   elseif is_taken or owner and not (owner.state and letter == 'c') then
     skipped[#skipped + 1] = field
   else
-    local earlier = follows(stored(redis.call('HGET', IDS, field) or ''))
+    local earlier = follows(stored(redis.call('HGET', KEY.ids, field) or ''))
     create(job, record_with(record, 'hourhand.follows', earlier), more, field)
-    hincr(TOTALS, job.queue .. ':enqueued', 1)
+    hincr(KEY.totals, job.queue .. ':enqueued', 1)
   end
 end
 
-for i = at, #ARGV, 2 do
-  local entry, shard = ARGV[i], ARGV[i + 1]
+while arguments.remain() do
+  local entry, shard = arguments.texts(2)
   local number, letter, length, from = string.match(entry, '^(%d+) %d+ (%a) (%d+)\n()')
   if tonumber(number) > arrived then
     arrived = tonumber(number)
@@ -108,11 +111,11 @@ for i = at, #ARGV, 2 do
     end
   end
 end
-hset(META, ARRIVED, digits(arrived))
-hset(META, 'record_max', digits(record_max))
+hset(KEY.meta, ARRIVED, digits(arrived))
+hset(KEY.meta, 'record_max', digits(record_max))
 flush()
-redis.call('SET', SEQ, digits(sequence))
+redis.call('SET', KEY.seq, digits(sequence))
 publish_heads()
 local answer = table.concat(skipped, '\n')
-redis.call('SET', ONCE, answer, 'EX', ARGV[1])
+redis.call('SET', ONCE, answer, 'EX', once_seconds)
 return answer

@@ -8,6 +8,7 @@
 -- Returns for each: `free`; `reserved`; `moving number` if its job has this entry of the outbox; or `state due_ms` of the
 --       job that has it
 --- @include globals
+--- @include arguments
 --- @include clock
 --- @include reserved
 
@@ -17,20 +18,21 @@ if has_reserved then
   end_reservations(RESERVED, #ARGV)
 end
 
-local function give_away(n)
-  local field = ARGV[3 * n - 2]
-  local reserved = has_reserved and tonumber(redis.call('ZSCORE', RESERVED, field))
-  reply[n] = not reserved and 'free' or reserved > ON_ITS_WAY and 'moving ' .. digits(reserved - ON_ITS_WAY) or 'reserved'
-  if string.find(ARGV[3 * n], 'r', 1, true) then
-    redis.call('ZADD', RESERVED, 'GT', digits(NOW_MS + RESERVED_MS), field)
+local function give_away(question)
+  local reserved = has_reserved and tonumber(redis.call('ZSCORE', RESERVED, question.field))
+  reply[question.number] = not reserved and 'free' or reserved > ON_ITS_WAY and 'moving ' .. digits(reserved - ON_ITS_WAY) or 'reserved'
+  if string.find(question.how, 'r', 1, true) then
+    redis.call('ZADD', RESERVED, 'GT', digits(NOW_MS + RESERVED_MS), question.field)
   end
 end
 
-for n = 1, #ARGV / 3 do
-  if ARGV[3 * n - 1] ~= '' or redis.call('HEXISTS', IDS, ARGV[3 * n - 2]) == 1 then
-    known[#known + 1] = n
+for number = 1, #ARGV / 3 do
+  local field, rid, how = arguments.texts(3)
+  local question = { number = number, field = field, rid = rid, how = how }
+  if rid ~= '' or redis.call('HEXISTS', KEY.ids, field) == 1 then
+    known[#known + 1] = question
   else
-    give_away(n)
+    give_away(question)
   end
 end
 -- Most ids are new, and the rest of the script takes time even if nothing of it is called.
@@ -38,7 +40,7 @@ if not known[1] then
   return reply
 end
 
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include ids
@@ -47,7 +49,7 @@ end
 
 -- The state and due time of the job that keeps the id from the new one.
 local function in_the_way(field, rid, how)
-  local value = redis.call('HGET', IDS, field)
+  local value = redis.call('HGET', KEY.ids, field)
   local job = rid ~= '' and job_load(rid)
   local queue, id = string.match(field, '^([^/]*)/(.*)$')
   -- An id with the number of a record would still lead to that, so it stays in this shard.
@@ -65,17 +67,16 @@ end
 -- Whether arrive.lua has taken this entry before. It won't create the job again, so nothing takes the id.
 local function has_arrived(how)
   local from, number = string.match(how, ' (%d+) (%d+)$')
-  return from and tonumber(number) <= tonumber(redis.call('HGET', META, 'arrived:' .. from) or '0')
+  return from and tonumber(number) <= tonumber(redis.call('HGET', KEY.meta, 'arrived:' .. from) or '0')
 end
 
-for _, n in ipairs(known) do
-  local field = ARGV[3 * n - 2]
-  reply[n] = in_the_way(field, ARGV[3 * n - 1], ARGV[3 * n])
-  if not reply[n] then
-    if not has_arrived(ARGV[3 * n]) then
-      redis.call('HDEL', IDS, field)
+for _, question in ipairs(known) do
+  reply[question.number] = in_the_way(question.field, question.rid, question.how)
+  if not reply[question.number] then
+    if not has_arrived(question.how) then
+      redis.call('HDEL', KEY.ids, question.field)
     end
-    give_away(n)
+    give_away(question)
   end
 end
 return reply

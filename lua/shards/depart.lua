@@ -7,8 +7,9 @@
 --       each lane, all in one text; lanes
 -- Returns { how many were moved, then for each lane the due time of the first job that is left; '' if there is none }
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include lanes
@@ -20,23 +21,27 @@
 --- @include reserved
 
 local OUTBOX, RESERVED = KEYS[#KEYS - 1], KEYS[#KEYS]
-local most, bytes, moved = tonumber(ARGV[1]), tonumber(ARGV[2]), 0
+local most = arguments.number()
+local bytes = arguments.number()
+local due_by = arguments.number()
+local latest_times = arguments.text()
+local moved = 0
 
 local function depart(job)
   local rid, id, has_id = job.rid, id_of(job), other_name(job) == ''
   -- A generated id has the number of the record, which will be another.
-  local before, after = string.match(redis.call('HGET', JOBS, rid), '^([^\31]*\31[^\31]*\31[^\31]*\31)[^\31]*(.*)$')
-  local logs = { [''] = redis.call('HGET', LOGS, rid) or nil }
+  local before, after = string.match(redis.call('HGET', KEY.jobs, rid), '^([^\31]*\31[^\31]*\31[^\31]*\31)[^\31]*(.*)$')
+  local logs = { [''] = redis.call('HGET', KEY.logs, rid) or nil }
   for _, number in ipairs(logs[''] and logs_read(rid).numbers or {}) do
-    logs[':' .. number] = redis.call('HGET', LOGS, rid .. ':' .. number) or nil
+    logs[':' .. number] = redis.call('HGET', KEY.logs, rid .. ':' .. number) or nil
   end
-  local more = cmsgpack.pack(redis.call('HGET', PAST, rid), logs)
+  local more = cmsgpack.pack(redis.call('HGET', KEY.past, rid), logs)
   post(OUTBOX, 0, has_id and 'M' or 'L', more, before .. id .. after)
-  hdel(JOBS, rid)
-  hdel(PAST, rid)
+  hdel(KEY.jobs, rid)
+  hdel(KEY.past, rid)
   drop_logs(rid)
   if has_id then
-    hdel(IDS, job.queue .. '/' .. id)
+    hdel(KEY.ids, job.queue .. '/' .. id)
     zadd(RESERVED, digits(ON_ITS_WAY + posted), job.queue .. '/' .. id)
   end
   moved, bytes = moved + 1, bytes - #more - #after
@@ -70,10 +75,12 @@ local function move_next(lane)
   return false
 end
 
-local lanes, turns, next_time = lanes_read(5), {}, string.gmatch(ARGV[4], '%d+')
+local lanes = lanes_read(arguments)
+local turns = {}
+local next_time = string.gmatch(latest_times, '%d+')
 for _, lane in ipairs(lanes) do
-  lane.is_open = redis.call('SISMEMBER', PAUSED, lane.queue) == 0
-  lane.latest = { tonumber(next_time()), tonumber(next_time()), tonumber(next_time()), tonumber(ARGV[3]) }
+  lane.is_open = redis.call('SISMEMBER', KEY.paused, lane.queue) == 0
+  lane.latest = { tonumber(next_time()), tonumber(next_time()), tonumber(next_time()), due_by }
   lane.seen, lane.part = { 0, 0, 0, 0 }, 0
   turns[#turns + 1] = lane.is_open and lane or nil
 end

@@ -29,24 +29,33 @@
 -- settings as the lane of its kind, the two are claimed as one. If it has others, the jobs of that lane are claimed only to
 -- get their keys.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include member
 --- @include leased
+--- @include past
 --- @include holders
 
-local ARGS, PER_LANE, SET_ASIDE_MAX = 10, 3, 10000
-local session, first_token = ARGV[1], tonumber(ARGV[2])
-local due_max, ahead_max, look_ahead_ms = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
-local suspect, bytes_max, told = ARGV[6] == '1', tonumber(ARGV[7]), tonumber(ARGV[8])
-local beat, said = string.match(redis.call('HGET', SESSIONS, session) or '', '^(%d+)( .*)$')
+local SET_ASIDE_MAX = 10000
+local session = arguments.text()
+local first_token = arguments.number()
+local due_max = arguments.number()
+local ahead_max = arguments.number()
+local look_ahead_ms = arguments.number()
+local takes_suspect = arguments.text() == '1'
+local bytes_max = arguments.number()
+local told = arguments.number()
+local tells_heads = arguments.text() == '1'
+local lowest = arguments.number()
+local beat, said = string.match(redis.call('HGET', KEY.sessions, session) or '', '^(%d+)( .*)$')
 beat = tonumber(beat or '0')
 
 local lanes, queues = {}, {}
-for i = 1, (#ARGV - ARGS) / PER_LANE do
-  local at = ARGS + PER_LANE * (i - 1)
-  local queue, kind = ARGV[at + 1], ARGV[at + 2]
-  local lane = leasing_lane(queue, kind, ARGV[at + 3])
+while arguments.remain() do
+  local i = #lanes + 1
+  local queue, kind, settings = arguments.texts(3)
+  local lane = leasing_lane(queue, kind, settings)
   lane.claimed, lane.serves, lane.settings = 0, kind, lane.max
   if string.sub(kind, -2) == KEYED then
     lane.serves, lane.name = string.sub(kind, 1, -3), queue .. ':' .. kind
@@ -65,7 +74,7 @@ if #lanes == 0 or beat < told then
   return { NOW_US, string.rep('- ', #lanes), '0', digits(beat) }
 end
 local open_lanes = {}
-for i, paused in ipairs(redis.call('SMISMEMBER', PAUSED, unpack(queues))) do
+for i, paused in ipairs(redis.call('SMISMEMBER', KEY.paused, unpack(queues))) do
   if paused == 0 then
     open_lanes[#open_lanes + 1] = lanes[i]
   end
@@ -87,7 +96,7 @@ local function read_limits(kind, lane)
     kind.room = math.min(kind.room or math.huge, math.max(kind.most - gates().taken(kind.gate), 0))
   end
   if kind.interval then
-    local late = tonumber(NOW_US) - gates().next_start(kind.gate, kind.interval, kind.burst)
+    local late = tonumber(NOW_US) - gates().rates.next_start(kind.gate, kind.interval, kind.burst)
     kind.room = math.min(kind.room or math.huge, late < 0 and 0 or math.floor(late / kind.interval) + 1)
   end
 end
@@ -96,19 +105,19 @@ end
 local function note_limits(lane)
   local field, none = 'c' .. lane.name, '- - 1'
   local wanted = string.match(lane.limits or '', '^ %S+ %S+ %S+ (%S+ %S+ %S+)') or none
-  if (redis.call('HGET', GATES, field) or none) ~= wanted then
+  if (redis.call('HGET', KEY.gates, field) or none) ~= wanted then
     if wanted == none then
-      redis.call('HDEL', GATES, field)
+      redis.call('HDEL', KEY.gates, field)
     else
-      redis.call('HSET', GATES, field, wanted)
+      redis.call('HSET', KEY.gates, field, wanted)
     end
     local interval, burst = string.match(wanted, '(%S+) (%S+)$')
-    gates().limits_changed(lane.name, tonumber(interval), tonumber(burst))
+    gates().rates.limits_changed(lane.name, tonumber(interval), tonumber(burst))
   end
 end
 
 -- Also in a paused queue. A claim that only looks need not know the limits.
-for _, lane in ipairs(OPEN and due_max + ahead_max > 0 and lanes or {}) do
+for _, lane in ipairs(KEY.open and due_max + ahead_max > 0 and lanes or {}) do
   if lane.name then
     note_limits(lane)
   end
@@ -312,8 +321,8 @@ local function fair(part, from, to, want)
   return got
 end
 
-local left, lowest = due_max, tonumber(ARGV[10])
-if suspect and left > 0 then
+local left = due_max
+if takes_suspect and left > 0 then
   left = left - fair(4, '-inf', NOW_TEXT, 1)
 end
 for part = 1, lowest do
@@ -344,16 +353,16 @@ local function set_aside(n, where)
   zadd(where, NOW_TEXT, lane.queue .. ':' .. lane.kind .. ' ' .. dues[n] .. ' ' .. members[n])
 end
 
-local record_max = tonumber(redis.call('HGET', META, 'record_max') or '0')
+local record_max = tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
 local bounded = #members * record_max > bytes_max
 local places, rids, bytes = {}, {}, 0
 for n, member in ipairs(members) do
   local rid = #member == 14 and member or member_parse(member)
   -- A positive number begins with a digit from 1 on, or is small.
   if not rid or (string.byte(dues[n]) <= 48 and tonumber(dues[n]) <= 0) then
-    set_aside(n, DIRT)
+    set_aside(n, KEY.dirt)
   else
-    bytes = bytes + (bounded and redis.call('HSTRLEN', JOBS, rid) or 0)
+    bytes = bytes + (bounded and redis.call('HSTRLEN', KEY.jobs, rid) or 0)
     if bytes > bytes_max and #rids > 0 then
       break
     end
@@ -371,17 +380,17 @@ local function pass_gates(lane, rid, member, expired)
     held[1] = kind.gate
   end
   if kind.interval and not expired then
-    held[#held + 1] = gates().draw(kind.gate, kind.interval, kind.burst)
+    held[#held + 1] = gates().rates.draw(kind.gate, kind.interval, kind.burst)
   end
   if gate then
     local letter = string.sub(gate, 1, 1)
     held[#held + 1] = (keys.keeps and letter == 'o' and '!' or '') .. gate
     if keys.interval and letter == 'l' and gate ~= gates().own(lane.name, rid) and not expired then
-      held[#held + 1] = gates().draw(gate, keys.interval, keys.burst)
+      held[#held + 1] = gates().rates.draw(gate, keys.interval, keys.burst)
     end
   end
   if held[1] then
-    taking[rid] = table.concat(held, '\30')
+    pending.taking[rid] = table.concat(held, '\30')
   end
 end
 
@@ -396,23 +405,22 @@ local function postpone(n, job)
     or has_started(job.past) or has_expired(job) or not earlier_jobs(job)[1] then
     return false
   end
---- @include past
   local past = job.past and past_parse(job.past) or past_fresh(0, 0, '', job.rid)
   past.due = digits(NOW_MS + look_ahead_ms + math.min(math.max(math.floor((NOW_MS - job.accepted) / 10), 100), 30000))
-  hset(PAST, job.rid, past_text(past))
+  hset(KEY.past, job.rid, past_text(past))
   zadd(from_lane[n][from_part[n]], past.due, member_long(past.order, job.rid, past.attempt, past.crashes))
   return true
 end
 
 local reply = { NOW_US, '', '0', '0' }
-local running = stage(RUNNING, 'hash').set
+local running = stage(KEY.running, 'hash').set
 local claimed, filled, shown = 0, #running, #reply
-for k, record in ipairs(hmget(JOBS, rids)) do
+for k, record in ipairs(hmget(KEY.jobs, rids)) do
   local n, rid = places[k], rids[k]
   local lane, member = from_lane[n], members[n]
   local lease = lease_text(session, first_token + claimed, lane, from_part[n], rid, member, dues[n], record)
   if not lease then
-    set_aside(n, ORPHANS)
+    set_aside(n, KEY.orphans)
   elseif string.find(record, '"hourhand.follows"', 1, true) and postpone(n, stored(rid, record)) then
     leave(n)
   else
@@ -435,21 +443,21 @@ for key, list in pairs(leaving) do
   end
 end
 if claimed > 0 then
-  hincr(HOLDERS, session, claimed)
+  hincr(KEY.holders, session, claimed)
   if said then
     beat = beat + 1
-    hset(SESSIONS, session, digits(beat) .. said)
+    hset(KEY.sessions, session, digits(beat) .. said)
   end
   for _, lane in ipairs(lanes) do
     if lane.claimed > 0 then
-      hincr(TOTALS, lane.queue .. ':running', lane.claimed)
+      hincr(KEY.totals, lane.queue .. ':running', lane.claimed)
     end
   end
 end
 flush()
 if damaged > 0 then
-  redis.call('ZREMRANGEBYRANK', ORPHANS, 0, -SET_ASIDE_MAX - 1)
-  redis.call('ZREMRANGEBYRANK', DIRT, 0, -SET_ASIDE_MAX - 1)
+  redis.call('ZREMRANGEBYRANK', KEY.orphans, 0, -SET_ASIDE_MAX - 1)
+  redis.call('ZREMRANGEBYRANK', KEY.dirt, 0, -SET_ASIDE_MAX - 1)
 end
 
 -- When a kind that has reached a limit may go on, in ms. A free place is signalled, so a look each second is enough.
@@ -457,12 +465,12 @@ local LOOK_MS = 1000
 local function held_back(kind, lane)
   local until_ms = kind.most and gates().taken(kind.gate) >= kind.most and NOW_MS + LOOK_MS or 0
   if kind.interval then
-    until_ms = math.max(until_ms, math.ceil(gates().next_start(kind.gate, kind.interval, kind.burst) / 1000))
+    until_ms = math.max(until_ms, math.ceil(gates().rates.next_start(kind.gate, kind.interval, kind.burst) / 1000))
   end
   -- The lane gets a signal when a place or a start comes back.
-  local names, name = until_ms > NOW_MS + 1 and (redis.call('HGET', GATES, kind.gate) or ''), lane.queue .. ':' .. lane.kind
+  local names, name = until_ms > NOW_MS + 1 and (redis.call('HGET', KEY.gates, kind.gate) or ''), lane.queue .. ':' .. lane.kind
   if names and not string.find(' ' .. names .. ' ', ' ' .. name .. ' ', 1, true) and #names < 8000 then
-    redis.call('HSET', GATES, kind.gate, names .. ' ' .. name)
+    redis.call('HSET', KEY.gates, kind.gate, names .. ' ' .. name)
   end
   return until_ms
 end
@@ -472,7 +480,7 @@ end
 local function head_with_key(lane, part)
   local keys, at, due = lane.of.keys, gates().head(lane.name, part)
   if keys and keys.interval and at and at > math.max(due, NOW_MS + keys.interval / 1000 + 2) then
-    gates().limits_changed(lane.name, keys.interval, keys.burst)
+    gates().rates.limits_changed(lane.name, keys.interval, keys.burst)
     at = gates().head(lane.name, part)
   end
   return at
@@ -482,7 +490,8 @@ local heads = {}
 for i, lane in ipairs(lanes) do
   local first, suspect = nil, nil
   for part = 1, lane.of and 4 or 0 do
-    local head = lane.name and head_with_key(lane, part) or not lane.name and entries('ZRANGEBYSCORE', lane[part], '-inf', '+inf', 'WITHSCORES', 'LIMIT', '0', '1')[2]
+    local head = lane.name and head_with_key(lane, part)
+      or not lane.name and entries('ZRANGEBYSCORE', lane[part], '-inf', '+inf', 'WITHSCORES', 'LIMIT', '0', '1')[2]
     local due = head and math.max(tonumber(head), 0)
     if part == 4 then
       suspect = due
@@ -499,7 +508,7 @@ end
 reply[2] = table.concat(heads, ' ')
 -- Where jobs are still due, the others look anyway. Lanes with limits or suspects need a look too, and so do those beside
 -- one for jobs with a key.
-if claimed > 0 and ARGV[9] == '1' then
+if claimed > 0 and tells_heads then
   local beside, left = {}, {}
   for _, lane in ipairs(lanes) do
     if lane.name then
@@ -513,7 +522,7 @@ if claimed > 0 and ARGV[9] == '1' then
     end
   end
   if #left > 0 then
-    redis.pcall('PUBLISH', WAKE, 'heads ' .. table.concat(left, ' '))
+    redis.pcall('PUBLISH', KEY.wake, 'heads ' .. table.concat(left, ' '))
   end
 end
 reply[3] = digits(damaged)

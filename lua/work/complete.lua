@@ -18,8 +18,8 @@
 -- may have a place in a gate.
 --- @include clock
 local INDEXES, PER_CLASS, PER_JOB = 8, 9, 7
-local RUNNING, RECALLS, PAST, TOTALS, HOLDERS, SIZES, LOGS = unpack(KEYS, 1, INDEXES)
-local JOURNALS = KEYS[INDEXES] ~= LOGS and KEYS[INDEXES] or nil
+local RUNNING, RECALLS, PAST, TOTALS, HOLDERS, SIZES = unpack(KEYS, 1, 6)
+local KEY = { logs = KEYS[7], journals = KEYS[8] ~= KEYS[7] and KEYS[8] or nil }
 --- @include attached
 -- Trimming takes much longer than one job. So a finished index may exceed its limits by a 64th, in whole jobs and MiB.
 local PART, MIB = 64, 1048576

@@ -76,7 +76,7 @@ end
 -- Foreign data and missing permissions must show before the first write (rule 7). That one fails by itself if the totals
 -- are foreign data.
 local head = try('ZRANGE', INDEX, '0', '0', 'WITHSCORES')
-if head.err or type(try('HLEN', JOBS)) ~= 'number' or type(try('SCARD', LANES)) ~= 'number' or forbidden_write() then
+if head.err or type(try('HLEN', JOBS)) ~= 'number' or type(try('SCARD', LANES)) ~= 'number' or forbidden_write(SEQ) then
   return nil
 end
 

@@ -20,46 +20,46 @@
 -- of data even if the session itself is lost.
 --- @include globals
 --- @include clock
---- @include stage
+--- @include flush
 
 local ARGS, RECALLS_STEP = 5, 5000
 local session, info, told, layout = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
-local meta = redis.call('HMGET', META, 'store_id', 'layout', 'schedules_ms', 'lived_ms', 'away', 'canaries_version')
+local meta = redis.call('HMGET', KEY.meta, 'store_id', 'layout', 'schedules_ms', 'lived_ms', 'away', 'canaries_version')
 local laid_out = tonumber(meta[2] or '') or 0
 if laid_out > layout then
   return { err = 'HOURHAND_LAYOUT ' .. digits(laid_out) }
 end
 
-local old = redis.call('HGET', SESSIONS, session)
+local old = redis.call('HGET', KEY.sessions, session)
 local before = old and tonumber(string.match(old, '^(%d+) '))
 local beat = NOW_MS
 if before then
   beat = before < told and before or before + 1
 end
 local number = sequence_read() + 1
-hset(SESSIONS, session, digits(beat) .. ' ' .. digits(NOW_MS) .. '\31' .. info)
+hset(KEY.sessions, session, digits(beat) .. ' ' .. digits(NOW_MS) .. '\31' .. info)
 if laid_out < 1 then
-  hset(META, 'layout', '1')
+  hset(KEY.meta, 'layout', '1')
 end
 -- The rule is that of runner/crates/store/src/records/schedules.rs (`away_after`).
 local lived, away = tonumber(meta[4] or ''), meta[5] or ''
 if not lived and away == '' then
   away = '0 ' .. NOW_TEXT
-  hset(META, 'away', away)
+  hset(KEY.meta, 'away', away)
 elseif lived and NOW_MS - lived > tonumber(ARGV[5]) then
   away = digits(lived) .. ' ' .. NOW_TEXT
-  hset(META, 'away', away)
+  hset(KEY.meta, 'away', away)
 end
-hset(META, 'lived_ms', NOW_TEXT)
+hset(KEY.meta, 'lived_ms', NOW_TEXT)
 flush()
-redis.call('SET', SEQ, digits(number))
+redis.call('SET', KEY.seq, digits(number))
 
-local sessions = redis.call('HGETALL', SESSIONS)
+local sessions = redis.call('HGETALL', KEY.sessions)
 local known = {}
 for i = 1, #sessions, 2 do
   known[sessions[i]] = true
 end
-for _, holder in ipairs(redis.call('HKEYS', HOLDERS)) do
+for _, holder in ipairs(redis.call('HKEYS', KEY.holders)) do
   if not known[holder] then
     sessions[#sessions + 1] = holder
     sessions[#sessions + 1] = ''
@@ -67,8 +67,8 @@ for _, holder in ipairs(redis.call('HKEYS', HOLDERS)) do
 end
 
 local recalls = {}
-if redis.call('HLEN', RECALLS) > 0 then
-  local all = redis.call('HSCAN', RECALLS, '0', 'COUNT', RECALLS_STEP)[2]
+if redis.call('HLEN', KEY.recalls) > 0 then
+  local all = redis.call('HSCAN', KEY.recalls, '0', 'COUNT', RECALLS_STEP)[2]
   for i = 1, #all, 2 do
     local owner, rest = string.match(all[i + 1], '^(%S+) (.*)$')
     if owner == session then
@@ -79,8 +79,8 @@ if redis.call('HLEN', RECALLS) > 0 then
 end
 
 -- This comes after the first write. Foreign data stops claims and lists, which report it. Here it is skipped.
-local next_due, listed = nil, redis.pcall('SCARD', LANES)
-local paused = #ARGV > ARGS and redis.pcall('SMISMEMBER', PAUSED, unpack(ARGV, ARGS + 1)) or {}
+local next_due, listed = nil, redis.pcall('SCARD', KEY.lanes)
+local paused = #ARGV > ARGS and redis.pcall('SMISMEMBER', KEY.paused, unpack(ARGV, ARGS + 1)) or {}
 for i = 1, #ARGV - ARGS do
   for part = 1, paused[i] == 1 and 0 or 4 do
     local key = KEYS[GLOBALS + 4 * (i - 1) + part]
@@ -92,10 +92,10 @@ for i = 1, #ARGV - ARGS do
     end
   end
 end
-local held = OPEN and redis.pcall('HLEN', HOLDS)
-held = held == 0 and redis.pcall('HLEN', MEMBERS) or held
-held = held == 0 and redis.pcall('ZCOUNT', RESTS, '-inf', NOW_US) or held
+local held = KEY.open and redis.pcall('HLEN', KEY.holds)
+held = held == 0 and redis.pcall('HLEN', KEY.members) or held
+held = held == 0 and redis.pcall('ZCOUNT', KEY.rests, '-inf', NOW_US) or held
 return { NOW_US, digits(beat), before and digits(before) or '', digits(number), meta[1] or '',
-  sessions, recalls, next_due and digits(math.max(next_due, 0)) or '', redis.call('HLEN', RUNNING),
+  sessions, recalls, next_due and digits(math.max(next_due, 0)) or '', redis.call('HLEN', KEY.running),
   type(listed) == 'number' and listed or 0, meta[3] or '', away, type(held) == 'number' and held or 0,
   meta[6] or 0 }

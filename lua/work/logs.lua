@@ -10,12 +10,13 @@
 -- are kept (see includes/logs.lua). The job's progress follows their list, if it has reported any: `session token
 -- attempt time percent message`, with the time in microseconds.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include logs
 
-local ATTEMPTS_KEPT, PER_LOG = 20, 6
+local ATTEMPTS_KEPT = 20
 local answers, lists = {}, {}
 
 -- Lists a log, unless it is listed. Returns its number.
@@ -36,11 +37,11 @@ local function number_for(list, attempt)
   end
   if place then
     -- The first log after a requeue replaces its mark.
-    hdel(LOGS, list.rid .. ':' .. table.remove(list.numbers, place))
+    hdel(KEY.logs, list.rid .. ':' .. table.remove(list.numbers, place))
   end
   table.insert(list.numbers, number)
   if #list.numbers > ATTEMPTS_KEPT then
-    hdel(LOGS, list.rid .. ':' .. table.remove(list.numbers, 1))
+    hdel(KEY.logs, list.rid .. ':' .. table.remove(list.numbers, 1))
   end
   list.latest, list.changed = life + attempt, true
   return number
@@ -56,15 +57,15 @@ local function write(lease, attempt, text, progress)
   if list.changed or progress ~= '' then
     logs_list(list)
   end
-  hset(LOGS, lease.rid .. ':' .. number, text)
+  hset(KEY.logs, lease.rid .. ':' .. number, text)
 end
 
-for i = 1, #ARGV, PER_LOG do
-  local rid = ARGV[i]
-  local text = redis.call('HGET', RUNNING, rid)
+while arguments.remain() do
+  local rid, session, token, attempt, log, progress = arguments.texts(6)
+  local text = redis.call('HGET', KEY.running, rid)
   local lease = text and lease_parse(rid, text)
-  if lease and lease.session == ARGV[i + 1] and lease.token == ARGV[i + 2] then
-    write(lease, ARGV[i + 3], ARGV[i + 4], ARGV[i + 5])
+  if lease and lease.session == session and lease.token == token then
+    write(lease, attempt, log, progress)
     answers[#answers + 1] = 'D'
   else
     answers[#answers + 1] = 'S'

@@ -7,7 +7,7 @@
 -- Returns how many places it gave back
 --- @include globals
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
@@ -15,15 +15,15 @@
 --- @include job
 
 local most, mended = tonumber(ARGV[1]), 0
-local rids = redis.call('HLEN', HOLDS) <= most and redis.call('HKEYS', HOLDS) or redis.call('HRANDFIELD', HOLDS, most)
-for i, lease in ipairs(hmget(RUNNING, rids)) do
+local rids = redis.call('HLEN', KEY.holds) <= most and redis.call('HKEYS', KEY.holds) or redis.call('HRANDFIELD', KEY.holds, most)
+for i, lease in ipairs(hmget(KEY.running, rids)) do
   if not lease and gates().mend(rids[i], job_load(rids[i])) then
     mended = mended + 1
   end
 end
 -- Old programs also end jobs of batches.
-for _, rid in ipairs(redis.call('HRANDFIELD', MEMBERS, math.min(most, 200))) do
-  gates().mend_member(rid)
+for _, rid in ipairs(redis.call('HRANDFIELD', KEY.members, math.min(most, 200))) do
+  gates().batches.mend_member(rid)
 end
-gates().sweep(math.min(most, 200))
+gates().rates.sweep(math.min(most, 200))
 return mended

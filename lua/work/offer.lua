@@ -10,29 +10,30 @@
 -- again. A waiting job without an attempt since is leased again. An unknown job is made again, with its old number if
 -- that is free; the sequence continues after it. A job that has ended, or that another runner has, stays as it is.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include record
 --- @include past
 --- @include lanes
 --- @include job
---- @include rows
+--- @include holders
 
-local PER_JOB = 13
-local lanes, _, first = lanes_read(1)
+local lanes = lanes_read(arguments)
 local before = sequence_read()
-local sequence, record_max = before, tonumber(redis.call('HGET', META, 'record_max') or '0')
+local sequence, record_max = before, tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0')
 local reply, used, leased, taken_ids, known_lanes = {}, {}, {}, {}, {}
 -- Foreign data under this must show before the first write.
-redis.call('SCARD', LANES)
+redis.call('SCARD', KEY.lanes)
 
-local function read_offer(i)
+local function read_offer()
+  local lane = lanes[arguments.number()]
+  local rid, session, token, attempt, max, crashes, due, id, enqueued, priority, head, rest = arguments.texts(12)
   local offer = {
-    lane = lanes[tonumber(ARGV[i])], rid = ARGV[i + 1], session = ARGV[i + 2], token = ARGV[i + 3], attempt = tonumber(ARGV[i + 4]),
-    max = tonumber(ARGV[i + 5]), crashes = tonumber(ARGV[i + 6]), due = ARGV[i + 7], id = ARGV[i + 8], enqueued = tonumber(ARGV[i + 9]),
-    priority = ARGV[i + 10], head = ARGV[i + 11], rest = ARGV[i + 12],
+    lane = lane, rid = rid, session = session, token = token, attempt = tonumber(attempt), max = tonumber(max),
+    crashes = tonumber(crashes), due = due, id = id, enqueued = tonumber(enqueued), priority = priority, head = head, rest = rest,
   }
   offer.owner = offer.session .. ' ' .. offer.token .. ' '
   offer.field = offer.lane.queue .. '/' .. offer.id
@@ -64,7 +65,7 @@ end
 -- does not count, unless both are from one outbox row.
 local function find(offer)
   local job, same = with_id(offer, offer.rid)
-  local value = not same and redis.call('HGET', IDS, offer.field)
+  local value = not same and redis.call('HGET', KEY.ids, offer.field)
   if value then
     local due, forget = string.match(value, '^~%a (%d+) (%d+)$')
     if forget and tonumber(forget) > NOW_MS and (tonumber(due) >= offer.enqueued or due == offer.due) then
@@ -83,12 +84,12 @@ end
 local function lease(offer, rid, order, member, record_bytes, id, record)
   leased[rid] = offer.owner
   if string.sub(offer.lane.kind, -2) == KEYED then
-    taking[rid] = gates().of(rid, record)
+    pending.taking[rid] = gates().of(rid, record)
   end
-  hset(RUNNING, rid, offer.owner .. offer.attempt .. ' ' .. offer.max .. ' ' .. offer.crashes .. ' ' .. offer.due .. ' ' .. order .. ' '
+  hset(KEY.running, rid, offer.owner .. offer.attempt .. ' ' .. offer.max .. ' ' .. offer.crashes .. ' ' .. offer.due .. ' ' .. order .. ' '
     .. NOW_TEXT .. ' ' .. member .. ' ' .. offer.lane.words .. ' ' .. offer.priority .. ' ' .. record_bytes .. ' ' .. id)
-  hincr(HOLDERS, offer.session, 1)
-  hincr(TOTALS, offer.lane.queue .. ':running', 1)
+  hincr(KEY.holders, offer.session, 1)
+  hincr(KEY.totals, offer.lane.queue .. ':running', 1)
   return 'restored', rid
 end
 
@@ -99,8 +100,8 @@ end
 
 -- A record id for a job that is made again, and its place in the order.
 local function numbers_for(rid)
-  local free = not used[rid] and redis.call('HEXISTS', JOBS, rid) == 0 and redis.call('HEXISTS', PAST, rid) == 0
-    and redis.call('HEXISTS', RUNNING, rid) == 0
+  local free = not used[rid] and redis.call('HEXISTS', KEY.jobs, rid) == 0 and redis.call('HEXISTS', KEY.past, rid) == 0
+    and redis.call('HEXISTS', KEY.running, rid) == 0
   if not free then
     local number = next_number()
     return number, number
@@ -118,26 +119,26 @@ local function make(offer)
   local number, suffix = made_id(offer.id)
   local own = number == rid
   local record = offer.head .. (own and '\30' .. suffix or offer.id) .. offer.rest
-  hset(JOBS, rid, record)
+  hset(KEY.jobs, rid, record)
   record_max = math.max(record_max, #record)
   taken_ids[offer.field] = true
   if not own then
-    hset(IDS, offer.field, rid)
+    hset(KEY.ids, offer.field, rid)
     if number then
-      hset(META, 'lookalikes', '1')
+      hset(KEY.meta, 'lookalikes', '1')
     end
   end
   local past = past_fresh(offer.max, offer.crashes, offer.due, order)
   past.attempt = offer.attempt - 1
   past_note(past, 'restored', '', '', 'the store had lost it')
-  hset(PAST, rid, past_text(past))
-  hincr(TOTALS, offer.lane.queue .. ':enqueued', 1)
+  hset(KEY.past, rid, past_text(past))
+  hincr(KEY.totals, offer.lane.queue .. ':enqueued', 1)
   known_lanes[offer.lane.name] = true
   return lease(offer, rid, order, member_long(order, rid, past.attempt, past.crashes), #record, own and '' or offer.id, record)
 end
 
 local function take(offer)
-  local owner = leased[offer.rid] or redis.call('HGET', RUNNING, offer.rid)
+  local owner = leased[offer.rid] or redis.call('HGET', KEY.running, offer.rid)
   if owner and string.sub(owner, 1, #offer.owner) == offer.owner then
     return 'kept', offer.rid
   end
@@ -160,16 +161,16 @@ local function take(offer)
   return lease(offer, job.rid, job.past.order, job.member, job.record_bytes, job.id)
 end
 
-for i = first, #ARGV, PER_JOB do
-  local answer, rid = take(read_offer(i))
+while arguments.remain() do
+  local answer, rid = take(read_offer())
   reply[#reply + 1], reply[#reply + 2] = answer, rid
 end
-hset(META, 'record_max', digits(record_max))
+hset(KEY.meta, 'record_max', digits(record_max))
 flush()
 if sequence > before then
-  redis.call('SET', SEQ, digits(sequence))
+  redis.call('SET', KEY.seq, digits(sequence))
 end
 for lane in pairs(known_lanes) do
-  redis.call('SADD', LANES, lane)
+  redis.call('SADD', KEY.lanes, lane)
 end
 return reply

@@ -15,13 +15,15 @@
 -- that stays longer may come before one that expires, and so may many spared dead letters. Then a sweep goes through
 -- the index, one step for each call. If that takes several steps, the next expiry is unknown.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lanes
 --- @include finish
 
 local SWEEP, NEVER, LISTED_MAX = 200, 9000000000000000, 1000
-local limit, memory_bytes = tonumber(ARGV[1]), tonumber(ARGV[2])
+local limit = arguments.number()
+local memory_bytes = arguments.number()
 local jobs, remembered, next_end, has_more = 0, 0, NEVER, false
 
 local function drop(lane, state, member, entry)
@@ -35,7 +37,7 @@ end
 
 local function sweep(lane, state)
   local key, field = lane[DONE[state]], lane.done .. ':' .. state .. ':at'
-  local at = tonumber(redis.call('HGET', SIZES, field) or '0')
+  local at = tonumber(redis.call('HGET', KEY.sizes, field) or '0')
   local members, gone = redis.call('ZRANGE', key, at, at + SWEEP - 1), 0
   for _, member in ipairs(members) do
     local entry = done_parse(member)
@@ -49,7 +51,7 @@ local function sweep(lane, state)
   if at > 0 or #members == SWEEP then
     next_end = NOW_MS
   end
-  hset(SIZES, field, #members < SWEEP and '0' or digits(at + #members - gone))
+  hset(KEY.sizes, field, #members < SWEEP and '0' or digits(at + #members - gone))
 end
 
 -- Marks ids that have become free (see includes/ids.lua), as many in a call as jobs are removed. `sizes` has the end of
@@ -57,7 +59,7 @@ end
 local marks = 0
 local function mark_free_ids(lane, state)
   local key, field = lane[DONE[state]], lane.done .. ':' .. state .. FREE
-  local from = redis.call('HGET', SIZES, field) or '0'
+  local from = redis.call('HGET', KEY.sizes, field) or '0'
   local function ended(most)
     return redis.call('ZRANGEBYSCORE', key, '(' .. from, '+inf', 'WITHSCORES', 'LIMIT', 0, most)
   end
@@ -89,11 +91,11 @@ local function mark_free_ids(lane, state)
       break
     end
     local id = entry and entry.id ~= '' and entry.expire > NOW_MS and lane.queue .. '/' .. entry.id
-    if id and redis.call('HGET', IDS, id) == entry.rid then
-      hset(IDS, id, '0' .. entry.rid)
+    if id and redis.call('HGET', KEY.ids, id) == entry.rid then
+      hset(KEY.ids, id, '0' .. entry.rid)
     end
   end
-  hset(SIZES, field, to)
+  hset(KEY.sizes, field, to)
 end
 
 local function prune(lane, state)
@@ -111,7 +113,7 @@ local function prune(lane, state)
     end
   end
   local before = jobs - gone
-  if spared == most or redis.call('HGET', SIZES, lane.done .. ':' .. state .. AGES) == 'm' then
+  if spared == most or redis.call('HGET', KEY.sizes, lane.done .. ':' .. state .. AGES) == 'm' then
     if gone == 0 then
       sweep(lane, state)
     else
@@ -130,7 +132,7 @@ local function is_foreign(key)
   return kind ~= 'zset' and kind ~= 'none'
 end
 
-local lanes = lanes_read(3)
+local lanes = lanes_read(arguments)
 for _, lane in ipairs(lanes) do
   for part = 1, 7 do
     lane.foreign = lane.foreign or is_foreign(lane[part])
@@ -178,33 +180,33 @@ end
 
 -- Finished jobs of other kinds may be listed under the queue alone. Then `sizes` does not show their kinds.
 local function is_at_rest(lane)
-  local held = tonumber(redis.call('HGET', TOTALS, lane.queue .. ':running') or '0')
+  local held = tonumber(redis.call('HGET', KEY.totals, lane.queue .. ':running') or '0')
   return held <= 0 and are_empty(lane, { 1, 2, 3, 4, 7 }) and (not lane.namesake or are_empty(lane.namesake, { 5, 6, 7 }))
 end
 
 local rested = 0
-if redis.call('SCARD', LANES) > LISTED_MAX then
+if redis.call('SCARD', KEY.lanes) > LISTED_MAX then
   for _, lane in ipairs(lanes) do
     if is_at_rest(lane) then
-      redis.call('HSET', META, 'unlisted', '1')
-      if redis.call('SREM', LANES, lane.name) == 1 then
-        redis.call('HINCRBY', SIZES, lane.done .. ':c', 0)
+      redis.call('HSET', KEY.meta, 'unlisted', '1')
+      if redis.call('SREM', KEY.lanes, lane.name) == 1 then
+        redis.call('HINCRBY', KEY.sizes, lane.done .. ':c', 0)
         rested = rested + 1
       end
     end
   end
 end
-local unlisted = redis.call('HEXISTS', META, 'unlisted')
+local unlisted = redis.call('HEXISTS', KEY.meta, 'unlisted')
 if unlisted == 1 then
   -- The first programs of this layout requeue jobs without listing their lane.
   for _, lane in ipairs(lanes) do
     if not are_empty(lane, { 1, 2, 3, 4 }) then
-      redis.call('SADD', LANES, lane.name)
+      redis.call('SADD', KEY.lanes, lane.name)
     end
   end
 end
 local reply = { jobs, ids, more and 1 or 0, again, unlisted, rested }
 for _, lane in ipairs(lanes) do
-  reply[#reply + 1] = redis.call('HGET', TOTALS, lane.queue .. ':dropped') or '0'
+  reply[#reply + 1] = redis.call('HGET', KEY.totals, lane.queue .. ':dropped') or '0'
 end
 return reply

@@ -14,8 +14,9 @@
 -- Only progress of this lease stays. An earlier run may have had the same attempt number, and nothing else would tell
 -- them apart.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include past
@@ -24,23 +25,26 @@
 --- @include finish
 --- @include logs
 
-local CRASHES_MAX, PER_ITEM = 3, 4
-local lanes, _, at = lanes_read(1)
-local dead_policy, cancelled_policy = policy_read(at), policy_read(at + 5)
-local beat_told = ARGV[at + 10]
-local first = at + 11
+local CRASHES_MAX = 3
+local lanes = lanes_read(arguments)
+local dead_policy = policy_read(arguments)
+local cancelled_policy = policy_read(arguments)
+local beat_told = arguments.text()
 
-local rids = {}
-for i = first, #ARGV, PER_ITEM do
-  rids[#rids + 1] = ARGV[i + 1]
+local items, rids = {}, {}
+while arguments.remain() do
+  local lane = lanes[arguments.number()]
+  local rid, session, token = arguments.texts(3)
+  items[#items + 1] = { lane = lane, session = session, token = token }
+  rids[#rids + 1] = rid
 end
-local leases, pasts, recalls = hmget(RUNNING, rids), hmget(PAST, rids), hmget(RECALLS, rids)
+local leases, pasts, recalls = hmget(KEY.running, rids), hmget(KEY.past, rids), hmget(KEY.recalls, rids)
 local runners = {}
 
 -- The runner's name, for the job's history.
 local function runner_of(session)
   if not runners[session] then
-    local known = redis.call('HGET', SESSIONS, session)
+    local known = redis.call('HGET', KEY.sessions, session)
     runners[session] = known and string.match(known, '^[^\31]*\31([^\31]*)') or ''
   end
   return runners[session]
@@ -49,7 +53,7 @@ end
 local has_beaten = {}
 local function is_silent(session)
   if beat_told ~= '' and has_beaten[session] == nil then
-    has_beaten[session] = (string.match(redis.call('HGET', SESSIONS, session) or '', '^%d+') or '0') ~= beat_told
+    has_beaten[session] = (string.match(redis.call('HGET', KEY.sessions, session) or '', '^%d+') or '0') ~= beat_told
   end
   return not has_beaten[session]
 end
@@ -65,10 +69,10 @@ local function drop_progress_of_others(lease)
 end
 
 local function reclaim(lease, lane, past, recall)
-  hdel(RUNNING, lease.rid)
-  hdel(RECALLS, lease.rid)
-  hincr(TOTALS, lease.queue .. ':running', -1)
-  hincr(HOLDERS, lease.session, -1)
+  hdel(KEY.running, lease.rid)
+  hdel(KEY.recalls, lease.rid)
+  hincr(KEY.totals, lease.queue .. ':running', -1)
+  hincr(KEY.holders, lease.session, -1)
   held_by[lease.session] = true
   past = past or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   past.session, past.token, past.max, past.due, past.crashes = '-', '0', lease.max, lease.due, lease.crashes
@@ -76,7 +80,7 @@ local function reclaim(lease, lane, past, recall)
   if started then
     past.attempt, past.crashes = lease.attempt, lease.crashes + 1
     past_note(past, 'reclaimed', runner_of(lease.session), 'lost', 'its runner went away')
-    hincr(TOTALS, lease.queue .. ':failed', 1)
+    hincr(KEY.totals, lease.queue .. ':failed', 1)
   end
   local kept = true
   if recall == lease.session .. ' ' .. lease.token .. ' c' then
@@ -90,7 +94,7 @@ local function reclaim(lease, lane, past, recall)
     kept = finish(lane, lease, past, 'd', policy_for(lease.rid, dead_policy))
     dead = dead + 1
   else
-    hset(PAST, lease.rid, past_text(past))
+    hset(KEY.past, lease.rid, past_text(past))
     wait_in(lane[part_of(lease.priority, past.crashes)], lane.name, past.due,
       member_long(past.order, lease.rid, past.attempt, past.crashes))
     ready = ready + 1
@@ -101,10 +105,10 @@ local function reclaim(lease, lane, past, recall)
 end
 
 for n, rid in ipairs(rids) do
-  local i = first + PER_ITEM * (n - 1)
+  local item = items[n]
   local lease = leases[n] and lease_parse(rid, leases[n])
-  local lane = lanes[tonumber(ARGV[i])]
-  if lease and not seen[rid] and lease.session == ARGV[i + 2] and lease.token == ARGV[i + 3]
+  local lane = item.lane
+  if lease and not seen[rid] and lease.session == item.session and lease.token == item.token
     and lease.queue == lane.queue and lease.kind == lane.kind and is_silent(lease.session) then
     seen[rid] = true
     reclaim(lease, lane, pasts[n] and past_parse(pasts[n]), recalls[n])

@@ -13,8 +13,9 @@
 -- after a removed job, or a late settlement, which is counted. A job that was cancelled while it ran does not come
 -- back.
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lease
 --- @include member
 --- @include past
@@ -22,25 +23,28 @@
 --- @include waiting
 --- @include finish
 
-local PER_ITEM = 9
 local once = KEYS[#KEYS]
 local answered = redis.call('GET', once)
 if answered then
   return answered
 end
-local lanes, _, at = lanes_read(3)
-local policies = {}
-for i = 1, tonumber(ARGV[at]) do
-  policies[i] = policy_read(at + 1 + 5 * (i - 1))
-end
-local first = at + 5 * #policies + 1
+local _, once_seconds = arguments.texts(2)
+local lanes = lanes_read(arguments)
+local policies = arguments.list(function()
+  return policy_read(arguments)
+end)
 
-local rids = {}
-for i = first, #ARGV, PER_ITEM do
-  rids[#rids + 1] = ARGV[i + 1]
+local items, rids = {}, {}
+while arguments.remain() do
+  local lane, rid, session, token, op, delay, policy, event, result = arguments.texts(9)
+  items[#items + 1] = {
+    lane = lanes[tonumber(lane)], owner = session .. ' ' .. token .. ' ', op = op, delay = delay,
+    policy = policies[tonumber(policy)], event = event, result = result,
+  }
+  rids[#rids + 1] = rid
 end
-local leases = hmget(RUNNING, rids)
-local recalls = redis.call('HLEN', RECALLS) > 0
+local leases = hmget(KEY.running, rids)
+local recalls = redis.call('HLEN', KEY.recalls) > 0
 local JOB_ENDS = { c = true, d = true, x = true }
 local answers, owners, stale, volatile, held_by = {}, {}, 0, false, {}
 
@@ -55,40 +59,36 @@ local function count(lane, session, op)
   held_by[session] = (held_by[session] or 0) + 1
 end
 
-local function event_of(attempt, event)
-  local kind = string.sub(event, 1, 1)
-  return kind .. attempt .. '\31' .. (kind == 'E' and NOW_US .. '\31' or '') .. string.sub(event, 2)
-end
-
-local function settle(lane, i, lease, past)
-  local op = string.lower(ARGV[i + 4])
-  local is_no_start = op ~= ARGV[i + 4]
+local function settle(item, lease, past)
+  local lane = item.lane
+  local op = string.lower(item.op)
+  local is_no_start = op ~= item.op
   past = past or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   past.session, past.token, past.max = lease.session, lease.token, lease.max
   past.attempt, past.crashes, past.due = lease.attempt, lease.crashes, lease.due
-  if ARGV[i + 7] ~= '' then
-    past_event(past, event_of(lease.attempt, ARGV[i + 7]), is_no_start)
+  if item.event ~= '' then
+    past_event(past, settled_event(lease.attempt, item.event), is_no_start)
   end
-  local recall = recalls and redis.call('HGET', RECALLS, lease.rid)
+  local recall = recalls and redis.call('HGET', KEY.recalls, lease.rid)
   if recall then
-    hdel(RECALLS, lease.rid)
+    hdel(KEY.recalls, lease.rid)
     if not JOB_ENDS[op] and recall == lease.session .. ' ' .. lease.token .. ' c' then
       op = 'x'
       past_note(past, 'cancelled')
     end
   end
-  hdel(RUNNING, lease.rid)
-  not_run[lease.rid] = string.sub(ARGV[i + 7], 1, 1) ~= 'R'
-  count(lane, lease.session, ARGV[i + 4])
+  hdel(KEY.running, lease.rid)
+  pending.not_run[lease.rid] = string.sub(item.event, 1, 1) ~= 'R'
+  count(lane, lease.session, item.op)
   if JOB_ENDS[op] then
-    past.result = op == 'c' and ARGV[i + 8] or ''
-    if not finish(lane, lease, past, op, policies[tonumber(ARGV[i + 6])]) then
+    past.result = op == 'c' and item.result or ''
+    if not finish(lane, lease, past, op, item.policy) then
       volatile = true
     end
     return
   end
   if op ~= 'l' then
-    past.due = is_no_start and ARGV[i + 5] or digits(NOW_MS + tonumber(ARGV[i + 5]))
+    past.due = is_no_start and item.delay or digits(NOW_MS + tonumber(item.delay))
     -- The run came to its end, so its crashes in a row are over (rule 11).
     past.crashes = 0
   end
@@ -97,25 +97,26 @@ local function settle(lane, i, lease, past)
     past.attempt = math.max(lease.attempt - 1 - (lease.crashes - past.crashes), 0)
   end
   past.state = 'w'
-  hset(PAST, lease.rid, past_text(past))
+  hset(KEY.past, lease.rid, past_text(past))
   wait_in(lane[part_of(lease.priority, past.crashes)], lane.name, past.due,
     member_long(past.order, lease.rid, past.attempt, past.crashes))
 end
 
-local pasts = hmget(PAST, rids)
+local pasts = hmget(KEY.past, rids)
 for n, rid in ipairs(rids) do
-  local i = first + PER_ITEM * (n - 1)
-  local owner, text = ARGV[i + 2] .. ' ' .. ARGV[i + 3] .. ' ', leases[n]
+  local item = items[n]
+  local owner = item.owner
+  local text = leases[n]
   local valid = text and not owners[rid] and string.sub(text, 1, #owner) == owner
   local lease, past = valid and lease_parse(rid, text), pasts[n] and past_parse(pasts[n])
-  local lane = lanes[tonumber(ARGV[i])]
+  local lane = item.lane
   answers[n] = 'D'
   if lease then
     owners[rid] = owner
     if lease.queue ~= lane.queue or lease.kind ~= lane.kind then
       return { err = 'HOURHAND_INVALID settlement ' .. (n - 1) .. ' of another lane than its job has' }
     end
-    settle(lane, i, lease, past)
+    settle(item, lease, past)
   elseif owners[rid] ~= owner and not (past and past.session .. ' ' .. past.token .. ' ' == owner) then
     answers[n] = 'S'
     stale = stale + 1
@@ -124,20 +125,20 @@ end
 
 for _, lane in ipairs(lanes) do
   if lane.running > 0 then
-    hincr(TOTALS, lane.queue .. ':running', -lane.running)
+    hincr(KEY.totals, lane.queue .. ':running', -lane.running)
   end
   if lane.completed then
-    hincr(TOTALS, lane.queue .. ':completed', lane.completed)
+    hincr(KEY.totals, lane.queue .. ':completed', lane.completed)
   end
   if lane.failed then
-    hincr(TOTALS, lane.queue .. ':failed', lane.failed)
+    hincr(KEY.totals, lane.queue .. ':failed', lane.failed)
   end
 end
 for session, number in pairs(held_by) do
-  hincr(HOLDERS, session, -number)
+  hincr(KEY.holders, session, -number)
 end
 if stale > 0 then
-  hincr(META, 'stale', stale)
+  hincr(KEY.meta, 'stale', stale)
 end
 finish_counts()
 flush()
@@ -146,6 +147,6 @@ retain()
 publish_heads()
 local answer = table.concat(answers)
 if volatile or stale > 0 then
-  redis.call('SET', once, answer, 'EX', ARGV[2])
+  redis.call('SET', once, answer, 'EX', once_seconds)
 end
 return answer

@@ -5,21 +5,22 @@
 -- KEYS  the globals, then for each class the indexes of completed jobs of its lane and of that lane's twin
 -- ARGV  for each class: queue, kind, five arguments of its policy (see includes/finish.lua)
 --- @include globals
+--- @include arguments
 --- @include clock
---- @include stage
+--- @include flush
 --- @include lanes
 --- @include finish
-local PER_CLASS = 7
 
 local function lane_of(queue, kind, index)
   return { queue = queue, kind = kind, done = done_name(queue, kind), [DONE.c] = index }
 end
 
-for class = 1, #ARGV / PER_CLASS do
-  local at = PER_CLASS * (class - 1) + 1
-  local queue, kind = ARGV[at], ARGV[at + 1]
+local class = 0
+while arguments.remain() do
+  class = class + 1
+  local queue, kind = arguments.texts(2)
   local lane = lane_of(queue, kind, KEYS[GLOBALS + 2 * class - 1])
   lane.twin = lane_of(queue, string.match(kind, '^(.+)%.%-$') or kind .. KEYED, KEYS[GLOBALS + 2 * class])
-  finish_batch(lane, 'c', policy_read(at + 2)).added = CHUNK
+  finish_batch(lane, 'c', policy_read(arguments)).added = CHUNK
 end
 retain()

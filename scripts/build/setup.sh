@@ -90,6 +90,7 @@ for_further() {
     has_server mariadbd || missing="$missing mariadb-server"
     has_server nginx || missing="$missing nginx-light"
     want jq jq
+    want luacheck lua-check
     want openssl openssl
     # A library that is loaded into processes whose clocks are set: there is no command to look for.
     [ -n "$(find /usr/lib -name libfaketime.so.1 -print -quit 2>/dev/null)" ] || missing="$missing faketime"

@@ -107,6 +107,7 @@ checks)
     attempt cargo test --locked --manifest-path guest-examples/Cargo.toml --workspace --target-dir target/guests-native
     attempt check_sdk_features
     attempt scripts/test/types.sh
+    attempt luacheck --quiet lua
     attempt test_packages
     attempt scripts/test/advisories.sh if-possible
     attempt check_benchmarks

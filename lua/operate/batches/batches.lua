@@ -1,5 +1,5 @@
 #!lua flags=no-writes,allow-oom
--- batches: a page of batches. It walks GATES, and then PLACES for batches that have no field in GATES. Only
+-- batches: a page of batches. It walks KEY.gates, and then KEY.places for batches that have no field in KEY.gates. Only
 -- earlier versions write those. A list by suffix leaves them out, because its cursor must show no other name.
 --
 -- KEYS  the globals
@@ -15,7 +15,7 @@ local phase, after = string.sub(ARGV[1], 1, 1), string.sub(ARGV[1], 2)
 local limit, prefix, suffix = tonumber(ARGV[2]), 'b/' .. ARGV[3], ARGV[4]
 local reply, scanned = { '' }, 0
 
--- Adds a batch if `head` is its first field in GATES, so that each batch comes once.
+-- Adds a batch if `head` is its first field in KEY.gates, so that each batch comes once.
 local function add(gate, head)
   if string.sub(gate, 1, #prefix) ~= prefix or string.sub(gate, math.max(#gate - #suffix + 1, 3)) ~= suffix then
     return
@@ -31,7 +31,7 @@ end
 
 while #reply <= limit and scanned < SCANNED_MAX do
   if phase == 'g' then
-    local step = redis.call('HSCAN', GATES, after, 'COUNT', ARGV[2])
+    local step = redis.call('HSCAN', KEY.gates, after, 'COUNT', ARGV[2])
     for i = 1, #step[2], 2 do
       local head, gate = string.match(step[2][i], '^(%a?%a?)(b/.*)$')
       if gate then
@@ -45,7 +45,7 @@ while #reply <= limit and scanned < SCANNED_MAX do
       phase, after = 'p', ''
     end
   else
-    local place = redis.call('ZRANGEBYLEX', PLACES, '[b/' .. after .. ' ', '(b0', 'LIMIT', '0', '1')[1]
+    local place = redis.call('ZRANGEBYLEX', KEY.places, '[b/' .. after .. ' ', '(b0', 'LIMIT', '0', '1')[1]
     if not place then
       return reply
     end

@@ -6,9 +6,10 @@
 -- Returns { 'done' }, { 'notfound' }, or { 'in use', the batch (see includes/batch_seen.lua) }
 --- @include globals
 --- @include clock
---- @include facts
---- @include keys
+--- @include key_lines
 --- @include batch_seen
+
+local key_lines = new_key_lines()
 
 local gate = 'b/' .. ARGV[1]
 local batch = batch_seen(gate, ARGV[2])
@@ -17,5 +18,5 @@ if not batch then
 elseif batch[4] > 0 or batch[8][1] then
   return { 'in use', batch }
 end
-forget_batch(gate)
+key_lines.forget_batch(gate)
 return { 'done' }

@@ -7,16 +7,18 @@
 -- Returns { where to go on ('' at the end), stride, then each gate and its due jobs }
 --- @include globals
 --- @include clock
---- @include keys
+--- @include key_lines
+
+local key_lines = new_key_lines()
 
 local reply, from = { '', 1 }, ARGV[3]
-if not OPEN then
+if not KEY.open then
   return reply
 end
 local function before(text)
-  return redis.call('ZLEXCOUNT', LINES, '-', '(' .. text)
+  return redis.call('ZLEXCOUNT', KEY.lines, '-', '(' .. text)
 end
--- The positions of both sorts of keys in LINES.
+-- The positions of both sorts of keys in KEY.lines.
 local ranges, jobs = {}, 0
 for i = 1, 2 do
   ranges[i] = { first = before(ARGV[i]), after = before(ARGV[i] .. '\255') }
@@ -25,7 +27,7 @@ end
 local stride = math.max(math.ceil(jobs / (tonumber(ARGV[5]) or math.huge)), 1)
 reply[2] = stride
 
-local left, at, after_now = tonumber(ARGV[4]), before(from), '\31' .. rank(NOW_MS + 1)
+local left, at, after_now = tonumber(ARGV[4]), before(from), '\31' .. key_lines.rank(NOW_MS + 1)
 for _, range in ipairs(ranges) do
   at = math.max(at, range.first)
   while at + stride <= range.after do
@@ -34,12 +36,12 @@ for _, range in ipairs(ranges) do
       return reply
     end
     local index = digits(at + stride - 1)
-    local line = redis.call('ZRANGE', LINES, index, index)[1]
+    local line = redis.call('ZRANGE', KEY.lines, index, index)[1]
     local gate = string.match(line, '^[^\31]*')
     -- A job without a key may have a gate of its own.
-    if string.sub(gate, -16) ~= '/~' .. rid_in(gate, line) then
+    if string.sub(gate, -16) ~= '/~' .. key_lines.rid_in(gate, line) then
       reply[#reply + 1] = gate
-      reply[#reply + 1] = redis.call('ZLEXCOUNT', LINES, '[' .. gate .. '\31', '(' .. gate .. after_now)
+      reply[#reply + 1] = redis.call('ZLEXCOUNT', KEY.lines, '[' .. gate .. '\31', '(' .. gate .. after_now)
     end
     from, left = gate .. ' ', left - 1
     at = before(from)

@@ -13,17 +13,17 @@ local function next_entry(key, after)
     '^([^\31]+)\31(%d+)')
 end
 
--- PLACES and LINES take turns, and each skips the keys that only the other has.
-for _ = 1, OPEN and tonumber(ARGV[3]) or 0 do
-  local gate, rid = next_entry(PLACES, from)
-  local waiting, rank = next_entry(LINES, gate or '\255')
+-- KEY.places and KEY.lines take turns, and each skips the keys that only the other has.
+for _ = 1, KEY.open and tonumber(ARGV[3]) or 0 do
+  local gate, rid = next_entry(KEY.places, from)
+  local waiting, rank = next_entry(KEY.lines, gate or '\255')
   if not waiting then
     return reply
   end
-  if waiting == gate and tonumber(string.sub(rank, 1, 16)) <= NOW_MS and redis.call('HEXISTS', RUNNING, rid) == 0 then
+  if waiting == gate and tonumber(string.sub(rank, 1, 16)) <= NOW_MS and redis.call('HEXISTS', KEY.running, rid) == 0 then
     reply[#reply + 1] = gate
   end
   from = waiting == gate and gate .. ' ' or waiting
 end
-reply[1] = OPEN and from or ''
+reply[1] = KEY.open and from or ''
 return reply

@@ -5,15 +5,17 @@
 -- ARGV  gate, most jobs
 -- Returns record ids: first of the jobs with a place, then of the line
 --- @include globals
---- @include keys
+--- @include key_lines
+
+local key_lines = new_key_lines()
 
 local gate, rids = ARGV[1], {}
-if OPEN then
-  for i, place in ipairs(redis.call('ZRANGEBYLEX', PLACES, '[' .. gate .. '\31', '(' .. gate .. ' ', 'LIMIT', '0', ARGV[2])) do
+if KEY.open then
+  for i, place in ipairs(redis.call('ZRANGEBYLEX', KEY.places, '[' .. gate .. '\31', '(' .. gate .. ' ', 'LIMIT', '0', ARGV[2])) do
     rids[i] = string.sub(place, #gate + 2)
   end
-  for _, line in ipairs(lines_of(gate, tostring(ARGV[2] - #rids))) do
-    rids[#rids + 1] = rid_in(gate, line)
+  for _, line in ipairs(key_lines.lines_of(gate, tostring(ARGV[2] - #rids))) do
+    rids[#rids + 1] = key_lines.rid_in(gate, line)
   end
 end
 return rids

@@ -240,7 +240,7 @@ fn every_deliberate_fault_has_its_place() {
             fault["file"].as_str().expect("a file"),
             fault["find"].as_str().expect("a text"),
         );
-        let paths = ["", "work/", "operate/", "records/", "maintain/", "shards/"]
+        let paths = ["work/", "operate/", "records/", "maintain/", "shards/", ""]
             .map(|dir| format!("lua/{dir}{file}.lua"));
         let path = paths
             .iter()

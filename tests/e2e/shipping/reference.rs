@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{env, fs};
 
 mod commands;
+mod lua;
 mod markdown;
 mod metrics;
 mod routes;

@@ -158,8 +158,8 @@ async fn the_short_way_of_an_enqueue_answers_and_writes_what_the_long_way_does()
     let (one, other) = (RedisFixture::start().await, RedisFixture::start().await);
     let no_long_way = edit(
         "enqueue",
-        "local SEQ,",
-        "if KEYS then return { err = 'LEFT alone' } end local SEQ,",
+        "local PROTOCOL,",
+        "if KEYS then return { err = 'LEFT alone' } end local PROTOCOL,",
     );
     let (short, both) = (
         at(&one, NOW_S, vec![no_long_way]),

@@ -12,4 +12,5 @@ mod late_repeats;
 mod mixed_versions;
 mod record;
 mod scale;
+mod script_room;
 mod short_ways;

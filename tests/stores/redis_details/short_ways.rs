@@ -48,8 +48,7 @@ pub(crate) fn at(fixture: &RedisFixture, time: u64, edits: Vec<ScriptEdit>) -> R
     let clock = format!("{{ '{time}', '123456' }}");
     let mut script_edits = [faults(), edits].concat();
     script_edits.extend(
-        ["enqueue", "enqueue_lane", "includes/clock"]
-            .map(|file| edit(file, "redis.call('TIME')", &clock)),
+        ["enqueue_lane", "includes/clock"].map(|file| edit(file, "redis.call('TIME')", &clock)),
     );
     // lua/work/settle.lua leaves some of many jobs over a limit to a later call, and lua/work/trim.lua removes them.
     script_edits.push(edit("includes/trimming", "2 * added + 10", "CHUNK"));

@@ -27,8 +27,8 @@ use self::format::keys::Keys;
 #[doc(hidden)]
 pub use self::format::record::{Raw, read_view};
 use self::format::reply::text;
-pub use self::format::scripts::ScriptEdit;
 use self::format::scripts::Scripts;
+pub use self::format::scripts::{ScriptEdit, script_texts};
 use self::shards::Guard;
 pub use self::shards::{ClusterStore, SHARDS_MAX, ShardSeen, Sharding};
 

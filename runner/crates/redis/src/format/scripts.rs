@@ -1,7 +1,8 @@
 //! The Lua scripts, embedded in the binary. Each file below lua/ is one command, but lua/includes/ has the shared parts. A line
-//! `--- @include name` is replaced by that part, once per script. Some parts are in enqueue.lua, between `--- @begin name`
-//! and `--- @end name`, because other programs copy enqueue.lua as a single file.
+//! `--- @include name` is replaced by that part, once per script. Other programs copy lua/enqueue.lua as a single file, so
+//! `make reference` writes it from lua/work/enqueue.lua.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 
@@ -66,10 +67,6 @@ macro_rules! lua {
                        include_str!(concat!("../../lua/", $directory, stringify!($name), ".lua")).to_owned()),)+)+];
                 files.extend(INCLUDES.iter().map(|(name, text)| (format!("includes/{name}"), (*text).to_owned())));
                 apply(edits, &mut files)?;
-                for name in ["facts", "keys", "holders", "limits", "order", "permissions", "rows"] {
-                    let shared = lookup("enqueue", &files).and_then(|text| part(text, name)).map(str::to_owned);
-                    files.extend(shared.map(|text| (format!("includes/{name}"), text)));
-                }
                 if cfg!(test) || !edits.is_empty() {
                     $($(assemble(stringify!($name), &files)?;)+)+
                 }
@@ -77,19 +74,15 @@ macro_rules! lua {
                 Ok(Self { $($($name: Script::new(stringify!($name), &files),)+)+ })
             }
 
-            /// The text of each script.
-            #[cfg(test)]
-            pub(crate) fn bodies(&self) -> Vec<&str> {
-                vec![$($(&self.$name.body,)+)+]
+            fn all(&self) -> Vec<&Script> {
+                vec![$($(&self.$name,)+)+]
             }
         }
     };
 }
 
 lua! {
-    // Programs in other languages copy this file, so its path stays.
-    "": enqueue;
-    "work/": enqueue_lane claim claim_lane give_keys settle complete commit logs heartbeat reclaim offer
+    "work/": enqueue enqueue_lane claim claim_lane give_keys settle complete commit logs heartbeat reclaim offer
         prune trim mend_gates;
     "operate/": blocked cancel counts delete edit free_ids kept_ids life list locate pause purge recall
         release requeue reschedule resume view;
@@ -110,38 +103,74 @@ macro_rules! includes {
 }
 
 includes!(
+    "arguments",
     "attached",
     "base36",
     "batch_seen",
     "batches",
+    "cancelling",
+    "chunked",
     "clock",
+    "commit_arguments",
+    "commit_jobs",
+    "commit_state",
+    "done",
     "due_since",
     "ended",
+    "enqueue_decide",
+    "enqueue_write",
+    "exact_sums",
+    "facts",
+    "fail",
     "finding",
     "finish",
+    "flush",
     "gates",
     "globals",
+    "holders",
     "ids",
     "job",
+    "job_reader",
     "journals",
+    "key_lines",
     "lanes",
     "lease",
     "leased",
+    "limits",
     "logs",
+    "marks",
     "member",
+    "memoized",
+    "metadata",
     "name",
+    "order",
     "outbox",
     "past",
+    "permissions",
     "rates",
     "record",
     "requeue",
+    "rescheduling",
     "reserved",
     "schedules",
     "stage",
     "state",
+    "text_checks",
     "trimming",
     "waiting"
 );
+
+/// The text of each script by its name, for tests and for the released lua/enqueue.lua.
+#[doc(hidden)]
+pub fn script_texts() -> BTreeMap<&'static str, String> {
+    let mut texts = BTreeMap::new();
+    if let Ok(scripts) = Scripts::load(&[]) {
+        for script in scripts.all() {
+            texts.insert(script.name, script.body.clone());
+        }
+    }
+    texts
+}
 
 impl Scripts {
     /// Prepends lua/includes/guard.lua to the scripts that create jobs.
@@ -218,14 +247,6 @@ fn apply(edits: &[ScriptEdit], files: &mut [(String, String)]) -> Result<(), Scr
     Ok(())
 }
 
-/// The part of a file between the lines `--- @begin name` and `--- @end name`. enqueue.lua has to stand alone, so others
-/// include parts of it.
-fn part<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = text.split_once(&format!("--- @begin {name}\n"))?;
-    rest.split_once(&format!("--- @end {name}\n"))
-        .map(|(part, _)| part)
-}
-
 fn lookup<'a>(name: &str, files: &'a [(String, String)]) -> Option<&'a str> {
     files
         .iter()
@@ -286,19 +307,13 @@ mod tests {
         assert!(!scripts.settle.body.contains("@include"));
     }
 
-    #[test]
-    fn outsiders_need_no_other_file_to_enqueue() {
-        assert!(!include_str!("../../lua/enqueue.lua").contains("@include"));
-    }
-
     /// Redis 8.6 and newer check a permission only if the command has a valid number of arguments.
     #[test]
     fn permissions_are_asked_for_with_all_arguments_of_a_command() {
-        let scripts = Scripts::load(&[]).expect("they resolve");
+        let scripts = script_texts();
         let asks = scripts
-            .bodies()
-            .into_iter()
-            .flat_map(str::lines)
+            .values()
+            .flat_map(|text| text.lines())
             .filter(|line| line.contains("acl_check_cmd"));
         let mut asked = 0;
         for line in asks {

@@ -1,0 +1,134 @@
+-- The new jobs that come with a completion.
+--- @include clock
+--- @include flush
+--- @include metadata
+--- @include record
+--- @include past
+--- @include holders
+--- @include ids
+--- @include name
+--- @include waiting
+--- @include outbox
+
+-- Stages the new jobs of the completion `item`, in their order. Those for other shards go into `outbox`.
+-- Returns the text about skipped ones or '', and the last number of the sequence.
+local function enqueue_children(item, places, outbox, sequence)
+  if #item.jobs == 0 then
+    return '', sequence
+  end
+
+  -- The record in an id that has no entry in the index.
+  local function rid_in(class, id)
+    local number = string.match(id, '~(%d+)$') or string.match(id, '^%d+')
+    local rid = string.sub(string.rep('0', 14) .. number, -14)
+    local text = redis.call('HGET', KEY.jobs, rid)
+    local job = text and record_parse(rid, text)
+    return job and job.queue == class.place.queue and is_called(job, id) and rid
+  end
+
+  -- Whether the completed job was enqueued by the job `field`, by its metadata (runner/crates/core/src/effects.rs).
+  local function was_enqueued_by(field)
+    item.parent = item.parent or record_value(redis.call('HGET', KEY.jobs, item.rid), 'hourhand.parent') or ''
+    return item.parent == field
+  end
+
+  -- The state of the job that has the new one's id; nil when the new one may have it. `value` is the id's entry in the
+  -- index.
+  local function in_the_way(class, id, value)
+    if not value then
+      value = class.numbered and rid_in(class, id)
+      if value and string.find(id, '~', 1, true) then
+        -- The id is the lasting name of a record.
+        local past = ended(value)
+        return past and ENDED[past.state] or 'not ended'
+      end
+    end
+    if not value then
+      return nil
+    elseif value == item.rid and item.step_due then
+      return 'not ended'
+    elseif value == item.rid then
+      item.goes_on = true
+      return nil
+    end
+    local owner = owner_of(value)
+    if not owner or (owner.state and was_enqueued_by(class.prefix .. id)) then
+      return nil
+    end
+    return owner.state or 'not ended'
+  end
+
+  -- The text about skipped jobs in the history.
+  local function left_out_text(left)
+    local LEFT_OUT_NAMED = 5
+    local named = table.concat(left, ', ', 1, math.min(#left, LEFT_OUT_NAMED))
+    local more = #left > LEFT_OUT_NAMED and ' and ' .. #left - LEFT_OUT_NAMED .. ' more' or ''
+    return 'not enqueued, because another job has the id: ' .. named .. more
+      .. (left.is_conflict and '. A job of another kind is no duplicate: choose another id' or '')
+  end
+
+  local fields, taken = {}, {}
+  for i, job in ipairs(item.jobs) do
+    fields[i] = job.class.prefix .. job.id
+  end
+  local ids = hmget(KEY.ids, fields)
+  local jobs_set, ids_set = stage(KEY.jobs, 'hash').set, stage(KEY.ids, 'hash').set
+  local largest, lookalikes, indexes, left, n, m = 0, false, {}, {}, #jobs_set, #ids_set
+  for i, job in ipairs(item.jobs) do
+    local class, id, field = job.class, job.id, fields[i]
+    local other = taken[field] and 'not ended' or ((ids[i] or class.numbered) and in_the_way(class, id, ids[i]))
+    if other then
+      local kind = (taken[field] or stored(ids[i] or rid_in(class, id)) or class.place).kind
+      left.is_conflict = left.is_conflict or string.gsub(kind, '%.%-$', '') ~= string.gsub(class.place.kind, '%.%-$', '')
+      left[#left + 1] = field .. ' (' .. other .. ')'
+    elseif class.shard then
+      local letter = (ids[i] == item.rid or was_enqueued_by(field)) and 'c' or 'n'
+      local record = class.before .. id .. class.after .. job.payload
+      local past = class.due < NOW_MS and cmsgpack.pack(past_text(past_fresh(0, 0, class.due_text, '0'))) or ''
+      post(outbox, class.shard, item.has_posted and letter or string.upper(letter), past, record)
+      taken[field], item.has_posted = class.place, true
+    else
+      taken[field], sequence = class.place, sequence + 1
+      local rid = string.format('%014.0f', sequence)
+      local record = class.before .. id .. class.after .. job.payload
+      local member = new_member(rid, class.due, NOW_MS)
+      record = ids[i] and record_with(record, 'hourhand.follows', follows(stored(ids[i]), item.rid)) or record
+      jobs_set[n + 1], jobs_set[n + 2], n = rid, record, n + 2
+      ids_set[m + 1], ids_set[m + 2], m = field, rid, m + 2
+      if #record > largest then
+        largest = #record
+      end
+      local place, index = class.place, indexes[class.key]
+      place.new = (place.new or 0) + 1
+      lookalikes = lookalikes or class.numbered
+      if index then
+        local at_set = index.count
+        index.set[at_set + 1], index.set[at_set + 2], index.count = class.due_text, member, at_set + 2
+        if class.due < index.head.due then
+          index.head.due = class.due
+        end
+      else
+        -- The first one goes through `wait_in`, so that runners get a signal.
+        wait_in(class.key, place.name, class.due_text, member)
+        local set = stage(class.key, 'zset').set
+        indexes[class.key] = { set = set, count = #set, head = heads[class.key] }
+      end
+    end
+  end
+  if largest > tonumber(redis.call('HGET', KEY.meta, 'record_max') or '0') then
+    hset(KEY.meta, 'record_max', digits(largest))
+  end
+  if lookalikes then
+    hset(KEY.meta, 'lookalikes', '1')
+  end
+  for _, place in ipairs(places) do
+    if place.new then
+      hincr(KEY.totals, place.queue .. ':enqueued', place.new)
+    end
+  end
+  if item.goes_on then
+    -- The end of the job must see that its id belongs to a new job.
+    flush()
+  end
+  return #left > 0 and left_out_text(left) or '', sequence
+end

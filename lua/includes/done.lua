@@ -1,0 +1,106 @@
+-- The indexes of finished jobs, and removing a record with what belongs to it.
+--
+-- A finished index `done` has the end of each job in ms as its score, so it lists the newest first. Its member is
+-- `rid:bytes:expire_ms`, and for a job with an explicit id `:due_ms:forget_ms:id` after it, so that pruning reads no
+-- record. The bytes are those of the job at its end, with its logs and journals.
+--- @include stage
+--- @include gates
+--- @include ids
+--- @include attached
+
+local DONE = { c = 5, x = 6, d = 7 }
+-- Names in `sizes` after that of a finished index: how long its jobs are kept, and up to which end free ids are marked.
+local AGES, FREE = ':age', ':free'
+local PAST_COST = 128
+
+local function done_member(past, rid, id)
+  local member = rid .. ':' .. past.bytes .. ':' .. past.expire
+  if id ~= '' then
+    member = member .. ':' .. past.due .. ':' .. past.forget .. ':' .. id
+  end
+  return member
+end
+
+local function done_parse(member)
+  local rid, bytes, expire, at = string.match(member, '^(%d+):(%d+):(%d+)()')
+  if not rid then
+    return nil
+  end
+  local due, forget, id = string.match(member, '^:(%d+):(%d+):(.*)$', at)
+  return { rid = rid, bytes = tonumber(bytes), expire = tonumber(expire), due = due, forget = forget, id = id or '' }
+end
+
+-- The lane whose index has a finished job. The first programs of this layout list it under the queue alone, whatever
+-- its kind.
+local function done_lane(lane, state, member)
+  local namesake = lane.namesake
+  return namesake and redis.call('ZSCORE', namesake[DONE[state]], member) and namesake or lane
+end
+
+-- Whether an entry of a finished index still belongs to its job. When one of those programs requeues a job, it leaves
+-- the entry in the index of the job's kind.
+local function is_current(entry)
+  local bytes, expire = string.match(redis.call('HGET', KEY.past, entry.rid) or '', '^%a %d+ %d+ %d+ %d+ %d+ (%d+) (%d+) ')
+  return tonumber(bytes) == entry.bytes and tonumber(expire) == entry.expire
+end
+
+-- What a finished job counts in the bytes of retention, and how much of that is logs and journals.
+local function job_bytes(job, past)
+  local attached = attached_bytes({ job.rid })[job.rid] or 0
+  return job.record_bytes + #past.tail + #past.result + PAST_COST + attached, attached
+end
+
+-- Stages the removal of one list of logs or journals, with its entries. Foreign data in the place of the journals' index
+-- stops no job.
+local function drop_attached(key, rid, fields)
+  local is_indexed = key == KEY.journals and (staged[KEY.journal_ages] or type(redis.pcall('ZCARD', KEY.journal_ages)) == 'number')
+  fields[#fields + 1] = rid
+  for _, field in ipairs(fields) do
+    hdel(key, field)
+    if is_indexed then
+      zrem(KEY.journal_ages, field)
+    end
+  end
+end
+
+-- Stages the removal of a job's logs, progress and journals.
+local function drop_logs(rid)
+  each_attached({ rid }, drop_attached)
+end
+
+-- Stages the removal of one entry of a finished index with everything that belongs to it.
+local function drop_done(lane, state, member, entry)
+  zrem(lane[DONE[state]], member)
+  hincr(KEY.sizes, lane.done .. ':' .. state, -entry.bytes)
+  if lane.kind ~= lane.queue and not is_current(entry) then
+    return 0
+  end
+  hdel(KEY.jobs, entry.rid)
+  hdel(KEY.past, entry.rid)
+  drop_logs(entry.rid)
+  return drop_id(lane.queue, entry.id, entry.rid, state, entry.due or '0', entry.forget or '0')
+end
+
+local function may_hold_keys(lane, state)
+  return state == 'd' and string.sub(lane.kind, -2) == KEYED
+end
+
+-- Whether retention spares a job: it is a dead letter that holds its ordering key, and jobs wait behind it. A user who may
+-- not use gates leaves that to others.
+local function is_spared(lane, state, rid)
+  if not rid or not may_hold_keys(lane, state) then
+    return false
+  elseif not KEY.open then
+    return true
+  end
+  local gate = string.match('\30' .. (redis.call('HGET', KEY.holds, rid) or ''), '\30!([^\30]+)')
+  return gate and redis.call('ZLEXCOUNT', KEY.lines, '[' .. gate .. '\31', '(' .. gate .. ' ') > 0
+end
+
+-- Counts dead letters that a limit in number or bytes has removed before they expired.
+local function count_dropped(batch)
+  if batch.dropped > 0 then
+    hincr(KEY.totals, batch.lane.queue .. ':dropped', batch.dropped)
+    batch.dropped = 0
+  end
+end
