@@ -168,6 +168,7 @@ full-old-projects: setup ## projects in JavaScript and Python as the second rele
 
 full-outbox: setup guests ## the outbox table on each database with each store: 20,000 rows while runners are killed and the store loses 10 s; random rows and outages against a model
 	HOURHAND_TEST_SEED="$(SEED)" $(E2E) --test-threads=2 outbox::
+	HOURHAND_TEST_SEED="$(SEED)" HOURHAND_TEST_SECONDS=60 cargo test --lib -- --include-ignored outbox::model::
 
 full-planning: setup guests ## what `hourhand plan` says, beside a minute of the load that it was asked about (some two minutes)
 	$(E2E) --include-ignored --test-threads=1 planning::

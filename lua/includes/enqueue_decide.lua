@@ -249,6 +249,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
       old, field = existing(job)
     end
     if old and old.options and job.own and is_same_row(old.options, job.options) then
+      -- A row that finds its own job without a recorded result has created that job.
       return job.id_rule and 'created' or 'kept', job.id, old
     end
     if not old or takes_id(job, old) then

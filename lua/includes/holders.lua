@@ -47,18 +47,25 @@ local function time_of(job, name)
   return ms and ms + (sign == '' and job.accepted or 0)
 end
 
--- Whether no further attempt of a job starts. runner/crates/core/src/job/deadline.rs has the same rule.
+-- Whether no further attempt of a job starts. A job that runs goes by the time of its claim.
+-- runner/crates/core/src/job/deadline.rs has the same rule.
 local function has_expired(job)
-  local expires = time_of(job, 'hourhand.expires_in')
   local start = lease_runs(job.lease) and tonumber(string.match(job.lease, '^%S+ %d+ %d+ %d+ %d+ %d+ %d+ (%d+)')) or NOW_MS
-  return (time_of(job, 'hourhand.deadline') or NOW_MS) < NOW_MS or expires and expires < start and not has_started(job.past)
-    and not was_requeued(job.past) and (job.due <= expires or meta_value(meta_in(job.options), 'hourhand.follows'))
+  if (time_of(job, 'hourhand.deadline') or start) < start then
+    return true
+  end
+  local expires = time_of(job, 'hourhand.expires_in')
+  return expires and expires < start and not has_started(job.past) and not was_requeued(job.past)
+    and (job.due <= expires or meta_value(meta_in(job.options), 'hourhand.follows'))
 end
 
 -- Whether a job has given up its id before the usual time. A number of milliseconds counts from its enqueue.
+--
+-- An expired job that has started may have written, so only the runner that ends it frees its id.
 local function frees_id(job)
   local id_until = meta_value(meta_in(job.options), 'hourhand.id_until')
-  if not string.find(job.letter, '[cd]') and has_expired(job) and not meta_value(meta_in(job.options), 'hourhand.stepped_us') then
+  if not string.find(job.letter, '[cdx]') and has_expired(job) and not has_started(job.past)
+    and not meta_value(meta_in(job.options), 'hourhand.stepped_us') then
     return true
   elseif string.find(job.letter, '[cdx]') then
     local ms = tonumber(id_until or '')

@@ -66,19 +66,24 @@ local function settle(item, lease, past)
   past = past or past_fresh(lease.max, lease.crashes, lease.due, lease.order)
   past.session, past.token, past.max = lease.session, lease.token, lease.max
   past.attempt, past.crashes, past.due = lease.attempt, lease.crashes, lease.due
+  pending.not_run[lease.rid] = string.sub(item.event, 1, 1) ~= 'R'
+  -- A job that is cancelled without a run has not made the attempt for which it was claimed.
+  local attempts_made = pending.not_run[lease.rid] and math.max(lease.attempt - 1, 0) or lease.attempt
+  if op == 'x' then
+    past.attempt = attempts_made
+  end
   if item.event ~= '' then
-    past_event(past, settled_event(lease.attempt, item.event), is_no_start)
+    past_event(past, settled_event(past.attempt, item.event), is_no_start)
   end
   local recall = recalls and redis.call('HGET', KEY.recalls, lease.rid)
   if recall then
     hdel(KEY.recalls, lease.rid)
     if not JOB_ENDS[op] and recall == lease.session .. ' ' .. lease.token .. ' c' then
-      op = 'x'
+      op, past.attempt = 'x', attempts_made
       past_note(past, 'cancelled')
     end
   end
   hdel(KEY.running, lease.rid)
-  pending.not_run[lease.rid] = string.sub(item.event, 1, 1) ~= 'R'
   count(lane, lease.session, item.op)
   if JOB_ENDS[op] then
     past.result = op == 'c' and item.result or ''

@@ -101,6 +101,7 @@ case ${1:-} in
 further)
     beside checks prepare_further
     attempt test_further
+    attempt scripts/build/linting-cargo.sh test --workspace --lib -- --quiet --ignored outbox::model::
     ;;
 guests) attempt scripts/build/guests.sh ;;
 checks)

@@ -8,8 +8,10 @@ mod fourth;
 #[path = "../released/6014989/library/mod.rs"]
 mod library;
 #[path = "../released/b9a36f1f/library.rs"]
+#[allow(deprecated, reason = "released programs use the former names")]
 mod library_of_fourth;
 #[path = "../released/4b33cb5b/library.rs"]
+#[allow(deprecated, reason = "released programs use the former names")]
 mod library_of_third;
 mod neutral;
 mod second;

@@ -738,6 +738,29 @@ fn a_dry_run_names_the_changes_and_makes_no_file() {
 }
 
 #[test]
+fn a_dry_run_migrates_neither_store() {
+    const OF_0_1: &[u8] = include_bytes!("../../released/2dd5fd4/sqlite.db");
+    let here = Hourhand::new("", &[]);
+    let old = here.dir.path().join("old.db");
+    std::fs::write(&old, OF_0_1).expect("a file");
+    here.ok(&["enqueue", "k", "--store", "sqlite://new.db"]);
+
+    let (old_url, new_url) = ("sqlite://old.db", "sqlite://new.db");
+    for (from, to, code) in [
+        (old_url, new_url, 0),
+        (new_url, old_url, 0),
+        (old_url, old_url, 2),
+    ] {
+        let output = here.run(&["store", "copy", "--dry-run", "--from", from, "--to", to]);
+        check(&output, code, "");
+        assert!(
+            std::fs::read(&old).expect("a file") == OF_0_1,
+            "{from} {to}"
+        );
+    }
+}
+
+#[test]
 fn a_copy_that_makes_no_sense_is_refused() {
     let (file, redis) = (SqliteFile::new(), RedisServer::start());
     let here = Hourhand::new("", &[]);

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use hourhand_harness::backing::StoreKind;
 use hourhand_harness::calendar::yearly;
 use hourhand_harness::hourhand::Hourhand;
+use hourhand_harness::output::{check, text};
 
 #[test]
 fn exported_jobs_are_enqueued_with_the_same_payloads_and_options() {
@@ -90,4 +91,45 @@ fn an_export_has_every_unfinished_job_and_event() {
             .count(),
         2
     );
+}
+
+#[test]
+fn an_export_has_a_last_job_after_its_whole_batch_or_fails() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let members = ["a", "b"].map(|id| json!({"kind": "mail", "id": id, "delay": "1h"}).to_string());
+    fs::write(here.dir.path().join("jobs"), members.join("\n")).expect("a file");
+    let enqueue = "enqueue --ndjson jobs --batch news --then report";
+    here.ok(&Vec::from_iter(enqueue.split(' ')));
+    let kinds = |lines: &str| -> Vec<Value> {
+        let kind = |line| serde_json::from_str::<Value>(line).expect("JSON")["kind"].clone();
+        lines.lines().map(kind).collect()
+    };
+
+    let whole = here.ok(&["job", "list", "--ndjson"]);
+    assert_eq!(kinds(&whole), ["mail", "mail", "report"]);
+
+    here.ok(&["job", "cancel", "a"]);
+    let partial = here.run(&["job", "list", "--ndjson"]);
+    check(
+        &partial,
+        1,
+        "1 left out, because the lines lack jobs of the batch",
+    );
+    assert_eq!(kinds(&text(&partial.stdout)), ["mail"]);
+}
+
+#[test]
+fn an_export_fails_for_a_job_whose_expires_in_would_count_again() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    here.ok(&["enqueue", "mail", "--id", "code", "--expires-in", "1h"]);
+
+    let output = here.run(&["job", "list", "--ndjson"]);
+    check(
+        &output,
+        1,
+        "would count again from the import, such as code",
+    );
+    assert_eq!(text(&output.stdout), "");
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hourhand::client::{Accepted, Client};
-use hourhand::job::{Due, JobView, NewJob, OnConflict, State, reserved};
+use hourhand::job::{Due, JobView, NewJob, OnConflict, State, facts};
 use hourhand::names::{JobId, Name};
 use hourhand::outcome::Outcome;
 use hourhand::queue::{
@@ -258,8 +258,8 @@ fn a_stream_of_events_meets_no_conflict_and_its_last_event_runs(kind: StoreKind)
     let site = Site::new(&backing, &["echo"]);
     let _runner = site.here.runner(&[]);
     let meta = [
-        (reserved::META_ID_UNTIL, "started"),
-        (reserved::META_AT_LATEST, "30"),
+        (facts::META_ID_UNTIL, "started"),
+        (facts::META_AT_LATEST, "30"),
     ];
     let meta = meta
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -351,7 +351,7 @@ fn a_rescheduled_job_expires(kind: StoreKind) {
             result
         );
     }
-    let meta = vec![(reserved::META_EXPIRES.to_owned(), "3000".to_owned())];
+    let meta = vec![(facts::META_EXPIRES.to_owned(), "3000".to_owned())];
     dispositions(
         &site,
         &[NewJob {
@@ -401,8 +401,8 @@ fn expiry_counts_from_the_last_event(kind: StoreKind) {
         });
         site.enqueue(&words);
         let job = site.view(id).job;
-        let expires_in = reserved::value(&job.meta, reserved::META_EXPIRES)
-            .and_then(|ms| ms.parse::<u64>().ok());
+        let expires_in =
+            facts::value(&job.meta, facts::META_EXPIRES).and_then(|ms| ms.parse::<u64>().ok());
         let counts_from_ms = job.enqueued_ms + expires_in.expect("an expiry") - HOUR_MS;
         assert!(
             (before_ms..=site.now_ms()).contains(&counts_from_ms),

@@ -371,10 +371,9 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
         "1h",
     ]);
     let old = ids(&here.all_jobs(&["--state", "dead"])).remove(0);
-    let (one, many) = (
-        "a newer job has the id a and is scheduled",
-        "newer jobs have taken the ids of 1 of them",
-    );
+    let one = "a newer job has the id a and is scheduled";
+    let chosen = "newer jobs have taken the ids of 1 of them";
+    let left_out = "1 left out, because newer jobs have taken their ids";
     let ways: [(&dyn Fn() -> String, &str); 7] = [
         (&|| stderr(&here, &["dead", "retry", &old], 0), one),
         (
@@ -383,7 +382,7 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
         ),
         (
             &|| here.json(&["dead", "retry", "--all"])["warning"].to_string(),
-            many,
+            left_out,
         ),
         (
             &|| api.post(&format!("/v1/jobs/{old}/retry"), "").json()["warning"].to_string(),
@@ -403,7 +402,7 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
                     .submit("/jobs", &format!("action=retry&job=command/{old}"))
                     .text
             },
-            many,
+            chosen,
         ),
         (
             &|| {
@@ -417,13 +416,54 @@ fn a_retry_warns_if_a_newer_job_has_the_id(on: StoreKind) {
                     Some(browser.get("/dead").text).filter(|page| page.contains(": done<"))
                 })
             },
-            many,
+            left_out,
         ),
     ];
     for (retry, warning) in ways {
         here.job_in(&old, "dead", PATIENCE);
+        let history = here.job(&old)["history"].clone();
         has(&retry(), warning);
+
+        let is_untouched = here.job(&old)["history"] == history;
+        assert_eq!(is_untouched, warning == left_out, "{warning}");
     }
+}
+
+#[test]
+fn a_retry_says_that_the_job_waits_for_an_earlier_one_of_its_id() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::patient(&store.url(), &["command"]);
+    here.manifest("command", HOLD);
+    let _runner = here.runner(&[]);
+    let id = ["--id", "a", "--id-until", "started"];
+    here.ok(&[&["enqueue", "command", FAILS][..], &id].concat());
+    eventually("the first job fails", PATIENCE, || {
+        here.job("a")["error"].is_object().then_some(())
+    });
+    here.ok(&[&["enqueue", "command", "--delay", "1h"][..], &id].concat());
+
+    has(
+        &stderr(&here, &["job", "retry", "a"], 0),
+        "a waits for the earlier job of its id: a~",
+    );
+}
+
+#[test]
+fn a_key_beside_another_in_the_metadata_is_refused() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let why = "ordering_key: expected no other key beside it, got hourhand.after_batch";
+
+    let flags = "enqueue report --meta hourhand.after_batch=b --ordering-key k";
+    has(&stderr(&here, &Vec::from_iter(flags.split(' ')), 2), why);
+
+    let line =
+        json!({"kind": "report", "meta": {"hourhand.after_batch": "b"}, "ordering_key": "k"});
+    write_jobs(&here, [line]);
+    has(
+        &stderr(&here, &["enqueue", "--ndjson", "jobs.ndjson"], 2),
+        why,
+    );
 }
 
 #[test]

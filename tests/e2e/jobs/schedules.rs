@@ -630,3 +630,14 @@ fn schedules_are_kept_over_http_too() {
     );
     assert_eq!(api.get("/v1/schedules/n").status, 404);
 }
+
+#[test]
+fn a_runner_stores_the_schedules_of_its_files_before_it_is_idle() {
+    let store = StoreKind::Sqlite.start();
+    let here = Hourhand::new(&store.url(), &[]);
+    let declared = format!("[rare]\ncron = '{}'\nkind = 'report'", yearly());
+    fs::write(here.handlers().join("schedules.toml"), declared).expect("a file");
+
+    here.ok(&["run", "--until-idle"]);
+    assert_eq!(here.json(&["cron", "list"])["items"][0]["name"], "rare");
+}

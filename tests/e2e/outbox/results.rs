@@ -26,7 +26,7 @@ fn each_row_keeps_what_became_of_it() {
         shop.here.job_in("done", "completed", PATIENCE);
         let (rows, results): (Vec<_>, Vec<_>) = [
             (enqueue(order("a")), "created"),
-            (reschedule("a", "2h"), "superseded"),
+            (reschedule("a", "2h"), "rescheduled"),
             (cancel("a"), "cancelled"),
             (enqueue(order("a")), "kept"),
             (cancel("none"), "not_found"),
@@ -38,7 +38,7 @@ fn each_row_keeps_what_became_of_it() {
             (reschedule("b", "0s"), "rescheduled"),
             (enqueue(json!({"kind": "order_mail"})), "created"),
             (enqueue(order("c")), "created"),
-            (reschedule("c", "0s"), "superseded"),
+            (reschedule("c", "0s"), "rescheduled"),
             (
                 enqueue(with(order("c"), "on_conflict", "reschedule")),
                 "rescheduled",

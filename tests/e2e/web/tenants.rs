@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand::job::{NewJob, reserved};
+use hourhand::job::{NewJob, facts};
 use serde_json::{Value, json};
 
 use super::api::whole_list;
@@ -330,9 +330,9 @@ fn a_stored_job_that_names_a_schedule_counts_only_in_its_queue(on: StoreKind) {
         queue: "mail".parse().expect("a name"),
         payload: r#"{"msg":"no"}"#.into(),
         meta: [
-            (reserved::META_SCHEDULE, "payroll"),
-            (reserved::META_SCHEDULED_FOR, time),
-            (reserved::META_OVERLAP, "skip"),
+            (facts::META_SCHEDULE, "payroll"),
+            (facts::META_SCHEDULED_FOR, time),
+            (facts::META_OVERLAP, "skip"),
         ]
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .into(),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use hourhand::job::{NewJob, reserved};
+use hourhand::job::{NewJob, facts};
 use serde_json::{Value, json};
 
 use super::dashboard::Browser;
@@ -164,7 +164,7 @@ fn a_job_of_the_schedule_that_lost_its_name_holds_back_no_slot(on: StoreKind) {
         payload: json!({"steps": [{"do": "sleep", "ms": 600_000}]})
             .to_string()
             .into(),
-        meta: vec![(reserved::META_BATCHES.to_owned(), OF_MAIL.to_owned())],
+        meta: vec![(facts::META_BATCHES.to_owned(), OF_MAIL.to_owned())],
         source: "schedule:payroll".to_owned(),
         ..NewJob::new("reach".parse().expect("a name"))
     }]);

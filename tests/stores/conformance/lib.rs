@@ -181,6 +181,16 @@ macro_rules! conformance {
                 offers_against_the_rules_are_refused
                 a_lost_outbox_row_gets_one_job
                 a_full_batch_of_offers_is_one_step;
+            work::expiry:
+                a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expired
+                a_cancelled_job_keeps_its_id_beyond_its_deadline;
+            work::outbox_rows:
+                a_row_that_is_sent_again_gets_its_result_and_changes_nothing
+                a_cancel_applies_again_after_a_row_that_has_committed_late
+                a_row_changes_only_the_job_that_it_means
+                the_rows_of_an_id_wait_together_for_a_prefetched_job
+                a_lost_row_takes_its_id_or_merges_as_it_is_told
+                old_results_are_forgotten_by_table;
             work::retention:
                 an_age_of_zero_keeps_nothing
                 a_count_keeps_the_newest
@@ -268,6 +278,9 @@ macro_rules! conformance {
                 an_edit_against_the_rules_changes_nothing
                 an_edit_and_a_release_recall_a_prefetched_job_and_leave_a_running_one
                 the_marks_of_a_job_outlast_its_history_and_go_with_a_replace;
+            operate::facts:
+                every_fact_survives_the_verbs_that_the_table_names
+                the_facts_of_a_view_come_from_its_events;
             operate::hidden:
                 a_requeue_stores_the_last_completion_however_long_the_history
                 a_requeue_after_version_0_3_begins_a_new_life_if_a_completion_may_be_dropped

@@ -3,6 +3,7 @@
 pub mod batches;
 pub mod change;
 pub mod edit;
+pub mod facts;
 pub mod hidden;
 pub mod id_until;
 pub mod ids;

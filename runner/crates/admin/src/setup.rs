@@ -8,6 +8,7 @@ use anyhow::Context;
 use hourhand_client::{Spool, SpoolOptions};
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
 use hourhand_redis::{ClusterStore, RedisOptions, RedisStore};
+pub use hourhand_sqlite::copy_if_older;
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{Store, StoreError};
 use hourhand_util::secret_source;

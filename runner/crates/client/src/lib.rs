@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
-use hourhand_core::job::{NewJob, hidden, reserved};
+use hourhand_core::job::{NewJob, facts};
 use hourhand_core::names::JobId;
 use hourhand_core::steps::event;
 pub use hourhand_sqlite::spool::{
@@ -165,16 +165,16 @@ impl Client {
         let mut accepted = Cow::Borrowed(jobs);
         for (index, job) in jobs.iter().enumerate() {
             // Most calls have no hidden key, and need no copy.
-            let checked = match job.meta.iter().any(|(key, _)| hidden::is_hidden(key)) {
-                true => reserved::accept_given(&mut accepted.to_mut()[index].meta, &[]),
-                false => reserved::check_given(&job.meta, &[]),
+            let checked = match job.meta.iter().any(|(key, _)| facts::is_hidden(key)) {
+                true => facts::accept_given(&mut accepted.to_mut()[index].meta, &[]),
+                false => facts::check_given(&job.meta, &[]),
             };
             let invalid = |error| StoreError::Invalid(format!("job {index}: {error}"));
             checked.map_err(invalid)?;
             if job
                 .meta
                 .iter()
-                .any(|(key, _)| key == reserved::META_TO || key == reserved::META_EVENT)
+                .any(|(key, _)| key == facts::META_TO || key == facts::META_EVENT)
             {
                 accepted.to_mut()[index] =
                     event::from_meta(accepted[index].clone()).map_err(invalid)?;

@@ -143,16 +143,16 @@ async fn the_hidden_keys_of_copied_metadata_are_dropped() {
         meta: own.clone(),
         ..job("2")
     };
-    hidden::set_awaited(&mut copied);
-    hidden::set_request(&mut copied, "1f.2e");
+    facts::set_awaited(&mut copied);
+    facts::set_request(&mut copied, "1f.2e");
     for key in [
-        hidden::META_COMPLETED,
-        hidden::META_UNSURE,
-        hidden::META_UNKEPT,
+        facts::META_COMPLETED,
+        facts::META_UNSURE,
+        facts::META_UNKEPT,
     ] {
         copied.meta.push((key.to_owned(), "5".to_owned()));
     }
-    assert_eq!(reserved::check_given(&copied.meta, &[]), Ok(()));
+    assert_eq!(facts::check_given(&copied.meta, &[]), Ok(()));
     world
         .client
         .enqueue(&[job("1"), copied])

@@ -5,6 +5,7 @@ pub mod batch;
 pub mod cron;
 pub mod dead;
 pub mod enqueue;
+mod export;
 pub mod job;
 pub mod listing;
 pub mod outage;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 pub use crate::job::ProgressSeen;
-pub use crate::job::reserved::{META_DEPTH, META_PARENT};
+pub use crate::job::facts::{META_DEPTH, META_PARENT};
 use crate::job::{NewJob, OnConflict};
 use crate::names::Name;
 

@@ -11,18 +11,21 @@ use crate::words;
 
 mod batch_scope;
 mod deadline;
+pub mod facts;
+#[deprecated = "use `facts`"]
 pub mod hidden;
 pub mod id_until;
 mod key;
+pub mod notes;
+#[deprecated = "use `facts`"]
 pub mod reserved;
 mod view;
 
 pub use batch_scope::BatchScope;
-pub use hidden::awaited;
+pub use facts::{META_EXPIRES, META_LIMIT_KEY, META_ORDERING_KEY, awaited};
 pub use id_until::IdUntil;
 pub use id_until::id_until;
 pub use key::{BATCH_BYTES_MAX, KEY_BYTES_MAX, Key};
-pub use reserved::{META_EXPIRES, META_LIMIT_KEY, META_ORDERING_KEY};
 pub use view::{BLOCKED, Blocked, JobView, ProgressSeen};
 
 /// Largest payload, in bytes.
@@ -245,7 +248,7 @@ impl NewJob {
                 "expected longer than until the job is due, and at most 100 years".to_owned(),
             );
         }
-        reserved::set(&mut self.meta, META_EXPIRES, ms.to_string());
+        facts::set(&mut self.meta, META_EXPIRES, ms.to_string());
         Ok(self)
     }
 
@@ -294,17 +297,12 @@ impl NewJob {
                 "timeout of {ms} ms: expected 1 ms to 24 h ({TIMEOUT_MS_MAX} ms)"
             ));
         }
-        let meta: usize = self.meta.iter().map(|(k, v)| k.len() + v.len()).sum();
-        if meta > META_BYTES_MAX {
-            return Err(format!(
-                "meta of {meta} bytes: expected at most {META_BYTES_MAX}"
-            ));
-        }
+        facts::check_size(&self.meta)?;
         if self.meta.iter().any(|(k, _)| k.is_empty()) {
             return Err("empty meta key: expected a name before the value".to_owned());
         }
         self.check_key()?;
-        reserved::check_stored(&self.meta)?;
+        facts::check_stored(&self.meta)?;
         if crate::names::is_for_keys(&self.kind) {
             return Err(format!("invalid kind {}: no kind ends with .-", self.kind));
         }

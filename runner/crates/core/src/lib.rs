@@ -6,6 +6,7 @@ pub mod effects;
 pub mod hex;
 pub mod job;
 pub mod names;
+pub mod outbox;
 pub mod outcome;
 pub mod steps;
 pub mod throttled;

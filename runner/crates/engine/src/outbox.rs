@@ -1,22 +1,26 @@
 //! Drains the outbox tables of the application's databases into the store.
 //!
-//! Each runner looks at a table some times a second. If rows wait and no other runner has a turn, it reads a batch, sends it,
-//! moves the store's [`mark`], and marks the rows. After a crash between these steps the batch is sent again, which [`send`]
-//! makes harmless.
+//! Each runner looks at a table some times a second. If rows wait and no other runner has a [`turn`], it reads a batch, sends
+//! it, moves the store's [`mark`], and marks the rows. After a crash between these steps the batch is sent again. That is
+//! harmless, because the store records each row's result in the step that applies it.
 //!
 //! Two rules keep a job from starting before its committed cancel:
-//! 1. A row is sent together with the later rows of its id ([`batch`]), and only the deciding row lets the job start ([`fold`]).
+//! 1. A row is read with the later rows of its id ([`batch`]), and the store applies them in one step ([`command`]).
 //! 2. No runner starts jobs of a table's kinds while the table is behind ([`holds`]).
 
 mod batch;
+mod command;
 mod drainers;
-mod fold;
+mod holders;
 mod holds;
 mod mark;
+#[cfg(test)]
+mod model;
+mod plan;
 mod request;
 mod send;
+mod turn;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -24,24 +28,22 @@ use std::time::Duration;
 
 use hourhand_admin::config::RunSettings;
 use hourhand_admin::fleet::outbox_report::Culprit;
-use hourhand_admin::observe::metrics::{OutboxWatch, RowCounts};
+use hourhand_admin::observe::metrics::OutboxWatch;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
-use hourhand_core::throttled::Throttled;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::outbox::RowId;
 use hourhand_sql::Settings;
-use hourhand_sql::outbox::{Drain, Outbox, Row, RowResult, State, Table};
+use hourhand_sql::outbox::{Drain, Outbox, State, Table};
+use hourhand_store::StoreError;
 use hourhand_store::records::own::{self, OutboxTerms};
-use hourhand_store::{Retention, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
 
-use self::batch::Batches;
 pub(crate) use self::drainers::Drainers;
 pub(crate) use self::holds::Holds;
-use self::mark::{LossWatch, Mark};
-use self::request::Request;
-use self::send::{Answers, Sender};
+use self::mark::LossWatch;
+use self::turn::Turns;
+use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_health::RetryDelay;
 use crate::liveness::store_link::StoreLink;
 use crate::shared::next_due::NextDue;
@@ -73,25 +75,20 @@ enum Stop {
 struct OutboxDrainer {
     table: Table,
     name: Name,
-    rules: Outbox,
+    turns: Turns,
     link: Arc<StoreLink>,
-    retention: Retention,
-    /// How long the store recognises a repeated id.
-    id_memory: Duration,
-    /// Whether sent rows that the store lacks belong to another store. Otherwise this store has lost them.
-    yields: bool,
+    heartbeat: Arc<Heartbeat>,
+    /// Whether the store has failed since this drainer last sent a heartbeat.
+    has_store_failed: bool,
     losses: LossWatch,
     watch: Arc<OutboxWatch>,
     /// False while the table is known to have no row that the store lacks.
     may_have_rows: Arc<AtomicBool>,
     next_due: Arc<NextDue>,
-    batches: Batches,
-    has_result_column: bool,
-    /// For each of [`RowResult::IGNORED`], so that frequent cancels without a job hide no lost enqueue.
-    ignored_logged: [Throttled; 3],
     check_at: Monotonic,
     count_at: Monotonic,
     delete_at: Monotonic,
+    forget_at: Monotonic,
 }
 
 impl OutboxDrainer {
@@ -100,41 +97,42 @@ impl OutboxDrainer {
         rules: &Outbox,
         settings: &RunSettings,
         core: &Core,
-        yields: bool,
+        stops_for_other_store: bool,
     ) -> Self {
-        let (
-            Core {
-                link, heartbeat, ..
-            },
-            name,
-        ) = (core, database.name.clone());
+        let Core {
+            link, heartbeat, ..
+        } = core;
+        let name = database.name.clone();
         Self {
             table: Table::new(Arc::clone(database)),
+            turns: Turns::new(
+                name.clone(),
+                rules.clone(),
+                settings.retention.finished,
+                stops_for_other_store,
+            ),
             link: Arc::clone(link),
-            retention: settings.retention.finished,
-            id_memory: Duration::from_millis(settings.store.id_memory.age_ms),
+            heartbeat: Arc::clone(heartbeat),
+            has_store_failed: false,
             losses: LossWatch::new(Arc::clone(heartbeat), settings.store.url.is_cluster()),
             watch: link.metrics.outboxes.watch(&name),
             may_have_rows: Arc::new(AtomicBool::new(true)),
             next_due: Arc::clone(&heartbeat.next_due),
-            batches: Batches::default(),
-            has_result_column: false,
-            ignored_logged: std::array::from_fn(|_| Throttled::new()),
             check_at: monotonic(),
             count_at: monotonic(),
             delete_at: monotonic(),
-            yields,
+            forget_at: monotonic(),
             name,
-            rules: rules.clone(),
         }
     }
 
     /// Goes on with other settings. A suspected loss of data stays suspected.
     async fn change(&mut self, database: Arc<Settings>) {
         if let Some(rules) = &database.outbox {
-            self.rules = rules.clone();
+            self.turns.rules = rules.clone();
         }
-        (self.batches, self.check_at) = (Batches::default(), monotonic());
+        self.turns.batches.reset();
+        self.check_at = monotonic();
         std::mem::replace(&mut self.table, Table::new(database))
             .close()
             .await;
@@ -172,6 +170,7 @@ impl OutboxDrainer {
                 }
                 Err(stop) => {
                     let (why, is_database) = (stop.to_string(), matches!(stop, Stop::Database(_)));
+                    self.has_store_failed |= matches!(stop, Stop::Store(_));
                     if is_database {
                         self.check_at = monotonic();
                     }
@@ -213,6 +212,14 @@ impl OutboxDrainer {
             // Heartbeats and batches report a store that fails.
             drop(tokio::time::timeout(COUNT_EVERY / 3, self.record_terms()).await);
         }
+        let may_have_work = oldest.is_some() || self.losses.is_in_doubt();
+        if may_have_work && (self.has_store_failed || self.link.health.is_failing()) {
+            // The store may be back with a loss, which a heartbeat shows. And a runner that is cut off from the store must not
+            // keep the others from their turns while it waits.
+            self.may_have_rows.store(true, SeqCst);
+            self.heartbeat.send(None).await?;
+            self.has_store_failed = false;
+        }
         self.losses.look(&self.link, &self.name).await;
         // A row without a valid time has the age 0.
         if !self.losses.is_in_doubt() && oldest != Some(Duration::ZERO) {
@@ -221,37 +228,23 @@ impl OutboxDrainer {
             );
         }
         if oldest.is_none() {
-            self.batches = Batches::default();
+            self.turns.batches.reset();
         }
         let has_work = oldest.is_some() || self.losses.is_in_doubt();
         self.may_have_rows.store(has_work, SeqCst);
-        if has_work && self.link.health.is_failing() {
-            // A runner that is cut off from the store must not keep the others from their turns while it waits.
-            Mark::read(&*self.link.store, &self.name).await?;
-        }
         let mut has_more = false;
         // Times of rows are compared with the store's clock, which the first heartbeat reads.
         if has_work
             && self.link.clock().is_some()
-            && let Some(mut drain) = self.table.drain().await?
+            && let Some(drain) = self.table.drain().await?
         {
-            let counts;
-            (counts, has_more) = match self.batch(&mut drain).await {
-                Ok(batch) => batch,
-                Err(stop) => {
-                    drain.give_up().await;
-                    return Err(stop);
-                }
-            };
-            drain.end().await?;
-            self.losses.settled();
-            self.watch.drained(counts);
+            has_more = self.take_turn(drain).await?;
             if !has_more {
                 self.drained(began_ms);
             }
         }
         if monotonic() >= self.delete_at {
-            self.delete_at = monotonic() + DELETE_AT_LEAST_EVERY.min(self.rules.keep / 2);
+            self.delete_at = monotonic() + DELETE_AT_LEAST_EVERY.min(self.turns.rules.keep / 2);
             // The rows that a store has lost must not go before they are sent again.
             if !self.losses.is_in_doubt() && self.delete_old().await? {
                 (self.delete_at, has_more) = (monotonic(), true);
@@ -273,7 +266,7 @@ impl OutboxDrainer {
 
     /// Names the table to runners that start while no drainer is live.
     async fn record_terms(&self) -> Result<(), StoreError> {
-        let terms = serde_json::json!({"kinds": self.rules.kinds, "max_ms": self.rules.hold_ms})
+        let terms = serde_json::json!({"kinds": self.turns.rules.kinds, "max_ms": self.turns.rules.hold_ms})
             .to_string();
         match own::read_one(&*self.link.store, OutboxTerms(&self.name)).await? {
             Some(stored) if stored == terms => Ok(()),
@@ -284,7 +277,7 @@ impl OutboxDrainer {
     /// The age of the first waiting row.
     async fn look(&mut self) -> Result<Option<Duration>, hourhand_sql::Error> {
         if monotonic() >= self.check_at {
-            self.has_result_column = self.table.check().await?;
+            self.table.check().await?;
             self.check_at = monotonic() + CHECK_EVERY;
         }
         if monotonic() >= self.count_at {
@@ -297,143 +290,64 @@ impl OutboxDrainer {
         Ok(oldest)
     }
 
-    /// Sends a batch. If the store has lost rows, it lets those wait again instead, so that they go first.
-    /// Also returns whether more rows wait.
-    async fn batch(&mut self, drain: &mut Drain) -> Result<(RowCounts, bool), Stop> {
-        let (store, database) = (&*self.link.store, self.name.as_str());
-        let first_offset_ms = self.offset_ms(drain.began_ms);
-        let mark = Mark::read(store, &self.name).await?;
-        if self.yields && drain.has_sent_after(self.losses.trusted(&mark)).await? {
-            // No row will come, so no job needs to wait for one.
-            self.drained(self.link.now_ms().unwrap_or(0));
-            return Err(Stop::OtherStore);
-        }
-        let resent = drain.rewind(self.losses.trusted(&mark)).await?;
-        if resent > 0 {
-            tracing::warn!(
-                database,
-                rows = resent,
-                "the store may have lost rows of the outbox table: sending them again"
-            );
-            Trouble::SharedOutbox.recur(database, "this store keeps missing rows that were sent");
-            return Ok((
-                RowCounts {
-                    resent,
-                    ..RowCounts::default()
-                },
-                true,
-            ));
-        }
-        let (rows, has_more) = self.batches.next(drain).await?;
-        let (Some(oldest_ms), Some(last)) = (rows.iter().map(Row::inserted_ms).min(), rows.last())
-        else {
-            return Ok((RowCounts::default(), false));
-        };
-        let last_offset_ms = self.offset_ms(last.read_ms + last.read.elapsed().as_millis() as u64);
-        let offset_ms = mark.offset_ms(first_offset_ms.min(last_offset_ms), oldest_ms);
+    /// Sends a batch. True if more rows wait.
+    async fn take_turn(&mut self, mut drain: Drain) -> Result<bool, Stop> {
+        let link = &self.link;
+        let now_ms = || link.now_ms().unwrap_or_default();
+        let taken = self
+            .turns
+            .send_batch(&*link.store, &now_ms, &mut drain, self.losses.suspicion)
+            .await;
 
-        let (mut requests, mut answers, mut newest_ms) = (Vec::new(), Answers::new(), 0);
-        for row in &rows {
-            newest_ms = newest_ms
-                .max(row.inserted_ms())
-                .max(mark.earliest_ms(row.seq).min(row.read_ms));
-            match Request::read(row, newest_ms, &self.name, &self.rules) {
-                Ok(request) => requests.push(request),
-                Err(why) => _ = answers.insert(row.seq, Err(why)),
+        let end = match taken {
+            Ok(end) => end,
+            Err(stop) => {
+                if matches!(stop, Stop::OtherStore) {
+                    // No row will come, so no job needs to wait for one.
+                    self.drained(now_ms());
+                }
+                drain.give_up().await;
+                return Err(stop);
             }
-        }
-        let (retention, keeps_ids) = (self.retention, self.id_memory >= self.rules.keep);
-        let sender = Sender {
-            store,
-            database: &self.name,
-            rules: &self.rules,
-            retention,
-            keeps_ids,
-            offset_ms,
         };
-        answers.extend(sender.send(drain, &requests).await?);
+        drain.end().await?;
 
-        drain.hold().await?;
-        let sent_ms = mark
-            .advance(store, drain.began_ms, offset_ms, (last.seq, newest_ms))
-            .await?;
-        Ok((
-            self.mark_rows(drain, &rows, &answers, sent_ms).await?,
-            has_more,
-        ))
-    }
-
-    /// Writes, counts and logs what became of the rows. Those that were sent before also get the new time: after a loss of data,
-    /// they must be sent again with the rows that they follow.
-    async fn mark_rows(
-        &mut self,
-        drain: &mut Drain,
-        rows: &[Row],
-        answers: &Answers,
-        sent_ms: u64,
-    ) -> Result<RowCounts, Stop> {
-        let (mut counts, mut sent, mut refused) =
-            (RowCounts::default(), BTreeMap::<_, Vec<_>>::new(), None);
-        for row in rows {
-            let answer = answers[&row.seq].as_ref();
-            if let (Err(why), true) = (answer, row.is_waiting) {
-                drain.refuse(row.seq, why).await?;
-                refused.get_or_insert((row.seq, why));
-                counts.refused += 1;
-                continue;
-            }
-            // A row keeps its first result, unless it has an effect only now.
-            let has_effect =
-                |it: RowResult| it != RowResult::Superseded && it.why_ignored().is_none();
-            let result = answer
-                .ok()
-                .copied()
-                .filter(|it| !row.was_sent || row.error.is_some() && has_effect(*it));
-            sent.entry(result).or_default().push(row.seq);
-            counts.sent += u64::from(row.is_waiting);
-        }
-        for (result, rows) in &sent {
-            drain
-                .mark_sent(rows, sent_ms, *result, self.has_result_column)
-                .await?;
-        }
-        let database = self.name.as_str();
-        if let Some((row, why)) = refused {
-            tracing::warn!(
-                database,
-                rows = counts.refused,
-                row,
-                why,
-                "rows of the outbox table were refused: hourhand outbox list shows them"
-            );
+        self.losses.settled();
+        if end.counts.refused > 0 {
             self.count_at = monotonic();
         }
-        for (place, result) in RowResult::IGNORED.into_iter().enumerate() {
-            let Some(rows) = sent.get(&Some(result)) else {
-                continue;
-            };
-            counts.ignored[place] = rows.len() as u64;
-            if let Some(left_out) = self.ignored_logged[place].admit(monotonic()) {
-                tracing::warn!(
-                    %database, rows = rows.len(), row = rows[0], why = result.why_ignored(), left_out,
-                    "rows of the outbox table had no effect: hourhand outbox list --state ignored shows them"
-                );
-            }
-        }
-        Ok(counts)
+        self.watch.drained(end.counts);
+        Ok(end.has_more)
     }
 
-    /// By how much the store's clock is ahead of the database's, at most, if that has just shown this time.
-    fn offset_ms(&self, database_ms: u64) -> i64 {
-        self.link.now_ms().unwrap_or_default().cast_signed() - database_ms.cast_signed() + 2
+    /// Starts to delete the store's results of the rows that the table no longer has. That can take seconds, so the rows don't
+    /// wait for it. The next time makes up for an error.
+    async fn forget_old_results(&self, database_ms: u64) -> Result<(), hourhand_sql::Error> {
+        let first_kept = RowId {
+            seq: self.table.first_row().await?.unwrap_or(i64::MAX),
+            created_ms: database_ms.saturating_sub(self.turns.rules.keep.as_millis() as u64),
+        };
+
+        let store = Arc::clone(&self.link.store);
+        let database = self.name.clone();
+        tokio::spawn(async move { store.forget_row_results(&database, first_kept).await });
+        Ok(())
     }
 
     /// Deletes a page of old rows. True if there may be more.
-    async fn delete_old(&self) -> Result<bool, hourhand_sql::Error> {
+    async fn delete_old(&mut self) -> Result<bool, hourhand_sql::Error> {
         let Some(mut drain) = self.table.drain().await? else {
             return Ok(false);
         };
-        let has_more = drain.delete_old(self.rules.keep).await?;
-        drain.end().await.map(|()| has_more)
+        let keep = self.turns.rules.keep;
+        let began_ms = drain.began_ms;
+        let has_more = drain.delete_old(keep).await?;
+        drain.end().await?;
+
+        if !has_more && monotonic() >= self.forget_at {
+            self.forget_at = monotonic() + keep / 4;
+            self.forget_old_results(began_ms).await?;
+        }
+        Ok(has_more)
     }
 }

@@ -5,7 +5,7 @@
 //! both in one step, so a slot fires once however many runners there are. Pure, no IO.
 
 use bytes::Bytes;
-use hourhand_core::job::reserved::{self, META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR};
+use hourhand_core::job::facts::{Facts, META_OVERLAP, META_SCHEDULE, META_SCHEDULED_FOR};
 use hourhand_core::job::{BatchScope, DELAY_MS_MAX, Due, NewJob};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::spelled;
@@ -169,9 +169,12 @@ impl Schedule {
         )
     }
 
-    /// When the job of a slot is due, in milliseconds since 1970.
+    /// When the job of a slot is due, in milliseconds since 1970. Jitter moves no job beyond `until`.
     pub fn due_ms(&self, name: &Name, slot_ms: u64) -> u64 {
-        slot_ms + self.delay_ms(name, slot_ms)
+        let latest_ms = self
+            .until_ms
+            .map_or(u64::MAX, |until_ms| until_ms.max(slot_ms));
+        latest_ms.min(slot_ms + self.delay_ms(name, slot_ms))
     }
 
     /// The job of a slot.
@@ -250,9 +253,9 @@ pub struct Slot {
 impl Slot {
     /// The slot of a job with this id and metadata. `None` if the job belongs to no slot.
     pub fn of(id: &JobId, meta: &[(String, String)]) -> Option<Self> {
-        let value = |key| reserved::value(meta, key);
-        let schedule = Name::new(value(META_SCHEDULE)?).ok()?;
-        let slot_ms = units::instant_ms(value(META_SCHEDULED_FOR)?).ok()?;
+        let facts = Facts::of(meta);
+        let schedule = facts.schedule()?;
+        let slot_ms = units::instant_ms(facts.scheduled_for()?).ok()?;
         // A handler may have passed its own metadata on to a job that it enqueued.
         (slot_id(&schedule, slot_ms)? == *id).then_some(())?;
         Some(Self { schedule, slot_ms })

@@ -34,6 +34,7 @@ mod jobs;
 mod map;
 mod moving;
 mod outbox;
+mod outbox_rows;
 mod placing;
 mod queues;
 mod room;

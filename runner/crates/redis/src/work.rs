@@ -8,6 +8,7 @@ pub(crate) mod enqueue_lane;
 pub(crate) mod heartbeat;
 pub(crate) mod logs;
 pub(crate) mod offer;
+pub(crate) mod outbox_rows;
 pub(crate) mod prune;
 pub(crate) mod reclaim;
 pub(crate) mod settle;

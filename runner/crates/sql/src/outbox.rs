@@ -4,16 +4,16 @@
 
 mod check;
 mod drain;
-mod result;
 mod text;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_core::outbox::{RowId, RowResult};
 
 pub use self::drain::Drain;
-pub use self::result::RowResult;
 pub use self::text::schema;
 use self::text::{READ_ONLY, Text};
 use crate::database::{Database, in_time, own, own_bounds};
@@ -75,9 +75,19 @@ pub struct Row {
     pub is_waiting: bool,
     /// Whether it has been marked as sent before.
     pub was_sent: bool,
+    /// What became of it then, if the table says.
+    pub result: Option<RowResult>,
 }
 
 impl Row {
+    /// Its name in a store.
+    pub fn id(&self) -> RowId {
+        RowId {
+            seq: self.seq,
+            created_ms: self.created_ms,
+        }
+    }
+
     /// When it was inserted. If a program has written no valid time, or one in the future, the row counts as new.
     pub fn inserted_ms(&self) -> u64 {
         if self.created_ms == 0 {
@@ -95,21 +105,29 @@ impl Row {
 }
 
 /// The table of one database. It has a connection of its own, so that it never waits for jobs.
-pub struct Table(Database);
+pub struct Table {
+    database: Database,
+    /// Whether the last [check](Self::check) has found the column `result`.
+    has_result: AtomicBool,
+}
 
 impl Table {
     /// The table of this database. It connects when it is used.
     pub fn new(settings: Arc<Settings>) -> Self {
         // In a zone with summer time, MySQL's conversions of times are ambiguous for an hour.
-        Self(Database::new(Arc::new(Settings {
+        let settings = Settings {
             time_zone: None,
             ..Arc::unwrap_or_clone(settings)
-        })))
+        };
+        Self {
+            database: Database::new(Arc::new(settings)),
+            has_result: AtomicBool::new(false),
+        }
     }
 
     /// The settings of its database.
     pub fn settings(&self) -> &Settings {
-        self.0.settings()
+        self.database.settings()
     }
 
     /// Logs out, so that the server logs no aborted connection.
@@ -118,21 +136,22 @@ impl Table {
     }
 
     async fn disconnect(&self) {
-        let mut seat = self.0.seat(0).await;
+        let mut seat = self.database.seat(0).await;
         seat.reuse().await;
         seat.disconnect().await;
     }
 
     async fn connect(&self) -> Result<Session, Error> {
-        let mut seat = self.0.seat(0).await;
-        self.0
+        let mut seat = self.database.seat(0).await;
+        self.database
             .connect(&mut seat)
             .await
             .map_err(Error::Unavailable)?;
-        let text = Text(self.0.dialect().map_err(Error::Unavailable)?);
+        let text = Text(self.database.dialect().map_err(Error::Unavailable)?);
         Ok(Session {
             seat,
             text,
+            has_result: self.has_result.load(Relaxed),
             used: None,
         })
     }
@@ -145,11 +164,14 @@ impl Table {
         let mut session = self.connect().await?;
         let checked = session.check().await;
         session.roll_back().await;
+        if let Ok(has_result) = checked {
+            self.has_result.store(has_result, Relaxed);
+        }
         checked.map_err(|error| match error {
             Error::Failed(_) | Error::Invalid(_) => Error::Invalid(format!(
                 "cannot use the table hourhand_outbox: {error}: create it as `hourhand database schema {}` prints it; \
                  the runner must be allowed to select, update and delete",
-                self.0.name()
+                self.database.name()
             )),
             other => other,
         })
@@ -174,6 +196,16 @@ impl Table {
             )));
         }
         Ok(ms.map(|ms| Duration::from_millis(u64::try_from(ms).unwrap_or(0))))
+    }
+
+    /// The lowest number of a row that waits or was sent.
+    pub async fn first_row(&self) -> Result<Option<i64>, Error> {
+        let mut first_rows = Vec::new();
+        for state in [State::Waiting, State::Sent] {
+            let select = text::seqs(&text::in_state(state, None), 1);
+            first_rows.extend(self.poll(|_| select.clone()).await?);
+        }
+        Ok(first_rows.into_iter().min())
     }
 
     /// The number of rows in a state, up to [`COUNT_MAX`].
@@ -211,7 +243,7 @@ impl Table {
     pub async fn list_ignored(&self, after: Option<i64>, limit: usize) -> Result<Vec<Row>, Error> {
         let which = text::after(
             after.unwrap_or(-i64::MAX),
-            "state in (1, 3) and error is not null",
+            "state in (1, 3) and error like '%:%'",
         );
         self.connect().await?.rows(&which, limit).await
     }
@@ -253,6 +285,7 @@ impl Table {
 struct Session {
     seat: Seat,
     text: Text,
+    has_result: bool,
     /// When the last statement of the open transaction was sent.
     used: Option<Monotonic>,
 }
@@ -297,45 +330,50 @@ impl Session {
     }
 
     async fn rows(&mut self, which: &str, limit: usize) -> Result<Vec<Row>, Error> {
-        let answer = self
-            .read(&self.text.rows(which, START_BYTES + 1, limit))
-            .await?;
-        let (read, mut values) = (monotonic(), answer.values.into_iter());
-        let text = |value| String::from_utf8_lossy(&bytes(value)).into_owned();
-        let mut next = || {
-            let (seq, action, job) = (
-                number(&values.next()?),
-                text(values.next()?),
-                bytes(values.next()?),
-            );
-            let mut time = || {
-                values
-                    .next()
-                    .map(|ms| u64::try_from(number(&ms)).unwrap_or(0))
-            };
-            let (created_ms, read_ms) = (time()?, time()?);
-            let error = values
-                .next()
-                .filter(|error| *error != Value::Null)
-                .map(text);
-            let (is_waiting, was_sent) =
-                (number(&values.next()?) == 1, number(&values.next()?) == 1);
-            let is_cut = job.len() > START_BYTES;
-            Some(Row {
-                seq,
-                action,
-                is_cut,
-                job,
-                created_ms,
-                read_ms,
-                read,
-                error,
-                is_waiting,
-                was_sent,
-            })
-        };
-        Ok(std::iter::from_fn(&mut next).collect())
+        let select = self
+            .text
+            .rows(which, START_BYTES + 1, self.has_result, limit);
+        let mut values = self.read(&select).await?.values.into_iter();
+
+        let read = monotonic();
+        Ok(std::iter::from_fn(|| next_row(&mut values, read)).collect())
     }
+}
+
+/// Takes the columns of [`Text::rows`].
+fn next_row(values: &mut impl Iterator<Item = Value>, read: Monotonic) -> Option<Row> {
+    let text = |value| String::from_utf8_lossy(&bytes(value)).into_owned();
+    let time = |value| u64::try_from(number(&value)).unwrap_or(0);
+
+    let seq = number(&values.next()?);
+    let action = text(values.next()?);
+    let job = bytes(values.next()?);
+    let created_ms = time(values.next()?);
+    let read_ms = time(values.next()?);
+    let error = values
+        .next()
+        .filter(|error| *error != Value::Null)
+        .map(text);
+    let is_waiting = number(&values.next()?) == 1;
+    let was_sent = number(&values.next()?) == 1;
+    let result_word = text(values.next()?);
+
+    // The text of an ignored row begins with its result too.
+    let word_in_error = error.as_deref().and_then(|error| error.split(':').next());
+    let result = RowResult::named(&result_word).or_else(|| RowResult::named(word_in_error?));
+    Some(Row {
+        seq,
+        action,
+        is_cut: job.len() > START_BYTES,
+        job,
+        created_ms,
+        read_ms,
+        read,
+        error,
+        is_waiting,
+        was_sent,
+        result: result.filter(|_| was_sent),
+    })
 }
 
 /// 0 for `NULL`.

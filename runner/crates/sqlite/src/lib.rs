@@ -22,6 +22,7 @@ use hourhand_store::checks::random_text;
 use hourhand_store::{IdMemory, Store, StoreError};
 
 use self::file::database::{Database, Durable};
+pub use self::file::open::copy_if_older;
 use self::file::tx::IDENTITY_LENGTH;
 use self::file::{errors, files};
 use self::work::prune;

@@ -2,7 +2,7 @@
 
 use hourhand_core::effects::{PROGRESS_BYTES_MAX, check_keys, check_value};
 use hourhand_core::job::NewJob;
-use hourhand_core::job::reserved::{META_OUTBOX_ROW, value};
+use hourhand_core::job::facts::{META_OUTBOX_ROW, value};
 use hourhand_core::names::{ID_BYTES_MAX, JobId};
 
 use super::{
@@ -16,7 +16,7 @@ const TOKEN_MAX: u64 = (1 << 53) - 1_000;
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
 /// Whether one row of an outbox table has made the jobs with this metadata. After a loss of data, the table and a runner both
-/// restore that job, at any moment and with slightly different times. lua/enqueue.lua has the same rule.
+/// restore that job, at any moment and with slightly different times. lua/includes/holders.lua has the same rule.
 pub fn is_same_row(meta: &[(String, String)], other: &[(String, String)]) -> bool {
     value(meta, META_OUTBOX_ROW).is_some_and(|row| value(other, META_OUTBOX_ROW) == Some(row))
 }

@@ -6,8 +6,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use hourhand_core::effects::ProgressSeen;
-use hourhand_core::job::hidden::{META_SUMMARY, META_UNKEPT, WARNINGS_NOTE};
-use hourhand_core::job::{Job, JobView, MAX_ATTEMPTS_DEFAULT, State, reserved};
+use hourhand_core::job::facts::{META_SUMMARY, META_UNKEPT, META_WARNINGS};
+use hourhand_core::job::notes::{CompletionNote, WARNINGS_NOTE};
+use hourhand_core::job::{Job, JobView, MAX_ATTEMPTS_DEFAULT, State, facts};
 use hourhand_core::outcome::{Failure, HISTORY_FIRST, HISTORY_LAST, HistoryEvent, Outcome, Reason};
 use hourhand_core::steps::stored::split_summary;
 
@@ -18,6 +19,8 @@ use crate::operate::change::CANCELLING;
 const UNIT: char = '\u{1f}';
 /// The reason of a completion whose result was not kept. It is no [`Reason`], so no version shows a failure.
 const UNKEPT: &str = "unkept";
+/// Stands between the reason of a completion and the number of warnings in its log.
+const WARNINGS: &str = "+warnings=";
 /// The reason of a snooze that is a step.
 const STEP: &str = "step";
 /// The most events in a history: the first and the last ones.
@@ -39,6 +42,8 @@ pub enum Event {
         message: Option<String>,
         /// Whether it is a completion whose result was not kept.
         is_unkept: bool,
+        /// Of a completion: how many warnings its log has.
+        warnings: u64,
         is_step: bool,
         /// The steps of a completed run. They are stored before the reason, where no version shows them as a message.
         summary: Option<String>,
@@ -152,6 +157,11 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
             return None;
         };
         let (summary, reason) = split_summary(reason);
+        let (reason, warnings) = match reason.split_once(WARNINGS) {
+            Some((reason, count)) => (reason, count.parse().ok()),
+            None if outcome == "completed" => (reason, warnings_of_0_4(message)),
+            None => (reason, None),
+        };
         return Some(Event::Run {
             attempt: attempt.parse().ok()?,
             started_us: started.parse().ok()?,
@@ -165,6 +175,7 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
             // Version 0.3 writes no reason, only the note.
             is_unkept: outcome == "completed"
                 && (reason == UNKEPT || message.starts_with("its result of ")),
+            warnings: warnings.unwrap_or(0),
             is_step: reason == STEP,
             summary: summary.map(str::to_owned),
         });
@@ -181,6 +192,12 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
         reason: reason.parse().ok(),
         message: some(message),
     })
+}
+
+/// Version 0.4 has the number of warnings only in the first or second part of a completion's message.
+fn warnings_of_0_4(message: &str) -> Option<u64> {
+    let mut parts = message.split("; ").take(2);
+    parts.find_map(|part| part.strip_prefix(WARNINGS_NOTE)?.parse().ok())
 }
 
 /// Takes one netstring from the front of `bytes`.
@@ -334,7 +351,14 @@ fn add_history(view: &mut JobView, past: &History) {
         }
     }
     if let Some(summary) = last_summary.filter(|_| past.state == Some(State::Completed)) {
-        reserved::set(&mut view.job.meta, META_SUMMARY, summary.clone());
+        facts::set(&mut view.job.meta, META_SUMMARY, summary.clone());
+    }
+    if let Some(Event::Run {
+        warnings: count @ 1..,
+        ..
+    }) = past.events.last()
+    {
+        facts::set(&mut view.job.meta, META_WARNINGS, count.to_string());
     }
     let events = view.history.len();
     if events > EVENTS_KEPT {
@@ -472,6 +496,7 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
     let run = settlement.run.as_ref();
     let whole = run.and_then(|run| run.note.as_deref()).unwrap_or_default();
     let (mut summary, note) = ("", split_summary(whole).1);
+    let completion;
     let (reason, message) = match outcome {
         Outcome::Retry {
             reason, message, ..
@@ -481,9 +506,8 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
         Outcome::Completed { result } => {
             summary = &whole[..whole.len() - note.len()];
-            let is_unkept =
-                result.is_none() && !note.is_empty() && !note.starts_with(WARNINGS_NOTE);
-            (if is_unkept { UNKEPT } else { "" }, note)
+            completion = completion_parts(CompletionNote::decode(note), result.is_some());
+            (completion.0.as_str(), completion.1.as_str())
         }
         _ => (if settlement.is_step() { STEP } else { "" }, note),
     };
@@ -500,6 +524,18 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         None if silent => String::new(),
         None => format!("E{word}{UNIT}{UNIT}{reason}{UNIT}{message}"),
     }
+}
+
+/// The reason and the message of a completion's event.
+fn completion_parts(note: CompletionNote<'_>, has_result: bool) -> (String, String) {
+    let mut reason = String::new();
+    if note.unkept.is_some() && !has_result {
+        reason.push_str(UNKEPT);
+    }
+    if note.warnings > 0 {
+        reason = format!("{reason}{WARNINGS}{}", note.warnings);
+    }
+    (reason, note.message())
 }
 
 /// Replaces control characters in a name with `?`, because they separate fields.

@@ -44,6 +44,7 @@ pub use self::work::claim::{
 };
 pub use self::work::enqueued::{Disposition, Enqueued};
 pub use self::work::logs::{AttemptLog, LogWrite};
+pub use self::work::outbox_rows::OutboxRows;
 pub use self::work::recovery::{LeaseSeen, Offered, Reclaimed};
 pub use self::work::retention::{IdMemory, KeptId, Pruned, Retention};
 pub use self::work::session::{
@@ -75,11 +76,11 @@ pub mod work;
 /// says, or nothing. With shards, that holds for the part of a call in each shard. Only `import`, and the calls that
 /// begin or end a copy, take several steps.
 ///
-/// The methods are split into four roles, and those into traits for one subject each. A function takes the smallest that
+/// The methods are split into roles, and those into traits for one subject each. A function takes the smallest that
 /// it needs, such as `&dyn FindJobs`; a `&dyn Store` converts to each. Every role includes [`CountJobs`], whose answer
 /// has the store's clock. A program only needs to import `Store`: `dyn Store` has all methods, and both stores deref to it.
 #[async_trait]
-pub trait Store: Work + Operate + Records + Maintain + 'static {
+pub trait Store: Work + Operate + Records + Maintain + OutboxRows + 'static {
     /// A human-readable name of the store, without any password.
     fn describe(&self) -> String;
 

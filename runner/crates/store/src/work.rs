@@ -5,6 +5,7 @@ pub mod continuity;
 pub(crate) mod enqueued;
 pub mod heartbeats_of_0_3;
 pub mod logs;
+pub mod outbox_rows;
 pub mod recovery;
 pub(crate) mod retention;
 pub mod session;

@@ -2,7 +2,7 @@
 //! sandbox, and natively.
 
 use hourhand::clock::wall_ms;
-use hourhand::job::{DELAY_MS_MAX, reserved};
+use hourhand::job::{DELAY_MS_MAX, facts};
 use hourhand::names::Name;
 use hourhand_sandbox::grants::{EnqueueGrant, Grants, StateGrant};
 use hourhand_sdk::testing::TestHost;
@@ -26,7 +26,7 @@ const FOUND: [(&str, &str); 9] = [
 ];
 
 /// The metadata of the running job.
-const INHERITED: (&str, &str) = (reserved::META_SCHEDULE, "nightly");
+const INHERITED: (&str, &str) = (facts::META_SCHEDULE, "nightly");
 
 /// Steps, and what both say to the last of them: a part of the refusal, which begins with its kind; `None` when it is
 /// taken.
@@ -244,7 +244,11 @@ fn reserved_metadata_is_refused_alike() {
         .chain(words)
         .chain(times)
         .collect();
-    let cases = reserved::keys()
+    let shown = facts::FACTS
+        .iter()
+        .filter(|fact| fact.access != facts::Access::Hidden);
+    let cases = shown
+        .map(|fact| fact.key)
         .chain(["hourhand.batsh", "hourhand"])
         .map(|key| {
             let steps = values
@@ -258,8 +262,8 @@ fn reserved_metadata_is_refused_alike() {
 #[test]
 fn keys_and_batches_of_jobs_are_refused_alike() {
     let (ordering, after) = (
-        [reserved::META_ORDERING_KEY, "a"],
-        [reserved::META_AFTER_BATCH, "a"],
+        [facts::META_ORDERING_KEY, "a"],
+        [facts::META_AFTER_BATCH, "a"],
     );
     let meta = |meta: Value| job(json!({"text": "", "meta": meta}));
     both_say_the_same(vec![
@@ -273,20 +277,20 @@ fn keys_and_batches_of_jobs_are_refused_alike() {
             Some("Invalid: are reserved"),
         ),
         one(
-            meta(json!([[reserved::META_EXPIRES, "10m"]])),
+            meta(json!([[facts::META_EXPIRES, "10m"]])),
             Some("Invalid: expires_in: expected milliseconds"),
         ),
         one(
-            meta(json!([ordering, [reserved::META_LIMIT_KEY, "a"]])),
+            meta(json!([ordering, [facts::META_LIMIT_KEY, "a"]])),
             Some("Invalid: one of them"),
         ),
         one(
             meta(json!([ordering, ordering])),
             Some("Invalid: one of them"),
         ),
-        one(meta(json!([after, [reserved::META_BATCH, "b"]])), None),
+        one(meta(json!([after, [facts::META_BATCH, "b"]])), None),
         one(
-            meta(json!([after, [reserved::META_BATCH, "a"]])),
+            meta(json!([after, [facts::META_BATCH, "a"]])),
             Some("Invalid: after its own batch"),
         ),
         one(

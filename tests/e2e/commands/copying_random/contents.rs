@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use hourhand::job::reserved::{META_SCHEDULE, value};
+use hourhand::job::facts::{META_SCHEDULE, value};
 use hourhand::job::{JobView, Key, State};
 use hourhand::names::{JobId, Name};
 use hourhand::queue::{BatchQuery, BatchSeen, JobRef, KeptId, ListQuery, Store};

@@ -1,6 +1,6 @@
 //! Random work on one store, as programs, runners and operators do it.
 
-use hourhand::job::reserved::META_DEADLINE;
+use hourhand::job::facts::META_DEADLINE;
 use hourhand::job::{Due, IdUntil, Key, NewJob, OnConflict, Priority, State};
 use hourhand::names::JobId;
 use hourhand::outcome::{Outcome, Reason};

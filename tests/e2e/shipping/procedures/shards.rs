@@ -51,7 +51,7 @@ pub(super) fn the_files_of_all_shards_bring_back_single_jobs_and_restore_all(man
     enqueue(
         &store,
         "keyed",
-        &[&later[..], &["--ordering-key", "k", "--expires-in", "2h"]].concat(),
+        &[&later[..], &["--ordering-key", "k"]].concat(),
     );
     fs::write(store.dir.path().join("bytes"), b"\xff\x00\xfe").expect("a file");
     store.ok(&[

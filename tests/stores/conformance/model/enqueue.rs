@@ -5,7 +5,7 @@ mod ids;
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::reserved::{META_BATCH, set};
+use hourhand_core::job::facts::{META_BATCH, set};
 use hourhand_core::job::{Due, Key as JobKey, NewJob, OnConflict, State};
 use hourhand_core::names::JobId;
 use hourhand_store::{Disposition, Enqueued};

@@ -47,7 +47,7 @@ rules! {
     DueJobKeepsPlace
     RunIsNoStart
     ExpiryFreesId
-    DeadlineOutlastsStart
+    StartedJobKeepsId
     OtherKindConflicts
     JobFollowsEarlierJob
     ClaimPostponesLaterJob

@@ -137,9 +137,14 @@ impl Model {
         job.conflicts = if conflicted { before + 1 } else { 0 };
         job.last = Some((taken.lease.session.clone(), taken.lease.token));
         job.max = Some(taken.max);
+        let attempts_made = taken.attempt - u32::from(settlement.run.is_none());
+        job.attempt = match end_of(outcome) {
+            Some(State::Cancelled) => attempts_made,
+            _ => taken.attempt,
+        };
         match &settlement.run {
-            Some(run) => job.life.run(run, taken.attempt, outcome),
-            None => job.life.given_back(taken.attempt, outcome, now),
+            Some(run) => job.life.run(run, job.attempt, outcome),
+            None => job.life.given_back(job.attempt, outcome, now),
         }
         let is_step = matches!(outcome, Outcome::Snoozed { .. }) && committed.is_some();
         if is_step {
@@ -153,10 +158,10 @@ impl Model {
         }
         let mut end = end_of(outcome);
         if end.is_none() && taken.recall == Some(RecallAction::Cancel) {
-            job.life.cancelled(taken.attempt, now);
+            job.attempt = attempts_made;
+            job.life.cancelled(attempts_made, now);
             end = Some(State::Cancelled);
         }
-        job.attempt = taken.attempt;
         if let Some(state) = end {
             if let Outcome::Completed { result } = outcome {
                 job.result = result.clone().filter(|result| !result.is_empty());

@@ -1,8 +1,7 @@
 //! The facts that a store keeps with a job for Hourhand's own use.
 
 use bytes::Bytes;
-use hourhand_core::job::hidden::{self, META_COMPLETED, META_UNSURE};
-use hourhand_core::job::reserved::value;
+use hourhand_core::job::facts::{self, META_COMPLETED, META_UNSURE, value};
 use hourhand_core::job::{BatchScope, Job, META_BYTES_MAX, NewJob, OnConflict, Priority};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{ClaimedJob, Edit, Exported, Settled, Store, Verdict};
@@ -290,8 +289,8 @@ pub async fn a_copy_keeps_the_facts_of_a_job<B: Fixture>(fixture: B) {
     let (from, other) = (fixture.store(), B::start().await);
     let mut hand = Hand::new(from, "s");
     let mut asked = job_with_id("a", "1");
-    hidden::set_request(&mut asked, "1f.2e");
-    hidden::set_awaited(&mut asked);
+    facts::set_request(&mut asked, "1f.2e");
+    facts::set_awaited(&mut asked);
     enqueue_one(
         from,
         &NewJob {

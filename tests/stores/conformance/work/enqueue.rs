@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hourhand_core::job::{
-    AGE_MS_MAX, DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, State, reserved,
+    AGE_MS_MAX, DELAY_MS_MAX, Due, NewJob, OnConflict, Priority, State, facts,
 };
 use hourhand_store::{
     BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, Counted, Disposition, Enqueued, KeyRef, Lane,
@@ -270,7 +270,7 @@ pub async fn a_past_due_time_neither_is_a_delay_nor_hides_one<B: Fixture>(fixtur
         let numbered = |n: u64| {
             let key = n
                 .checked_rem(keys)
-                .map(|key| (reserved::META_ORDERING_KEY.to_owned(), key.to_string()));
+                .map(|key| (facts::META_ORDERING_KEY.to_owned(), key.to_string()));
             NewJob {
                 meta: Vec::from_iter(key),
                 ..job(queue)

@@ -1,7 +1,7 @@
 //! A store that has lost data, and the jobs that runners then offer it.
 
 use hourhand_core::effects::Progress;
-use hourhand_core::job::reserved::META_OUTBOX_ROW;
+use hourhand_core::job::facts::META_OUTBOX_ROW;
 use hourhand_core::job::{Due, JobView, NewJob, OnConflict, Priority, State};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{

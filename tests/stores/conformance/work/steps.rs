@@ -1,9 +1,9 @@
 //! Steps: snoozes that commit their effects (rule 12).
 
 use hourhand_core::effects::{Effects, StateChange, StateEffects};
-use hourhand_core::job::hidden::WARNINGS_NOTE;
-use hourhand_core::job::reserved::{META_AT_LATEST, value};
-use hourhand_core::job::{Due, Key, META_BYTES_MAX, NewJob, OnConflict, State, hidden};
+use hourhand_core::job::facts::{META_AT_LATEST, value};
+use hourhand_core::job::notes::WARNINGS_NOTE;
+use hourhand_core::job::{Due, Key, META_BYTES_MAX, NewJob, OnConflict, State, facts};
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::stored::{RunKey, bucket, note_with_summary};
 use hourhand_core::steps::{STEPS_MAX, Step};
@@ -239,7 +239,7 @@ pub async fn a_run_stays_the_same_until_it_completes<B: Fixture>(fixture: B) {
     let stepped_us = async || {
         let job = view(store, &id("1")).await.job;
         assert_eq!(RunKey::of(&job), key);
-        value(&job.meta, hidden::META_STEPPED)
+        value(&job.meta, facts::META_STEPPED)
             .filter(|_| job.has_stepped())
             .map(str::to_owned)
     };

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::job::reserved::META_DEADLINE;
+use hourhand_core::job::facts::META_DEADLINE;
 use hourhand_core::job::{Due, IdUntil, JobView, Key, NewJob, OnConflict};
 use hourhand_core::outcome::Outcome;
 use hourhand_redis::RedisOptions;

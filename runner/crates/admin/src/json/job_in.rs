@@ -115,7 +115,7 @@ fn with_keys<'a>(
     given: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<NewJob, String> {
     if let Some(raw) = given("ordering_key") {
-        job = job.with_key(JobKey::Ordering(&label("ordering_key", raw)?));
+        job = job.with_only_key(JobKey::Ordering(&label("ordering_key", raw)?))?;
     }
     if let Some(raw) = given("limit_key") {
         if given("ordering_key").is_some() {
@@ -123,7 +123,7 @@ fn with_keys<'a>(
                 "limit_key: expected either ordering_key or limit_key, got both".to_owned(),
             );
         }
-        job = job.with_key(JobKey::Limit(&label("limit_key", raw)?));
+        job = job.with_only_key(JobKey::Limit(&label("limit_key", raw)?))?;
     }
     if let Some(raw) = given("after_batch") {
         if job.key().is_some() {

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hourhand_core::job::hidden::META_CALLER;
-use hourhand_core::job::{JobView, Priority, reserved};
+use hourhand_core::job::{JobView, Priority, facts};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -35,44 +34,72 @@ pub struct JobLine<'a> {
     payload_base64: Option<String>,
 }
 
+/// Why a line can't stand for a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LeftOut {
+    /// The job of a schedule, or of a run's call. Only Hourhand enqueues those.
+    Internal,
+    /// It would never start.
+    Expired,
+    /// Its `expires_in` would count again from the import.
+    ExpiresIn,
+    /// It comes after a batch whose jobs are not all in the export.
+    LastOfBatch,
+}
+
 impl<'a> JobLine<'a> {
-    /// `None` for the jobs of schedules and of a run's calls, which only Hourhand can enqueue, and for a job that is due after
-    /// its deadline.
-    pub fn of(view: &'a JobView) -> Option<Self> {
+    /// `is_untouched` if the job has neither started nor been requeued. `now_ms` is the store's time.
+    ///
+    /// # Errors
+    /// Why no line makes the same job. The caller checks the last jobs of batches.
+    pub fn of(view: &'a JobView, is_untouched: bool, now_ms: u64) -> Result<Self, LeftOut> {
         let job = &view.job;
-        let has = |key| reserved::value(&job.meta, key).is_some();
-        let is_internal =
-            has(reserved::META_SCHEDULE) || (has(reserved::META_EVENT) && has(META_CALLER));
+        let facts = job.facts();
+        if facts.schedule().is_some() || facts.event().is_some() && facts.has_caller() {
+            return Err(LeftOut::Internal);
+        }
+
         // A run starts again without its steps, so the end of its sleep or wait doesn't apply.
         let due_ms = if job.has_stepped() {
             job.enqueued_ms
         } else {
             view.due_ms
         };
-        if is_internal
-            || job
-                .deadline_ms()
-                .is_some_and(|deadline_ms| deadline_ms <= due_ms)
-        {
-            return None;
+        let start_by_ms = job.start_by_ms(due_ms, is_untouched);
+        if start_by_ms == job.deadline_ms() {
+            if start_by_ms.is_some_and(|ms| ms <= due_ms) {
+                return Err(LeftOut::Expired);
+            }
+        } else if start_by_ms.is_some_and(|ms| ms < now_ms) {
+            return Err(LeftOut::Expired);
+        } else {
+            return Err(LeftOut::ExpiresIn);
         }
-        let payload = one_line_of_json(&job.payload);
-        Some(Self {
+
+        // The store writes the payload of a batch's last job.
+        let bytes: &[u8] = if facts.after_batch().is_some() {
+            &[]
+        } else {
+            &job.payload
+        };
+        let payload = one_line_of_json(bytes);
+        Ok(Self {
             id: job.id.as_str(),
             kind: job.kind.as_str(),
             queue: job.queue.as_str(),
             priority: job.priority,
-            at: (!has(reserved::META_EVENT)).then(|| rfc3339(due_ms)),
+            at: facts.event().is_none().then(|| rfc3339(due_ms)),
             deadline: job.deadline_ms().map(rfc3339),
             max_attempts: job.max_attempts,
             timeout: job.timeout_ms.map(|ms| format!("{ms}ms")),
             meta: job
                 .shown_meta()
-                .filter(|pair| reserved::check_given(std::slice::from_ref(*pair), &[]).is_ok())
+                .filter(|pair| facts::check_given(std::slice::from_ref(*pair), &[]).is_ok())
+                .filter(|(key, _)| key != facts::META_EXPIRES)
                 .map(|(key, value)| (key.as_str(), value.as_str()))
                 .collect(),
             payload,
-            payload_base64: payload.is_none().then(|| BASE64.encode(&job.payload)),
+            payload_base64: payload.is_none().then(|| BASE64.encode(bytes)),
         })
     }
 }
@@ -85,7 +112,7 @@ fn one_line_of_json(payload: &[u8]) -> Option<&RawValue> {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_core::job::hidden::{META_COMPLETED, META_STEPPED};
+    use hourhand_core::job::facts::{META_COMPLETED, META_STEPPED};
 
     use super::*;
     use crate::samples::sample;
@@ -95,17 +122,39 @@ mod tests {
         let mut view = sample();
         let keys = [
             "from",
-            reserved::META_BATCH,
-            reserved::META_PARENT,
-            reserved::META_OUTBOX_ROW,
+            facts::META_BATCH,
+            facts::META_PARENT,
+            facts::META_OUTBOX_ROW,
             META_COMPLETED,
         ];
         view.job.meta = keys.map(|key| (key.to_owned(), "1".to_owned())).to_vec();
-        let line = JobLine::of(&view).expect("a line");
+        let line = JobLine::of(&view, true, 0).expect("a line");
         assert_eq!(
             line.meta,
-            BTreeMap::from([("from", "1"), (reserved::META_BATCH, "1")])
+            BTreeMap::from([("from", "1"), (facts::META_BATCH, "1")])
         );
+    }
+
+    #[test]
+    fn a_job_is_left_out_while_its_expires_in_holds() {
+        let mut view = sample();
+        view.job.enqueued_ms = 1_000;
+        view.job.meta = vec![(facts::META_EXPIRES.to_owned(), "10000".to_owned())];
+
+        for (due_ms, is_untouched, now_ms, expected) in [
+            (1_000, true, 5_000, Err(LeftOut::ExpiresIn)),
+            (1_000, true, 12_000, Err(LeftOut::Expired)),
+            (1_000, false, 12_000, Ok(0)),
+            (20_000, true, 5_000, Ok(0)),
+        ] {
+            view.due_ms = due_ms;
+            let line = JobLine::of(&view, is_untouched, now_ms);
+            assert_eq!(
+                line.map(|line| line.meta.len()),
+                expected,
+                "{due_ms} {now_ms}"
+            );
+        }
     }
 
     #[test]
@@ -114,15 +163,17 @@ mod tests {
             let mut view = sample();
             (view.job.enqueued_ms, view.due_ms) = (1_000, 9_000);
             view.job.meta = vec![
-                (META_CALLER.to_owned(), "{}".to_owned()),
+                (facts::META_CALLER.to_owned(), "{}".to_owned()),
                 (key.to_owned(), value.to_owned()),
             ];
-            JobLine::of(&view).map(|line| line.at.expect("a due time"))
+            JobLine::of(&view, true, 0)
+                .ok()
+                .map(|line| line.at.expect("a due time"))
         };
-        assert_eq!(due_with(reserved::META_EVENT, "call@1-1"), None);
-        assert_eq!(due_with(reserved::META_DEADLINE, "@9000"), None);
+        assert_eq!(due_with(facts::META_EVENT, "call@1-1"), None);
+        assert_eq!(due_with(facts::META_DEADLINE, "@9000"), None);
         assert_eq!(
-            due_with(reserved::META_DEADLINE, "@9001"),
+            due_with(facts::META_DEADLINE, "@9001"),
             Some(rfc3339(9_000))
         );
         assert_eq!(due_with(META_STEPPED, "2000000"), Some(rfc3339(1_000)));

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hourhand_client::{Accepted, Spooled};
 use hourhand_core::effects::ProgressSeen;
-use hourhand_core::job::hidden::is_hidden;
+use hourhand_core::job::facts::is_hidden;
 use hourhand_core::job::{JobView, Priority, State};
 use hourhand_core::outcome::{Failure, HistoryEvent, Reason};
 use hourhand_store::{AttemptLog, Disposition, Enqueued};

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hourhand_core::job::{Job, reserved};
+use hourhand_core::job::{Job, facts};
 use hourhand_core::outcome::Outcome;
 use hourhand_sandbox::{Attribute, JobLog, OwnClient, Span, Trace};
 use hourhand_store::{ClaimedJob, Settlement};
@@ -122,7 +122,7 @@ impl Exporting {
 fn creator(job: &Job) -> Option<TraceContext> {
     let texts = [
         job.traceparent.as_deref(),
-        reserved::value(&job.meta, TraceContext::NAME),
+        facts::value(&job.meta, TraceContext::NAME),
     ];
     texts.into_iter().flatten().find_map(TraceContext::parse)
 }
@@ -137,7 +137,7 @@ impl Tracer {
         getrandom::fill(random.as_flattened_mut()).ok()?;
         let [span_id, high, low] = random.map(u64::from_le_bytes);
         let (creator, enqueued_ms) = (creator(&claimed.job), claimed.job.enqueued_ms);
-        let is_child = reserved::value(&claimed.job.meta, reserved::META_PARENT).is_some();
+        let is_child = claimed.job.facts().parent().is_some();
         let generation = creator
             .filter(|_| is_child)
             .map_or(0, |it| (it.span_id >> RANDOM_BITS) % GENERATIONS_MAX + 1);

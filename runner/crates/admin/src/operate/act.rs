@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use hourhand_core::clock;
-use hourhand_core::job::reserved::META_DEADLINE;
+use hourhand_core::job::facts::META_DEADLINE;
 use hourhand_core::job::{Due, JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
@@ -20,7 +20,8 @@ use super::actions;
 use super::bulk::removal::{self, Ties, removes};
 use super::exit::{CliError, ExitCode};
 use super::find::{
-    locate, not_found, removed_job, removed_jobs, removed_text, state_word, superseded,
+    locate, not_found, removed_job, removed_jobs, removed_text, state_word, still_follows,
+    superseded,
 };
 use super::follow::find_same;
 use crate::json::schema;
@@ -55,7 +56,7 @@ pub struct Answer<'a> {
     /// Until when the id of a deleted job stays taken.
     #[schemars(with = "Option<schema::Time>")]
     id_taken_until: Option<String>,
-    /// Only if a newer job has taken the id of the retried job.
+    /// Only if a newer job has taken the id of the retried job, or the job waits for an earlier one of its id.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub warning: Option<String>,
@@ -370,6 +371,7 @@ pub async fn edit<'a>(
 async fn after_retry(store: &dyn Operate, job: &JobRef) -> Option<String> {
     superseded(store, job)
         .await
+        .or(still_follows(store, job).await)
         .or(super::steps::starts_again(store, job).await)
 }
 

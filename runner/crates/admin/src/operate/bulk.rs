@@ -14,7 +14,7 @@ use hourhand_store::{
     BATCH_MAX, Change, Counted, JobRef, ListQuery, Operate, Page, Retention, StoreError, Verdict,
 };
 
-use self::order::{Listed, change_step, drop_expired, steps, sure};
+use self::order::{Listed, change_step, drop_expired, drop_outdated, steps, sure};
 use super::act::requeues;
 use super::actions;
 use super::exit::CliError;
@@ -137,8 +137,8 @@ pub struct Counts {
     pub changed: u64,
     /// Dead letters that are newer than this command.
     pub later: u64,
-    /// How many of `done` were retried although newer jobs have taken their ids.
-    pub superseded: u64,
+    /// Jobs that were not retried, because newer jobs have taken their ids.
+    pub outdated: u64,
     /// Jobs that are past their deadline.
     pub expired: u64,
 }
@@ -151,7 +151,7 @@ impl Counts {
             asked: self.asked + other.asked,
             changed: self.changed + other.changed,
             later: self.later + other.later,
-            superseded: self.superseded + other.superseded,
+            outdated: self.outdated + other.outdated,
             expired: self.expired + other.expired,
         }
     }
@@ -160,15 +160,33 @@ impl Counts {
         self.changed + self.later
     }
 
+    /// The warning for the jobs that were left out.
+    pub fn warning(self) -> Option<String> {
+        let Self {
+            outdated, expired, ..
+        } = self;
+        let mut texts = Vec::new();
+        if outdated > 0 {
+            texts.push(format!(
+                "{outdated} left out, because newer jobs have taken their ids: retry one by its name, such as ID~NUMBER"
+            ));
+        }
+        if expired > 0 {
+            texts.push(format!(
+                "{expired} left out, past their deadline: `hourhand job edit ID --deadline WHEN` sets a new one"
+            ));
+        }
+        (!texts.is_empty()).then(|| texts.join("; "))
+    }
+
     /// Counts the verdict on a job.
-    fn add(&mut self, job: &JobRef, change: Change, verdict: Verdict) {
+    fn add(&mut self, change: Change, verdict: Verdict) {
         *match verdict {
             Verdict::Done => &mut self.done,
             Verdict::Asked if matches!(change, Change::Cancel(_)) => &mut self.asked,
             Verdict::Conflict(State::Dead) => &mut self.later,
             _ => &mut self.changed,
         } += 1;
-        self.superseded += u64::from(is_superseded(job, change, verdict));
     }
 }
 
@@ -177,27 +195,22 @@ pub fn is_superseded(job: &JobRef, change: Change, verdict: Verdict) -> bool {
     requeues(change) && verdict == Verdict::Done && lasting_record(&job.id).is_some()
 }
 
-/// The warning for retried jobs whose ids newer jobs have, and for jobs that are past their deadline.
+/// The warning for jobs that were chosen one by one: for those retried although newer jobs have their ids, and for those that
+/// are past their deadline.
 pub fn warning_text(superseded: u64, expired: u64) -> Option<String> {
-    let texts = [
-        (
-            superseded,
-            format!(
-                "newer jobs have taken the ids of {superseded} of them: a retry does not replace those"
-            ),
-        ),
-        (
-            expired,
-            format!(
-                "{expired} left out, past their deadline: `hourhand job edit ID --deadline WHEN` sets a new one"
-            ),
-        ),
-    ];
-    texts
-        .into_iter()
-        .filter(|it| it.0 > 0)
-        .map(|it| it.1)
-        .reduce(|first, second| first + "; " + &second)
+    let mut texts = Vec::new();
+    if superseded > 0 {
+        texts.push(format!(
+            "newer jobs have taken the ids of {superseded} of them: a retry does not replace those"
+        ));
+    }
+
+    let left_out = Counts {
+        expired,
+        ..Counts::default()
+    };
+    texts.extend(left_out.warning());
+    (!texts.is_empty()).then(|| texts.join("; "))
 }
 
 /// Changes the wanted jobs of a query for which `keeps` is true, page by page, while `goes_on` returns true for what was done so
@@ -365,6 +378,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
             if self.is_stopped() {
                 break;
             }
+            self.counts.outdated += drop_outdated(&mut jobs, change);
             self.counts.expired += drop_expired(self.store, &mut jobs, change).await?;
             let unsure = |error| {
                 CliError::unsure(error, &format!("up to {} more", jobs.len()), change.done())
@@ -373,9 +387,9 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
                 .await
                 .map_err(unsure)?;
             let before = self.counts.done + self.counts.asked;
-            jobs.iter()
-                .zip(verdicts)
-                .for_each(|(job, verdict)| self.counts.add(&job.job, change, verdict));
+            for verdict in verdicts {
+                self.counts.add(change, verdict);
+            }
             actions::report_many(
                 self.counts.done + self.counts.asked - before,
                 self.in_words(),

@@ -1,7 +1,7 @@
 //! Why a job was not enqueued, or may not have been.
 
 use hourhand_client::EnqueueError;
-use hourhand_core::job::{IdUntil, NewJob, OnConflict, id_until, reserved};
+use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::{Enqueued, FindJobs, IdMemory};
 
@@ -32,17 +32,15 @@ pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> CliErr
 /// Whether a repeat can create a second job as soon as this one has ended. After a deadline that is a time, the repeat expires too.
 pub fn frees_its_id(job: &NewJob) -> bool {
     // A run keeps only the first event of a name.
-    if reserved::value(&job.meta, reserved::META_EVENT).is_some() {
+    if job.facts().event().is_some() {
         return false;
     }
     let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
-    let deadline =
-        reserved::value(&job.meta, reserved::META_DEADLINE).and_then(|ms| ms.parse().ok());
     matches!(
         job.on_conflict,
         OnConflict::Replace | OnConflict::Reschedule
-    ) || !id_until(&job.meta).is_none_or(lasts)
-        || deadline.is_some_and(|ms| !lasts(IdUntil::For(ms)))
+    ) || !job.facts().id_until().is_none_or(lasts)
+        || matches!(job.facts().deadline(), Some(Due::In(ms)) if !lasts(IdUntil::For(ms)))
 }
 
 /// The error for a job whose id another one has.
@@ -56,7 +54,7 @@ pub async fn conflict(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> 
 
 #[cfg(test)]
 mod tests {
-    use hourhand_core::job::reserved::META_ID_UNTIL;
+    use hourhand_core::job::facts::META_ID_UNTIL;
     use hourhand_store::StoreError;
 
     use super::*;

@@ -198,11 +198,7 @@ pub async fn what_waits(
         );
     }
     if let Some(earlier) = earlier_job(store, view).await? {
-        let message = format!(
-            "the earlier job of its id: {} goes first{}",
-            earlier.job.id,
-            doing(&earlier)
-        );
+        let message = earlier_job_text(&earlier);
         waits.insert(
             0,
             WaitOut {
@@ -236,6 +232,25 @@ pub async fn what_waits(
         );
     }
     Ok((waits, counts.now_ms))
+}
+
+fn earlier_job_text(earlier: &JobView) -> String {
+    format!(
+        "the earlier job of its id: {} goes first{}",
+        earlier.job.id,
+        doing(earlier)
+    )
+}
+
+/// The warning for a retry of this job, if it waits for an earlier job of its id.
+pub async fn still_follows(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
+    let view = store.find(Some(&job.queue), &job.id).await.ok()?.pop()?;
+    let earlier = earlier_job(store, &view).await.ok()??;
+    Some(format!(
+        "{} waits for {}",
+        job.id,
+        earlier_job_text(&earlier)
+    ))
 }
 
 /// The job for which claims postpone this one.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::reserved::{self, META_DEADLINE, META_EVENT, META_EXPIRES};
-use hourhand_core::job::{IdUntil, JobView, NewJob, State, awaited, hidden, id_until};
+use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES};
+use hourhand_core::job::{IdUntil, JobView, NewJob, State, awaited, facts, id_until};
 use hourhand_core::steps::event::Delivery;
 use hourhand_store::checks::{is_lasting_name_of, unique_id};
 use hourhand_store::{Disposition, Enqueued, FindJobs, JobRef, ListQuery, StoreError};
@@ -18,7 +18,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_m
 /// Prepares a job whose caller waits for its end.
 pub fn make_awaited(job: &mut NewJob) -> Result<(), StoreError> {
     job.source = awaited(&job.source);
-    hidden::set_awaited(job);
+    facts::set_awaited(job);
     if job.id.is_none() {
         // The store remembers the final state of a job with a chosen id, even after its record is removed.
         job.id = Some(unique_id("wait-")?);
@@ -79,7 +79,7 @@ impl Followed {
             due_ms: answer.due_ms,
             yields_early: yields_early(&job.meta),
             is_replaceable: true,
-            is_repeat: !is_own && reserved::value(&job.meta, META_EVENT).is_some(),
+            is_repeat: !is_own && job.facts().event().is_some(),
             pause: PAUSES.0,
         }
     }

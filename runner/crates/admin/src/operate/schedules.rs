@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::job::reserved::META_OVERLAP;
+use hourhand_core::job::facts::META_OVERLAP;
 use hourhand_core::job::{NewJob, State};
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{

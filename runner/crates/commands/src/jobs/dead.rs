@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand, ValueEnum};
-use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms, warning_text};
+use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms};
 use hourhand_admin::operate::dead::{Group, OTHER, coarse_group, error_group};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::search::Wanted;
@@ -46,7 +46,7 @@ pub enum DeadCommand {
     /// Run dead letters again. They keep their ids, and their attempts count from 1 again
     ///
     /// Jobs are retried in the order of the given ids, or else the oldest first. So the jobs of an ordering key keep their
-    /// order.
+    /// order. `--all` and filters leave out a job whose id a newer job has taken: name it to retry it.
     Retry(DeadSelection),
     /// Delete dead letters
     Delete(DeadSelection),
@@ -283,10 +283,9 @@ async fn change(
         done,
         changed,
         later,
-        superseded,
         ..
     } = counts;
-    let warning = warning_text(superseded, counts.expired);
+    let warning = counts.warning();
     let requeued = matches!(change, Change::RequeueDead(_)).then_some(done);
     let deleted = matches!(change, Change::DeleteDead(_)).then_some(done);
     context.out.answer(

@@ -14,7 +14,7 @@ use hourhand_admin::operate::find::{removed_job, state_word};
 use hourhand_admin::operate::follow::{Followed, make_awaited};
 use hourhand_client::{Accepted, Spooled};
 use hourhand_core::clock;
-use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, reserved};
+use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, facts};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
 use hourhand_store::{Disposition, Enqueued, FindJobs, Operate};
@@ -321,7 +321,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
         ));
     }
     let mut meta = args.meta.clone();
-    reserved::accept_given(&mut meta, &[]).map_err(|e| flag("--meta", &e))?;
+    facts::accept_given(&mut meta, &[]).map_err(|e| flag("--meta", &e))?;
     let mut job = NewJob {
         id: args.id.clone(),
         queue: args.queue.clone().unwrap_or_else(|| kind.clone()),
@@ -355,7 +355,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     }
     let ordering = args.ordering_key.as_deref().map(Key::Ordering);
     if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
-        job = job.with_key(key);
+        job = job.with_only_key(key).map_err(CliError::usage)?;
     }
     if let Some(batch) = &args.batch {
         other_batch(&job, batch)

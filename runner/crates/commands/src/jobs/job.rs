@@ -150,7 +150,7 @@ pub struct ListArgs {
     /// List only jobs that have failed and wait for another attempt
     #[arg(long)]
     retrying: bool,
-    /// Print all unfinished jobs, or those of --state, as lines for `enqueue --ndjson`. Skips the jobs of schedules
+    /// Print all unfinished jobs, or those of --state, as lines for `enqueue --ndjson`. Warns of jobs that no line can stand for
     #[arg(long, conflicts_with_all = ["limit", "cursor"])]
     ndjson: bool,
     #[command(flatten)]
@@ -269,7 +269,7 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
         ..Wanted::default()
     };
     if args.ndjson {
-        return listing::jobs_ndjson(context, &*store, query, &wanted).await;
+        return super::export::jobs(context, &*store, query, &wanted).await;
     }
     listing::jobs(context, &*store, query, &wanted, args.page.limit).await
 }

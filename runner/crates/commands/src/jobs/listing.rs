@@ -3,7 +3,6 @@
 //! A JSON list is streamed. If the store fails midway, the list is still closed: the JSON stays valid, and its cursor
 //! continues from there.
 
-use hourhand_admin::json::job_line::JobLine;
 use hourhand_admin::json::job_out::{JobOut, List};
 use hourhand_admin::operate::exit::{CliError, ExitCode};
 use hourhand_admin::operate::search::Wanted;
@@ -100,25 +99,6 @@ async fn jobs_table(
         }
     }
     table.print_page(&mut context.out, "no jobs", query.cursor);
-    Ok(ExitCode::Done)
-}
-
-/// Prints all matching jobs, as lines for `enqueue --ndjson`.
-pub(super) async fn jobs_ndjson(
-    context: &mut Context,
-    store: &dyn FindJobs,
-    mut query: ListQuery,
-    wanted: &Wanted,
-) -> Result<ExitCode, CliError> {
-    query.limit = PAGE_MAX as usize;
-    while !context.out.is_closed() {
-        let page = wanted.list(store, &query, |_| true).await?;
-        for line in page.items.iter().filter_map(JobLine::of) {
-            context.out.value(&line);
-        }
-        let Some(cursor) = page.cursor else { break };
-        query.cursor = Some(cursor);
-    }
     Ok(ExitCode::Done)
 }
 

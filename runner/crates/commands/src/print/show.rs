@@ -4,7 +4,7 @@ use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_admin::json::job_out::{duration_us, finished_us, ms_of_us};
 use hourhand_admin::json::step_out::{StepOut, event_word};
 use hourhand_admin::operate::steps::advice;
-use hourhand_core::job::hidden::MAY_HAVE_WORKED;
+use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{JobView, Key, State};
 use hourhand_util::units::rfc3339;
 

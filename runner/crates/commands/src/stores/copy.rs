@@ -4,6 +4,7 @@
 //! run in both stores. Jobs of lost runners are copied as if they had been reclaimed. docs/operate/copying.md has the rules.
 
 use std::collections::HashSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -302,15 +303,32 @@ struct Stores {
     /// The shards of the source, or the source itself. Each has its own sequence numbers, so each is copied separately.
     parts: Vec<Arc<dyn Store>>,
     to: Arc<dyn Store>,
-    /// Where a dry run has an empty store, in place of a file that does not exist yet.
+    /// Where a dry run has its stand-ins for files.
     _folder: Option<tempfile::TempDir>,
 }
 
 async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
-    let (from, mut to) = StoreSettings::pair(&context.layers, &args.from, &args.to)?;
+    let (mut from, mut to) = StoreSettings::pair(&context.layers, &args.from, &args.to)?;
     if let Some(file) = from.missing_file() {
         return Err(StoreError::Unreachable(format!("{}: no such file", file.display())).into());
     }
+
+    let mut folder = None;
+    if args.dry_run {
+        // Two stand-ins would hide that.
+        if to.missing_file().is_none() && address_of(&from)? == address_of(&to)? {
+            return Err(same_store());
+        }
+
+        let made = tempfile::tempdir().map_err(|error| {
+            CliError::failed(format!("cannot make a temporary directory: {error}"))
+        })?;
+        let from_url = url_for_dry_run(&from, &args.from, &made.path().join("source.db"))?;
+        let to_url = url_for_dry_run(&to, &args.to, &made.path().join("target.db"))?;
+        (from, to) = StoreSettings::pair(&context.layers, &from_url, &to_url)?;
+        folder = Some(made);
+    }
+
     let source = setup::open_store(&from)?;
     let parts = match setup::open_cluster(&from)? {
         Some(cluster) => cluster.parts().await?,
@@ -329,26 +347,36 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
             source.address()
         )));
     }
-    if !args.dry_run || to.missing_file().is_none() {
-        return Ok(Stores {
-            from: source,
-            parts,
-            to: open_or_create(&to)?,
-            _folder: None,
-        });
-    }
-    let folder = tempfile::tempdir()
-        .map_err(|error| CliError::failed(format!("cannot make a temporary directory: {error}")))?;
-    (_, to) = StoreSettings::pair(
-        &context.layers,
-        &args.from,
-        &format!("sqlite://{}", folder.path().join("empty.db").display()),
-    )?;
     Ok(Stores {
         from: source,
         parts,
-        to: setup::open_store(&to)?,
-        _folder: Some(folder),
+        to: if args.dry_run {
+            setup::open_store(&to)?
+        } else {
+            open_or_create(&to)?
+        },
+        _folder: folder,
+    })
+}
+
+fn address_of(store: &StoreSettings) -> Result<String, StoreError> {
+    Ok(setup::open_store(store)?.address())
+}
+
+/// The URL at which a dry run reads a store. Opening a file would create or migrate it, so `stand_in` then takes its place.
+fn url_for_dry_run(
+    store: &StoreSettings,
+    url: &str,
+    stand_in: &Path,
+) -> Result<String, StoreError> {
+    let needs_stand_in = match store.url.file() {
+        Some(file) => store.missing_file().is_some() || setup::copy_if_older(file, stand_in)?,
+        None => false,
+    };
+    Ok(if needs_stand_in {
+        format!("sqlite://{}", stand_in.display())
+    } else {
+        url.to_owned()
     })
 }
 

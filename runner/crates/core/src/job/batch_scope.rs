@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::NewJob;
+use super::facts::{Facts, META_AFTER_BATCH, META_BATCH, META_BATCHES};
 use super::key::BATCH_BYTES_MAX;
-use super::reserved::{META_AFTER_BATCH, META_BATCH, META_BATCHES, value};
 use crate::hex;
 
 const MARK: &str = "~of-";
@@ -78,7 +78,7 @@ impl BatchScope {
     /// Gives a stored job the names that were asked for: in its metadata, and in the counts that it got as its payload.
     pub fn remove_from(&self, meta: &mut Vec<(String, String)>, payload: &mut Bytes) {
         meta.retain(|(key, _)| key != META_BATCHES);
-        if let Some(stored) = value(meta, META_AFTER_BATCH)
+        if let Some(stored) = Facts::of(meta).after_batch()
             && let Some(name) = stored.strip_suffix(&self.0)
             && let Ok(counts) = std::str::from_utf8(payload)
             && let Some(rest) = counts.strip_prefix(r#"{"batch":""#)

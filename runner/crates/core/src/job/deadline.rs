@@ -1,25 +1,31 @@
-//! Until when a job may start. lua/enqueue.lua has the same rule.
+//! Until when a job may start. lua/includes/holders.lua has the same rule.
 
-use super::hidden::META_FOLLOWS;
-use super::reserved::{META_DEADLINE, META_EXPIRES, expect, set, value};
+use super::facts::{META_DEADLINE, expect, set};
 use super::{DELAY_MS_MAX, DUE_MS_MAX, Due, Job, NewJob};
 
-/// The time that a value of [`META_DEADLINE`] means, in milliseconds since 1970.
-fn read(text: &str, enqueued_ms: u64) -> Option<u64> {
-    let (digits, from_ms, max) = match text.strip_prefix('@') {
-        Some(digits) => (digits, 0, DUE_MS_MAX),
-        None => (text, enqueued_ms, DELAY_MS_MAX),
+/// Reads a value of [`META_DEADLINE`].
+pub(super) fn read(text: &str) -> Option<Due> {
+    let number = |digits: &str, max: u64| {
+        let ms = digits.parse().ok()?;
+        (ms <= max && !digits.starts_with('+')).then_some(ms)
     };
-    let ms = digits
-        .parse()
-        .ok()
-        .filter(|ms| *ms <= max && !digits.starts_with('+'))?;
-    from_ms.checked_add(ms)
+    match text.strip_prefix('@') {
+        Some(digits) => number(digits, DUE_MS_MAX).map(Due::At),
+        None => number(text, DELAY_MS_MAX).map(Due::In),
+    }
+}
+
+/// The time that a deadline means, in milliseconds since 1970.
+fn time_of(deadline: Due, enqueued_ms: u64) -> Option<u64> {
+    match deadline {
+        Due::In(ms) => enqueued_ms.checked_add(ms),
+        Due::At(ms) => Some(ms),
+    }
 }
 
 pub(super) fn check(text: &str) -> Result<(), String> {
     expect(
-        read(text, 0).is_some(),
+        read(text).is_some(),
         "milliseconds, at most 100 years, or @ and milliseconds since 1970",
         text,
     )
@@ -50,28 +56,26 @@ impl NewJob {
 
     /// Its deadline if it is enqueued at `now_ms`, both in milliseconds since 1970.
     pub fn deadline_ms(&self, now_ms: u64) -> Option<u64> {
-        read(value(&self.meta, META_DEADLINE)?, self.times(now_ms).0)
+        time_of(self.facts().deadline()?, self.times(now_ms).0)
     }
 }
 
 impl Job {
     /// The time after which no attempt starts, in milliseconds since 1970.
     pub fn deadline_ms(&self) -> Option<u64> {
-        read(value(&self.meta, META_DEADLINE)?, self.enqueued_ms)
+        time_of(self.facts().deadline()?, self.enqueued_ms)
     }
 
     /// The time that `expires_in` has set for its first start, in milliseconds since 1970.
     pub fn expires_ms(&self) -> Option<u64> {
-        self.enqueued_ms
-            .checked_add(value(&self.meta, META_EXPIRES)?.parse().ok()?)
+        self.enqueued_ms.checked_add(self.facts().expires_in_ms()?)
     }
 
     /// The time after which the job has expired. `is_untouched`: it has neither started nor been requeued.
     ///
     /// A reschedule beyond `expires_in` lifts that expiry. Waiting for an earlier job of its id does not.
     pub fn start_by_ms(&self, due_ms: u64, is_untouched: bool) -> Option<u64> {
-        let holds =
-            |ms: &u64| is_untouched && (due_ms <= *ms || value(&self.meta, META_FOLLOWS).is_some());
+        let holds = |ms: &u64| is_untouched && (due_ms <= *ms || self.follows().next().is_some());
         self.expires_ms()
             .filter(holds)
             .into_iter()

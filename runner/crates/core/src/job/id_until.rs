@@ -1,6 +1,6 @@
 //! How long a job's id stays taken, so that no other job can use it.
 
-use super::reserved::{META_AT_LATEST, META_ID_UNTIL, expect, set, value};
+use super::facts::{Facts, META_AT_LATEST, META_ID_UNTIL, expect, set};
 use super::{Job, NewJob};
 
 /// How long a job's id stays taken.
@@ -15,7 +15,7 @@ pub enum IdUntil {
 }
 
 impl IdUntil {
-    fn read(text: &str) -> Option<Self> {
+    pub(super) fn read(text: &str) -> Option<Self> {
         match text {
             "started" => Some(Self::Started),
             "ended" => Some(Self::Ended),
@@ -42,7 +42,7 @@ pub(super) fn check(text: &str) -> Result<(), String> {
 
 /// The `id_until` in a job's metadata, if there is a valid one.
 pub fn id_until(meta: &[(String, String)]) -> Option<IdUntil> {
-    value(meta, META_ID_UNTIL).and_then(IdUntil::read)
+    Facts::of(meta).id_until()
 }
 
 impl NewJob {
@@ -66,7 +66,7 @@ impl NewJob {
 
     /// The limit that `at_latest` set, in milliseconds.
     pub fn put_off_ms(&self) -> Option<u64> {
-        value(&self.meta, META_AT_LATEST)?.parse().ok()
+        self.facts().at_latest_ms()
     }
 }
 

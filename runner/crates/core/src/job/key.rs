@@ -1,7 +1,7 @@
 //! Job keys, which group jobs that must run in order or share a limit.
 
-use super::reserved::{
-    META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, set, value,
+use super::facts::{
+    META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, PREFIX, set, value,
 };
 use super::{Job, NewJob};
 use crate::names::{JobId, NAME_BYTES_MAX, shortened};
@@ -66,6 +66,23 @@ impl NewJob {
         self
     }
 
+    /// The same job with this key, which replaces only one of the same sort.
+    ///
+    /// # Errors
+    /// When its metadata has a key of another sort.
+    pub fn with_only_key(self, key: Key<'_>) -> Result<Self, String> {
+        let other = NAMES
+            .into_iter()
+            .find(|name| *name != key.meta() && value(&self.meta, name).is_some());
+        if let Some(other) = other {
+            let setting = key.meta().trim_start_matches(PREFIX);
+            return Err(format!(
+                "{setting}: expected no other key beside it, got {other} in the metadata"
+            ));
+        }
+        Ok(self.with_key(key))
+    }
+
     /// Its key.
     pub fn key(&self) -> Option<Key<'_>> {
         key_in(&self.meta)
@@ -79,7 +96,7 @@ impl NewJob {
 
     /// Its batch.
     pub fn batch(&self) -> Option<&str> {
-        value(&self.meta, META_BATCH)
+        self.facts().batch()
     }
 
     /// Checks its key and its batch.
@@ -146,7 +163,7 @@ pub(super) fn check_batch(name: &str) -> Result<(), String> {
 impl Job {
     /// Its batch.
     pub fn batch(&self) -> Option<&str> {
-        value(&self.meta, META_BATCH)
+        self.facts().batch()
     }
 
     /// Its key.

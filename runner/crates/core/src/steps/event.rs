@@ -5,7 +5,8 @@ use sha2::{Digest, Sha256};
 
 use super::{EVENT_BYTES_MAX, check_name};
 use crate::hex;
-use crate::job::reserved::{META_EVENT, META_ID_UNTIL, META_TO, set, value};
+use crate::job::IdUntil;
+use crate::job::facts::{META_EVENT, META_ID_UNTIL, META_TO, set};
 use crate::job::{Due, Job, NewJob, OnConflict, Priority};
 use crate::names::{JobId, shortened};
 use crate::spelled;
@@ -93,7 +94,9 @@ impl NewJob {
             ("timeout", self.timeout_ms.is_some()),
             (
                 "id_until",
-                value(&self.meta, META_ID_UNTIL).is_some_and(|until| until != "ended"),
+                self.facts()
+                    .id_until()
+                    .is_some_and(|until| until != IdUntil::Ended),
             ),
             ("on_conflict", self.on_conflict != OnConflict::Keep),
         ];
@@ -128,8 +131,8 @@ pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
 /// As [`NewJob::into_event`].
 pub fn from_meta(job: NewJob) -> Result<NewJob, String> {
     match (
-        value(&job.meta, META_TO).map(JobId::new),
-        value(&job.meta, META_EVENT).map(str::to_owned),
+        job.facts().event_to().map(JobId::new),
+        job.facts().event().map(str::to_owned),
     ) {
         (None, None) => Ok(job),
         (Some(to), Some(name)) => job.into_event(&to.map_err(|error| error.to_string())?, &name),
@@ -142,7 +145,7 @@ pub fn from_meta(job: NewJob) -> Result<NewJob, String> {
 impl Job {
     /// If it is an event: the id of its run, and its name.
     pub fn event(&self) -> Option<(&str, &str)> {
-        let name = value(&self.meta, META_EVENT)?;
-        Some((value(&self.meta, META_TO)?, name))
+        let name = self.facts().event()?;
+        Some((self.facts().event_to()?, name))
     }
 }

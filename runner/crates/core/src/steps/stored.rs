@@ -14,8 +14,6 @@ use sha2::{Digest, Sha256};
 use super::{Json, RUN_BYTES_MAX, Step};
 use crate::effects::STATE_VALUE_BYTES_MAX;
 use crate::hex;
-use crate::job::hidden::{META_STEPPED, META_SUMMARY};
-use crate::job::reserved::value;
 use crate::job::{Job, JobView};
 use crate::names::{JobId, Name};
 
@@ -131,14 +129,14 @@ pub fn split_summary(note: &str) -> (Option<&str>, &str) {
 }
 
 impl Job {
-    /// Whether it has ever stored a step. Then it keeps its id when it expires, or a repeated enqueue would write again.
+    /// Whether it has ever stored a step. Then it keeps its id even after it has expired, or a repeated enqueue would write again.
     pub fn is_run(&self) -> bool {
-        value(&self.meta, META_STEPPED).is_some()
+        self.facts().stepped_us().is_some()
     }
 
     /// Whether it has stored a step since it last completed and was requeued. Only a version with steps may run it.
     pub fn has_stepped(&self) -> bool {
-        let stepped_us = value(&self.meta, META_STEPPED).and_then(|us| us.parse::<u64>().ok());
+        let stepped_us = self.facts().stepped_us();
         stepped_us.is_some_and(|us| us > self.completed_us(&[], 0))
     }
 }
@@ -146,9 +144,6 @@ impl Job {
 impl JobView {
     /// The steps of its last completion, without values and children.
     pub fn completed_steps(&self) -> Vec<Step> {
-        let summary = value(&self.job.meta, META_SUMMARY);
-        summary
-            .and_then(|json| serde_json::from_str(json).ok())
-            .unwrap_or_default()
+        self.job.facts().completed_steps().unwrap_or_default()
     }
 }

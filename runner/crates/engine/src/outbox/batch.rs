@@ -1,11 +1,13 @@
-//! Reads a batch: the first waiting rows, each with the later rows of its id up to the last cancel or reschedule.
+//! Reads a batch: the first waiting rows, and the later rows that must reach the store in the same step as one of them.
 //!
-//! The table has no column for the id. So the later rows are indexed in memory, once for a whole backlog.
+//! Those are the rows of the same id up to the last cancel, reschedule or resent row, and the jobs of the same ordering key that
+//! are due earlier. The table has no columns for ids and keys. So the later rows are indexed in memory, once for a whole backlog.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
 use hourhand_admin::json::job_in;
+use hourhand_core::job::Due;
 use hourhand_sql::Error;
 use hourhand_sql::outbox::{Drain, Row};
 
@@ -16,54 +18,111 @@ const FIRST_ROWS: usize = 1_000;
 const FIRST_BYTES: usize = 8 << 20;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
-/// The most rows in the index: about 40 MB.
+/// The most rows in the index: about 40 MB, and as much again if all have ordering keys.
 const INDEXED_MAX: usize = 1_000_000;
 
-/// The hash of a row's id, and its number.
-type Place = (u64, i64);
+/// The hash of an id or of an ordering key.
+type Hash = u64;
 
-#[derive(Default)]
+/// A row that names an id.
+#[derive(Clone, Copy)]
+struct NamedRow {
+    id: Hash,
+    seq: i64,
+    entry: NamedEntry,
+}
+
+/// A row that enqueues a job with an ordering key. The rows of a key sort by their due times.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct KeyedRow {
+    key: Hash,
+    due_ms: u64,
+    seq: i64,
+}
+
+/// What the index has of a [`NamedRow`].
+#[derive(Clone, Copy)]
+struct NamedEntry {
+    weight: u16,
+    /// Whether the row must go with the earlier rows of its id.
+    joins_earlier: bool,
+}
+
+/// What the index has of a [`KeyedRow`].
+#[derive(Clone, Copy)]
+struct KeyedEntry {
+    id: Option<Hash>,
+    weight: u16,
+}
+
 pub(super) struct Batches {
-    /// For each row with an id: its weight, and whether it is a cancel or a reschedule.
-    index: BTreeMap<Place, (u16, bool)>,
+    first_rows_max: usize,
+    by_id: BTreeMap<(Hash, i64), NamedEntry>,
+    /// The waiting rows with an ordering key.
+    by_key: BTreeMap<KeyedRow, KeyedEntry>,
+    /// What the last batch has taken out of `by_key`. It goes back if that batch fails.
+    taken: Vec<(KeyedRow, KeyedEntry)>,
     hasher: RandomState,
     /// The first row of the last batch, and the last row that was indexed.
     first: i64,
     last: i64,
 }
 
+impl Default for Batches {
+    fn default() -> Self {
+        Self::of_size(FIRST_ROWS)
+    }
+}
+
 impl Batches {
+    pub(super) fn of_size(first_rows_max: usize) -> Self {
+        Self {
+            first_rows_max,
+            by_id: BTreeMap::new(),
+            by_key: BTreeMap::new(),
+            taken: Vec::new(),
+            hasher: RandomState::new(),
+            first: 0,
+            last: 0,
+        }
+    }
+
     /// The rows of the next batch in order, each with all of its job, and whether more rows wait.
     pub(super) async fn next(&mut self, drain: &mut Drain) -> Result<(Vec<Row>, bool), Error> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
-        for mut row in drain.waiting(FIRST_ROWS).await? {
-            drain.complete(&mut row, ROW_BYTES_MAX).await?;
-            bytes += row.job.len();
-            rows.push(row);
-            if bytes > FIRST_BYTES {
-                break;
-            }
-        }
-        let is_full = rows.len() == FIRST_ROWS || bytes > FIRST_BYTES;
-        let named: Vec<_> = rows.iter().filter_map(|row| self.entry(row)).collect();
-        let (Some(&((_, first), _)), Some(last)) = (named.first(), rows.last()) else {
+        let (mut rows, is_full) = self.first_rows(drain).await?;
+        let named: Vec<NamedRow> = rows.iter().filter_map(|row| self.named(row)).collect();
+        // A batch that isn't full has all waiting rows.
+        let keyed: Vec<KeyedRow> = rows
+            .iter()
+            .filter(|_| is_full)
+            .filter_map(|row| self.keyed(row))
+            .collect();
+        let first = named
+            .first()
+            .map(|row| row.seq)
+            .into_iter()
+            .chain(keyed.first().map(|row| row.seq))
+            .min();
+        let (Some(first), Some(last)) = (first, rows.last()) else {
             return Ok((rows, is_full));
         };
-        // An unknown row has committed late, maybe with its cancel. An earlier one waits again.
-        if !is_full
-            || first < self.first
-            || named
-                .iter()
-                .any(|(place, _)| !self.index.contains_key(place))
-        {
-            (self.index, self.last) = (named.iter().copied().collect(), first);
-        }
-        self.first = first;
-        self.index_on(drain, last.seq).await?;
+        let last_seq = last.seq;
+        let now_ms = last.read_ms;
 
-        let (mut later, end) = self.later_rows(named.iter().map(|(place, _)| *place));
-        rows.retain(|row| later.remove(&row.seq) || end.is_none_or(|end| row.seq < end));
-        for mut row in drain.numbered(&Vec::from_iter(later)).await? {
+        self.begin_index_at(first, &named, is_full);
+        self.extend_index(drain, last_seq).await?;
+
+        let mut later = LaterRows::default();
+        let end = self.add_rows_of_ids(&named, &mut later);
+        self.add_earlier_due(
+            &keyed,
+            end.map_or(last_seq, |end| end - 1),
+            now_ms,
+            &mut later,
+        );
+
+        rows.retain(|row| later.seqs.remove(&row.seq) || end.is_none_or(|end| row.seq < end));
+        for mut row in drain.numbered(&Vec::from_iter(later.seqs)).await? {
             if row.is_waiting || row.was_sent && row.action != "enqueue" {
                 drain.complete(&mut row, ROW_BYTES_MAX).await?;
                 rows.push(row);
@@ -73,54 +132,182 @@ impl Batches {
         Ok((rows, is_full || end.is_some()))
     }
 
-    fn entry(&self, row: &Row) -> Option<(Place, (u16, bool))> {
-        let id = job_in::parse_id(&row.job)?;
-        Some((
-            (self.hasher.hash_one(id), row.seq),
-            (1 + (row.job.len() >> 12) as u16, row.action != "enqueue"),
-        ))
+    /// Keeps the index for the next batch of a backlog, and otherwise begins it again with the rows `named`.
+    fn begin_index_at(&mut self, first: i64, named: &[NamedRow], is_backlog: bool) {
+        let taken = std::mem::take(&mut self.taken);
+        if first == self.first {
+            self.by_key.extend(taken);
+        }
+
+        // An unknown row has committed late, maybe with its cancel. An earlier one waits again.
+        let is_unknown = |row: &NamedRow| !self.by_id.contains_key(&(row.id, row.seq));
+        if !is_backlog || first < self.first || named.iter().any(is_unknown) {
+            self.by_id = named.iter().map(NamedRow::indexed).collect();
+            self.by_key.clear();
+            self.last = first;
+        }
+        self.first = first;
+    }
+
+    /// Also returns whether they fill a batch.
+    async fn first_rows(&self, drain: &mut Drain) -> Result<(Vec<Row>, bool), Error> {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        for mut row in drain.waiting(self.first_rows_max).await? {
+            drain.complete(&mut row, ROW_BYTES_MAX).await?;
+            bytes += row.job.len();
+            rows.push(row);
+            if bytes > FIRST_BYTES {
+                break;
+            }
+        }
+
+        let is_full = rows.len() == self.first_rows_max || bytes > FIRST_BYTES;
+        Ok((rows, is_full))
+    }
+
+    fn named(&self, row: &Row) -> Option<NamedRow> {
+        Some(NamedRow {
+            id: self.hasher.hash_one(job_in::parse_id(&row.job)?),
+            seq: row.seq,
+            entry: NamedEntry {
+                weight: weight_of(row),
+                joins_earlier: row.action != "enqueue" || row.was_sent,
+            },
+        })
+    }
+
+    fn keyed(&self, row: &Row) -> Option<KeyedRow> {
+        // Most rows have no key, and need not be parsed.
+        if row.action != "enqueue" || !str::from_utf8(&row.job).ok()?.contains("ordering_key") {
+            return None;
+        }
+
+        let job = job_in::parse(&row.job, row.inserted_ms(), "").ok()?;
+        Some(KeyedRow {
+            key: self.hasher.hash_one((&job.queue, job.key()?.as_str())),
+            due_ms: match job.due {
+                Due::In(ms) => row.inserted_ms() + ms,
+                Due::At(ms) => ms,
+            },
+            seq: row.seq,
+        })
     }
 
     /// Indexes the rows up to the end of the table. It has the waiting rows up to `known` already.
-    async fn index_on(&mut self, drain: &mut Drain, known: i64) -> Result<(), Error> {
-        if self.index.len() >= INDEXED_MAX {
-            self.index.retain(|(_, seq), _| *seq >= self.first);
+    async fn extend_index(&mut self, drain: &mut Drain, known: i64) -> Result<(), Error> {
+        let is_full = |index: &Self| index.by_id.len().max(index.by_key.len()) >= INDEXED_MAX;
+        if is_full(self) {
+            self.by_id.retain(|(_, seq), _| *seq >= self.first);
+            self.by_key.retain(|row, _| row.seq >= self.first);
         }
+
         let end = drain.last_row().await?;
-        while self.last < end && self.index.len() < INDEXED_MAX {
+        while self.last < end && !is_full(self) {
             let rows = drain.later(self.last, known).await?;
             let last = rows.last().map_or(end, |row| row.seq);
             for mut row in rows {
                 drain.complete(&mut row, ROW_BYTES_MAX).await?;
-                self.index.extend(self.entry(&row));
+                let named = self.named(&row);
+                self.by_id.extend(named.as_ref().map(NamedRow::indexed));
+                if let Some(keyed) = self.keyed(&row) {
+                    let entry = KeyedEntry {
+                        id: named.map(|row| row.id),
+                        weight: weight_of(&row),
+                    };
+                    self.by_key.insert(keyed, entry);
+                }
             }
             self.last = last;
         }
         Ok(())
     }
 
-    /// The rows that must go with these, and the first of these for which the batch has no room.
-    fn later_rows(&self, firsts: impl Iterator<Item = Place>) -> (BTreeSet<i64>, Option<i64>) {
-        let (mut later, mut ids, mut weight) = (BTreeSet::new(), HashSet::new(), 0);
-        for (id, first) in firsts.filter(|(id, _)| ids.insert(*id)) {
-            if weight >= LATER_WEIGHT_MAX {
-                return (later, Some(first));
+    /// Adds the rows that must go with these for their ids. Returns the first of these for which the batch has no room.
+    fn add_rows_of_ids(&self, firsts: &[NamedRow], later: &mut LaterRows) -> Option<i64> {
+        let mut ids = HashSet::new();
+        for first in firsts.iter().filter(|row| ids.insert(row.id)) {
+            if later.weight >= LATER_WEIGHT_MAX {
+                return Some(first.seq);
             }
-            let (before, mut of_id, mut rows) = (weight, 0, Vec::new());
-            for (&(_, seq), &(of_row, is_change)) in
-                self.index.range((id, first)..=(id, i64::MAX)).skip(1)
+            self.add_rows_of_id(first.id, first.seq, first.seq, later);
+        }
+        None
+    }
+
+    /// Adds the rows of an id after the row `after`: up to `needed`, or up to the last that joins earlier ones.
+    fn add_rows_of_id(&self, id: Hash, after: i64, needed: i64, later: &mut LaterRows) {
+        let weight_before = later.weight;
+        let mut weight = 0;
+        let mut seqs = Vec::new();
+        let rows_after = (id, after.saturating_add(1))..=(id, i64::MAX);
+        for (&(_, seq), entry) in self.by_id.range(rows_after) {
+            weight += usize::from(entry.weight);
+            if weight > LATER_WEIGHT_MAX {
+                break;
+            }
+
+            seqs.push(seq);
+            if entry.joins_earlier || seq <= needed {
+                later.seqs.extend(seqs.drain(..));
+                later.weight = weight_before + weight;
+            }
+        }
+    }
+
+    /// Adds the jobs after the row `last_seq` that a due job of `firsts` would overtake in its key.
+    fn add_earlier_due(
+        &mut self,
+        firsts: &[KeyedRow],
+        last_seq: i64,
+        now_ms: u64,
+        later: &mut LaterRows,
+    ) {
+        let mut latest_due: HashMap<Hash, u64> = HashMap::new();
+        for first in firsts {
+            let due_ms = latest_due.entry(first.key).or_default();
+            *due_ms = first.due_ms.min(now_ms).max(*due_ms);
+        }
+
+        for (key, due_ms) in latest_due {
+            let at = |due_ms| KeyedRow {
+                key,
+                due_ms,
+                seq: i64::MIN,
+            };
+            while later.weight < LATER_WEIGHT_MAX
+                && let Some((&row, &entry)) = self.by_key.range(at(0)..at(due_ms)).next()
             {
-                of_id += usize::from(of_row);
-                if of_id > LATER_WEIGHT_MAX {
-                    break;
-                }
-                rows.push(seq);
-                if is_change {
-                    later.extend(rows.drain(..));
-                    weight = before + of_id;
+                self.taken.extend(self.by_key.remove_entry(&row));
+                if row.seq > last_seq && later.seqs.insert(row.seq) {
+                    later.weight += usize::from(entry.weight);
+                    if let Some(id) = entry.id {
+                        self.add_rows_of_id(id, last_seq, row.seq, later);
+                    }
                 }
             }
         }
-        (later, None)
     }
+
+    /// Forgets the index.
+    pub(super) fn reset(&mut self) {
+        *self = Self::of_size(self.first_rows_max);
+    }
+}
+
+impl NamedRow {
+    fn indexed(&self) -> ((Hash, i64), NamedEntry) {
+        ((self.id, self.seq), self.entry)
+    }
+}
+
+/// The numbers of the rows that go with the first rows of a batch.
+#[derive(Default)]
+struct LaterRows {
+    seqs: BTreeSet<i64>,
+    weight: usize,
+}
+
+fn weight_of(row: &Row) -> u16 {
+    1 + (row.job.len() >> 12) as u16
 }

@@ -17,7 +17,7 @@ pub(crate) struct Drainers {
     settings: RunSettings,
     core: Arc<Core>,
     loops: LoopMonitor,
-    yields: bool,
+    stops_for_other_store: bool,
     /// A drainer ends when its sender is dropped.
     running: BTreeMap<Name, watch::Sender<Arc<Settings>>>,
 }
@@ -27,13 +27,13 @@ impl Drainers {
         settings: &RunSettings,
         core: &Arc<Core>,
         loops: &LoopMonitor,
-        yields: bool,
+        stops_for_other_store: bool,
     ) -> Self {
         Self {
             settings: settings.clone(),
             core: core.clone(),
             loops: loops.clone(),
-            yields,
+            stops_for_other_store,
             running: BTreeMap::new(),
         }
     }
@@ -51,8 +51,13 @@ impl Drainers {
             self.core.link.holds.add_own(name, rules);
             let sender = before.remove(name).unwrap_or_else(|| {
                 let (sender, wanted) = watch::channel(Arc::clone(database));
-                let drainer =
-                    OutboxDrainer::new(database, rules, &self.settings, &self.core, self.yields);
+                let drainer = OutboxDrainer::new(
+                    database,
+                    rules,
+                    &self.settings,
+                    &self.core,
+                    self.stops_for_other_store,
+                );
                 started.push(Arc::clone(&drainer.may_have_rows));
                 tokio::spawn(drainer.run(
                     wanted,

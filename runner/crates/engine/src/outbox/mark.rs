@@ -37,6 +37,28 @@ struct Entry {
     /// The number of its last row.
     #[serde(default)]
     last_row: i64,
+    /// The time by which the store has last lost data, on its clock; 0 for never.
+    #[serde(default)]
+    lost_ms: u64,
+}
+
+/// What a [`Mark`] notes of a batch. See [`Entry`].
+pub(super) struct SentBatch {
+    /// When its turn began, on the database's clock.
+    pub(super) began_ms: u64,
+    pub(super) offset_ms: i64,
+    pub(super) last_row: i64,
+    pub(super) newest_ms: u64,
+    pub(super) lost_ms: u64,
+}
+
+/// What a runner has seen of losses of data, beside the mark.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Suspicion {
+    /// If the table must be compared with the mark: the latest mark that can be trusted.
+    pub(super) trusted_ms: Option<u64>,
+    /// When the runner last learned of a loss, on the store's clock; 0 for never.
+    pub(super) lost_ms: u64,
 }
 
 /// The mark of one table. Batches write to two keys in turn. So an entry that was written just after a loss doesn't hide the
@@ -97,22 +119,34 @@ impl Mark {
         }
     }
 
+    /// The time up to which the store has all sent rows.
+    pub(super) fn trusted_ms(&self, suspicion: Suspicion) -> u64 {
+        self.entry
+            .sent_ms
+            .min(suspicion.trusted_ms.unwrap_or(u64::MAX))
+    }
+
+    /// The time by which the store has last lost data, on its clock; 0 for never.
+    pub(super) fn lost_ms(&self, suspicion: Suspicion) -> u64 {
+        self.entry.lost_ms.max(suspicion.lost_ms)
+    }
+
     /// Notes that the store has one more batch. Returns its `sent_at`.
     pub(super) async fn advance(
         self,
         store: &dyn HandlerState,
-        now_ms: u64,
-        offset_ms: i64,
-        (last_row, newest_ms): (i64, u64),
+        batch: SentBatch,
     ) -> Result<u64, StoreError> {
         let before_ms = self.entry.sent_ms;
         let entry = Entry {
-            sent_ms: now_ms.max(before_ms.saturating_add(1)),
+            sent_ms: batch.began_ms.max(before_ms.saturating_add(1)),
             before_ms,
-            offset_ms,
-            newest_ms,
-            last_row,
+            offset_ms: batch.offset_ms,
+            newest_ms: batch.newest_ms,
+            last_row: batch.last_row,
+            lost_ms: batch.lost_ms,
         };
+
         let key = OutboxMark(&self.database, self.next_key);
         own::write(store, key, &serde_json::to_vec(&entry).unwrap_or_default()).await?;
         Ok(entry.sent_ms)
@@ -129,8 +163,7 @@ pub(super) struct LossWatch {
     seen_ms: Option<[u64; 2]>,
     /// The losses that the heartbeat has reported.
     losses: u64,
-    /// If the table must be compared with the mark: the latest mark that can be trusted.
-    doubt_ms: Option<u64>,
+    pub(super) suspicion: Suspicion,
 }
 
 impl LossWatch {
@@ -146,14 +179,17 @@ impl LossWatch {
             read_at: monotonic(),
             seen_ms: None,
             losses: 0,
-            doubt_ms: Some(u64::MAX),
+            suspicion: Suspicion {
+                trusted_ms: Some(u64::MAX),
+                lost_ms: 0,
+            },
         }
     }
 
     pub(super) async fn look(&mut self, link: &StoreLink, database: &Name) {
         let losses = self.heartbeat.rollback.times_restored();
         if std::mem::replace(&mut self.losses, losses) != losses {
-            self.doubt(self.seen_ms.map_or(u64::MAX, |[older, _]| older));
+            self.doubt(link, self.seen_ms.map_or(u64::MAX, |[older, _]| older));
         }
         if monotonic() < self.read_at {
             return;
@@ -169,7 +205,7 @@ impl LossWatch {
         };
         let [older, newer] = self.seen_ms.unwrap_or([sent_ms; 2]);
         if sent_ms < newer {
-            self.doubt(u64::MAX);
+            self.doubt(link, u64::MAX);
         }
         // During an outage, a loss may not have been reported yet.
         self.seen_ms = Some([
@@ -182,22 +218,21 @@ impl LossWatch {
         ]);
     }
 
-    fn doubt(&mut self, after_ms: u64) {
-        self.doubt_ms = Some(self.doubt_ms.map_or(after_ms, |known| known.min(after_ms)));
+    fn doubt(&mut self, link: &StoreLink, after_ms: u64) {
+        let trusted_ms = self.suspicion.trusted_ms.unwrap_or(u64::MAX);
+        self.suspicion = Suspicion {
+            trusted_ms: Some(trusted_ms.min(after_ms)),
+            lost_ms: link.now_ms().unwrap_or(0),
+        };
     }
 
     pub(super) fn is_in_doubt(&self) -> bool {
-        self.doubt_ms.is_some()
-    }
-
-    /// The time up to which the store has all sent rows.
-    pub(super) fn trusted(&self, mark: &Mark) -> u64 {
-        mark.entry.sent_ms.min(self.doubt_ms.unwrap_or(u64::MAX))
+        self.suspicion.trusted_ms.is_some()
     }
 
     /// The rows after the trusted time wait again.
     pub(super) fn settled(&mut self) {
-        self.doubt_ms = None;
+        self.suspicion.trusted_ms = None;
     }
 }
 

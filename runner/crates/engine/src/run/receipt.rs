@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hourhand_core::hex;
-use hourhand_core::job::reserved::{self, META_AFTER_BATCH, META_OUTBOX_ROW, META_RECEIPT};
+use hourhand_core::job::facts::{META_AFTER_BATCH, META_RECEIPT};
 use hourhand_core::job::{Due, Job, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::Step;
@@ -42,19 +42,17 @@ pub(super) fn key_of_step(run: &RunSteps) -> Option<Key> {
 /// For the last job of a batch: what identifies it without its payload. The store makes that from the batch's counts, which
 /// can differ after a restore. The job keeps the key that it had first.
 pub(crate) fn alias_of(namespace: &Name, job: &Job) -> Option<Key> {
-    reserved::value(&job.meta, META_AFTER_BATCH)
+    job.facts()
+        .after_batch()
         .map(|_| hash(namespace, job, META_AFTER_BATCH.as_bytes()))
 }
 
 fn hash(namespace: &Name, job: &Job, payload: &[u8]) -> Key {
     // After a loss of data, the runner enqueues a child, or the job of a slot or a row, again, at another time.
-    let origin = match (
-        reserved::value(&job.meta, META_RECEIPT),
-        Slot::of(&job.id, &job.meta),
-    ) {
+    let origin = match (job.facts().receipt(), Slot::of(&job.id, &job.meta)) {
         (Some(origin), _) => format!("child {origin}"),
         (None, Some(slot)) => format!("slot {}", slot.slot_ms),
-        (None, None) => match reserved::value(&job.meta, META_OUTBOX_ROW) {
+        (None, None) => match job.facts().outbox_row() {
             Some(row) => format!("row {row}"),
             None => format!("enqueued {}", job.enqueued_ms),
         },

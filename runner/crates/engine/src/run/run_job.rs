@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use hourhand_core::backoff::Backoff;
 use hourhand_core::clock::{BootTime, Monotonic, boot_time, monotonic};
-use hourhand_core::job::hidden::WARNINGS_NOTE;
+use hourhand_core::job::notes::CompletionNote;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, RunEnd, capped};
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::{Route, Wait};
@@ -266,13 +266,12 @@ async fn run_on(executor: &Arc<Executor>, job: &Arc<ActiveJob>, route: Route) ->
 
 /// The note for the event of a completion.
 fn note(job: &ActiveJob, end: &RunEnd, attempt: Attempt) -> Option<String> {
-    let count = job.log.warnings();
-    let warnings = (count > 0).then(|| format!("{WARNINGS_NOTE}{count}"));
     let unkept = unkept(end, attempt).or_else(|| job.log.unkept());
-    unkept
-        .into_iter()
-        .chain(warnings)
-        .reduce(|first, second| first + "; " + &second)
+    let note = CompletionNote {
+        unkept: unkept.as_deref(),
+        warnings: job.log.warnings(),
+    };
+    note.encode()
 }
 
 /// What becomes of the job after this end of its run.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_admin::operate::schedules::slot_jobs::{holder_of, is_job_of, job_of};
-use hourhand_core::job::reserved::{self, META_OVERLAP, META_SCHEDULE};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason};
 use hourhand_handlers::schedule::{Holder, Overlap, Record, Slot, SlotJob, slot_text};
@@ -257,7 +256,7 @@ impl StartCheck {
 }
 
 fn schedule_of(job: &ActiveJob) -> Option<Name> {
-    Name::new(reserved::value(&job.job.meta, META_SCHEDULE)?).ok()
+    job.job.facts().schedule()
 }
 
 fn slot_of(job: &ActiveJob) -> Option<u64> {
@@ -265,7 +264,7 @@ fn slot_of(job: &ActiveJob) -> Option<u64> {
 }
 
 fn has_overlap(job: &ActiveJob) -> bool {
-    reserved::value(&job.job.meta, META_OVERLAP).is_some()
+    job.job.facts().overlap().is_some()
 }
 
 fn now_ms(job: &ActiveJob) -> u64 {

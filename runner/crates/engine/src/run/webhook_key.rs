@@ -1,7 +1,7 @@
 //! The key from which a webhook handler makes its `Webhook-Id`.
 
 use hourhand_core::job::State;
-use hourhand_core::job::hidden::has_life;
+use hourhand_core::job::facts::has_life;
 use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST, HistoryEvent};
 use hourhand_sandbox::sha256_of;
 

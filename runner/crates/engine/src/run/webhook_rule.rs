@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use hourhand_core::job::hidden::MAY_HAVE_RUN_NOTE;
+use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::HistoryEvent;
 use hourhand_sandbox::Delivery;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand_core::job::hidden::MAY_HAVE_RUN_NOTE;
+use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::{HistoryEvent, RunEnd};
 use hourhand_handlers::Handler;
 use hourhand_handlers::route::Route;

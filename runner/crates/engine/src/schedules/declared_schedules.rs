@@ -186,6 +186,11 @@ impl DeclaredSchedules {
         self.due = self.is_loaded.then(monotonic);
     }
 
+    /// Whether the files have been read, and the last comparison has left nothing to write.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.is_loaded && self.due.is_none_or(|due| due > monotonic())
+    }
+
     /// Compares the files with the store, if a comparison is due, and writes the differences.
     pub(crate) async fn bring(
         &mut self,

@@ -141,8 +141,12 @@ impl ScheduleKeeper {
         } else {
             self.declared.served.report_schedules(true, BTreeMap::new());
         }
-        self.link.slots.looked.store(true, Relaxed);
-        self.declared.bring(&*store, seen).await
+
+        self.declared.bring(&*store, seen).await?;
+        if self.declared.is_stored() {
+            self.link.slots.looked.store(true, Relaxed);
+        }
+        Ok(())
     }
 
     /// Updates the schedules that are due for it. Returns the last batch of them.

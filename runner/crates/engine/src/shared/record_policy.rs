@@ -4,7 +4,7 @@ use bytes::Bytes;
 use hourhand_admin::config::RunSettings;
 use hourhand_core::clock;
 use hourhand_core::job::Job;
-use hourhand_core::job::hidden::set_made_ids;
+use hourhand_core::job::facts::set_made_ids;
 use hourhand_core::outcome::Outcome;
 use hourhand_handlers::Handler;
 use hourhand_sandbox::RunId;

@@ -2,8 +2,7 @@
 //! that batch, and the batch's last job is the event that wakes the run.
 
 use bytes::Bytes;
-use hourhand_core::job::hidden::META_CALLER;
-use hourhand_core::job::reserved::{set, value};
+use hourhand_core::job::facts::{META_CALLER, set};
 use hourhand_core::job::{Job, JobView, Key, NewJob, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{RunEnd, capped};
@@ -33,7 +32,7 @@ pub(super) struct Caller {
 
 impl Caller {
     pub(super) fn of(job: &Job) -> Option<Self> {
-        serde_json::from_str(value(&job.meta, META_CALLER)?).ok()
+        job.facts().caller()
     }
 
     /// The run, if it waits for a call.
@@ -87,7 +86,7 @@ impl Caller {
 
 /// Whether a run waits for the job's result.
 pub(crate) fn is_called(job: &Job) -> bool {
-    value(&job.meta, META_CALLER).is_some()
+    job.facts().has_caller()
 }
 
 /// Makes these jobs the children of the run's new call.

@@ -1,6 +1,6 @@
 //! Brings a record up to date with the jobs of its slots, which operators may have cancelled, deleted, moved or run early.
 
-use hourhand_core::job::reserved::META_DEADLINE;
+use hourhand_core::job::facts::META_DEADLINE;
 use hourhand_core::job::{Due, NewJob};
 use hourhand_core::names::Name;
 

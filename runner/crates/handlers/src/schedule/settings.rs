@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::job::reserved::{META_DEADLINE, META_LIMIT_KEY, META_ORDERING_KEY};
+use hourhand_core::job::facts::{META_DEADLINE, META_LIMIT_KEY, META_ORDERING_KEY};
 use hourhand_core::job::{NewJob, Priority};
 use hourhand_util::document::units_of_ms;
 use hourhand_util::units;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_core::job::{BatchScope, DELAY_MS_MAX, reserved};
+use hourhand_core::job::{BatchScope, DELAY_MS_MAX, facts};
 use hourhand_core::names::Name;
 use hourhand_util::problems::cut_short;
 use hourhand_util::units;
@@ -163,7 +163,7 @@ impl Wanted {
             }
         }
         for (key, value) in &self.meta {
-            if key.starts_with(reserved::PREFIX)
+            if key.starts_with(facts::PREFIX)
                 || trial.job.meta.insert(key.clone(), value.clone()).is_some()
             {
                 return Err(wrong("meta")(format!(

@@ -83,7 +83,7 @@ macro_rules! lua {
 
 lua! {
     "work/": enqueue enqueue_lane claim claim_lane give_keys settle complete commit logs heartbeat reclaim offer
-        prune trim mend_gates;
+        prune trim mend_gates apply_rows apply_changes;
     "operate/": blocked cancel counts delete edit free_ids kept_ids life list locate pause purge recall
         release requeue reschedule resume view;
     "operate/batches/": batch batches delete_batch;
@@ -152,6 +152,9 @@ includes!(
     "requeue",
     "rescheduling",
     "reserved",
+    "row_results",
+    "row_rules",
+    "rows",
     "schedules",
     "stage",
     "state",
@@ -179,13 +182,13 @@ impl Scripts {
         // The shebang stays the first line.
         let guarded =
             |script: Script| Script::of(script.name, move || script.body.replacen('\n', guard, 1));
-        let [enqueue, enqueue_lane, commit, arrive] =
-            [self.enqueue, self.enqueue_lane, self.commit, self.arrive].map(guarded);
         Self {
-            enqueue,
-            enqueue_lane,
-            commit,
-            arrive,
+            enqueue: guarded(self.enqueue),
+            enqueue_lane: guarded(self.enqueue_lane),
+            commit: guarded(self.commit),
+            arrive: guarded(self.arrive),
+            apply_rows: guarded(self.apply_rows),
+            apply_changes: guarded(self.apply_changes),
             ..self
         }
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, OnConflict};
+use hourhand_core::names::JobId;
 use hourhand_store::checks::{check_batch, is_same_row};
 use hourhand_store::{Disposition, EnqueueJobs, Enqueued, FindJobs, StoreError};
 
@@ -73,30 +74,15 @@ impl ClusterStore {
                 Place::In(shard) | Place::Beside(shard) => placed.push((shard, (n, place))),
                 Place::Behind(shard) => return self.relay(shard).await.map_err(before_writing),
                 Place::Taken(state, due_ms) => {
-                    let NewJob {
-                        id: Some(id),
-                        queue,
-                        kind,
-                        on_conflict,
-                        ..
-                    } = &jobs[n]
-                    else {
-                        continue;
-                    };
-                    let holders = self.find(Some(queue), id).await.map_err(before_writing)?;
-                    let is_kept = *on_conflict == OnConflict::Keep
-                        && holders.iter().all(|it| it.job.kind == *kind)
-                        || holders
-                            .iter()
-                            .any(|it| is_same_row(&it.job.meta, &jobs[n].meta));
-                    let disposition = if is_kept {
-                        Disposition::Kept
-                    } else {
-                        Disposition::Conflict
-                    };
+                    let Some(id) = &jobs[n].id else { continue };
+                    let is_kept = self.is_kept(&jobs[n], id).await.map_err(before_writing)?;
                     answers[n] = Some(Enqueued {
                         id: id.clone(),
-                        disposition,
+                        disposition: if is_kept {
+                            Disposition::Kept
+                        } else {
+                            Disposition::Conflict
+                        },
                         state,
                         due_ms,
                     });
@@ -146,6 +132,17 @@ impl ClusterStore {
         } else {
             in_part(first)
         })
+    }
+
+    /// Whether a job whose id is [taken](Place::Taken) is a duplicate. Otherwise it is in conflict.
+    pub(super) async fn is_kept(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
+        let holders = self.find(Some(&job.queue), id).await?;
+        let is_same_kind = holders.iter().all(|it| it.job.kind == job.kind);
+        let is_same_job = holders
+            .iter()
+            .any(|it| is_same_row(&it.job.meta, &job.meta));
+
+        Ok(job.on_conflict == OnConflict::Keep && is_same_kind || is_same_job)
     }
 
     /// Fails if the shard accepts no new jobs. Returns false if the map has changed, so that the jobs may belong in another shard.

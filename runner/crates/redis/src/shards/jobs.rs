@@ -17,7 +17,7 @@ use crate::operate::list::list_of;
 
 /// The shards to search before shard 0, where a moving job ends up. Version 0.3 printed lasting names without the shard. Such a
 /// name is first that of a job in shard 0.
-fn searched_first(map: &Map, jobs: &[JobRef]) -> Vec<usize> {
+pub(super) fn searched_first(map: &Map, jobs: &[JobRef]) -> Vec<usize> {
     if jobs.iter().any(|job| lasting_record(&job.id).is_some()) {
         map.used()
     } else {

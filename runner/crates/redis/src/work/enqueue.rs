@@ -108,28 +108,34 @@ fn arguments(
         args.push(lane.queue.as_str());
         args.push(lane.kind.as_str());
     }
+    for job in jobs {
+        push_job(&mut args, job, lanes);
+    }
+    args
+}
+
+/// Appends the eleven arguments of a job.
+pub(crate) fn push_job(args: &mut Arguments, job: &NewJob, lanes: &Lanes) {
     let number = |args: &mut Arguments, number: Option<u64>| match number {
         Some(number) => args.push_text(format_args!("{number}")),
         None => args.push(""),
     };
-    for job in jobs {
-        args.push_text(format_args!("{}", lanes.number(&Lane::from(job))));
-        args.push(job.id.as_ref().map_or("", |id| id.as_str()));
-        args.push(if job.priority == Priority::Normal {
-            ""
-        } else {
-            job.priority.as_str()
-        });
-        args.push(accepted_due_text(job));
-        number(&mut args, job.max_attempts.map(u64::from));
-        number(&mut args, job.timeout_ms);
-        args.push(job.traceparent.as_deref().unwrap_or_default());
-        args.push(meta_text(&job.meta));
-        args.push(&job.source);
-        args.push(job.on_conflict.as_str());
-        args.push(&job.payload);
-    }
-    args
+
+    args.push_text(format_args!("{}", lanes.number(&Lane::from(job))));
+    args.push(job.id.as_ref().map_or("", |id| id.as_str()));
+    args.push(if job.priority == Priority::Normal {
+        ""
+    } else {
+        job.priority.as_str()
+    });
+    args.push(accepted_due_text(job));
+    number(args, job.max_attempts.map(u64::from));
+    number(args, job.timeout_ms);
+    args.push(job.traceparent.as_deref().unwrap_or_default());
+    args.push(meta_text(&job.meta));
+    args.push(&job.source);
+    args.push(job.on_conflict.as_str());
+    args.push(&job.payload);
 }
 
 /// A due time for a script.

@@ -2,8 +2,7 @@
 
 use std::collections::HashSet;
 
-use hourhand_core::job::hidden::is_hidden;
-use hourhand_core::job::reserved::{META_BATCHES, PREFIX};
+use hourhand_core::job::facts::{META_BATCHES, PREFIX, is_hidden};
 use hourhand_core::job::{NewJob, OnConflict, State};
 use hourhand_core::names::JobId;
 use hourhand_store::checks::generated_record;

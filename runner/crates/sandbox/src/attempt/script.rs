@@ -5,7 +5,7 @@ mod binding;
 use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use hourhand_core::job::reserved::{self, META_SCHEDULED_FOR};
+use hourhand_core::job::facts::Facts;
 use hourhand_sql::{Access, Dialect, Error, Excess, Preparer, Rows, Statement, Value};
 use serde::ser::{Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -48,7 +48,8 @@ pub(super) async fn run(
         Ok(parameters) => parameters,
         Err(message) => return Ok(Err(Failure::Decode(format!("{}: {message}", file(guest))))),
     };
-    let is_in_utc = reserved::value(&job.meta, META_SCHEDULED_FOR)
+    let is_in_utc = Facts::of(&job.meta)
+        .scheduled_for()
         .is_some_and(|it| it.ends_with("+00:00") || it.ends_with('Z'));
     for warning in script::warnings(steps, known, &grant, !is_in_utc) {
         guest.log.warn(&format!("{}: {warning}", file(guest)));

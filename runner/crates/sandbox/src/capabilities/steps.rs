@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use hourhand_core::job::DELAY_MS_MAX;
-use hourhand_core::job::reserved::{META_AFTER_BATCH, META_BATCH, META_EVENT, value};
+use hourhand_core::job::facts::{META_AFTER_BATCH, META_BATCH, META_EVENT, value};
 use hourhand_core::steps::event::check_event_name;
 use hourhand_core::steps::{
     CALL_JOBS_MAX, Json, STEPS_MAX, Step, StepKind, VALUE_BYTES_MAX, check_name, check_size,

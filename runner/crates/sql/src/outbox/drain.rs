@@ -7,8 +7,10 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::Duration;
 
+use hourhand_core::outbox::RowResult;
+
 use super::text::{after, in_state, seqs};
-use super::{Row, RowResult, Session, State, bytes, numbers};
+use super::{Row, Session, State, bytes, numbers};
 use crate::{Address, Error, Settings, Trouble, Value};
 
 /// The rows that one statement changes, apart from those of a batch.
@@ -116,26 +118,32 @@ impl Drain {
     }
 
     /// Marks rows as sent at this time. Without a result, they keep the one that they have.
+    ///
+    /// If a resend `needs_result` and the table lacks that column, the word goes into `error`.
     pub async fn mark_sent(
         &mut self,
         rows: &[i64],
         at_ms: u64,
         result: Option<RowResult>,
-        has_column: bool,
+        needs_result: bool,
     ) -> Result<(), Error> {
-        let mut set = vec![format!(
-            "state = 1, sent_at = {}",
-            self.session.text.time(at_ms)
-        )];
+        let mut set = format!("state = 1, sent_at = {}", self.session.text.time(at_ms));
         if let Some(result) = result {
-            set.push(
-                result
-                    .why_ignored()
-                    .map_or("error = null".to_owned(), |why| format!("error = '{why}'")),
-            );
-            set.extend(has_column.then(|| format!("result = '{}'", result.as_str())));
+            let word = result.as_str();
+            let has_column = self.session.has_result;
+
+            match result
+                .why_ignored()
+                .or((needs_result && !has_column).then_some(word))
+            {
+                Some(text) => set += &format!(", error = '{text}'"),
+                None => set += ", error = null",
+            }
+            if has_column {
+                set += &format!(", result = '{word}'");
+            }
         }
-        self.update(&set.join(", "), rows, &[]).await
+        self.update(&set, rows, &[]).await
     }
 
     /// Marks a row as refused.

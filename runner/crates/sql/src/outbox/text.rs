@@ -120,14 +120,25 @@ impl Text {
         )
     }
 
-    pub(super) fn rows(self, which: &str, job_length: usize, limit: usize) -> String {
+    pub(super) fn rows(
+        self,
+        which: &str,
+        job_length: usize,
+        has_result: bool,
+        limit: usize,
+    ) -> String {
         let (action, job) = (
             self.start_of("action", 40),
             self.start_of("job", job_length),
         );
         let (created, now) = (self.ms("created_at"), self.now_ms());
+        let result = if has_result {
+            self.start_of("result", 16)
+        } else {
+            "''".to_owned()
+        };
         format!(
-            "select seq, {action}, {job}, {created}, {now}, error, state = 0, sent_at is not null or state = 3 \
+            "select seq, {action}, {job}, {created}, {now}, error, state = 0, sent_at is not null or state = 3, {result} \
              from hourhand_outbox where {which} limit {limit}"
         )
     }

@@ -109,6 +109,32 @@ fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
     Ok(connection)
 }
 
+/// Copies a store that opening it would migrate, and leaves it as it is. Returns whether it is such a store.
+///
+/// # Errors
+/// As for opening it, and when the copy can't be written.
+pub fn copy_if_older(path: &Path, copy: &Path) -> Result<bool, StoreError> {
+    let fail = |error: rusqlite::Error| cannot_read(&error, path);
+    let file = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let has_log = bytes_of(&beside(path, "-wal")) > 0;
+
+    // A read-only connection would leave its `-wal` and `-shm` behind.
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(file, flags).map_err(fail)?;
+    connection
+        .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, has_log)
+        .map_err(fail)?;
+
+    let is_older =
+        version_of(&connection, path, APPLICATION_ID, MIGRATIONS.len())? < MIGRATIONS.len();
+    if is_older {
+        connection
+            .execute("VACUUM INTO ?1", [copy.to_string_lossy()])
+            .map_err(fail)?;
+    }
+    Ok(is_older)
+}
+
 /// Converts the error of a read while the store is opened. SQLite reports a short read only if the write-ahead log was
 /// deleted or truncated. Nothing has been written yet, so the caller may retry.
 fn cannot_read(error: &rusqlite::Error, path: &Path) -> StoreError {

@@ -70,6 +70,19 @@ impl ChangeJobs for SqliteStore {
     }
 }
 
+/// Makes a change to one job, in a step that does more.
+pub(crate) fn change_one(
+    tx: &Tx<'_>,
+    job: &JobRef,
+    change: Change,
+    message: &str,
+) -> Result<Verdict, StoreError> {
+    let verdicts = Acting::new(tx, message).on_each(std::slice::from_ref(job), |acting, job| {
+        acting.act(&job, change)
+    })?;
+    Ok(verdicts[0])
+}
+
 /// Whether a job was a dead letter at `until_ms`, and still is.
 fn has_died(job: &JobRow, until_ms: u64) -> bool {
     let past = job

@@ -1,7 +1,8 @@
 //! Rewrites the record of a job, for an edit, a requeue or a step. The job's rows in lanes, lines and gates stay as they are.
 
-use hourhand_core::job::hidden::{META_COMPLETED, META_STEPPED, META_UNSURE, has_life, is_hidden};
-use hourhand_core::job::reserved::{META_AFTER_BATCH, value};
+use hourhand_core::job::facts::{
+    Facts, META_COMPLETED, META_STEPPED, META_UNSURE, has_life, shown_bytes, value,
+};
 use hourhand_core::job::{Job, META_BYTES_MAX, State};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::edit::EDITED;
@@ -14,7 +15,7 @@ use crate::tables::rows::{JobRow, PastRow};
 
 /// Refuses a payload for the last job of a batch.
 pub(super) fn check_editable(job: &Job, edit: &Amendment) -> Result<(), StoreError> {
-    match value(&job.meta, META_AFTER_BATCH).and(edit.payload.as_ref()) {
+    match job.facts().after_batch().and(edit.payload.as_ref()) {
         None => Ok(()),
         Some(_) => Err(StoreError::Invalid(
             "the last job of a batch cannot be edited: its payload has the numbers of the batch"
@@ -64,7 +65,7 @@ pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Resu
     let meta: Meta = text
         .and_then(|text| serde_json::from_str(&text).ok())
         .unwrap_or_default();
-    let stored = value(&meta, META_COMPLETED).and_then(|us| us.parse::<u64>().ok());
+    let stored = Facts::of(&meta).completed_us();
     let (last_us, may_be_dropped) = past.last_completion();
     let is_completed = past.state == letter_of(State::Completed);
     let (key, at_us) = if is_completed && (may_be_dropped || last_us <= stored.unwrap_or(0)) {
@@ -120,8 +121,7 @@ fn new_meta(
     }
     meta.retain(|(name, _)| value(&edit.meta, name).is_none());
     meta.extend_from_slice(&edit.meta);
-    let shown = meta.iter().filter(|(name, _)| !is_hidden(name));
-    let bytes: usize = shown.map(|(name, value)| name.len() + value.len()).sum();
+    let bytes = shown_bytes(&meta);
     if bytes > META_BYTES_MAX {
         return Err(StoreError::Invalid(format!(
             "meta of {bytes} bytes: expected at most {META_BYTES_MAX}"

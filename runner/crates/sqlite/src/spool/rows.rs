@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use hourhand_core::clock::HostClock;
-use hourhand_core::job::{AGE_MS_MAX, Due, NewJob, OnConflict, reserved};
+use hourhand_core::job::{AGE_MS_MAX, Due, NewJob, OnConflict, facts};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::BATCH_MAX;
 use hourhand_store::batch::CallSize;
@@ -226,7 +226,7 @@ fn job_of(row: &Row<'_>, waited_ms: u64) -> rusqlite::Result<Result<NewJob, Stri
     if let Some((_, text)) = facts
         .meta
         .iter_mut()
-        .find(|(key, _)| key == reserved::META_DEADLINE)
+        .find(|(key, _)| key == facts::META_DEADLINE)
         && let Ok(ms) = text.parse::<u64>()
     {
         *text = ms.saturating_sub(age_ms - facts.age_ms).to_string();

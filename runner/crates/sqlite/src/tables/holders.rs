@@ -1,4 +1,4 @@
-//! Whether a job still holds its id, and which earlier jobs of that id it waits for. lua/enqueue.lua has the same rules.
+//! Whether a job still holds its id, and which earlier jobs of that id it waits for. lua/includes/holders.lua has the same rules.
 
 use hourhand_core::job::{IdUntil, Job, State, id_until};
 use hourhand_core::names::Name;
@@ -37,28 +37,32 @@ impl Holder {
             || self.row.past.as_ref().is_some_and(|past| past.started)
     }
 
-    /// Whether no further attempt starts.
+    /// Whether no further attempt starts. A job that runs goes by the time of its claim.
     pub(crate) fn has_expired(&self, tx: &Tx<'_>) -> bool {
         let Self { row, job } = self;
-        let began_in_time = row
-            .lease
+        let running = row.lease.as_ref().filter(|lease| !lease.is_held(tx));
+        let start_ms = running.map_or(tx.now_ms, |lease| lease.claimed_ms);
+        let is_untouched = row
+            .past
             .as_ref()
-            .is_some_and(|lease| !lease.is_held(tx) && Some(lease.claimed_ms) <= job.expires_ms());
-        let is_untouched = !began_in_time
-            && row
-                .past
-                .as_ref()
-                .is_none_or(|past| !past.started && !past.requeued);
+            .is_none_or(|past| !past.started && !past.requeued);
+
         job.start_by_ms(row.due_ms(), is_untouched)
-            .is_some_and(|ms| ms < tx.now_ms)
+            .is_some_and(|ms| ms < start_ms)
     }
 
     /// Whether it has given up its id before the usual time.
+    ///
+    /// An expired job that has started may have written, so only the runner that ends it frees its id.
     pub(crate) fn frees_id(&self, tx: &Tx<'_>) -> bool {
         let state = self.row.state(tx);
-        let has_worked = matches!(state, State::Completed | State::Dead) || self.job.is_run();
+        let may_have_written =
+            self.job.is_run() || self.row.past.as_ref().is_some_and(|past| past.started);
+        if !state.is_finished() && !may_have_written && self.has_expired(tx) {
+            return true;
+        }
+
         match id_until(&self.job.meta) {
-            _ if !has_worked && self.has_expired(tx) => true,
             None => false,
             Some(IdUntil::Started) => self.has_started(tx),
             Some(until) => {

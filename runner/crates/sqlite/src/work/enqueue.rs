@@ -3,11 +3,11 @@
 use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
-use hourhand_core::job::hidden::META_FOLLOWS;
-use hourhand_core::job::reserved::{META_PARENT, set, value};
+use hourhand_core::job::facts::{META_FOLLOWS, set};
 use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::{check_batch, is_same_row, random_text};
+use hourhand_store::work::outbox_rows::IdRule;
 use hourhand_store::{Disposition, EnqueueJobs, Enqueued, Lane, Settlement, StoreError};
 
 use crate::SqliteStore;
@@ -91,7 +91,7 @@ pub(crate) fn enqueue_slots(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(), StoreErr
 }
 
 /// A batch that is being enqueued.
-struct Batch<'a> {
+pub(super) struct Batch<'a> {
     tx: &'a Tx<'a>,
     /// The random part of generated ids.
     suffix: String,
@@ -112,7 +112,7 @@ struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    fn begin(tx: &'a Tx<'a>, suffix: String) -> Result<Self, StoreError> {
+    pub(super) fn begin(tx: &'a Tx<'a>, suffix: String) -> Result<Self, StoreError> {
         Ok(Self {
             tx,
             suffix,
@@ -128,7 +128,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Writes the counts.
-    fn end(self) -> Result<(), StoreError> {
+    pub(super) fn end(self) -> Result<(), StoreError> {
         self.tx.exec("UPDATE sequence SET last = ?1", [self.last])?;
         for (queue, jobs) in self.counts {
             self.tx.exec(
@@ -145,6 +145,16 @@ impl<'a> Batch<'a> {
     }
 
     fn take(&mut self, index: usize, job: &NewJob) -> Result<Enqueued, StoreError> {
+        self.take_with_rule(index, job, None)
+    }
+
+    /// `id_rule` is only set for the job of an outbox row.
+    pub(super) fn take_with_rule(
+        &mut self,
+        index: usize,
+        job: &NewJob,
+        id_rule: Option<IdRule>,
+    ) -> Result<Enqueued, StoreError> {
         let due_ms = self.due_ms(index, job)?;
         let Some((id, owner)) = job.id.as_ref().zip(self.owner(job)?) else {
             return self.create(job, due_ms);
@@ -153,16 +163,28 @@ impl<'a> Batch<'a> {
             && is_same_row(&old.job.meta, &job.meta)
         {
             let (state, due_ms) = (old.row.state(self.tx), old.row.due_ms());
+            // A row that finds its own job without a recorded result has created that job.
             return Ok(Enqueued {
                 id: id.clone(),
-                disposition: Disposition::Kept,
+                disposition: id_rule.map_or(Disposition::Kept, |_| Disposition::Created),
                 state,
                 due_ms,
             });
         }
-        if self.is_next(job, &owner)? || self.may_have_id(job, id, &owner)? {
+
+        let is_unfinished =
+            matches!(owner, Owner::Job { lasting: false, .. }) && owner.until_ms().is_none();
+        let takes_id = match id_rule {
+            Some(IdRule::Merge) => false,
+            Some(IdRule::Take | IdRule::TakeUnordered) if is_unfinished => true,
+            _ => self.is_next(job, &owner)? || self.may_have_id(job, id, &owner)?,
+        };
+        if takes_id && id_rule == Some(IdRule::TakeUnordered) {
+            return self.create(job, due_ms);
+        } else if takes_id {
             return self.create(&self.following(job, &owner)?, due_ms);
         }
+
         let (is_same, state, old_ms) = match &owner {
             Owner::Remembered { state, due_ms, .. } => (true, *state, *due_ms),
             Owner::Job { job: old, .. } => (
@@ -263,7 +285,7 @@ impl<'a> Batch<'a> {
             Some(completes) => {
                 let place = format!("{}/{id}", job.queue);
                 Ok(Holder::load(self.tx, completes)?
-                    .is_some_and(|it| value(&it.job.meta, META_PARENT) == Some(&place)))
+                    .is_some_and(|it| it.job.facts().parent() == Some(&place)))
             }
             None => Ok(matches!(
                 job.on_conflict,

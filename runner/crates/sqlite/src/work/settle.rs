@@ -202,6 +202,15 @@ impl Writing<'_> {
         past.settled = Some(("\u{1e}".repeat(marks) + &lease.session, lease.token));
         past.max_attempts = lease.max_attempts;
         (past.attempt, past.crashes, past.due_ms) = (lease.attempt, lease.crashes, lease.due_ms);
+
+        // A job that is cancelled without a run has not made the attempt for which it was claimed.
+        let attempts_made = lease
+            .attempt
+            .saturating_sub(settlement.run.is_none().into());
+        if matches!(outcome, Outcome::Cancelled | Outcome::NotStarted { .. }) {
+            past.attempt = attempts_made;
+        }
+
         add_event(tx, &mut past, settlement, outcome, &skipped);
         past.started |= settlement.is_start();
         let policy = Policy {
@@ -220,6 +229,7 @@ impl Writing<'_> {
             Outcome::Cancelled | Outcome::NotStarted { .. } => State::Cancelled,
             // A job that was cancelled while it ran does not come back.
             _ if lease.wants_cancel() => {
+                past.attempt = attempts_made;
                 past.note(tx, "cancelled", "", "", "");
                 State::Cancelled
             }

@@ -1,9 +1,12 @@
 //! The changes that operators make to jobs, and how the history names the actor.
 
 use hourhand_core::job::{Due, State};
+use hourhand_core::outcome::HistoryEvent;
 
 use crate::{Retention, StoreError};
 
+/// An event stores its actor as this and the name.
+const ACTOR_PREFIX: &str = "by ";
 /// Maximum length of an actor's name, in bytes.
 const BY_BYTES_MAX: usize = 256;
 
@@ -76,6 +79,11 @@ pub fn message_of(by: &str) -> Result<String, StoreError> {
     Ok(if by.is_empty() {
         String::new()
     } else {
-        format!("by {by}")
+        format!("{ACTOR_PREFIX}{by}")
     })
+}
+
+/// Who has made a change, by its event. The inverse of [`message_of`].
+pub fn actor_of(event: &HistoryEvent) -> Option<&str> {
+    event.message.as_deref()?.strip_prefix(ACTOR_PREFIX)
 }

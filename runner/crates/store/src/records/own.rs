@@ -41,6 +41,8 @@ pub enum Bucket {
     Alerts,
     /// See [`OutboxMark`] and [`OutboxTerms`].
     OutboxMarks,
+    /// See [`OutboxResults`].
+    OutboxResults,
     /// See [`FleetEvent`].
     Events,
     /// See [`Run`](crate::run::Run).
@@ -50,12 +52,13 @@ pub enum Bucket {
 }
 
 impl Bucket {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::ReleasePieces,
         Self::ReleaseCatalog,
         Self::Charts,
         Self::Alerts,
         Self::OutboxMarks,
+        Self::OutboxResults,
         Self::Events,
         Self::Steps,
         Self::Links,
@@ -69,6 +72,7 @@ impl Bucket {
             Self::Charts => ("hourhand.charts", "charts"),
             Self::Alerts => ("hourhand.alerts", "open alerts"),
             Self::OutboxMarks => ("hourhand.outbox", "the markers of outbox tables"),
+            Self::OutboxResults => ("hourhand.outbox.results", "the results of outbox rows"),
             Self::Events => ("hourhand.events", "events"),
             Self::Steps => (hourhand_core::steps::stored::BUCKET, "the steps of runs"),
             Self::Links => ("hourhand.links", "sign-in links"),
@@ -92,10 +96,10 @@ impl Bucket {
         self.row().1
     }
 
-    /// Whether a copy of a store treats it like the state of handlers. The marks must follow the jobs, or all rows are sent
+    /// Whether a copy of a store treats it like the state of handlers. Marks and results must follow the jobs, or all rows are sent
     /// again. A copy brings only the files that its releases need. The others stay with their store.
     pub fn is_copied(self) -> bool {
-        matches!(self, Self::OutboxMarks | Self::Steps)
+        matches!(self, Self::OutboxMarks | Self::OutboxResults | Self::Steps)
     }
 }
 
@@ -137,6 +141,10 @@ pub struct OutboxMark<'a>(pub &'a Name, pub usize);
 /// The kinds that wait for a database's outbox table, and for how long.
 #[derive(Debug)]
 pub struct OutboxTerms<'a>(pub &'a Name);
+
+/// A numbered page with the results of rows of a database's outbox table.
+#[derive(Debug)]
+pub struct OutboxResults<'a>(pub &'a Name, pub i64);
 
 /// An entry of the fleet's list of events.
 #[derive(Debug)]
@@ -202,6 +210,19 @@ impl Key for OutboxTerms<'_> {
     fn text(&self) -> String {
         self.0.to_string()
     }
+}
+
+impl Key for OutboxResults<'_> {
+    const BUCKET: Bucket = Bucket::OutboxResults;
+
+    fn text(&self) -> String {
+        format!("{}/{}", self.0, self.1)
+    }
+}
+
+/// The database in the key of some [`OutboxResults`].
+pub fn table_of_results(key: &str) -> Option<&str> {
+    Some(key.split_once('/')?.0)
 }
 
 impl Key for FleetEvent<'_> {
@@ -347,6 +368,10 @@ mod tests {
         assert_eq!(place(&OutboxMark(&shop, 0)), "hourhand.outbox shop/a");
         assert_eq!(place(&OutboxMark(&shop, 1)), "hourhand.outbox shop/b");
         assert_eq!(place(&OutboxTerms(&shop)), "hourhand.outbox terms:shop");
+        assert_eq!(
+            place(&OutboxResults(&shop, 3)),
+            "hourhand.outbox.results shop/3"
+        );
         assert_eq!(place(&FleetEvent("ab")), "hourhand.events ab");
         assert_eq!(place(&SignInLink("ab")), "hourhand.links ab");
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hourhand_core::effects::Effects;
 use hourhand_core::job::DELAY_MS_MAX;
-use hourhand_core::job::hidden::MAY_HAVE_RUN_NOTE;
+use hourhand_core::job::notes::MAY_HAVE_RUN_NOTE;
 use hourhand_core::outcome::Outcome;
 use hourhand_core::steps::Step;
 
@@ -112,7 +112,8 @@ pub struct RunFacts {
     /// First 12 hex digits of the sha256 of the module.
     pub handler: String,
     /// An optional human-readable note for the history event of a completion. With a completion that has no result, a note
-    /// means that the handler's result was not kept, and explains why, unless it only counts warnings.
+    /// means that the handler's result was not kept, and explains why. See
+    /// [`CompletionNote`](hourhand_core::job::notes::CompletionNote).
     ///
     /// With a snooze or a release, a note names what the job waits for, and means that the run was no start, unless it
     /// begins with [`MAY_HAVE_RUN_NOTE`]. The job still holds its ordering key. The note of a step is its name.

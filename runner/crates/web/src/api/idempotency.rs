@@ -9,7 +9,7 @@ use std::time::Duration;
 use hourhand_client::{ANSWER_WITHIN, Accepted};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::hex;
-use hourhand_core::job::{Due, NewJob, hidden};
+use hourhand_core::job::{Due, NewJob, facts};
 use hourhand_core::names::JobId;
 use hourhand_store::{Disposition, FindJobs, StoreError};
 use http::header::WARNING;
@@ -177,7 +177,7 @@ impl Keyed {
 
     /// Stores the request's hashes in one of its jobs.
     pub(super) fn mark(&self, job: &mut NewJob) {
-        hidden::set_request(job, &format!("{}.{}", self.key, self.jobs));
+        facts::set_request(job, &format!("{}.{}", self.key, self.jobs));
     }
 
     /// Refuses a key that is known with other jobs, before anything is enqueued.

@@ -1,7 +1,7 @@
 //! Several jobs of one id: when the id is free, whom its next job follows, and the names of the earlier ones.
 
 use anyhow::{Context, Result};
-use hourhand_core::job::{IdUntil, Key as JobKey, NewJob, State, id_until};
+use hourhand_core::job::{IdUntil, Key as JobKey, NewJob, id_until};
 
 use crate::model::hits::Rule;
 use crate::model::job::ModelJob;
@@ -29,18 +29,12 @@ impl Model {
             return true;
         }
         let Some(old) = old else { return false };
-        if old.has_expired(now.lo)
-            && !old.life.has_steps
-            && old
-                .finished()
-                .is_none_or(|end| end.state == State::Cancelled)
-        {
-            self.hits.add(if old.has_run {
-                Rule::DeadlineOutlastsStart
-            } else {
-                Rule::ExpiryFreesId
-            });
-            return true;
+        if old.finished().is_none() && old.has_expired(now.lo) && !old.life.has_steps {
+            if !old.has_run {
+                self.hits.add(Rule::ExpiryFreesId);
+                return true;
+            }
+            self.hits.add(Rule::StartedJobKeepsId);
         }
         let is_free = match id_until(&old.job.meta) {
             None => false,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use hourhand_core::job::reserved::{META_BATCH, set};
+use hourhand_core::job::facts::{META_BATCH, set};
 use hourhand_core::job::{Key as JobKey, State};
 use hourhand_store::{BatchDeleted, BatchSeen, BatchState};
 

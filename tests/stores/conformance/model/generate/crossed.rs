@@ -1,7 +1,7 @@
 //! Random steps that mix keys, limits, batches, ids, expiry and schedules.
 
 use bytes::Bytes;
-use hourhand_core::job::reserved::{META_DEADLINE, META_EXPIRES};
+use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES};
 use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, OnConflict, Priority, id_until};
 use hourhand_store::{
     ClaimRequest, Edit, FleetLimits, GetsKey, JobRef, Lane, LaneClaim, Limits, Rate, Retention,

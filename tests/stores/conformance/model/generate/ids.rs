@@ -1,7 +1,7 @@
 //! Random steps that bring several jobs of one id together, and change jobs that have a place to lose.
 
 use hourhand_core::effects::Effects;
-use hourhand_core::job::reserved::META_EXPIRES;
+use hourhand_core::job::facts::META_EXPIRES;
 use hourhand_core::job::{Due, IdUntil, Key as JobKey, NewJob, OnConflict, Priority, id_until};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::{RunFacts, Settlement};

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use hourhand_core::job::Job;
-use hourhand_core::job::reserved::{META_DEADLINE, META_EXPIRES, set, value};
+use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES, set, value};
 
 use super::ModelJob;
 use crate::model::window::Window;
@@ -26,7 +26,8 @@ impl ModelJob {
         self.expiry.or(self.deadline).is_some()
     }
 
-    /// A start, a requeue and a reschedule beyond it lift `expires_in`. Nothing lifts a deadline.
+    /// A start, a requeue and a reschedule beyond it lift `expires_in`. Nothing lifts a deadline. A job that runs goes
+    /// by the time of its claim.
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
         let running = self.taken().filter(|_| self.runs(Window::exact(now_ms)));
         let is_lifted = |ms: u64| {
@@ -37,7 +38,9 @@ impl ModelJob {
         };
         self.expiry
             .is_some_and(|expiry| expiry.lo < now_ms && !is_lifted(expiry.lo))
-            || self.deadline.is_some_and(|deadline| deadline.lo < now_ms)
+            || self.deadline.is_some_and(|deadline| {
+                deadline.lo < running.map_or(now_ms, |taken| taken.claimed_ms)
+            })
     }
 
     /// Whether later jobs of its id wait for it.

@@ -6,7 +6,7 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use hourhand_core::job::{META_BYTES_MAX, PAYLOAD_BYTES_MAX, reserved};
+use hourhand_core::job::{META_BYTES_MAX, PAYLOAD_BYTES_MAX, facts};
 use hourhand_util::units;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -94,7 +94,7 @@ pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
         };
         meta.push((key, value));
     }
-    reserved::accept_given(&mut meta, &[]).map_err(|e| format!("meta: {e}"))?;
+    facts::accept_given(&mut meta, &[]).map_err(|e| format!("meta: {e}"))?;
     Ok(meta)
 }
 

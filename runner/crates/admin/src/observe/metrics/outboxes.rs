@@ -42,7 +42,7 @@ pub struct RowCounts {
     pub refused: u64,
     /// Sent rows that wait again, because the store has lost data.
     pub resent: u64,
-    /// Sent rows without an effect, for each of [`IGNORED`](hourhand_sql::outbox::RowResult::IGNORED).
+    /// Sent rows without an effect, for each of [`IGNORED`](hourhand_core::outbox::RowResult::IGNORED).
     pub ignored: [u64; 3],
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
+use hourhand_core::outbox::RowResult;
 use hourhand_handlers::canary::What;
 use hourhand_sandbox::HttpConnections;
-use hourhand_sql::outbox::RowResult;
 use hourhand_store::records::minutes::{OUTCOMES, STEP_OUTCOMES};
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;

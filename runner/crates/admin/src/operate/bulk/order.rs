@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use hourhand_core::job::{JobView, State};
+use hourhand_store::checks::lasting_record;
 use hourhand_store::{BATCH_MAX, Change, Counted, JobRef, Operate, StoreError, Verdict};
 
 use super::removal::{self, Ties, removes};
 use crate::json::job_out::finished_us;
-use crate::operate::act::change_released_all;
+use crate::operate::act::{change_released_all, requeues};
 
 /// A job of a list, with what decides its turn.
 pub struct Listed {
@@ -19,6 +20,8 @@ pub struct Listed {
     /// Whether it was cancelled while it held its key. It goes by its start: the jobs behind it may have ended before it.
     pub(super) held_key: bool,
     deadline_ms: Option<u64>,
+    /// Whether it has ended, and a newer job has taken its id.
+    is_outdated: bool,
 }
 
 impl From<&JobView> for Listed {
@@ -44,6 +47,7 @@ impl From<&JobView> for Listed {
             turn,
             held_key: held_us.is_some(),
             deadline_ms: view.job.deadline_ms(),
+            is_outdated: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
         }
     }
 }
@@ -102,6 +106,13 @@ pub async fn drop_expired(
         jobs.retain(|job| job.deadline_ms.is_none_or(|ms| now_ms < ms));
     }
     Ok((before - jobs.len()) as u64)
+}
+
+/// Removes the jobs whose retry would apply an old payload after that of a newer job with their id, and counts them.
+pub(super) fn drop_outdated(jobs: &mut Vec<&Listed>, change: Change) -> u64 {
+    let before = jobs.len();
+    jobs.retain(|job| !(requeues(change) && job.is_outdated));
+    (before - jobs.len()) as u64
 }
 
 /// Changes the jobs of one of the [`steps`].

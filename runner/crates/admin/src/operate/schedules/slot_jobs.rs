@@ -1,7 +1,6 @@
 //! Reads what has become of the jobs of schedules, for commands and for runners.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use hourhand_core::job::reserved::{META_OVERLAP, META_PARENT, META_SCHEDULE, value};
 use hourhand_core::job::{BatchScope, Job, JobView, State};
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{Holder, Overlap, Record, Schedule, SlotJob, slot_id, source_of};
@@ -56,13 +55,16 @@ pub async fn has_run(store: &dyn FindJobs, view: &JobView) -> Result<bool, Store
 
 /// Whether the schedule's `overlap` applies to a job.
 pub fn is_job_of(name: &Name, schedule: &Schedule, job: &Job) -> bool {
-    let overlap = value(&job.meta, META_OVERLAP);
+    let overlap = job.facts().overlap();
     // In another queue, the metadata may be forged, or that of a bound token's schedule of this name.
     let has_moved = (job.source == source_of(name) || overlap == Some(WAIT))
         && BatchScope::of(&job.meta) == schedule.scope;
     // A handler may have passed its own metadata on.
-    let is_own = value(&job.meta, META_SCHEDULE) == Some(name.as_str())
-        && value(&job.meta, META_PARENT).is_none();
+    let is_own = job
+        .facts()
+        .schedule()
+        .is_some_and(|schedule| schedule == *name)
+        && job.facts().parent().is_none();
     is_own && overlap != Some(Overlap::Allow.as_str()) && (job.queue == schedule.queue || has_moved)
 }
 

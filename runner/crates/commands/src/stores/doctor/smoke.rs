@@ -12,7 +12,7 @@ use hourhand_admin::json::stats_out::is_lane_served;
 use hourhand_admin::operate::exit::CliError;
 use hourhand_admin::operate::find::removed_job;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{Due, JobView, NewJob, State, hidden};
+use hourhand_core::job::{Due, JobView, NewJob, State, facts};
 use hourhand_core::names::Name;
 use hourhand_store::checks::unique_id;
 use hourhand_store::{
@@ -150,7 +150,7 @@ async fn smoke(
         source: format!("{} doctor --smoke", context.machine.source()),
         ..NewJob::new(kind.clone())
     };
-    hidden::set_awaited(&mut job);
+    facts::set_awaited(&mut job);
     let began = monotonic();
     if let Err(error) = store.enqueue(std::slice::from_ref(&job)).await {
         return Err(not_enqueued(store, &place, error, TAKE_BACK_MAX).await);

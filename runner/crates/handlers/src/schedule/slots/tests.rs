@@ -327,6 +327,22 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
 }
 
 #[test]
+fn jitter_moves_no_job_beyond_until() {
+    let name = Name::new("nightly").expect("a name");
+    let endless = Schedule {
+        jitter_ms: 30_000,
+        ..schedule("@every 1s", Missed::All)
+    };
+    let ending = Schedule {
+        until_ms: Some(START + 1),
+        ..endless.clone()
+    };
+
+    assert!(endless.due_ms(&name, START) > START + 1);
+    assert_eq!(ending.due_ms(&name, START), START + 1);
+}
+
+#[test]
 fn with_jitter_a_slot_is_missed_by_its_due_time() {
     let jittery = Schedule {
         jitter_ms: 30_000,

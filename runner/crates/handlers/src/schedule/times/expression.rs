@@ -144,6 +144,16 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
     if text.starts_with("@every") || is_time(text) {
         return Ok(text.to_owned());
     }
+    if text
+        .split_whitespace()
+        .next()
+        .is_some_and(|word| word.eq_ignore_ascii_case("every"))
+    {
+        return Err(format!(
+            "expected a number and a unit after every, as in \"every 30 minutes\", got {text:?}. For times of the clock, write \
+             cron: \"0 * * * *\" is every hour, \"50 * * * *\" every hour at minute 50, and \"2 4 * * *\" every day at 04:02"
+        ));
+    }
     let words: Vec<&str> = inside("cron").unwrap_or(text).split_whitespace().collect();
     if is_crontab_line(&words) {
         // The command is not quoted, because it may have a password.

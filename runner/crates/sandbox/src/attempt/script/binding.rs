@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use hourhand_core::job::reserved::{self, META_SCHEDULED_FOR};
+use hourhand_core::job::facts::{Facts, META_SCHEDULED_FOR};
 use hourhand_core::outcome::capped;
 use hourhand_sql::{Dialect, Statement, Value};
 use hourhand_util::units::rfc3339;
@@ -74,7 +74,7 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
         Fact::Attempt => return Ok(Value::Integer(job.attempt.into())),
         Fact::Time(Moment::Enqueued, form) => (Some(rfc3339(job.enqueued_ms)), form),
         Fact::Time(Moment::Scheduled, form) => (
-            reserved::value(&job.meta, META_SCHEDULED_FOR).map(str::to_owned),
+            Facts::of(&job.meta).scheduled_for().map(str::to_owned),
             form,
         ),
     };

@@ -7,7 +7,8 @@ use hourhand_core::clock;
 use hourhand_core::effects::{
     CHILDREN_BYTES_MAX, CHILDREN_LANES_MAX, CHILDREN_MAX, META_DEPTH, META_PARENT,
 };
-use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority, reserved};
+use hourhand_core::job::facts::Facts;
+use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority, facts};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::capped;
 use hourhand_core::steps::event;
@@ -138,15 +139,14 @@ struct Parent {
 
 impl EnqueuedJobs {
     pub(crate) fn of(job: &GuestJob) -> Self {
-        let depths = job.meta.iter().filter(|(key, _)| key == META_DEPTH);
         let parent = Parent {
             run_id: job.run_id.clone(),
             place: format!("{}/{}", job.queue, job.id),
-            enqueued_by: reserved::value(&job.meta, META_PARENT).map(str::to_owned),
+            enqueued_by: Facts::of(&job.meta).parent().map(str::to_owned),
             reserved: job
                 .meta
                 .iter()
-                .filter(|(key, _)| key.starts_with(reserved::PREFIX))
+                .filter(|(key, _)| key.starts_with(facts::PREFIX))
                 .cloned()
                 .collect(),
             source: capped(format!("job:{}/{}", job.kind, job.id), SOURCE_BYTES_MAX),
@@ -157,10 +157,7 @@ impl EnqueuedJobs {
                 .find(|(name, _)| name == "traceparent")
                 .map(|(_, t)| t.clone()),
             // Programs that enqueue jobs may have put any value into this metadata.
-            depth: depths
-                .filter_map(|(_, depth)| depth.parse().ok())
-                .max()
-                .unwrap_or(0),
+            depth: Facts::of(&job.meta).depth().unwrap_or(0),
             has_steps: job.steps.is_some(),
         };
         Self {
@@ -185,7 +182,7 @@ impl EnqueuedJobs {
             return Err(not_granted(&kind, Some(grant), manifest));
         }
         // An event gets its id from its run and its name.
-        let has_id = job.id.is_some() || reserved::value(&job.meta, reserved::META_EVENT).is_none();
+        let has_id = job.id.is_some() || Facts::of(&job.meta).event().is_none();
         let made = || self.made_id().map(|id| id.to_string());
         let id = job
             .id
@@ -231,8 +228,7 @@ impl EnqueuedJobs {
         let id = child.id.clone().unwrap_or(id);
         child.validate().map_err(Refusal::Invalid)?;
         // Only two durations are compared: a replay or a receipt must get the same answer later.
-        let within_ms = reserved::value(&child.meta, reserved::META_DEADLINE).map(str::parse);
-        if let (Some(Ok(ms)), Due::In(_)) = (within_ms, child.due) {
+        if let (Some(Due::In(ms)), Due::In(_)) = (child.facts().deadline(), child.due) {
             child
                 .clone()
                 .with_deadline(Due::In(ms), 0)
@@ -258,7 +254,7 @@ impl EnqueuedJobs {
 
     /// Whether one of the jobs has the queue and the ordering key of the running job.
     pub(crate) fn wait_for_parent(&self) -> bool {
-        let Some(key) = reserved::value(&self.parent.reserved, reserved::META_ORDERING_KEY) else {
+        let Some(key) = facts::value(&self.parent.reserved, facts::META_ORDERING_KEY) else {
             return false;
         };
         let queue = self.parent.place.split('/').next();
@@ -338,14 +334,8 @@ impl EnqueuedJobs {
         depth: u32,
     ) -> Result<Vec<(String, String)>, String> {
         let mut meta = given;
-        let own = [
-            META_DEPTH,
-            META_PARENT,
-            reserved::META_RECEIPT,
-            reserved::META_OUTBOX_ROW,
-        ];
-        meta.retain(|(key, _)| !own.contains(&key.as_str()));
-        reserved::accept_given(&mut meta, &self.parent.reserved)?;
+        meta.retain(|(key, _)| facts::fact_of(key).is_none_or(|fact| fact.survives.inheritance));
+        facts::accept_given(&mut meta, &self.parent.reserved)?;
         meta.push((META_DEPTH.to_owned(), depth.to_string()));
         meta.push((META_PARENT.to_owned(), self.parent.place.clone()));
         Ok(meta)

@@ -1,8 +1,7 @@
 //! An enqueue that replaces or reschedules the waiting job with its id.
 
-use hourhand_core::job::hidden::META_FOLLOWS;
-use hourhand_core::job::reserved::{
-    META_AFTER_BATCH, META_BATCH, META_DEADLINE, META_EXPIRES, set, value,
+use hourhand_core::job::facts::{
+    META_BATCH, META_DEADLINE, META_EXPIRES, META_FOLLOWS, set, value,
 };
 use hourhand_core::job::{Job, NewJob, OnConflict};
 use hourhand_store::{Disposition, Enqueued, Lane, StoreError};
@@ -174,7 +173,7 @@ impl Batch<'_> {
 }
 
 fn comes_after(job: &Job, batch: &str) -> bool {
-    value(&job.meta, META_AFTER_BATCH) == Some(batch)
+    job.facts().after_batch() == Some(batch)
 }
 
 /// Makes a job that was enqueued earlier expire when `asked` would.

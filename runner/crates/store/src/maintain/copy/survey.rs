@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use hourhand_core::job::reserved::{self, META_SCHEDULE};
+use hourhand_core::job::facts::Facts;
 use hourhand_core::job::{Key, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::stored::RunKey;
@@ -252,11 +252,9 @@ pub(super) fn key_of(thing: &Thing) -> u64 {
 
 /// The schedule of which a job is a slot. Its id is `name@time`.
 fn schedule_of(id: &JobId, meta: &[(String, String)]) -> Option<Name> {
-    let name = reserved::value(meta, META_SCHEDULE)?;
-    id.as_str()
-        .strip_prefix(name)?
-        .starts_with('@')
-        .then(|| Name::new(name).ok())?
+    let name = Facts::of(meta).schedule()?;
+    let is_slot = id.as_str().strip_prefix(name.as_str())?.starts_with('@');
+    is_slot.then_some(name)
 }
 
 /// A job with its key. An id is not enough for a key: a later job may have it too.

@@ -2,8 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::hidden::META_FOLLOWS;
-use hourhand_core::job::{Key, reserved};
+use hourhand_core::job::facts::META_FOLLOWS;
+use hourhand_core::job::{Key, facts};
 
 use super::past::total_entries;
 use super::plan::{Plan, Step, Terms};
@@ -332,7 +332,7 @@ impl Transfer<'_> {
                 .map(|record| in_target(record).to_string()),
         );
         if !earlier.is_empty() {
-            reserved::set(&mut job.job.meta, META_FOLLOWS, earlier.join(" "));
+            facts::set(&mut job.job.meta, META_FOLLOWS, earlier.join(" "));
         }
         job.has_id = step.id_from.is_some();
         if step.is_doubtful {

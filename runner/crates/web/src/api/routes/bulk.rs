@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand_admin::json::schema;
-use hourhand_admin::operate::bulk::{cutoff_ms, warning_text};
+use hourhand_admin::operate::bulk::cutoff_ms;
 use hourhand_util::units::{instant_ms, rfc3339};
 use http::StatusCode;
 use schemars::JsonSchema;
@@ -35,7 +35,7 @@ pub(crate) struct BulkOut {
     /// Jobs that were enqueued or changed after this time stay as they are.
     #[schemars(with = "schema::Time")]
     until: String,
-    /// Only if newer jobs have taken the ids of retried jobs, or jobs are past their deadline.
+    /// Only if jobs were left out, because newer jobs have taken their ids or they are past their deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     warning: Option<String>,
@@ -94,7 +94,7 @@ pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
         }
     };
     let (done, asked, skipped) = (counts.done, counts.asked, counts.skipped());
-    let warning = warning_text(counts.superseded, counts.expired);
+    let warning = counts.warning();
     Answer::json(
         status,
         &BulkOut {

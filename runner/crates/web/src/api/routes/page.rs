@@ -7,7 +7,7 @@ use hourhand_admin::operate::find::no_job;
 use hourhand_admin::operate::search::{FoundJobs, Wanted, search, search_each};
 use hourhand_admin::operate::steps::steps_of;
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::hidden;
+use hourhand_core::job::notes;
 use hourhand_core::job::{BatchScope, Job, JobView, Key};
 use hourhand_core::steps::Step;
 use hourhand_store::{ListQuery, Store};
@@ -125,7 +125,7 @@ pub(crate) fn hide(view: &mut JobView, caller: &Caller) {
             .iter_mut()
             .filter(|event| event.event == "completed");
         for event in completed {
-            let own: Vec<&str> = [view.job.unkept_result(event), hidden::warnings_note(event)]
+            let own: Vec<&str> = [view.job.unkept_result(event), notes::warnings_note(event)]
                 .into_iter()
                 .flatten()
                 .collect();

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::operate::bulk::warning_text;
 use hourhand_core::clock::wall_ms;
 use http::StatusCode;
 use maud::{Markup, html};
@@ -122,7 +121,7 @@ fn one(visit: &Visit, bulk: &Bulk, action: &str) -> Markup {
                     "They had started, ended or changed in the meantime. If they are still listed, repeat the action."
                 }
             }
-            @if let Some(warning) = warning_text(counts.superseded, counts.expired) { p.late { "Warning: " (warning) "." } }
+            @if let Some(warning) = counts.warning() { p.late { "Warning: " (warning) "." } }
         }
     }
 }

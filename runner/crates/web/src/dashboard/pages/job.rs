@@ -7,7 +7,7 @@ use hourhand_admin::json::stats_out::is_live;
 use hourhand_admin::operate::find::what_waits;
 use hourhand_admin::operate::steps::{advice, steps_of};
 use hourhand_admin::operate::{act, find};
-use hourhand_core::job::hidden::MAY_HAVE_WORKED;
+use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{Due, JobView, Key, State};
 use hourhand_store::{Amendment, Change, JobRef};
 use http::HeaderValue;

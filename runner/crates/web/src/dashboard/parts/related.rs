@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use hourhand_admin::fleet::delay::Delay;
 use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::reserved::{
+use hourhand_core::job::facts::{
     META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, META_TO,
 };
 use hourhand_core::job::{Job, JobView, Key, State};

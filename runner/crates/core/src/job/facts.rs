@@ -1,0 +1,195 @@
+//! The facts that Hourhand keeps with a job, each under a key `hourhand.*` of the job's metadata.
+//!
+//! Metadata stays with a job in both stores, the spool, shards and copies, and earlier versions keep it too. [`FACTS`] lists
+//! all facts, and [`Facts`] reads them. `make reference` writes lua/includes/facts.lua from the list.
+
+mod check;
+mod keys;
+mod of_job;
+mod read;
+
+pub use self::check::{accept_given, check_given};
+pub(super) use self::check::{check_size, check_stored, expect};
+pub use self::keys::*;
+pub use self::of_job::{
+    MAY_HAVE_WORKED, awaited, has_life, set_awaited, set_made_ids, set_request,
+};
+pub use self::read::Facts;
+
+/// The room for hidden facts beyond [`META_BYTES_MAX`](super::META_BYTES_MAX) in a new job, in bytes. The stores add theirs
+/// without a limit.
+pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
+
+/// All facts.
+#[rustfmt::skip]
+pub const FACTS: [Fact; 31] = [
+    fact(META_ORDERING_KEY, Type::Key, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_LIMIT_KEY, Type::Key, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_BATCH, Type::Batch, Access::Anyone, Survives::ALL),
+    fact(META_AFTER_BATCH, Type::Batch, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_EXPIRES, Type::Delay, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_DEADLINE, Type::Deadline, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_ID_UNTIL, Type::IdUntil, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_AT_LATEST, Type::Milliseconds, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_DEPTH, Type::Count, Access::Anyone, Survives::CHANGES),
+    fact(META_SCHEDULED_FOR, Type::Instant, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_TO, Type::JobId, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_EVENT, Type::EventName, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_SCHEDULE, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_OVERLAP, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_PARENT, Type::Text, Access::Hourhand, Survives::CHANGES),
+    fact(META_RECEIPT, Type::Text, Access::Hourhand, Survives::CHANGES),
+    fact(META_OUTBOX_ROW, Type::OutboxRow, Access::Hourhand, Survives::CHANGES),
+    fact(META_EDITED_FROM, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_BATCHES, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_AWAITED, Type::Text, Access::Hidden, Survives::CHANGES),
+    fact(META_REQUEST, Type::Text, Access::Hidden, Survives::CHANGES),
+    fact(META_COMPLETED, Type::Microseconds, Access::Hidden, Survives::CHANGES),
+    fact(META_UNSURE, Type::Microseconds, Access::Hidden, Survives::CHANGES),
+    fact(META_FOLLOWS, Type::Records, Access::Hidden, Survives::CHANGES_AND_REPLACE),
+    fact(META_MADE_ID, Type::Text, Access::Hidden, Survives::CHANGES),
+    fact(META_OUTBOX_AFTER, Type::OutboxRow, Access::Hidden, Survives::CHANGES),
+    fact(META_STEPPED, Type::Microseconds, Access::Hidden, Survives::CHANGES),
+    fact(META_CALLER, Type::Json, Access::Hidden, Survives::CHANGES),
+    fact(META_UNKEPT, Type::Microseconds, Access::Hidden, Survives::NOTHING),
+    fact(META_SUMMARY, Type::Json, Access::Hidden, Survives::NOTHING),
+    fact(META_WARNINGS, Type::Count, Access::Hidden, Survives::NOTHING),
+];
+
+/// A row of [`FACTS`].
+#[derive(Debug, Clone, Copy)]
+pub struct Fact {
+    /// Its key in the metadata.
+    pub key: &'static str,
+    /// The type of its value.
+    pub value: Type,
+    /// Who sets it, and whether it shows.
+    pub access: Access,
+    /// What it survives.
+    pub survives: Survives,
+}
+
+const fn fact(key: &'static str, value: Type, access: Access, survives: Survives) -> Fact {
+    Fact {
+        key,
+        value,
+        access,
+        survives,
+    }
+}
+
+/// The type of a fact's value, which is stored as text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Type {
+    /// The text of an ordering key or a limit key.
+    Key,
+    /// The name of a batch.
+    Batch,
+    /// Milliseconds, at most 100 years.
+    Delay,
+    /// A [`Delay`](Self::Delay), or `@` and milliseconds since 1970.
+    Deadline,
+    /// An [`IdUntil`](super::IdUntil).
+    IdUntil,
+    /// A duration.
+    Milliseconds,
+    /// A time since 1970.
+    Microseconds,
+    /// A whole number.
+    Count,
+    /// A time in RFC 3339.
+    Instant,
+    /// The id of a job.
+    JobId,
+    /// The name of an event.
+    EventName,
+    /// A [`RowId`](crate::outbox::RowId).
+    OutboxRow,
+    /// Numbers of records, separated by spaces.
+    Records,
+    /// JSON.
+    Json,
+    /// Any text.
+    Text,
+}
+
+/// Who sets a fact, and whether it shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Programs and handlers set it and see it.
+    Anyone,
+    /// Hourhand sets it. Handlers, the commands and the API show it.
+    Hourhand,
+    /// Hourhand sets it, and nothing shows it. It is dropped from the metadata that a program gives to a new job.
+    Hidden,
+}
+
+/// What a fact survives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Survives {
+    /// A retry, an edit, a reschedule, a cancel, a requeue, and a copy into another store. Otherwise only a view of the job has
+    /// the fact, from an event of its history.
+    pub changes: bool,
+    /// An enqueue with `replace` that lacks the fact, while the job has not started.
+    pub replace: bool,
+    /// A handler that gives its own metadata to a new job.
+    pub inheritance: bool,
+}
+
+impl Survives {
+    const NOTHING: Self = Self {
+        changes: false,
+        replace: false,
+        inheritance: false,
+    };
+    const CHANGES: Self = Self {
+        changes: true,
+        ..Self::NOTHING
+    };
+    const CHANGES_AND_REPLACE: Self = Self {
+        replace: true,
+        ..Self::CHANGES
+    };
+    const CHANGES_AND_INHERITANCE: Self = Self {
+        inheritance: true,
+        ..Self::CHANGES
+    };
+    const ALL: Self = Self {
+        replace: true,
+        ..Self::CHANGES_AND_INHERITANCE
+    };
+}
+
+/// The fact with this key.
+pub fn fact_of(key: &str) -> Option<&'static Fact> {
+    if !key.starts_with(PREFIX) {
+        return None;
+    }
+    FACTS.iter().find(|fact| fact.key == key)
+}
+
+/// Whether a key of the metadata is that of a hidden fact.
+pub fn is_hidden(key: &str) -> bool {
+    fact_of(key).is_some_and(|fact| fact.access == Access::Hidden)
+}
+
+/// The bytes of the metadata that count towards [`META_BYTES_MAX`](super::META_BYTES_MAX).
+pub fn shown_bytes(meta: &[(String, String)]) -> usize {
+    meta.iter()
+        .filter(|(key, _)| !is_hidden(key))
+        .map(|(key, value)| key.len() + value.len())
+        .sum()
+}
+
+/// The value of a key; the first if there are several.
+pub fn value<'a>(meta: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    meta.iter()
+        .find(|(key, _)| key == name)
+        .map(|(_, value)| value.as_str())
+}
+
+/// Sets a key, as the last pair.
+pub fn set(meta: &mut Vec<(String, String)>, name: &str, value: String) {
+    meta.retain(|(key, _)| key != name);
+    meta.push((name.to_owned(), value));
+}

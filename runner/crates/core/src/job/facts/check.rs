@@ -1,0 +1,213 @@
+//! Checks the facts in the metadata of a new job.
+
+use super::{
+    Access, FACTS, HIDDEN_BYTES_MAX, META_AT_LATEST, META_DEADLINE, META_ID_UNTIL, PREFIX, Type,
+    fact_of, is_hidden, shown_bytes,
+};
+use crate::job::{DELAY_MS_MAX, META_BYTES_MAX, deadline, id_until, key};
+use crate::names::{JobId, shortened};
+use crate::outbox::RowId;
+use crate::steps::event::check_event_name;
+
+impl Type {
+    /// Checks a value of this type.
+    ///
+    /// # Errors
+    /// What was expected, and what came.
+    pub fn check(self, text: &str) -> Result<(), String> {
+        let number = text.parse::<u64>().ok();
+        match self {
+            Self::Key => key::check(text),
+            Self::Batch => key::check_batch(text),
+            Self::Delay => {
+                let is_valid = number.is_some_and(|ms| ms <= DELAY_MS_MAX);
+                expect(is_valid, "milliseconds, at most 100 years", text)
+            }
+            Self::Deadline => deadline::check(text),
+            Self::IdUntil => id_until::check(text),
+            Self::Milliseconds => expect(number.is_some(), "milliseconds", text),
+            Self::Microseconds => expect(number.is_some(), "microseconds", text),
+            Self::Count => expect(text.parse::<u32>().is_ok(), "a whole number", text),
+            Self::Instant => {
+                let is_valid = text.parse::<jiff::Timestamp>().is_ok();
+                expect(is_valid, "an instant such as 2026-12-01T09:00:00Z", text)
+            }
+            Self::JobId => JobId::new(text)
+                .map(drop)
+                .map_err(|error| error.to_string()),
+            Self::EventName => check_event_name(text),
+            Self::OutboxRow => expect(RowId::read(text).is_some(), "SEQ/CREATED", text),
+            Self::Records => {
+                let is_valid = text.split(' ').all(|record| record.parse::<u64>().is_ok());
+                expect(is_valid, "numbers", text)
+            }
+            Self::Json => {
+                let is_valid = serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
+                expect(is_valid, "JSON", text)
+            }
+            Self::Text => Ok(()),
+        }
+    }
+}
+
+/// Checks the metadata that a program or a handler gives to a new job. A handler may pass on what its own job has:
+/// that is `inherited`. Hidden keys pass, because [`accept_given`] drops them.
+///
+/// Stores don't call this: they also take the jobs that Hourhand makes, and those that earlier versions accepted.
+///
+/// # Errors
+/// When a reserved key is unknown, has a wrong value, or is for Hourhand alone. The message begins with the key.
+pub fn check_given(
+    meta: &[(String, String)],
+    inherited: &[(String, String)],
+) -> Result<(), String> {
+    for pair @ (name, value) in meta.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
+        if inherited.contains(pair) {
+            continue;
+        }
+
+        let fact = fact_of(name).ok_or_else(|| unknown(name))?;
+        match fact.access {
+            Access::Anyone => fact
+                .value
+                .check(value)
+                .map_err(|error| format!("{name}: {error}"))?,
+            Access::Hourhand => {
+                return Err(format!("{name}: only Hourhand sets this key: leave it out"));
+            }
+            Access::Hidden => {}
+        }
+    }
+    Ok(())
+}
+
+/// Like [`check_given`], and drops the hidden keys: they are facts of the job from which the metadata was copied.
+///
+/// # Errors
+/// As [`check_given`].
+pub fn accept_given(
+    meta: &mut Vec<(String, String)>,
+    inherited: &[(String, String)],
+) -> Result<(), String> {
+    meta.retain(|(name, _)| !is_hidden(name));
+    check_given(meta, inherited)
+}
+
+/// Checks the times that the stores themselves read.
+pub(crate) fn check_stored(meta: &[(String, String)]) -> Result<(), String> {
+    let mut read = meta.iter().filter(|(name, _)| {
+        [META_ID_UNTIL, META_AT_LATEST, META_DEADLINE].contains(&name.as_str())
+    });
+    read.try_for_each(|pair| check_given(std::slice::from_ref(pair), &[]))
+}
+
+/// Hidden facts have room of their own, so that a job with the largest metadata gets them too.
+pub(crate) fn check_size(meta: &[(String, String)]) -> Result<(), String> {
+    let bytes: usize = meta
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
+    if bytes <= META_BYTES_MAX {
+        return Ok(());
+    }
+
+    let counted = shown_bytes(meta).max(bytes - HIDDEN_BYTES_MAX);
+    if counted > META_BYTES_MAX {
+        return Err(format!(
+            "meta of {counted} bytes: expected at most {META_BYTES_MAX}"
+        ));
+    }
+    Ok(())
+}
+
+fn unknown(name: &str) -> String {
+    let open: Vec<&str> = FACTS
+        .iter()
+        .filter(|fact| fact.access == Access::Anyone)
+        .map(|fact| fact.key)
+        .collect();
+    format!(
+        "{}: keys that begin with {PREFIX:?} are reserved: choose another key, or one of {}",
+        shortened(name),
+        open.join(", ")
+    )
+}
+
+pub(crate) fn expect(is_valid: bool, expected: &str, text: &str) -> Result<(), String> {
+    if is_valid {
+        Ok(())
+    } else {
+        Err(format!("expected {expected}, got {}", shortened(text)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::facts::*;
+
+    fn one(name: &str, value: &str) -> Vec<(String, String)> {
+        vec![(name.to_owned(), value.to_owned())]
+    }
+
+    #[test]
+    fn a_wrong_value_is_refused_with_its_key() {
+        for (name, good, bad) in [
+            (META_ORDERING_KEY, "order-7", ""),
+            (META_LIMIT_KEY, "customer 7", "a\nb"),
+            (META_BATCH, "import", "a\"b"),
+            (META_AFTER_BATCH, "import", " import"),
+            (META_EXPIRES, "600000", "10m"),
+            (META_DEADLINE, "@1800000000000", "+5"),
+            (META_ID_UNTIL, "ended", "for ever"),
+            (META_AT_LATEST, "0", "-1"),
+            (META_DEPTH, "3", "deep"),
+            (META_SCHEDULED_FOR, "2026-12-25T02:00:00+01:00", "yesterday"),
+        ] {
+            assert_eq!(check_given(&one(name, good), &[]), Ok(()));
+            let refused = check_given(&one(name, bad), &[]).expect_err(name);
+            assert!(
+                refused.starts_with(name) && refused.contains("expected"),
+                "{refused}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_key_of_hourhand_can_only_be_passed_on_unchanged() {
+        for name in [
+            META_SCHEDULE,
+            META_OVERLAP,
+            META_PARENT,
+            META_EDITED_FROM,
+            "hourhand.orderin_key",
+        ] {
+            let meta = one(name, "x");
+            assert!(check_given(&meta, &[]).expect_err(name).contains(name));
+            assert!(check_given(&meta, &one(name, "y")).is_err());
+            assert_eq!(check_given(&meta, &meta), Ok(()));
+        }
+        assert_eq!(check_given(&one("hourhand", "x"), &[]), Ok(()));
+    }
+
+    #[test]
+    fn the_manual_has_every_key() {
+        let page = std::fs::read_to_string(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../../docs/guide/enqueuing.md"
+        ));
+        let page = page.expect("the page");
+        for fact in FACTS.iter().filter(|fact| fact.access != Access::Hidden) {
+            let name = fact.key;
+            let row = page
+                .lines()
+                .find(|line| line.starts_with('|') && line.contains(&format!("`{name}`")));
+            let who = if fact.access == Access::Hourhand {
+                "| Hourhand |"
+            } else {
+                "| anyone |"
+            };
+            assert!(row.is_some_and(|row| row.ends_with(who)), "{name}: {row:?}");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Reads the facts of a job as types. An invalid value counts as none.
+
+use std::str::FromStr;
+
+use serde::de::DeserializeOwned;
+
+use super::keys::*;
+use super::value;
+use crate::job::{Due, IdUntil, Job, NewJob, deadline};
+use crate::names::Name;
+use crate::outbox::RowId;
+use crate::steps::Step;
+
+/// The facts in some metadata.
+#[derive(Debug, Clone, Copy)]
+pub struct Facts<'a>(&'a [(String, String)]);
+
+impl Job {
+    /// Its facts.
+    pub fn facts(&self) -> Facts<'_> {
+        Facts(&self.meta)
+    }
+}
+
+impl NewJob {
+    /// Its facts.
+    pub fn facts(&self) -> Facts<'_> {
+        Facts(&self.meta)
+    }
+}
+
+impl<'a> Facts<'a> {
+    /// The facts in this metadata.
+    pub fn of(meta: &'a [(String, String)]) -> Self {
+        Self(meta)
+    }
+
+    fn parsed<T: FromStr>(self, key: &str) -> Option<T> {
+        value(self.0, key)?.parse().ok()
+    }
+
+    /// Its batch.
+    pub fn batch(self) -> Option<&'a str> {
+        value(self.0, META_BATCH)
+    }
+
+    /// The batch after which it comes.
+    pub fn after_batch(self) -> Option<&'a str> {
+        value(self.0, META_AFTER_BATCH)
+    }
+
+    /// The time of its slot, as the schedule's zone writes it.
+    pub fn scheduled_for(self) -> Option<&'a str> {
+        value(self.0, META_SCHEDULED_FOR)
+    }
+
+    /// Its setting `overlap`, if it must not overlap.
+    pub fn overlap(self) -> Option<&'a str> {
+        value(self.0, META_OVERLAP)
+    }
+
+    /// The job that enqueued it: `queue/id`.
+    pub fn parent(self) -> Option<&'a str> {
+        value(self.0, META_PARENT)
+    }
+
+    /// The mark of its parent's receipt.
+    pub fn receipt(self) -> Option<&'a str> {
+        value(self.0, META_RECEIPT)
+    }
+
+    /// Of an event: the id of its run.
+    pub fn event_to(self) -> Option<&'a str> {
+        value(self.0, META_TO)
+    }
+
+    /// Of an event: its name.
+    pub fn event(self) -> Option<&'a str> {
+        value(self.0, META_EVENT)
+    }
+
+    /// See [`META_REQUEST`].
+    pub fn request(self) -> Option<&'a str> {
+        value(self.0, META_REQUEST)
+    }
+
+    /// See [`META_MADE_ID`].
+    pub fn made_id_prefix(self) -> Option<&'a str> {
+        value(self.0, META_MADE_ID)
+    }
+
+    /// See [`META_EXPIRES`].
+    pub fn expires_in_ms(self) -> Option<u64> {
+        self.parsed(META_EXPIRES)
+    }
+
+    /// See [`META_AT_LATEST`].
+    pub fn at_latest_ms(self) -> Option<u64> {
+        self.parsed(META_AT_LATEST)
+    }
+
+    /// See [`META_COMPLETED`].
+    pub fn completed_us(self) -> Option<u64> {
+        self.parsed(META_COMPLETED)
+    }
+
+    /// See [`META_UNSURE`].
+    pub fn unsure_us(self) -> Option<u64> {
+        self.parsed(META_UNSURE)
+    }
+
+    /// See [`META_STEPPED`].
+    pub fn stepped_us(self) -> Option<u64> {
+        self.parsed(META_STEPPED)
+    }
+
+    /// See [`META_WARNINGS`].
+    pub fn warnings(self) -> Option<u64> {
+        self.parsed(META_WARNINGS)
+    }
+
+    /// Its deadline. A delay counts from the enqueue.
+    pub fn deadline(self) -> Option<Due> {
+        deadline::read(value(self.0, META_DEADLINE)?)
+    }
+
+    /// How long its id stays taken.
+    pub fn id_until(self) -> Option<IdUntil> {
+        IdUntil::read(value(self.0, META_ID_UNTIL)?)
+    }
+
+    /// Its depth in a chain of jobs. Of several, the highest counts, so that no handler can lower it.
+    pub fn depth(self) -> Option<u32> {
+        self.all(META_DEPTH).max()
+    }
+
+    /// The schedule that made it.
+    pub fn schedule(self) -> Option<Name> {
+        self.parsed(META_SCHEDULE)
+    }
+
+    /// The row of an outbox table that made it.
+    pub fn outbox_row(self) -> Option<RowId> {
+        RowId::read(value(self.0, META_OUTBOX_ROW)?)
+    }
+
+    /// Whether a command waits for its end.
+    pub fn is_awaited(self) -> bool {
+        value(self.0, META_AWAITED).is_some()
+    }
+
+    /// See [`META_FOLLOWS`].
+    pub fn follows(self) -> impl Iterator<Item = u64> + 'a {
+        let records = value(self.0, META_FOLLOWS).unwrap_or_default();
+        records.split(' ').filter_map(|record| record.parse().ok())
+    }
+
+    /// Whether the result of the completion at this time was not kept.
+    pub fn is_unkept(self, completed_us: u64) -> bool {
+        self.all(META_UNKEPT).any(|us: u64| us == completed_us)
+    }
+
+    /// See [`META_CALLER`]. The runner has its type.
+    pub fn caller<T: DeserializeOwned>(self) -> Option<T> {
+        serde_json::from_str(value(self.0, META_CALLER)?).ok()
+    }
+
+    /// Whether a run waits for it.
+    pub fn has_caller(self) -> bool {
+        value(self.0, META_CALLER).is_some()
+    }
+
+    /// See [`META_SUMMARY`].
+    pub fn completed_steps(self) -> Option<Vec<Step>> {
+        serde_json::from_str(value(self.0, META_SUMMARY)?).ok()
+    }
+
+    fn all<T: FromStr>(self, key: &'static str) -> impl Iterator<Item = T> {
+        let pairs = self.0.iter().filter(move |(name, _)| name == key);
+        pairs.filter_map(|(_, value)| value.parse().ok())
+    }
+}

@@ -1,0 +1,89 @@
+//! The rows of an outbox table, as stores and databases both know them.
+
+use std::fmt;
+
+use crate::spelled;
+
+/// Names a row. A number alone comes again in a table that was emptied or restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct RowId {
+    /// The column `seq`.
+    pub seq: i64,
+    /// The column `created_at`, in milliseconds since 1970 on the database's clock.
+    pub created_ms: u64,
+}
+
+impl RowId {
+    /// Reads `SEQ/CREATED`.
+    pub fn read(text: &str) -> Option<Self> {
+        let (seq, created_ms) = text.split_once('/')?;
+        Some(Self {
+            seq: seq.parse().ok()?,
+            created_ms: created_ms.parse().ok()?,
+        })
+    }
+
+    /// Whether it is that row or a later one.
+    pub fn is_at_or_after(self, row: Self) -> bool {
+        self.seq >= row.seq && self.created_ms >= row.created_ms
+    }
+}
+
+impl fmt::Display for RowId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}/{}", self.seq, self.created_ms)
+    }
+}
+
+spelled! {
+    /// What became of a row: the optional column `result`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum RowResult {
+        /// It made a job.
+        Created = "created",
+        /// Its job replaced one with the same id.
+        Replaced = "replaced",
+        /// It changed a due time.
+        Rescheduled = "rescheduled",
+        /// Its job is cancelled, or its runner was asked to stop it.
+        Cancelled = "cancelled",
+        /// A later row, enqueue or action of an operator overrides it.
+        Superseded = "superseded",
+        /// It made no job, because the id was taken.
+        Kept = "kept",
+        /// No job had its id.
+        NotFound = "not_found",
+        /// Its job had started or ended.
+        TooLate = "too_late",
+    }
+}
+
+impl RowResult {
+    /// The results of ignored rows: those that had no effect.
+    pub const IGNORED: [Self; 3] = [Self::Kept, Self::NotFound, Self::TooLate];
+
+    /// The result with this word.
+    pub fn named(word: &str) -> Option<Self> {
+        crate::words::named(&Self::ALL, Self::as_str, word)
+    }
+
+    /// Whether the row has made or changed a job.
+    pub fn has_effect(self) -> bool {
+        matches!(
+            self,
+            Self::Created | Self::Replaced | Self::Rescheduled | Self::Cancelled
+        )
+    }
+
+    /// The column `error` of an ignored row.
+    pub fn why_ignored(self) -> Option<&'static str> {
+        match self {
+            Self::Kept => {
+                Some("kept: another job has this id: use a new id, on_conflict or id_until")
+            }
+            Self::NotFound => Some("not_found: no job had this id"),
+            Self::TooLate => Some("too_late: the job had already started or ended"),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Reads the jobs that have the ids of a batch's rows.
+
+use std::collections::{BTreeSet, HashMap};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use hourhand_core::job::JobView;
+use hourhand_core::names::JobId;
+use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_sql::outbox::Outbox;
+use hourhand_store::{FindJobs, StoreError};
+
+use super::plan::{by_id, can_change};
+use super::request::{Action, Request};
+
+/// The calls of the store that are under way at once.
+const CALLS_AT_ONCE: usize = 32;
+
+/// The jobs by id. It leaves out the ids for which a plan needs none.
+pub(super) async fn read(
+    store: &dyn FindJobs,
+    requests: &[Request],
+    results: &HashMap<RowId, RowResult>,
+    rules: &Outbox,
+) -> Result<HashMap<JobId, Vec<JobView>>, StoreError> {
+    let mut reads = Vec::new();
+    for (id, rows) in by_id(requests) {
+        let is_decided = rows
+            .iter()
+            .all(|request| results.contains_key(&request.row));
+        let is_plain = matches!(rows[..], [request] if is_plain_enqueue(request));
+        if !is_decided && !is_plain {
+            reads.push(async move { Ok((id.clone(), of_id(store, id, &rows, rules).await?)) });
+        }
+    }
+    stream::iter(reads)
+        .buffer_unordered(CALLS_AT_ONCE)
+        .try_collect()
+        .await
+}
+
+fn is_plain_enqueue(request: &Request) -> bool {
+    request.job().is_some() && request.is_new() && !request.depends_on_holder()
+}
+
+async fn of_id(
+    store: &dyn FindJobs,
+    id: &JobId,
+    rows: &[&Request],
+    rules: &Outbox,
+) -> Result<Vec<JobView>, StoreError> {
+    // Most jobs are in the queue of their kind, which spares a search of all queues.
+    if let [request] = rows
+        && let Action::Cancel(target) | Action::Reschedule(target, _) = &request.action
+        && let (Some(kind), None) = (&target.kind, &target.queue)
+    {
+        let found = store.find(Some(kind), id).await?;
+        if found
+            .iter()
+            .any(|view| can_change(request, target, view, rules))
+        {
+            return Ok(found);
+        }
+    }
+
+    let mut queues = BTreeSet::new();
+    for request in rows {
+        match &request.action {
+            Action::Enqueue { job, .. } => queues.insert(&job.queue),
+            Action::Cancel(target) | Action::Reschedule(target, _) => match &target.queue {
+                Some(queue) => queues.insert(queue),
+                None => return store.find(None, id).await,
+            },
+        };
+    }
+
+    let mut found = Vec::new();
+    for queue in queues {
+        found.extend(store.find(Some(queue), id).await?);
+    }
+    Ok(found)
+}

@@ -1,0 +1,174 @@
+//! Random rows, crashes and losses of data, against the real drainer, store and table. It judges by the writes that jobs make.
+//!
+//! The ignored tests need servers: `make test-all` runs them. `HOURHAND_TEST_SECONDS` draws new seeds for so long.
+
+#![allow(clippy::print_stdout, reason = "the seeds and stories of a test")]
+
+mod crashing;
+mod judge;
+mod rows;
+mod site;
+mod worker;
+mod world;
+
+use std::time::Duration;
+
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_harness::seeds::seeds_or;
+use hourhand_harness::servers::database::DatabaseKind;
+
+use self::rows::{Draw, ModelRow};
+use self::site::{StoreSite, TableSite};
+use self::world::World;
+
+const STEPS: usize = 24;
+
+/// Plays the story of one seed, and judges it.
+async fn play(stores: &mut StoreSite, table: &TableSite, seed: u64) {
+    let mut dice = Dice::new(seed);
+    let draw = Draw::new(&mut dice);
+    let mut world = World::begin(stores, table, dice.apart()).await;
+    world.say(format!("HOURHAND_TEST_SEED={seed} {draw:?}"));
+
+    for _ in 0..STEPS {
+        match dice.below(20) {
+            0..=5 => world.commit(draw.transaction(&mut dice)),
+            6..=9 => world.drain().await,
+            10..=12 => world.take_turn_with_crash(dice.of(1..=8)).await,
+            13..=15 => world.work().await,
+            16 => world.back_up().await,
+            17 | 18 => world.lose_data().await,
+            _ => world.resend_all(),
+        }
+    }
+    world.end().await;
+}
+
+async fn play_seeds(mut stores: StoreSite, table: TableSite, count: u64) {
+    let mut played = 0;
+    for seed in seeds_or(0..count) {
+        play(&mut stores, &table, seed).await;
+        played += 1;
+    }
+    println!("{played} seeds");
+}
+
+#[tokio::test]
+async fn each_row_does_its_work_once_through_crashes_and_losses() {
+    play_seeds(StoreSite::embedded().await, TableSite::embedded(), 150).await;
+}
+
+#[tokio::test]
+#[ignore = "it needs servers"]
+async fn the_same_holds_on_redis_with_postgres() {
+    play_seeds(
+        StoreSite::redis().await,
+        TableSite::of(DatabaseKind::Postgres),
+        10,
+    )
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "it needs servers"]
+async fn the_same_holds_on_redis() {
+    play_seeds(StoreSite::redis().await, TableSite::embedded(), 100).await;
+}
+
+#[tokio::test]
+#[ignore = "it needs servers"]
+async fn the_same_holds_with_shards() {
+    play_seeds(StoreSite::shards().await, TableSite::embedded(), 30).await;
+}
+
+#[tokio::test]
+#[ignore = "it needs servers"]
+async fn the_same_holds_with_mariadb() {
+    play_seeds(
+        StoreSite::embedded().await,
+        TableSite::of(DatabaseKind::MariaDb),
+        10,
+    )
+    .await;
+}
+
+/// What a transaction leads to, after an earlier one whose jobs have partly run.
+async fn outcome(
+    stores: &mut StoreSite,
+    table: &TableSite,
+    seed: u64,
+    is_one_by_one: bool,
+) -> impl PartialEq + std::fmt::Debug + use<> {
+    let mut dice = Dice::new(seed);
+    let draw = Draw::new(&mut dice);
+    let mut world = World::begin(stores, table, dice.apart()).await;
+    world.works_between_calls = false;
+
+    world.commit(draw.transaction(&mut dice));
+    world.drain().await;
+    world.let_rows_fall_due().await;
+    world.work().await;
+
+    let rows: Vec<ModelRow> = (0..4).flat_map(|_| draw.transaction(&mut dice)).collect();
+    for row in rows {
+        // Rows of the same millisecond tie in the order of a key, and only a batch has such rows.
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        world.commit(vec![row]);
+        if is_one_by_one {
+            world.drain().await;
+        }
+    }
+    world.drain().await;
+
+    let jobs = world.jobs().await;
+    (jobs, world.results(), world.run_keys().await)
+}
+
+async fn compare_with_one_by_one(mut stores: StoreSite, count: u64) {
+    let table = TableSite::embedded();
+    for seed in seeds_or(0..count) {
+        let together = outcome(&mut stores, &table, seed, false).await;
+        let one_by_one = outcome(&mut stores, &table, seed, true).await;
+        assert_eq!(together, one_by_one, "HOURHAND_TEST_SEED={seed}");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_has_the_effect_of_its_rows_one_by_one() {
+    compare_with_one_by_one(StoreSite::embedded().await, 40).await;
+}
+
+#[tokio::test]
+#[ignore = "it needs servers"]
+async fn a_batch_has_that_effect_on_redis() {
+    compare_with_one_by_one(StoreSite::redis().await, 40).await;
+}
+
+#[tokio::test]
+async fn overdue_jobs_of_a_key_run_by_their_due_times_across_batches() {
+    let mut stores = StoreSite::embedded().await;
+    let table = TableSite::embedded();
+    for seed in seeds_or(0..20) {
+        let mut dice = Dice::new(seed);
+        let mut world = World::begin(&mut stores, &table, dice.apart()).await;
+        world.never_fails();
+
+        let minutes: Vec<u64> = (0..12).map(|_| dice.below(5)).collect();
+        world.commit(
+            minutes
+                .iter()
+                .enumerate()
+                .map(|(n, minute)| ModelRow::overdue(n, *minute))
+                .collect(),
+        );
+        world.drain().await;
+
+        let mut expected: Vec<usize> = (0..minutes.len()).collect();
+        expected.sort_by_key(|row| minutes[*row]);
+        assert_eq!(
+            world.run_keys().await,
+            expected,
+            "HOURHAND_TEST_SEED={seed}"
+        );
+    }
+}

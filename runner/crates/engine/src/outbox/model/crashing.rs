@@ -1,0 +1,130 @@
+//! The store as a drainer sees it in the model: jobs start between its calls, and it can crash after each call.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use async_trait::async_trait;
+use hourhand_core::effects::{BucketSeen, StateEntry, StateFound};
+use hourhand_core::job::JobView;
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_store::work::outbox_rows::{RowCall, RowReply};
+use hourhand_store::{
+    FindJobs, HandlerState, JobRef, Life, ListQuery, OutboxRows, Page, Store, StoreError,
+};
+use tokio::sync::Mutex;
+
+use super::worker::Worker;
+
+pub(super) struct CrashingStore<'a> {
+    pub(super) store: &'a dyn Store,
+    /// `None` while no job may start.
+    pub(super) worker: Option<&'a Mutex<Worker>>,
+    /// The last of these calls is made, but the drainer doesn't get its answer.
+    pub(super) calls_left: AtomicU64,
+    /// The numbers of the rows that the store has refused.
+    pub(super) refused: Mutex<Vec<i64>>,
+}
+
+impl CrashingStore<'_> {
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let crashed = || StoreError::Unreachable("the drainer has crashed".to_owned());
+        let left = self
+            .calls_left
+            .fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1))
+            .map_err(|_| crashed())?;
+
+        let answer = call.await.expect("the store answers");
+        if left == 1 {
+            Err(crashed())
+        } else {
+            Ok(answer)
+        }
+    }
+
+    /// Jobs start after this call.
+    async fn call_and_work<T>(
+        &self,
+        call: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let answer = self.call(call).await;
+        if let Some(worker) = self.worker {
+            worker.lock().await.work(self.store).await;
+        }
+        answer
+    }
+}
+
+#[async_trait]
+impl OutboxRows for CrashingStore<'_> {
+    async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
+        self.call_and_work(async {
+            let replies = self.store.apply_rows(call).await?;
+            for (command, reply) in call.rows.iter().zip(&replies) {
+                if matches!(reply, RowReply::Conflict(..)) {
+                    self.refused.lock().await.push(command.row.seq);
+                }
+            }
+            Ok(replies)
+        })
+        .await
+    }
+
+    async fn row_results(
+        &self,
+        database: &Name,
+        rows: &[RowId],
+    ) -> Result<HashMap<RowId, RowResult>, StoreError> {
+        self.call_and_work(self.store.row_results(database, rows))
+            .await
+    }
+}
+
+#[async_trait]
+impl FindJobs for CrashingStore<'_> {
+    async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError> {
+        self.call(self.store.find(queue, id)).await
+    }
+
+    async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
+        self.call(self.store.list(query)).await
+    }
+
+    async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError> {
+        self.call(self.store.life(job)).await
+    }
+}
+
+#[async_trait]
+impl HandlerState for CrashingStore<'_> {
+    async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError> {
+        self.call(self.store.read_state(bucket, keys)).await
+    }
+
+    async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError> {
+        self.call(self.store.buckets(cursor)).await
+    }
+
+    async fn state_page(
+        &self,
+        bucket: &Name,
+        cursor: Option<String>,
+    ) -> Result<Page<StateEntry>, StoreError> {
+        self.call(self.store.state_page(bucket, cursor)).await
+    }
+
+    async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError> {
+        self.call(self.store.set_state(bucket, key, value)).await
+    }
+
+    async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {
+        self.call(self.store.delete_state(bucket, key)).await
+    }
+
+    async fn empty_bucket(&self, bucket: &Name) -> Result<(u64, bool), StoreError> {
+        self.call(self.store.empty_bucket(bucket)).await
+    }
+}

@@ -1,0 +1,204 @@
+//! Compares the writes of jobs with what the table has reported of its rows. No IO.
+
+use std::collections::HashSet;
+
+use hourhand_core::job::OnConflict;
+use hourhand_core::outbox::RowResult;
+
+use super::rows::{ModelRow, Verb};
+use super::worker::Worker;
+
+/// What the table has reported.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Report {
+    Sent(RowResult),
+    Refused,
+}
+
+#[derive(Debug)]
+pub(super) struct JudgedRow {
+    pub(super) row: ModelRow,
+    pub(super) report: Option<Report>,
+    /// Why its payload must not be written from now on.
+    forbidden: Option<&'static str>,
+    /// The number of writes before its commit. `None` if it may join work that has begun.
+    writes_before: Option<usize>,
+    /// Whether the store has lost data before the row was first marked. It may have done something else before that.
+    was_in_doubt: bool,
+    /// Whether a crash has undone its refusal. It is tried again, after the later rows of its id.
+    is_out_of_order: bool,
+    /// Whether a reschedule has moved its job after the job's write, which the store had lost. Later rows join that job.
+    is_moved_after_write: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Judge {
+    pub(super) rows: Vec<JudgedRow>,
+    /// The number of rows at the last loss of data.
+    rows_before_loss: usize,
+}
+
+impl Judge {
+    pub(super) fn committed(&mut self, transaction: Vec<ModelRow>, worker: &Worker) {
+        let first = self.rows.len();
+        for row in transaction {
+            if row.verb == Verb::Cancel {
+                for earlier in self.rows[first..]
+                    .iter_mut()
+                    .filter(|earlier| earlier.row.id == row.id)
+                {
+                    earlier.forbidden = Some("it was committed with its cancel");
+                }
+            }
+
+            let is_unfinished = |written: &usize| {
+                self.rows[*written].row.id == row.id && !worker.completed.contains(written)
+            };
+            let has_begun = worker.writes.iter().any(is_unfinished);
+            self.rows.push(JudgedRow {
+                row,
+                report: None,
+                forbidden: None,
+                writes_before: (!has_begun).then_some(worker.writes.len()),
+                was_in_doubt: false,
+                is_out_of_order: false,
+                is_moved_after_write: false,
+            });
+        }
+    }
+
+    pub(super) fn data_lost(&mut self) {
+        self.rows_before_loss = self.rows.len();
+        for row in self.rows.iter_mut().filter(|row| row.report.is_none()) {
+            row.was_in_doubt = true;
+        }
+    }
+
+    /// `seqs` are numbers of the table, which begin at 1.
+    pub(super) fn refused_without_mark(&mut self, seqs: &[i64]) {
+        for seq in seqs {
+            let row = &mut self.rows[*seq as usize - 1];
+            row.is_out_of_order |= row.report.is_none();
+        }
+    }
+
+    /// Takes in the reports of all rows. That of a waiting row is `None`.
+    pub(super) fn marked(
+        &mut self,
+        reports: &[Option<Report>],
+        worker: &Worker,
+    ) -> Result<(), String> {
+        for (index, report) in reports.iter().enumerate() {
+            let Some(report) = *report else { continue };
+            match self.rows[index].report.replace(report) {
+                Some(first) if first != report => {
+                    return Err(format!("row {index} was {first:?}, and is {report:?}"));
+                }
+                Some(_) => continue,
+                None => {}
+            }
+
+            if matches!(
+                report,
+                Report::Sent(RowResult::Replaced | RowResult::Cancelled)
+            ) && let Some(holder) = self.holder_before(index)
+                && !worker.writes.contains(&holder)
+            {
+                self.rows[holder].forbidden = Some("it was replaced or cancelled before it ran");
+            }
+            if self.rows[index].row.verb == Verb::Reschedule
+                && report == Report::Sent(RowResult::Rescheduled)
+                && let Some(holder) = self.holder_before(index)
+            {
+                self.rows[holder].is_moved_after_write |= worker.writes.contains(&holder);
+            }
+        }
+        Ok(())
+    }
+
+    /// Call it once all rows are marked, and all jobs have ended.
+    pub(super) fn verdict(&self, writes: &[usize]) -> Result<(), String> {
+        let mut written = HashSet::new();
+        for index in writes {
+            let row = &self.rows[*index];
+            if !written.insert(*index) {
+                return Err(format!("row {index} has written twice"));
+            } else if let Some(why) = row.forbidden {
+                return Err(format!("row {index} has written, although {why}"));
+            } else if !self.has_made_job(*index) && !row.was_in_doubt {
+                return Err(format!(
+                    "row {index} has written, although it is {:?}",
+                    row.report
+                ));
+            }
+        }
+
+        for (index, row) in self.rows.iter().enumerate() {
+            let cancelled = Some(Report::Sent(RowResult::Cancelled));
+            if self
+                .later_rows(index)
+                .any(|later| self.rows[later].report == cancelled)
+            {
+                continue;
+            }
+
+            let next_job = self
+                .later_rows(index)
+                .find(|later| self.has_made_job(*later));
+            if self.has_made_job(index)
+                && !next_job.is_some_and(|next| self.may_have_replaced(next))
+                && !written.contains(&index)
+            {
+                return Err(format!("row {index} has made a job that has not written"));
+            }
+            if let Some(before) = row.writes_before
+                && !self.may_join_written_job(index)
+                && row.row.is_debounce()
+                && row.report != Some(Report::Refused)
+                && !writes[before..]
+                    .iter()
+                    .any(|written| self.rows[*written].row.id == row.row.id)
+            {
+                return Err(format!("row {index} has led to no work"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The cases in which a drainer can't always know that a job has written before a loss.
+    fn may_join_written_job(&self, index: usize) -> bool {
+        let holder = self.holder_before(index).map(|holder| &self.rows[holder]);
+        holder.is_some_and(|holder| holder.is_moved_after_write || holder.was_in_doubt)
+    }
+
+    fn has_made_job(&self, index: usize) -> bool {
+        matches!(
+            self.rows[index].report,
+            Some(Report::Sent(RowResult::Created | RowResult::Replaced))
+        )
+    }
+
+    /// The last earlier row that has made a job with the id of this one, if their order is known.
+    fn holder_before(&self, index: usize) -> Option<usize> {
+        let holder = (0..index).rfind(|earlier| {
+            self.rows[*earlier].row.id == self.rows[index].row.id && self.has_made_job(*earlier)
+        });
+        holder.filter(|holder| !self.rows[*holder].is_out_of_order)
+    }
+
+    /// After a loss, a row with `replace` also replaces a job that had started, and had so freed its id.
+    fn may_have_replaced(&self, index: usize) -> bool {
+        let row = &self.rows[index];
+        let may_be_resent = index < self.rows_before_loss;
+        row.report == Some(Report::Sent(RowResult::Replaced))
+            || may_be_resent && row.row.verb == Verb::Enqueue(OnConflict::Replace)
+    }
+
+    /// The later rows of this row's id, as far as their order is known.
+    fn later_rows(&self, index: usize) -> impl Iterator<Item = usize> {
+        (index + 1..self.rows.len()).filter(move |later| {
+            let later = &self.rows[*later];
+            later.row.id == self.rows[index].row.id && !later.is_out_of_order
+        })
+    }
+}

@@ -1,0 +1,102 @@
+//! Draws the rows of a story.
+
+use hourhand_core::job::OnConflict;
+use hourhand_harness::scenario::dice::Dice;
+use serde_json::{Value, json};
+
+pub(super) const KIND: &str = "write";
+const IDS: usize = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Verb {
+    Enqueue(OnConflict),
+    Cancel,
+    Reschedule,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct ModelRow {
+    pub(super) id: String,
+    pub(super) verb: Verb,
+    /// Its JSON, without kind, id, payload and `on_conflict`.
+    settings: Value,
+}
+
+impl ModelRow {
+    /// A job of an ordering key that was due at some minute of an hour long ago.
+    pub(super) fn overdue(number: usize, minute: u64) -> Self {
+        Self {
+            id: format!("job-{number}"),
+            verb: Verb::Enqueue(OnConflict::Keep),
+            settings: json!({"ordering_key": "k", "at": format!("2020-01-01T00:{minute:02}:00Z")}),
+        }
+    }
+
+    /// Whether it asks for work that begins after it, also if it makes no job.
+    pub(super) fn is_debounce(&self) -> bool {
+        let frees_id = ["started", "ended"]
+            .iter()
+            .any(|until| self.settings["id_until"] == *until);
+        self.verb == Verb::Enqueue(OnConflict::Reschedule)
+            || self.verb == Verb::Enqueue(OnConflict::Keep) && frees_id
+    }
+
+    /// Its columns `action` and `job`. The payload is the row's index in the story.
+    pub(super) fn columns(&self, index: usize) -> (&'static str, Value) {
+        let mut job = self.settings.clone();
+        job["kind"] = KIND.into();
+        job["id"] = self.id.clone().into();
+        match self.verb {
+            Verb::Enqueue(on_conflict) => {
+                job["payload"] = index.into();
+                job["on_conflict"] = on_conflict.as_str().into();
+                ("enqueue", job)
+            }
+            Verb::Cancel => ("cancel", job),
+            Verb::Reschedule => ("reschedule", job),
+        }
+    }
+}
+
+/// The settings that all rows of each id have.
+#[derive(Debug)]
+pub(super) struct Draw(Vec<Value>);
+
+impl Draw {
+    pub(super) fn new(dice: &mut Dice) -> Self {
+        let mut settings = || {
+            let id_until =
+                [None, Some("started"), Some("ended"), Some("1h")][dice.below(4) as usize];
+            match dice.below(4) {
+                0 | 1 => json!({"id_until": id_until}),
+                2 => json!({"id_until": id_until, "ordering_key": "k"}),
+                _ => json!({"id_until": id_until, "limit_key": "l"}),
+            }
+        };
+        Self((0..IDS).map(|_| settings()).collect())
+    }
+
+    pub(super) fn transaction(&self, dice: &mut Dice) -> Vec<ModelRow> {
+        (0..dice.of(1..=4)).map(|_| self.row(dice)).collect()
+    }
+
+    fn row(&self, dice: &mut Dice) -> ModelRow {
+        let number = dice.below(IDS as u64) as usize;
+        let verb = match dice.below(12) {
+            0 => Verb::Cancel,
+            1 | 2 => Verb::Reschedule,
+            3..=5 => Verb::Enqueue(OnConflict::Keep),
+            6..=8 => Verb::Enqueue(OnConflict::Reschedule),
+            9 | 10 => Verb::Enqueue(OnConflict::Replace),
+            _ => Verb::Enqueue(OnConflict::Reject),
+        };
+
+        let mut settings = self.0[number].clone();
+        settings["delay"] = if dice.percent(75) { "0s" } else { "10h" }.into();
+        ModelRow {
+            id: format!("job-{number}"),
+            verb,
+            settings,
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Runs jobs as a runner with receipts does. A job's work is to write the index of the row that it has its payload from.
+
+use std::collections::HashSet;
+
+use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_harness::scenario::dice::Dice;
+use hourhand_sql::receipts::Key;
+use hourhand_store::{
+    ClaimRequest, ClaimedJob, IdMemory, LaneClaim, Retention, RunFacts, SessionId, Settlement,
+    Store,
+};
+
+use super::site::name;
+use crate::run::receipt::key_of;
+
+const RETRY_MS: u64 = 36_000_000;
+
+pub(super) struct Worker {
+    dice: Dice,
+    /// Whether some jobs fail, or go on running.
+    pub(super) is_moody: bool,
+    receipts: HashSet<Key>,
+    /// The rows whose payloads were written, in order.
+    pub(super) writes: Vec<usize>,
+    /// The written rows whose jobs have completed.
+    pub(super) completed: HashSet<usize>,
+    running: Vec<ClaimedJob>,
+    next_token: u64,
+}
+
+impl Worker {
+    pub(super) fn new(dice: Dice) -> Self {
+        Self {
+            dice,
+            is_moody: true,
+            receipts: HashSet::new(),
+            writes: Vec::new(),
+            completed: HashSet::new(),
+            running: Vec::new(),
+            next_token: 1,
+        }
+    }
+
+    /// Starts the due jobs. Returns whether there were any.
+    pub(super) async fn work(&mut self, store: &dyn Store) -> bool {
+        self.complete_running(store).await;
+
+        let mut jobs = self.claim(store).await;
+        jobs.sort_by_key(row_of);
+        let has_jobs = !jobs.is_empty();
+        for job in jobs {
+            let mood = if self.is_moody {
+                self.dice.below(10)
+            } else {
+                u64::MAX
+            };
+            if mood != 0 && self.receipts.insert(key_of(&name("hourhand"), &job.job)) {
+                self.writes.push(row_of(&job));
+            }
+
+            match mood {
+                // The first fails before its write, and the second after it.
+                0 | 1 => settle(store, &job, retry()).await,
+                2 | 3 => self.running.push(job),
+                _ => self.complete(store, &job).await,
+            }
+        }
+        has_jobs
+    }
+
+    pub(super) async fn complete_running(&mut self, store: &dyn Store) {
+        for job in std::mem::take(&mut self.running) {
+            self.complete(store, &job).await;
+        }
+    }
+
+    /// As when the runner has ended with the store.
+    pub(super) fn forget_running(&mut self) {
+        self.running.clear();
+    }
+
+    async fn complete(&mut self, store: &dyn Store, job: &ClaimedJob) {
+        settle(store, job, Outcome::Completed { result: None }).await;
+        self.completed.insert(row_of(job));
+    }
+
+    async fn claim(&mut self, store: &dyn Store) -> Vec<ClaimedJob> {
+        const DUE_MAX: usize = 20;
+
+        let mut lanes = store.lanes().await.expect("lanes");
+        lanes
+            .iter_mut()
+            .for_each(|lane| *lane = lane.clone().served());
+        lanes.dedup();
+        let request = ClaimRequest {
+            session: SessionId("model".into()),
+            lanes: lanes
+                .into_iter()
+                .map(|lane| LaneClaim::new(lane, 1_000))
+                .collect(),
+            due_max: DUE_MAX,
+            ahead_max: 0,
+            look_ahead_ms: 0,
+            suspect: true,
+            first_token: self.next_token,
+            beat: 0,
+        };
+        self.next_token += DUE_MAX as u64;
+        store.claim(&request).await.expect("a claim").jobs
+    }
+}
+
+fn row_of(job: &ClaimedJob) -> usize {
+    serde_json::from_slice(&job.job.payload).expect("the index of a row")
+}
+
+fn retry() -> Outcome {
+    Outcome::Retry {
+        reason: Reason::Error,
+        message: "not now".to_owned(),
+        delay_ms: RETRY_MS,
+    }
+}
+
+async fn settle(store: &dyn Store, job: &ClaimedJob, outcome: Outcome) {
+    let run = RunFacts {
+        started_us: job.due_ms * 1_000,
+        duration_us: 1,
+        lateness_us: 0,
+        runner: "model".to_owned(),
+        handler: "0123456789ab".to_owned(),
+        note: None,
+    };
+    let settlement = Settlement {
+        lease: job.lease.clone(),
+        lane: job.lane.clone(),
+        outcome,
+        run: Some(run),
+        retention: Retention::FINISHED,
+        id_memory: IdMemory::default(),
+        effects: None,
+        receipt: job.receipt.clone(),
+    };
+    store.settle(&[settlement]).await.expect("a settle");
+}

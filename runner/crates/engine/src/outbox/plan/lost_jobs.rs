@@ -1,0 +1,158 @@
+//! The waiting jobs of one id that may have run before the store lost data.
+//!
+//! Such a job completes from its receipt. So a new row that merged into it would lead to no work, and needs a job of its own.
+//! A job that was not yet due can't have run, and a row must still be able to postpone it.
+
+use std::collections::{HashMap, HashSet};
+
+use hourhand_core::job::{Due, IdUntil, JobView, NewJob, OnConflict, State};
+use hourhand_core::names::Name;
+use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_store::work::outbox_rows::IdRule;
+
+use super::Known;
+use super::newer::is_after_insert;
+use crate::outbox::request::{Request, SendState};
+
+/// How far ahead a claim can postpone a job that waits for an earlier one of its id, with some room.
+const POSTPONED_MS_MAX: u64 = 60_000;
+
+/// Whether this row shows that the store has lost data. An operator can also resend rows that the store has.
+pub(in crate::outbox) fn is_lost(request: &Request, results: &HashMap<RowId, RowResult>) -> bool {
+    match request.send_state {
+        SendState::New | SendState::Sent(_) => false,
+        // The plan gives these results without the store.
+        SendState::Resent(Some(RowResult::NotFound | RowResult::Superseded)) => false,
+        SendState::Resent(_) => !results.contains_key(&request.row),
+    }
+}
+
+pub(super) struct LostJobs {
+    by_queue: HashMap<Name, LostJob>,
+    /// The queues in which a new row has made a job beside a lost one. Later rows merge into that job. Otherwise each row that
+    /// came during an outage would make a job.
+    renewed_queues: HashSet<Name>,
+    /// See [`Known`].
+    lost_ms: u64,
+}
+
+#[derive(Clone, Copy)]
+struct LostJob {
+    enqueued_ms: u64,
+    due_ms: u64,
+    id_until: Option<IdUntil>,
+}
+
+impl LostJobs {
+    pub(super) fn new(holders: &[JobView], known: &Known<'_>) -> Self {
+        let lost_ms = known.lost_ms;
+        let mut by_queue = HashMap::new();
+        for view in holders {
+            let waits = matches!(view.state, State::Scheduled | State::Ready);
+            if waits && view.job.enqueued_ms <= lost_ms {
+                by_queue.insert(view.job.queue.clone(), LostJob::stored(view, known.now_ms));
+            }
+        }
+        Self {
+            by_queue,
+            renewed_queues: HashSet::new(),
+            lost_ms,
+        }
+    }
+
+    /// Whether this row would merge into a job whose run had already freed the id.
+    pub(super) fn would_swallow(&self, request: &Request, job: &NewJob) -> bool {
+        let Some(lost) = self.by_queue.get(&job.queue) else {
+            return false;
+        };
+
+        let inserted_ms = request.due_ms(Due::NOW);
+        let was_due = lost.due_ms <= self.lost_ms && !is_after_insert(lost.due_ms, request);
+        let had_freed_id = lost
+            .id_until
+            .is_some_and(|until| until.stays_ms(lost.enqueued_ms, inserted_ms) == 0);
+        match job.on_conflict {
+            // The new job has a receipt of its own.
+            OnConflict::Replace => false,
+            OnConflict::Reschedule => was_due,
+            OnConflict::Keep | OnConflict::Reject => was_due && had_freed_id,
+        }
+    }
+
+    /// The rule for a lost row that had made a job. The job that now waits with its id had freed the id by then.
+    pub(super) fn rule_for_replay(&self, request: &Request, job: &NewJob) -> IdRule {
+        let is_earlier = |lost: &&LostJob| lost.enqueued_ms <= request.due_ms(Due::NOW);
+        match self.by_queue.get(&job.queue).filter(is_earlier) {
+            Some(_) if job.on_conflict == OnConflict::Replace => IdRule::Usual,
+            // An operator had cancelled or hurried that job. The store has lost that too, so it may wait for weeks.
+            Some(lost) if is_after_insert(lost.due_ms, request) => IdRule::TakeUnordered,
+            _ => IdRule::Take,
+        }
+    }
+
+    pub(super) fn note_enqueue(&mut self, request: &Request, job: &NewJob, id_rule: IdRule) {
+        let holder = self.by_queue.remove(&job.queue);
+        let holder = holder.filter(|_| matches!(id_rule, IdRule::Usual | IdRule::Merge));
+
+        if request.is_new() && id_rule == IdRule::Take {
+            self.renewed_queues.insert(job.queue.clone());
+        }
+
+        // A drainer may have applied a new row just before the loss.
+        let is_before_loss = request.due_ms(Due::NOW) <= self.lost_ms;
+        let may_have_been_applied =
+            !request.is_new() || is_before_loss && !self.renewed_queues.contains(&job.queue);
+        let keeps_holder = matches!(job.on_conflict, OnConflict::Keep | OnConflict::Reject);
+
+        let lost = match holder {
+            Some(holder) if keeps_holder => holder,
+            _ if may_have_been_applied => LostJob::of_row(request, job, holder),
+            _ => return,
+        };
+        self.by_queue.insert(job.queue.clone(), lost);
+    }
+
+    pub(super) fn note_reschedule(&mut self, request: &Request, queue: &Name, due: Due) {
+        let Some(lost) = self.by_queue.get_mut(queue) else {
+            return;
+        };
+        lost.due_ms = match due {
+            Due::NOW => lost.due_ms.min(request.due_ms(due)),
+            _ => request.due_ms(due),
+        };
+    }
+}
+
+impl LostJob {
+    fn stored(view: &JobView, now_ms: u64) -> Self {
+        // An attempt overwrites the due time, and so does a wait for an earlier job.
+        let may_be_postponed =
+            view.job.follows().next().is_some() && view.due_ms <= now_ms + POSTPONED_MS_MAX;
+        let is_due_time_unknown = view.started_us.is_some() || may_be_postponed;
+
+        let enqueued_ms = view.job.enqueued_ms;
+        Self {
+            enqueued_ms,
+            due_ms: if is_due_time_unknown {
+                enqueued_ms
+            } else {
+                view.due_ms
+            },
+            id_until: view.job.facts().id_until(),
+        }
+    }
+
+    /// The job that a row makes, or into which it turns `holder`.
+    fn of_row(request: &Request, job: &NewJob, holder: Option<Self>) -> Self {
+        let enqueued_ms = holder.map_or(request.due_ms(Due::NOW), |lost| lost.enqueued_ms);
+        let latest_ms = job
+            .put_off_ms()
+            .map_or(u64::MAX, |ms| enqueued_ms.saturating_add(ms));
+
+        Self {
+            enqueued_ms,
+            due_ms: request.due_ms(job.due).min(latest_ms),
+            id_until: job.facts().id_until(),
+        }
+    }
+}

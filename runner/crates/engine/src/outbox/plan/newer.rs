@@ -1,0 +1,86 @@
+//! Whether a job in the store is newer than a row. However late the row is sent, it doesn't undo what came after it.
+
+use hourhand_core::job::{Due, JobView, NewJob, OnConflict};
+use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_core::outcome::HistoryEvent;
+use hourhand_store::operate::change::actor_of;
+use hourhand_store::work::outbox_rows::is_outbox_actor;
+
+use super::Known;
+use crate::outbox::request::{Action, Request};
+
+/// How much newer than a row an event of a job must seem to count as newer, in milliseconds. A table may have the start of
+/// the transaction in `created_at`, or whole seconds.
+const NEWER_BY_MS: u64 = 2_000;
+
+/// Whether the holder of the id overrides a row that enqueues `job`. `rows` are those of the id in this batch.
+pub(super) fn overrides_enqueue(
+    holder: &JobView,
+    request: &Request,
+    job: &NewJob,
+    rows: &[&Request],
+    known: &Known<'_>,
+) -> bool {
+    let Some(maker) = holder.job.facts().outbox_row() else {
+        // The holder was enqueued without the table.
+        return !request.is_new() && is_after_insert(holder.job.enqueued_ms, request);
+    };
+
+    // The store records the result of a new row that finds its own job.
+    let is_own_of_new_row = maker == request.row && request.is_new();
+    maker.is_at_or_after(request.row)
+        && !is_own_of_new_row
+        && (was_applied_with(maker, request, rows, known)
+            || would_change_unstarted(holder, request, job, known.now_ms))
+}
+
+/// Whether a row was applied no later than the row `maker`, whose job the store has without its result.
+///
+/// Version 0.4 records no results, and runners restore the jobs that they run. A new row before a sent one has committed late.
+fn was_applied_with(maker: RowId, request: &Request, rows: &[&Request], known: &Known<'_>) -> bool {
+    if known.results.contains_key(&maker) {
+        return false;
+    }
+    rows.iter()
+        .find(|later| later.row.seq == maker.seq)
+        .is_some_and(|later| !request.is_new() || later.is_new())
+}
+
+/// Whether a row would replace or reschedule a job that is still to start.
+fn would_change_unstarted(holder: &JobView, request: &Request, job: &NewJob, now_ms: u64) -> bool {
+    let changes_holder = matches!(
+        job.on_conflict,
+        OnConflict::Replace | OnConflict::Reschedule
+    );
+    let had_own_job = request.send_state.first_result() == Some(RowResult::Created);
+    let start_by_ms = holder.job.start_by_ms(holder.due_ms, true);
+    let is_to_start = holder.started_us.is_none()
+        && !holder.state.is_finished()
+        && start_by_ms.is_none_or(|ms| ms >= now_ms);
+
+    changes_holder && !had_own_job && holder.job.kind == job.kind && is_to_start
+}
+
+/// Whether the job was enqueued, or retried by an operator, after this cancel or reschedule was inserted. Nor does a
+/// reschedule undo a later `job reschedule`, or one over HTTP.
+pub(super) fn overrides_change(view: &JobView, request: &Request) -> bool {
+    let overrules = |event: &&HistoryEvent| match (&*event.event, &request.action) {
+        ("requeued", _) => true,
+        ("rescheduled", Action::Reschedule(..)) => {
+            actor_of(event).is_some_and(|actor| !is_outbox_actor(actor))
+        }
+        _ => false,
+    };
+    let mut overruling = view.history.iter().filter(overrules);
+
+    let is_enqueued_later = match view.job.facts().outbox_row() {
+        Some(maker) => maker.is_at_or_after(request.row),
+        None => is_after_insert(view.job.enqueued_ms, request),
+    };
+    is_enqueued_later || overruling.any(|event| is_after_insert(event.at_us / 1_000, request))
+}
+
+/// Whether a time of the store is surely after the row's insert.
+pub(super) fn is_after_insert(ms: u64, request: &Request) -> bool {
+    ms > request.due_ms(Due::In(NEWER_BY_MS))
+}

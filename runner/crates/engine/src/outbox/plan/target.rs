@@ -1,0 +1,136 @@
+//! Finds the job that a cancel or a reschedule means, among the stored jobs of its id and those of earlier rows.
+
+use std::collections::{BTreeSet, HashSet};
+
+use hourhand_admin::json::job_in::Target;
+use hourhand_core::job::{JobView, NewJob};
+use hourhand_core::names::Name;
+use hourhand_sql::outbox::Outbox;
+use hourhand_store::JobRef;
+use hourhand_store::work::outbox_rows::RowTarget;
+
+use super::newer::overrides_change;
+use crate::outbox::request::{Request, check_listed};
+
+pub(super) enum Found {
+    Job(RowTarget),
+    NoJob,
+    Refused(String),
+}
+
+/// The jobs of one id.
+pub(super) struct Targets<'a> {
+    holders: &'a [JobView],
+    rules: &'a Outbox,
+    /// One job of the earlier rows for each of their queues and kinds.
+    new_jobs: Vec<&'a NewJob>,
+    /// The queues whose last row is a cancel.
+    cancelled_queues: HashSet<Name>,
+}
+
+impl<'a> Targets<'a> {
+    pub(super) fn new(holders: &'a [JobView], rules: &'a Outbox) -> Self {
+        Self {
+            holders,
+            rules,
+            new_jobs: Vec::new(),
+            cancelled_queues: HashSet::new(),
+        }
+    }
+
+    pub(super) fn note_enqueue(&mut self, job: &'a NewJob) {
+        self.cancelled_queues.remove(&job.queue);
+
+        let is_alike = |other: &&NewJob| other.queue == job.queue && other.kind == job.kind;
+        if !self.new_jobs.iter().any(is_alike) {
+            self.new_jobs.push(job);
+        }
+    }
+
+    pub(super) fn note_cancel(&mut self, queue: &Name) {
+        self.cancelled_queues.insert(queue.clone());
+    }
+
+    pub(super) fn find(&self, request: &Request, target: &Target) -> Found {
+        let is_meant = |view: &&JobView| means(target, &view.job.kind, &view.job.queue);
+        let (listed, unlisted): (Vec<_>, Vec<_>) = self
+            .holders
+            .iter()
+            .filter(is_meant)
+            .partition(|view| check_job_listed(self.rules, view).is_ok());
+        let mut new_jobs = self.new_jobs.clone();
+        new_jobs.retain(|job| means(target, &job.kind, &job.queue));
+
+        let changeable = listed
+            .iter()
+            .filter(|view| can_change(request, target, view, self.rules));
+        let mut open_queues: BTreeSet<&Name> = changeable.map(|view| &view.job.queue).collect();
+        open_queues.extend(new_jobs.iter().map(|job| &job.queue));
+        open_queues.retain(|queue| !self.cancelled_queues.contains(*queue));
+
+        let queue_of_kind = target
+            .kind
+            .as_ref()
+            .filter(|kind| open_queues.contains(kind));
+        let queue = match (queue_of_kind, &Vec::from_iter(open_queues)[..]) {
+            (Some(queue), _) | (None, &[queue]) => queue,
+            (None, [one, two, ..]) => {
+                let id = &request.id;
+                return Found::Refused(format!(
+                    "queue: expected the queue of the job, got none, and {id} is in both {one} and {two}"
+                ));
+            }
+            // The store says what has become of a job that is no longer open.
+            (None, []) => match (new_jobs.last(), listed.first()) {
+                (Some(job), _) => &job.queue,
+                (None, Some(view)) => &view.job.queue,
+                (None, None) => return self.without_listed_job(request, &unlisted),
+            },
+        };
+
+        let holder = listed.iter().find(|view| view.job.queue == *queue);
+        let stored_kind = holder.map(|view| view.job.kind.clone());
+        new_jobs.retain(|job| job.queue == *queue);
+        let new_kinds = new_jobs.iter().map(|job| job.kind.clone());
+
+        Found::Job(RowTarget {
+            job: JobRef {
+                queue: queue.clone(),
+                id: request.id.clone(),
+            },
+            kinds: stored_kind.into_iter().chain(new_kinds).collect(),
+            only_after_change: holder.is_some_and(|view| overrides_change(view, request)),
+        })
+    }
+
+    /// Refuses a new row whose id belongs to an unfinished job of another application.
+    fn without_listed_job(&self, request: &Request, unlisted: &[&JobView]) -> Found {
+        let unfinished = unlisted.iter().find(|view| !view.state.is_finished());
+        match unfinished.map(|view| check_job_listed(self.rules, view)) {
+            Some(Err(why)) if request.is_new() => Found::Refused(why),
+            _ => Found::NoJob,
+        }
+    }
+}
+
+/// Whether a cancel or a reschedule means this job, and can change it.
+pub(in crate::outbox) fn can_change(
+    request: &Request,
+    target: &Target,
+    view: &JobView,
+    rules: &Outbox,
+) -> bool {
+    means(target, &view.job.kind, &view.job.queue)
+        && check_job_listed(rules, view).is_ok()
+        && !view.state.is_finished()
+        && !overrides_change(view, request)
+}
+
+fn means(target: &Target, kind: &Name, queue: &Name) -> bool {
+    target.kind.as_ref().is_none_or(|own| own == kind)
+        && target.queue.as_ref().is_none_or(|own| own == queue)
+}
+
+fn check_job_listed(rules: &Outbox, view: &JobView) -> Result<(), String> {
+    check_listed(rules, Some(&view.job.kind), Some(&view.job.queue))
+}

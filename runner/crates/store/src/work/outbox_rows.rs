@@ -1,0 +1,263 @@
+//! The rows of outbox tables in a store. The step that applies a row also records its result, so a row is decided once.
+//!
+//! The results are entries of a reserved bucket, in the shard of the row's job. A store that loses a row's effect loses its
+//! result too.
+
+use std::collections::{BTreeSet, HashMap};
+
+use async_trait::async_trait;
+use hourhand_core::effects::STATE_ENTRIES_MAX;
+use hourhand_core::job::{Due, NewJob, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::outbox::{RowId, RowResult};
+
+use crate::operate::change::message_of;
+use crate::records::own::{self, Bucket, Key, OutboxResults};
+use crate::{FindJobs, HandlerState, JobRef, Retention, StoreError};
+
+/// One entry has the results of so many rows, by their numbers.
+const PAGE_ROWS: i64 = 64;
+/// The start of a table's name in the source and the history of a job.
+const SOURCE_PREFIX: &str = "outbox:";
+
+/// Applies the rows of outbox tables.
+#[async_trait]
+pub trait OutboxRows: FindJobs + HandlerState {
+    /// Applies rows in their order, and answers for each. No job starts between two rows of a call.
+    ///
+    /// Safe to repeat: a row with a recorded result gets that, and changes nothing. But a cancel or a reschedule applies again
+    /// after a row of the same call has changed its job. An error may leave the first rows applied.
+    async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError>;
+
+    /// The recorded results of these rows, and of some others.
+    async fn row_results(
+        &self,
+        database: &Name,
+        rows: &[RowId],
+    ) -> Result<HashMap<RowId, RowResult>, StoreError> {
+        let numbers: BTreeSet<i64> = rows.iter().map(|row| page_number(*row)).collect();
+        let keys: Vec<String> = numbers
+            .into_iter()
+            .map(|number| OutboxResults(database, number).text())
+            .collect();
+
+        let mut results = HashMap::new();
+        for keys in keys.chunks(STATE_ENTRIES_MAX) {
+            let found = self.read_state(&Bucket::OutboxResults.name(), keys).await?;
+            for page in found.values.iter().flatten() {
+                results.extend(read_page(&page.value));
+            }
+        }
+        Ok(results)
+    }
+
+    /// Deletes the results of rows that are before `first_kept` both in number and in time.
+    async fn forget_row_results(
+        &self,
+        database: &Name,
+        first_kept: RowId,
+    ) -> Result<(), StoreError> {
+        let bucket = Bucket::OutboxResults.name();
+        let mut cursor = None;
+        loop {
+            let entries = self.state_page(&bucket, cursor).await?;
+            for entry in entries.items {
+                let is_of_table = own::table_of_results(&entry.key) == Some(database.as_str());
+                let is_old = read_page(&entry.found.value)
+                    .keys()
+                    .all(|row| row.seq < first_kept.seq && row.created_ms < first_kept.created_ms);
+                if is_of_table && is_old {
+                    self.delete_state(&bucket, &entry.key).await?;
+                }
+            }
+
+            cursor = entries.cursor;
+            if cursor.is_none() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Rows of one table that are applied together.
+#[derive(Debug, Clone)]
+pub struct RowCall {
+    /// The name of the table's database.
+    pub database: Name,
+    /// How long a cancelled job is kept.
+    pub retention: Retention,
+    /// The rows, in order.
+    pub rows: Vec<RowCommand>,
+}
+
+/// What one row asks for.
+#[derive(Debug, Clone)]
+pub struct RowCommand {
+    /// The row.
+    pub row: RowId,
+    /// What it does.
+    pub action: RowAction,
+    /// When it is [busy](RowReply::Busy).
+    pub waits_for: WaitsFor,
+}
+
+/// What a row does.
+#[derive(Debug, Clone)]
+pub enum RowAction {
+    /// Enqueues a job, which has an id.
+    Enqueue(Box<NewJob>, IdRule),
+    /// Cancels a job.
+    Cancel(RowTarget),
+    /// Gives a job a due time.
+    Reschedule {
+        /// The job.
+        target: RowTarget,
+        /// The time.
+        due: Due,
+        /// Whether a job keeps an earlier due time.
+        only_sooner: bool,
+    },
+}
+
+/// What a new job does if its id is known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IdRule {
+    /// The same as in any enqueue.
+    Usual,
+    /// It never takes the id, also if that is free.
+    Merge,
+    /// It also takes the id from a job that has not ended, and starts after that job.
+    Take,
+    /// Like `Take`, but it waits for no job.
+    TakeUnordered,
+}
+
+/// The job that a cancel or a reschedule means.
+#[derive(Debug, Clone)]
+pub struct RowTarget {
+    /// Its queue and id.
+    pub job: JobRef,
+    /// A job of another kind is not found.
+    pub kinds: Vec<Name>,
+    /// Whether the row is superseded, unless an earlier row of the call has made or changed the job.
+    pub only_after_change: bool,
+}
+
+/// The runners for which a row waits, if it would replace or reschedule a job that they have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitsFor {
+    /// It waits for no runner.
+    Nothing,
+    /// One that has prefetched the job.
+    Prefetch,
+    /// Also one whose job shows as running.
+    AnyLease,
+}
+
+/// The answer to one row. Only a result is recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RowReply {
+    /// What the row has done, now or earlier.
+    Result(RowResult),
+    /// The job with the id doesn't allow it. The fields are that job's state and due time.
+    Conflict(State, u64),
+    /// The job would be due after its deadline, which is at this time.
+    PastDeadline(u64),
+    /// A runner has the job of this row, or of an earlier row with its queue and id. A prefetched job is recalled.
+    Busy,
+}
+
+impl RowCall {
+    /// Whether a full store refuses it.
+    pub fn has_enqueues(&self) -> bool {
+        self.jobs().next().is_some()
+    }
+
+    /// Its new jobs.
+    pub fn jobs(&self) -> impl Iterator<Item = &NewJob> {
+        self.rows
+            .iter()
+            .filter_map(|command| match &command.action {
+                RowAction::Enqueue(job, _) => Some(&**job),
+                _ => None,
+            })
+    }
+
+    /// The key of the entry with a row's result.
+    pub fn page_key(&self, row: RowId) -> String {
+        OutboxResults(&self.database, page_number(row)).text()
+    }
+
+    /// The message of the event that a cancel or a reschedule adds to its job.
+    ///
+    /// # Errors
+    /// As [`message_of`].
+    pub fn message(&self, command: &RowCommand) -> Result<String, StoreError> {
+        let source = source_of(&self.database);
+        match command.action {
+            RowAction::Reschedule { .. } => {
+                message_of(&format!("{source} row {}", command.row.seq))
+            }
+            _ => message_of(&source),
+        }
+    }
+
+    /// Checks its new jobs.
+    ///
+    /// # Errors
+    /// [`StoreError::Invalid`] for an invalid job, and for one without an id.
+    pub fn check(&self) -> Result<(), StoreError> {
+        for job in self.jobs() {
+            job.validate().map_err(StoreError::Invalid)?;
+            if job.id.is_none() {
+                return Err(StoreError::Invalid(
+                    "id: expected one for the job of a row".to_owned(),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl RowAction {
+    /// The queue and the id of its job.
+    pub fn place(&self) -> (&Name, Option<&JobId>) {
+        match self {
+            Self::Enqueue(job, _) => (&job.queue, job.id.as_ref()),
+            Self::Cancel(target) | Self::Reschedule { target, .. } => {
+                (&target.job.queue, Some(&target.job.id))
+            }
+        }
+    }
+}
+
+/// How jobs and their histories name a table.
+pub fn source_of(database: &Name) -> String {
+    format!("{SOURCE_PREFIX}{database}")
+}
+
+/// Whether this source or actor is a table.
+pub fn is_outbox_actor(actor: &str) -> bool {
+    actor.starts_with(SOURCE_PREFIX)
+}
+
+fn page_number(row: RowId) -> i64 {
+    row.seq.div_euclid(PAGE_ROWS)
+}
+
+/// The line that records a result. lua/includes/row_results.lua has the same format.
+pub fn page_line(row: RowId, result: RowResult) -> String {
+    format!("{row} {}\n", result.as_str())
+}
+
+/// The results in an entry. Of two lines for a row, the later one counts.
+pub fn read_page(page: &[u8]) -> HashMap<RowId, RowResult> {
+    let read_line = |line: &str| {
+        let (row, word) = line.split_once(' ')?;
+        Some((RowId::read(row)?, RowResult::named(word)?))
+    };
+    String::from_utf8_lossy(page)
+        .lines()
+        .filter_map(read_line)
+        .collect()
+}

@@ -1,0 +1,199 @@
+//! Crosses every fact of a job with every verb.
+
+use bytes::Bytes;
+use hourhand_core::job::facts::{FACTS, Fact, META_AFTER_BATCH, Type, shown_bytes, value};
+use hourhand_core::job::notes::CompletionNote;
+use hourhand_core::job::{Due, Job, META_BYTES_MAX, NewJob, OnConflict};
+use hourhand_core::outcome::Outcome;
+use hourhand_core::steps::stored::note_with_summary;
+use hourhand_store::{Amendment, Disposition, JobRef, Store, Verdict};
+
+use crate::fixture::*;
+use crate::maintain::copy::copy;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Verb {
+    Claim,
+    Retry,
+    Edit,
+    Reschedule,
+    Debounce,
+    Replace,
+    Cancel,
+    Requeue,
+}
+
+const VERBS: [Verb; 8] = [
+    Verb::Claim,
+    Verb::Retry,
+    Verb::Edit,
+    Verb::Reschedule,
+    Verb::Debounce,
+    Verb::Replace,
+    Verb::Cancel,
+    Verb::Requeue,
+];
+
+/// A value that keeps no job from starting. `unique` differs for each job.
+fn sample(fact: &Fact, unique: &str) -> String {
+    let text = match fact.value {
+        Type::Key | Type::Batch | Type::JobId | Type::EventName | Type::Text => unique,
+        Type::Delay | Type::Deadline | Type::IdUntil | Type::Milliseconds => "36000000",
+        Type::Microseconds | Type::Count | Type::Records => "7",
+        Type::Instant => "2026-12-01T09:00:00Z",
+        Type::OutboxRow => "17/1800000000000",
+        Type::Json => r#"{"a":"/"}"#,
+    };
+    assert_eq!(fact.value.check(text), Ok(()));
+    text.to_owned()
+}
+
+/// A job with this fact, whose other metadata fills all the room that the fact leaves it.
+fn job_with(fact: &Fact, kind: &str) -> NewJob {
+    let mut job = job_with_id(kind, "1");
+    job.meta.push((fact.key.to_owned(), sample(fact, kind)));
+
+    let room = META_BYTES_MAX - shown_bytes(&job.meta);
+    job.meta
+        .push(("own".to_owned(), "x".repeat(room - "own".len())));
+    job
+}
+
+async fn stored(store: &dyn Store, kind: &str) -> Job {
+    let found = store
+        .find(Some(&name(kind)), &id("1"))
+        .await
+        .expect("find answers");
+    found.into_iter().next().expect("the job").job
+}
+
+async fn apply(store: &dyn Store, verb: Verb, job: &JobRef) {
+    let kind = job.queue.as_str();
+    let jobs = std::slice::from_ref(job);
+    let again = |on_conflict| NewJob {
+        on_conflict,
+        due: Due::In(60_000),
+        ..job_with_id(kind, "1")
+    };
+    let mut hand = Hand::new(store, kind);
+    store.lanes().await.expect("lanes");
+
+    match verb {
+        Verb::Claim => {
+            let before = stored(store, kind).await;
+            assert_eq!(hand.claim_one(kind).await.job.meta, before.meta);
+        }
+        Verb::Retry => {
+            let claimed = hand.claim_one(kind).await;
+            hand.settle(&claimed, retry(60_000)).await;
+        }
+        Verb::Edit => {
+            let is_last_job = value(&stored(store, kind).await.meta, META_AFTER_BATCH).is_some();
+            let edit = Amendment {
+                payload: (!is_last_job).then(|| Bytes::from_static(b"new")),
+                meta: vec![("own".to_owned(), "y".to_owned())],
+                requeue: false,
+            };
+            assert_eq!(store.amend(job, &edit, "").await, Ok(Verdict::Done));
+        }
+        Verb::Reschedule => assert_eq!(
+            store.reschedule(job, Due::In(60_000)).await,
+            Ok(Verdict::Done)
+        ),
+        Verb::Debounce => {
+            let answers = store
+                .enqueue(&[again(OnConflict::Reschedule)])
+                .await
+                .expect("an answer");
+            assert_eq!(answers[0].disposition, Disposition::Rescheduled);
+        }
+        Verb::Replace => {
+            let answers = store
+                .enqueue(&[again(OnConflict::Replace)])
+                .await
+                .expect("an answer");
+            assert_eq!(answers[0].disposition, Disposition::Replaced);
+        }
+        Verb::Cancel => assert_eq!(store.cancel(jobs, KEEP).await, Ok(vec![Verdict::Done])),
+        Verb::Requeue => {
+            let claimed = hand.claim_one(kind).await;
+            hand.settle(&claimed, dead()).await;
+            assert_eq!(store.requeue(jobs).await, Ok(vec![Verdict::Done]));
+        }
+    }
+}
+
+pub async fn every_fact_survives_the_verbs_that_the_table_names<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut cases = Vec::new();
+    for (number, fact) in FACTS
+        .iter()
+        .enumerate()
+        .filter(|(_, fact)| fact.survives.changes)
+    {
+        for verb in VERBS {
+            let kind = format!("{verb:?}-{number}");
+            let job = job_with(fact, &kind);
+            enqueue_one(store, &job).await;
+            apply(store, verb, &job_ref(&kind, "1")).await;
+
+            let survives = verb != Verb::Replace || fact.survives.replace;
+            let expected = survives.then(|| sample(fact, &kind));
+            let meta = stored(store, &kind).await.meta;
+            assert_eq!(
+                value(&meta, fact.key),
+                expected.as_deref(),
+                "{} after {verb:?}",
+                fact.key
+            );
+            cases.push((kind, fact, expected));
+        }
+    }
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+
+    let other = B::start().await;
+    copy(store, other.store()).await;
+    for (kind, fact, expected) in cases {
+        let meta = stored(other.store(), &kind).await.meta;
+        // A copy writes the numbers that the records have in the target.
+        if fact.value != Type::Records {
+            assert_eq!(
+                value(&meta, fact.key),
+                expected.as_deref(),
+                "{} in a copy of {kind}",
+                fact.key
+            );
+        }
+    }
+}
+
+pub async fn the_facts_of_a_view_come_from_its_events<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let note = CompletionNote {
+        unkept: Some("too large; warnings in its log: 9"),
+        warnings: 3,
+    };
+    enqueue_one(store, &job_with_id("a", "1")).await;
+    let mut settlement = settlement(
+        &hand.claim_one("a").await,
+        Outcome::Completed { result: None },
+    );
+    settlement.run.as_mut().expect("a run").note =
+        Some(note_with_summary(&[], note.encode().as_deref()));
+    hand.settle_all(&[settlement]).await;
+
+    let completed = view(store, &id("1")).await;
+    assert_eq!(completed.warnings(), 3);
+    let of_view = || FACTS.iter().filter(|fact| !fact.survives.changes);
+    for fact in of_view() {
+        let text = value(&completed.job.meta, fact.key).expect(fact.key);
+        assert_eq!(fact.value.check(text), Ok(()));
+    }
+
+    store.requeue(&[job_ref("a", "1")]).await.expect("verdicts");
+    let claimed = hand.claim_one("a").await;
+    for fact in of_view() {
+        assert_eq!(value(&claimed.job.meta, fact.key), None);
+    }
+}

@@ -1,0 +1,75 @@
+//! An id is free when its job has really expired, and not when a time has passed.
+
+use hourhand_core::job::facts::META_DEADLINE;
+use hourhand_core::job::{NewJob, State};
+use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_store::{ClaimedJob, Disposition, IdMemory, Settlement, Store};
+
+use crate::fixture::*;
+
+/// Enqueues and claims a job whose deadline passes right afterwards.
+async fn claimed_just_in_time(hand: &mut Hand<'_>, kind: &str) -> ClaimedJob {
+    for attempt in 0.. {
+        let mut job = job_with_id(kind, &format!("job-{attempt}"));
+        job.meta
+            .push((META_DEADLINE.to_owned(), (50_u64 << attempt).to_string()));
+        enqueue_one(hand.store, &job).await;
+
+        let claimed = hand.claim_one(kind).await;
+        let deadline_ms = claimed.job.deadline_ms().expect("a deadline");
+        let now_ms = hand.store.counts().await.expect("counts").now_ms;
+        if now_ms <= deadline_ms {
+            pass(hand.store, deadline_ms - now_ms + 1).await;
+            return claimed;
+        }
+    }
+    unreachable!("the deadlines grow")
+}
+
+async fn repeat(store: &dyn Store, job: &ClaimedJob) -> Disposition {
+    let again = NewJob {
+        id: Some(job.job.id.clone()),
+        ..NewJob::new(job.job.kind.clone())
+    };
+    store.enqueue(&[again]).await.expect("an answer")[0].disposition
+}
+
+pub async fn a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expired<B: Fixture>(
+    fixture: B,
+) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let running = claimed_just_in_time(&mut hand, "a").await;
+    assert_eq!(repeat(store, &running).await, Disposition::Kept);
+
+    hand.settle(&running, retry(0)).await;
+    assert_eq!(repeat(store, &running).await, Disposition::Kept);
+
+    let late = hand.claim_one("a").await;
+    let outcome = Outcome::NotStarted {
+        reason: Reason::Expired,
+        message: "too late".to_owned(),
+    };
+    let expired = Settlement {
+        run: None,
+        id_memory: IdMemory {
+            age_ms: 0,
+            ..IdMemory::default()
+        },
+        ..settlement(&late, outcome)
+    };
+    hand.settle_all(&[expired]).await;
+    let ended = view(store, &late.job.id).await;
+    assert_eq!((ended.state, ended.attempt), (State::Cancelled, 1));
+    assert_eq!(ended.history.last().map(|event| event.attempt), Some(1));
+    assert_eq!(repeat(store, &running).await, Disposition::Created);
+}
+
+pub async fn a_cancelled_job_keeps_its_id_beyond_its_deadline<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let running = claimed_just_in_time(&mut hand, "a").await;
+
+    hand.settle(&running, Outcome::Cancelled).await;
+    assert_eq!(repeat(store, &running).await, Disposition::Kept);
+}

@@ -1,0 +1,258 @@
+//! The rows of outbox tables: each is decided once, and no job starts between the rows of a call.
+
+use hourhand_core::job::facts::{META_DEADLINE, META_OUTBOX_ROW};
+use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict, State};
+use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_core::outcome::Outcome;
+use hourhand_store::Store;
+use hourhand_store::work::outbox_rows::{
+    IdRule, RowAction, RowCall, RowCommand, RowReply, RowTarget, WaitsFor,
+};
+
+use crate::fixture::*;
+
+fn row(seq: i64) -> RowId {
+    RowId {
+        seq,
+        created_ms: 1_000,
+    }
+}
+
+fn command(seq: i64, action: RowAction) -> RowCommand {
+    RowCommand {
+        row: row(seq),
+        action,
+        waits_for: WaitsFor::Prefetch,
+    }
+}
+
+fn enqueue_by(seq: i64, mut job: NewJob, id_rule: IdRule) -> RowCommand {
+    job.meta
+        .push((META_OUTBOX_ROW.to_owned(), row(seq).to_string()));
+    command(seq, RowAction::Enqueue(Box::new(job), id_rule))
+}
+
+fn enqueue(seq: i64, id: &str, on_conflict: OnConflict) -> RowCommand {
+    let job = NewJob {
+        on_conflict,
+        ..job_with_id("a", id)
+    };
+    enqueue_by(seq, job, IdRule::Usual)
+}
+
+fn target(id: &str) -> RowTarget {
+    RowTarget {
+        job: job_ref("a", id),
+        kinds: vec![name("a")],
+        only_after_change: false,
+    }
+}
+
+fn cancel(seq: i64, id: &str) -> RowCommand {
+    command(seq, RowAction::Cancel(target(id)))
+}
+
+fn reschedule(seq: i64, id: &str, due: Due) -> RowCommand {
+    let action = RowAction::Reschedule {
+        target: target(id),
+        due,
+        only_sooner: false,
+    };
+    command(seq, action)
+}
+
+/// The answers, separated by spaces.
+async fn apply(store: &dyn Store, rows: &[RowCommand]) -> String {
+    let call = RowCall {
+        database: name("shop"),
+        retention: KEEP,
+        rows: rows.to_vec(),
+    };
+    let word = |answer| match answer {
+        RowReply::Result(result) => result.as_str(),
+        RowReply::Conflict(..) => "conflict",
+        RowReply::PastDeadline(_) => "deadline",
+        RowReply::Busy => "busy",
+    };
+
+    let answers = store.apply_rows(&call).await.expect("answers");
+    Vec::from_iter(answers.into_iter().map(word)).join(" ")
+}
+
+pub async fn a_row_that_is_sent_again_gets_its_result_and_changes_nothing<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let rows = [
+        cancel(1, "x"),
+        enqueue(2, "x", OnConflict::Keep),
+        reschedule(3, "x", Due::In(60_000)),
+        enqueue(4, "y", OnConflict::Keep),
+        cancel(5, "y"),
+        enqueue(6, "y", OnConflict::Keep),
+        reschedule(7, "y", Due::In(60_000)),
+        enqueue(800, "x", OnConflict::Replace),
+        enqueue(900, "x", OnConflict::Reschedule),
+    ];
+    let results =
+        "not_found created rescheduled created cancelled kept too_late replaced rescheduled";
+    assert_eq!(apply(store, &rows).await, results);
+
+    let job = hand.claim_one("a").await;
+    hand.complete(&job).await;
+    assert_eq!(apply(store, &rows).await, results);
+    assert_eq!(hand.claim(&["a"], 5).await, []);
+
+    let recorded = store
+        .row_results(&name("shop"), &[row(3), row(900)])
+        .await
+        .expect("results");
+    assert_eq!(
+        [recorded[&row(3)], recorded[&row(900)]],
+        [RowResult::Rescheduled; 2]
+    );
+    assert!(
+        store
+            .row_results(&name("other"), &[row(3)])
+            .await
+            .expect("results")
+            .is_empty()
+    );
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn a_cancel_applies_again_after_a_row_that_has_committed_late<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    assert_eq!(apply(store, &[cancel(2, "x")]).await, "not_found");
+    assert_eq!(
+        apply(store, &[enqueue(1, "x", OnConflict::Keep), cancel(2, "x")]).await,
+        "created cancelled"
+    );
+    assert_eq!(apply(store, &[cancel(2, "x")]).await, "cancelled");
+    assert_eq!(state(store, &id("x")).await, State::Cancelled);
+}
+
+pub async fn a_row_changes_only_the_job_that_it_means<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut with_deadline = job_with_id("a", "x");
+    with_deadline
+        .meta
+        .push((META_DEADLINE.to_owned(), "60000".to_owned()));
+    enqueue_one(store, &with_deadline).await;
+    let before = view(store, &id("x")).await;
+
+    let of_other_kind = RowTarget {
+        kinds: vec![name("b")],
+        ..target("x")
+    };
+    let of_older_job = RowTarget {
+        only_after_change: true,
+        ..target("x")
+    };
+    let rows = [
+        command(1, RowAction::Cancel(of_other_kind)),
+        command(2, RowAction::Cancel(of_older_job)),
+        reschedule(3, "x", Due::In(120_000)),
+        enqueue(4, "x", OnConflict::Reject),
+    ];
+    assert_eq!(
+        apply(store, &rows).await,
+        "not_found superseded deadline conflict"
+    );
+    assert_eq!(view(store, &id("x")).await, before);
+
+    // A refused row may be retried, so it has no result.
+    let recorded = store
+        .row_results(&name("shop"), &[row(1)])
+        .await
+        .expect("results");
+    assert_eq!(recorded.len(), 2);
+}
+
+pub async fn the_rows_of_an_id_wait_together_for_a_prefetched_job<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let soon = NewJob {
+        due: Due::In(REACH_MS / 2),
+        ..job_with_id("a", "x")
+    };
+    enqueue_one(store, &soon).await;
+    let held = hand.hold(&["a"], 1).await.remove(0);
+
+    let rows = [
+        reschedule(1, "x", Due::In(3_600_000)),
+        enqueue(2, "x", OnConflict::Replace),
+        cancel(3, "x"),
+        enqueue(4, "y", OnConflict::Keep),
+    ];
+    assert_eq!(apply(store, &rows).await, "busy busy busy created");
+    assert_eq!(apply(store, &rows[1..3]).await, "busy busy");
+    let plain_after_replace = [rows[1].clone(), enqueue(5, "x", OnConflict::Keep)];
+    assert_eq!(apply(store, &plain_after_replace).await, "busy busy");
+    assert_eq!(hand.beat().await.recalls.len(), 1);
+
+    hand.settle(&held, Outcome::Released { message: None })
+        .await;
+    assert_eq!(
+        apply(store, &rows).await,
+        "rescheduled replaced cancelled created"
+    );
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn a_lost_row_takes_its_id_or_merges_as_it_is_told<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let mut hand = Hand::new(store, "s");
+    let debounced = || job_with_id("a", "x").id_until(IdUntil::Started);
+    let rows = [
+        enqueue_by(1, debounced(), IdRule::Take),
+        enqueue_by(2, debounced(), IdRule::TakeUnordered),
+        enqueue_by(3, debounced(), IdRule::Take),
+    ];
+    assert_eq!(apply(store, &rows).await, "created created created");
+
+    let started = hand.claim(&["a"], 5).await;
+    let made_by: Vec<_> = started
+        .iter()
+        .map(|job| job.job.facts().outbox_row())
+        .collect();
+    assert_eq!(
+        made_by,
+        [Some(row(1)), Some(row(2))],
+        "the third waits for the second"
+    );
+    for job in &started {
+        hand.complete(job).await;
+    }
+    let last = hand.claim_when_due("a").await;
+    hand.complete(&last).await;
+
+    let merging = [
+        enqueue_by(4, debounced(), IdRule::Merge),
+        enqueue_by(5, job_with_id("a", "unknown"), IdRule::Merge),
+    ];
+    assert_eq!(apply(store, &merging).await, "kept created");
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn old_results_are_forgotten_by_table<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let rows = [row(1), row(100)];
+    apply(store, &[cancel(1, "x"), cancel(100, "x")]).await;
+    let left_after = async |table, seq, created_ms| {
+        store
+            .forget_row_results(&name(table), RowId { seq, created_ms })
+            .await
+            .expect("it forgets");
+        store
+            .row_results(&name("shop"), &rows)
+            .await
+            .expect("results")
+            .len()
+    };
+
+    assert_eq!(left_after("other", i64::MAX, u64::MAX).await, 2);
+    assert_eq!(left_after("shop", i64::MAX, 1_000).await, 2);
+    assert_eq!(left_after("shop", 100, u64::MAX).await, 1);
+    assert_eq!(left_after("shop", 101, u64::MAX).await, 0);
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
