@@ -17,7 +17,12 @@ local function new_key_lines()
 
   -- The gate of a job with a key, by its queue, its lane and the JSON text of its metadata.
   local function gate_in(queue, lane, meta)
-    local ok, pairs_of = pcall(cjson.decode, meta or '[]')
+    -- Most jobs have no key, and decoding is slow.
+    if not (meta and (string.find(meta, '_key', 1, true) or string.find(meta, 'after_batch', 1, true))) then
+      return nil
+    end
+
+    local ok, pairs_of = pcall(cjson.decode, meta)
     for _, pair in ipairs(ok and type(pairs_of) == 'table' and pairs_of or {}) do
       if pair[1] == 'hourhand.ordering_key' then
         return 'o' .. queue .. '/' .. pair[2]

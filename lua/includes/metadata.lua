@@ -2,7 +2,11 @@
 
 -- What the metadata of a job, a JSON array of pairs, has under a name.
 local function meta_value(meta, name)
-  local ok, pairs_of = pcall(cjson.decode, meta and string.find(meta, name, 1, true) and meta or '[]')
+  if not (meta and string.find(meta, name, 1, true)) then
+    return nil
+  end
+
+  local ok, pairs_of = pcall(cjson.decode, meta)
   for _, pair in ipairs(ok and type(pairs_of) == 'table' and pairs_of or {}) do
     if pair[1] == name then
       return pair[2]
