@@ -127,8 +127,12 @@ pub async fn a_cancel_applies_again_after_a_row_that_has_committed_late<B: Fixtu
         apply(store, &[enqueue(1, "x", OnConflict::Keep), cancel(2, "x")]).await,
         "created cancelled"
     );
-    assert_eq!(apply(store, &[cancel(2, "x")]).await, "cancelled");
     assert_eq!(state(store, &id("x")).await, State::Cancelled);
+
+    // Alone, it leaves the job that an operator has retried since.
+    store.requeue(&[job_ref("a", "x")]).await.expect("verdicts");
+    assert_eq!(apply(store, &[cancel(2, "x")]).await, "cancelled");
+    assert!(!state(store, &id("x")).await.is_finished());
 }
 
 pub async fn a_row_changes_only_the_job_that_it_means<B: Fixture>(fixture: B) {
