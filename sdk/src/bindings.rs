@@ -2444,6 +2444,116 @@ pub mod hourhand {
             result17
           }
         }
+        #[allow(unused_unsafe, clippy::all)]
+        /// The name and the value of the next event with one of these names; none after the timeout. The first name is the step's.
+        #[allow(async_fn_in_trait)]
+        pub fn wait_any(names: &[_rt::String],timeout_ms: u64,) -> ::core::option::Option<(_rt::String,_rt::String,)>{
+          unsafe {
+
+            #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+            #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+            struct RetArea([::core::mem::MaybeUninit::<u8>; 5*::core::mem::size_of::<*const u8>()]);
+            let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 5*::core::mem::size_of::<*const u8>()]);
+            let vec1 = names;
+            let len1 = vec1.len();
+            let layout1 = _rt::alloc::Layout::from_size_align(vec1.len() * (2*::core::mem::size_of::<*const u8>()), ::core::mem::size_of::<*const u8>()).unwrap();
+            let (result1, _cleanup1) = crate::rt::Cleanup::new(layout1);for (i, e) in vec1.into_iter().enumerate() {
+              let base = result1.add(i * (2*::core::mem::size_of::<*const u8>()));
+              {
+                let vec0 = e;
+                let ptr0 = vec0.as_ptr().cast::<u8>();
+                let len0 = vec0.len();
+                *base.add(::core::mem::size_of::<*const u8>()).cast::<usize>() = len0;
+                *base.add(0).cast::<*mut u8>() = ptr0.cast_mut();
+              }
+            }
+            let ptr2 = ret_area.0.as_mut_ptr().cast::<u8>();
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "wait-any"]
+              fn wit_import3(_: *mut u8, _: usize, _: i64, _: *mut u8, );
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import3(_: *mut u8, _: usize, _: i64, _: *mut u8, ) { unreachable!() }
+            wit_import3(result1, len1, _rt::as_i64(&timeout_ms), ptr2);
+            let l4 = i32::from(*ptr2.add(0).cast::<u8>());
+            let result11 = match l4 {
+              0 => None,
+              1 => {
+                let e = {
+                  let l5 = *ptr2.add(::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                  let l6 = *ptr2.add(2*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                  let len7 = l6;
+                  let bytes7 = _rt::Vec::from_raw_parts(l5.cast(), len7, len7);
+                  let l8 = *ptr2.add(3*::core::mem::size_of::<*const u8>()).cast::<*mut u8>();
+                  let l9 = *ptr2.add(4*::core::mem::size_of::<*const u8>()).cast::<usize>();
+                  let len10 = l9;
+                  let bytes10 = _rt::Vec::from_raw_parts(l8.cast(), len10, len10);
+
+                  (_rt::string_lift(bytes7), _rt::string_lift(bytes10))
+                };
+                Some(e)
+              }
+              _ => _rt::invalid_enum_discriminant(),
+            };
+            result11
+          }
+        }
+        #[allow(unused_unsafe, clippy::all)]
+        /// Marks a change of the code. False where the run has passed this place before the change. It is no step, and always returns.
+        #[allow(async_fn_in_trait)]
+        pub fn changed(name: &str,) -> bool{
+          unsafe {
+            let vec0 = name;
+            let ptr0 = vec0.as_ptr().cast::<u8>();
+            let len0 = vec0.len();
+
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "changed"]
+              fn wit_import1(_: *mut u8, _: usize, ) -> i32;
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import1(_: *mut u8, _: usize, ) -> i32 { unreachable!() }
+            let ret = wit_import1(ptr0.cast_mut(), len0);
+            _rt::bool_lift(ret as u8)
+          }
+        }
+        #[allow(unused_unsafe, clippy::all)]
+        /// Of the failure that `begin` has just returned: its reason, such as `timeout`, and whether it is a refusal. A refusal is a
+        /// permanent failure of the step's only attempt. After any other failure, the step's requests may have had their effect.
+        #[allow(async_fn_in_trait)]
+        pub fn caught() -> (_rt::String,bool,){
+          unsafe {
+
+            #[cfg_attr(target_pointer_width="64", repr(align(8)))]
+            #[cfg_attr(target_pointer_width="32", repr(align(4)))]
+            struct RetArea([::core::mem::MaybeUninit::<u8>; 3*::core::mem::size_of::<*const u8>()]);
+            let mut ret_area = RetArea([::core::mem::MaybeUninit::uninit(); 3*::core::mem::size_of::<*const u8>()]);
+            let ptr0 = ret_area.0.as_mut_ptr().cast::<u8>();
+            #[cfg(target_arch = "wasm32")]
+            #[link(wasm_import_module = "hourhand:job/steps@0.1.0")]
+            unsafe extern "C" {
+              #[link_name = "caught"]
+              fn wit_import1(_: *mut u8, );
+            }
+
+            #[cfg(not(target_arch = "wasm32"))]
+            unsafe extern "C" fn wit_import1(_: *mut u8, ) { unreachable!() }
+            wit_import1(ptr0);
+            let l2 = *ptr0.add(0).cast::<*mut u8>();
+            let l3 = *ptr0.add(::core::mem::size_of::<*const u8>()).cast::<usize>();
+            let len4 = l3;
+            let bytes4 = _rt::Vec::from_raw_parts(l2.cast(), len4, len4);
+            let l5 = i32::from(*ptr0.add(2*::core::mem::size_of::<*const u8>()).cast::<u8>());
+            let result6 = (_rt::string_lift(bytes4), _rt::bool_lift(l5 as u8));
+            result6
+          }
+        }
 
       }
 
@@ -2873,8 +2983,8 @@ pub mod hourhand {
   #[unsafe(link_section = "component-type:wit-bindgen:0.61.1:hourhand:job@0.1.0:job-handler:encoded world")]
   #[doc(hidden)]
   #[allow(clippy::octal_escapes)]
-  pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 2261] = *b"\
-\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xd3\x10\x01A\x02\x01\
+  pub static __WIT_BINDGEN_COMPONENT_TYPE: [u8; 2353] = *b"\
+\0asm\x0d\0\x01\0\0\x19\x16wit-component-encoding\x04\0\x07\xaf\x11\x01A\x02\x01\
 A\x14\x01B\x0c\x01o\x02ss\x01p\0\x01p}\x01r\x0b\x02ids\x04kinds\x05queues\x07att\
 empty\x0cmax-attemptsy\x0benqueued-atw\x06due-atw\x08deadlinew\x04meta\x01\x05fa\
 cts\x01\x07payload\x02\x04\0\x03job\x03\0\x03\x01kw\x01r\x02\x07messages\x08afte\
@@ -2915,20 +3025,22 @@ boolean\x01\x7f\0\x07integer\x01x\0\x04real\x01u\0\x04text\x01s\0\x05bytes\x01\x
 t-name\x03\x04\0\x08db-error\x03\0\x0d\x01q\x02\x07refused\x01\x01\0\x06failed\x01\
 \x0e\0\x04\0\x05error\x03\0\x0f\x01j\x01\x0c\x01\x10\x01@\x03\x08databases\x09st\
 atements\x0aparameters\x09\0\x11\x04\0\x03run\x01\x12\x03\0\x16hourhand:job/sql@\
-0.1.0\x05\x06\x02\x03\0\0\x07failure\x02\x03\0\x02\x07new-job\x01B\x14\x02\x03\x02\
+0.1.0\x05\x06\x02\x03\0\0\x07failure\x02\x03\0\x02\x07new-job\x01B\x1e\x02\x03\x02\
 \x01\x07\x04\0\x07failure\x03\0\0\x02\x03\x02\x01\x08\x04\0\x07new-job\x03\0\x02\
 \x01q\x03\x03run\x01s\0\x05value\x01s\0\x06failed\x01s\0\x04\0\x05begun\x03\0\x04\
 \x01@\x02\x04names\x07catches\x7f\0\x05\x04\0\x05begin\x01\x06\x01@\x01\x05value\
 s\x01\0\x04\0\x03end\x01\x07\x01@\x01\x03why\x01\x01\0\x04\0\x04fail\x01\x08\x01\
 @\x02\x04names\x02msw\x01\0\x04\0\x05sleep\x01\x09\x01ks\x01@\x02\x04names\x0ati\
 meout-msw\0\x0a\x04\0\x04wait\x01\x0b\x01p\x03\x01@\x03\x04names\x08children\x0c\
-\x0atimeout-msw\0s\x04\0\x04call\x01\x0d\x03\0\x18hourhand:job/steps@0.1.0\x05\x09\
-\x02\x03\0\0\x03job\x01B\x08\x02\x03\x02\x01\x0a\x04\0\x03job\x03\0\0\x02\x03\x02\
-\x01\x07\x04\0\x07failure\x03\0\x02\x01p}\x01j\x01\x04\x01\x03\x01@\x01\x03job\x01\
-\0\x05\x04\0\x06handle\x01\x06\x04\0\x1ahourhand:job/handler@0.1.0\x05\x0b\x04\0\
-\x1ehourhand:job/job-handler@0.1.0\x04\0\x0b\x11\x01\0\x0bjob-handler\x03\0\0\0G\
-\x09producers\x01\x0cprocessed-by\x02\x0dwit-component\x070.258.3\x10wit-bindgen\
--rust\x060.61.1";
+\x0atimeout-msw\0s\x04\0\x04call\x01\x0d\x01ps\x01o\x02ss\x01k\x0f\x01@\x02\x05n\
+ames\x0e\x0atimeout-msw\0\x10\x04\0\x08wait-any\x01\x11\x01@\x01\x04names\0\x7f\x04\
+\0\x07changed\x01\x12\x01o\x02s\x7f\x01@\0\0\x13\x04\0\x06caught\x01\x14\x03\0\x18\
+hourhand:job/steps@0.1.0\x05\x09\x02\x03\0\0\x03job\x01B\x08\x02\x03\x02\x01\x0a\
+\x04\0\x03job\x03\0\0\x02\x03\x02\x01\x07\x04\0\x07failure\x03\0\x02\x01p}\x01j\x01\
+\x04\x01\x03\x01@\x01\x03job\x01\0\x05\x04\0\x06handle\x01\x06\x04\0\x1ahourhand\
+:job/handler@0.1.0\x05\x0b\x04\0\x1ehourhand:job/job-handler@0.1.0\x04\0\x0b\x11\
+\x01\0\x0bjob-handler\x03\0\0\0G\x09producers\x01\x0cprocessed-by\x02\x0dwit-com\
+ponent\x070.258.3\x10wit-bindgen-rust\x060.61.1";
 
   #[inline(never)]
   #[doc(hidden)]

@@ -248,6 +248,12 @@ impl Enqueue {
         self.meta("hourhand.to", id).meta("hourhand.event", name)
     }
 
+    /// Gives an [`event`](Self::event) an id of at most 100 bytes. The run reads each event with an id once, in order, and drops
+    /// a repeat of the same name and id. Without an id, the run keeps only the first event of a name.
+    pub fn event_id(self, id: impl Into<String>) -> Self {
+        self.meta("hourhand.event_id", id)
+    }
+
     /// Enqueues it, and returns its id.
     ///
     /// # Errors

@@ -192,7 +192,7 @@ pub use result::{IntoFailure, IntoResult};
 pub use spans::{days, hours, milliseconds, minutes, seconds};
 pub use sql::SqlError;
 pub use state::State;
-pub use steps::StepFailed;
+pub use steps::{Event, StepFailed};
 
 /// What the code that `#[handler]` writes calls. No part of the interface.
 #[doc(hidden)]

@@ -22,6 +22,13 @@ thread_local! {
 pub struct StepFailed {
     /// The message of the last failure.
     pub message: String,
+    /// The name of the step or the call.
+    pub step: String,
+    /// The reason of the last failure, such as `permanent`, `error`, `timeout` or `panic`. For a child, it is always `error`.
+    pub reason: String,
+    /// Whether the step's own code returned a permanent failure in the step's only attempt.
+    /// Otherwise the outcome is unknown: the step's requests may have had their effect.
+    pub refused: bool,
 }
 
 impl fmt::Display for StepFailed {
@@ -31,6 +38,24 @@ impl fmt::Display for StepFailed {
 }
 
 impl std::error::Error for StepFailed {}
+
+/// An event that [`Context::wait_for_any`] has received.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Event {
+    /// One of the names that the run has waited for.
+    pub name: String,
+    json: String,
+}
+
+impl Event {
+    /// The payload, read as JSON. `()` takes any payload.
+    ///
+    /// # Errors
+    /// [`Failure::Decode`] if the payload is not a `T`.
+    pub fn payload<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        decode_event(&self.name, &self.json)
+    }
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -50,7 +75,7 @@ impl Context {
         name: &str,
         body: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        run(name, false, body).or_permanent()
+        run(name, false, body).map_err(Failure::permanent)
     }
 
     /// Like [`step`](Self::step), but if the step fails for good, the run goes on with the inner error.
@@ -59,7 +84,23 @@ impl Context {
         name: &str,
         body: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<Result<T, StepFailed>, Failure> {
-        Ok(run(name, true, body))
+        // `caught` stays out of `run`, so that only modules with `try_step` import it.
+        Ok(run(name, true, body).map_err(|message| {
+            let (reason, refused) = steps::caught();
+            StepFailed {
+                message,
+                step: name.to_owned(),
+                reason,
+                refused,
+            }
+        }))
+    }
+
+    /// Marks a change of the code. Returns `false` where the run has passed this place before the change, and `true` from then on.
+    ///
+    /// Each call in a loop has its own, lasting answer. A marker is not a step. Inside a step, the job fails for good.
+    pub fn changed(&self, name: &str) -> bool {
+        steps::changed(name)
     }
 
     /// An idempotency key that is the same in each attempt of this step. Outside a step, the job fails for good.
@@ -78,18 +119,31 @@ impl Context {
         Ok(())
     }
 
-    /// Parks the run until it has the event of this name. `None` after the timeout. `()` takes any event.
+    /// Parks the run until it has the next event of this name. `None` after the timeout. `()` takes any event.
     pub fn wait_for<T: DeserializeOwned>(
         &self,
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
-        Ok(steps::wait(name, whole_milliseconds(timeout)).map(|json| {
-            let unit = serde_json::from_str("null")
-                .ok()
-                .filter(|_| size_of::<T>() == 0);
-            unit.unwrap_or_else(|| stored(name, &json))
-        }))
+        let Some(json) = steps::wait(name, whole_milliseconds(timeout)) else {
+            return Ok(None);
+        };
+
+        let payload = decode_event(name, &json).unwrap_or_else(|failure| fail(failure));
+        Ok(Some(payload))
+    }
+
+    /// Like [`wait_for`](Self::wait_for), for 1 to 20 names. Returns the oldest unread event with one of them.
+    /// The first name identifies the step.
+    pub fn wait_for_any(
+        &self,
+        names: &[&str],
+        timeout: Duration,
+    ) -> Result<Option<Event>, Failure> {
+        let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
+        let received = steps::wait_any(&names, whole_milliseconds(timeout));
+
+        Ok(received.map(|(name, json)| Event { name, json }))
     }
 
     /// Enqueues a job of `kind` for each payload, and parks the run until all have ended. Returns their results in order.
@@ -125,20 +179,26 @@ impl Context {
         Ok(Vec::from_iter(answers.into_iter().map(
             |answer| match answer {
                 Answer::Result(value) => Ok(value),
-                Answer::Error(message) => Err(StepFailed { message }),
+                Answer::Error(message) => Err(StepFailed {
+                    message,
+                    step: name.to_owned(),
+                    reason: "error".to_owned(),
+                    refused: false,
+                }),
             },
         )))
     }
 }
 
+/// Runs a new step. For a stored step, returns its value or the message of its failure.
 fn run<T: Serialize + DeserializeOwned>(
     name: &str,
     catches: bool,
     body: impl FnOnce() -> Result<T, Failure>,
-) -> Result<T, StepFailed> {
+) -> Result<T, String> {
     match steps::begin(name, catches) {
         Begun::Value(json) => return Ok(stored(name, &json)),
-        Begun::Failed(message) => return Err(StepFailed { message }),
+        Begun::Failed(message) => return Err(message),
         Begun::Run(key) => KEY.set(Some(key)),
     }
     match serde_json::to_string(&body().unwrap_or_else(|failure| fail(failure))) {
@@ -149,12 +209,22 @@ fn run<T: Serialize + DeserializeOwned>(
 }
 
 fn stored<T: DeserializeOwned>(name: &str, json: &str) -> T {
-    let unreadable = |error| {
-        fail(Failure::Decode(format!(
-            "the stored value of {name:?}: {error}"
-        )))
-    };
-    serde_json::from_str(json).unwrap_or_else(unreadable)
+    decode(name, json).unwrap_or_else(|failure| fail(failure))
+}
+
+fn decode<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, Failure> {
+    serde_json::from_str(json)
+        .map_err(|error| Failure::Decode(format!("the stored value of {name:?}: {error}")))
+}
+
+/// Like [`decode`], but `()` and unit structs take any payload.
+fn decode_event<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, Failure> {
+    if size_of::<T>() == 0
+        && let Ok(unit) = serde_json::from_str("null")
+    {
+        return Ok(unit);
+    }
+    decode(name, json)
 }
 
 fn fail(failure: Failure) -> ! {

@@ -276,13 +276,17 @@ impl TestHost {
     }
 
     /// Sends the run an event at the time `after` from its start. A wait without an event times out.
+    ///
+    /// Call it again for further events, also of the same name: they count as events with different ids.
+    /// The run reads each once, the oldest first. Events with the same time keep the order of the calls.
     #[must_use]
     pub fn event(mut self, name: &str, payload: impl Serialize, after: Duration) -> Self {
-        self.life.given.push((
-            format!("wait for {name:?}"),
+        self.life.events.push(steps::GivenEvent {
+            name: name.to_owned(),
             after,
-            json!(payload).to_string(),
-        ));
+            json: json!(payload).to_string(),
+        });
+        self.life.events.sort_by_key(|event| event.after);
         self
     }
 
@@ -293,9 +297,7 @@ impl TestHost {
             let json = answer
                 .as_ref()
                 .map_or_else(|why| json!({"error": why}), |it| json!({"result": it}));
-            self.life
-                .given
-                .push((format!("call {call:?}"), Duration::ZERO, json.to_string()));
+            self.life.answers.push((call.to_owned(), json.to_string()));
         }
         self
     }
@@ -329,7 +331,11 @@ impl TestHost {
             if matches!(outcome, Outcome::Completed(_)) {
                 enqueued.extend(recorder.jobs.borrow_mut().take());
             }
-            let Some(waited) = recorder.life.borrow_mut().store(outcome.clone()) else {
+            let Some(waited) = recorder
+                .life
+                .borrow_mut()
+                .store(outcome.clone(), ctx.attempt)
+            else {
                 break outcome;
             };
             (ctx.due_at, ctx.deadline) = (start + waited, start + waited + self.timeout);
@@ -342,7 +348,7 @@ impl TestHost {
                 .take()
                 .done
                 .into_iter()
-                .map(|(label, _)| label)
+                .map(|step| step.label)
                 .collect(),
         );
         self.statements.replace(recorder.statements.take());

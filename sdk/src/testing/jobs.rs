@@ -24,14 +24,23 @@ const DAY_MS: u64 = 86_400_000;
 
 pub(crate) fn enqueue(job: &NewJob) -> Result<String, Refused> {
     let host = recorder::required()?;
-    host.life.borrow_mut().admit("an enqueue or a send");
+    let mut life = host.life.borrow_mut();
     let place = job
         .id
         .as_ref()
         .map(|id| format!("{}/{id}", job.queue.as_ref().unwrap_or(&job.kind)));
-    if host.life.borrow().run.is_some() && place.as_ref() == Some(&host.jobs.borrow().parent) {
+    let has_own_id = place.as_ref() == Some(&host.jobs.borrow().parent);
+
+    if has_own_id && life.may_hand_over() {
+        let id = add(job)?;
+        life.has_handed_over = true;
+        return Ok(id);
+    }
+
+    life.admit("an enqueue or a send");
+    if has_own_id && life.run.is_some() {
         return Err(invalid(
-            "the run keeps its own id until it ends: choose another id".to_owned(),
+            "the run keeps its own id until it ends: choose another id, or hand over outside a step".to_owned(),
         ));
     }
     add(job)

@@ -6,15 +6,17 @@ use crate::enqueue::{Due, META_DEADLINE, NewJob};
 use crate::spans::whole_milliseconds;
 
 /// What a runner attaches itself. It counts as metadata, and what a handler puts there is dropped.
-pub(super) const RUNNERS_OWN: [&str; 4] = [
+pub(super) const RUNNERS_OWN: [&str; 5] = [
     META_DEPTH,
     META_PARENT,
     "hourhand.receipt",
     "hourhand.outbox_row",
+    "hourhand.has_events",
 ];
 pub(super) const META_DEPTH: &str = "hourhand.depth";
 pub(super) const META_PARENT: &str = "hourhand.parent";
 pub(super) const META_EVENT: &str = "hourhand.event";
+const META_EVENT_ID: &str = "hourhand.event_id";
 pub(super) const META_BATCH: &str = "hourhand.batch";
 pub(super) const META_AFTER_BATCH: &str = "hourhand.after_batch";
 /// A job has one of these at most.
@@ -27,6 +29,7 @@ const KEYS: [&str; 3] = [
 const KEY_BYTES_MAX: usize = 200;
 const BATCH_BYTES_MAX: usize = 194;
 const KEYED_KIND_BYTES_MAX: usize = 126;
+const EVENT_ID_BYTES_MAX: usize = 100;
 pub(super) const EVENT_BYTES_MAX: usize = 60 << 10;
 pub(super) const STEP_NAME: &str = "1 to 100 bytes, no control characters, and for an event no @";
 
@@ -46,8 +49,11 @@ pub(super) fn event_id(job: &NewJob) -> Result<Option<String>, String> {
         job.id.is_some() || job.due != Due::In(crate::seconds(0)) || KEYS.map(get) != [None; 3];
     let fits = job.payload.len() <= EVENT_BYTES_MAX && str::from_utf8(&job.payload).is_ok();
     match (get("hourhand.to"), get(META_EVENT)) {
-        (None, None) => Ok(None),
-        (Some(to), Some(name)) if fits && !has_own => Ok(Some(format!("{to}@{name}"))),
+        (None, None) if get(META_EVENT_ID).is_none() => Ok(None),
+        (Some(to), Some(name)) if fits && !has_own => match get(META_EVENT_ID) {
+            Some(event_id) => Ok(Some(format!("{to}@{name}@{event_id}"))),
+            None => Ok(Some(format!("{to}@{name}"))),
+        },
         _ => Err(
             "event: expected a run, a name, at most 60 KiB of text, and no id, due time or key"
                 .to_owned(),
@@ -83,7 +89,7 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
         |bytes_max| (1..=bytes_max).contains(&value.len()) && !value.contains(char::is_control);
     let ms = value.parse::<u64>().ok();
     let (is_valid, expected) = match name {
-        "depth" | "parent" | "receipt" | "outbox_row" => return Ok(()),
+        "depth" | "parent" | "receipt" | "outbox_row" | "has_events" => return Ok(()),
         "ordering_key" | "limit_key" => (
             is_text(KEY_BYTES_MAX),
             "1 to 200 bytes without control characters",
@@ -113,6 +119,10 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
         ),
         "to" => (check_id(value).is_ok(), "the id of a run"),
         "event" => (is_step_name(value, true), STEP_NAME),
+        "event_id" => (
+            value.len() <= EVENT_ID_BYTES_MAX && check_id(value).is_ok(),
+            "1 to 100 bytes, no control characters, no white space at either end",
+        ),
         "at_latest" => (ms.is_some(), "milliseconds"),
         "scheduled_for" => (is_instant(value), "an instant such as 2026-12-01T09:00:00Z"),
         "schedule" | "overlap" | "edited_from" | "batches" => {

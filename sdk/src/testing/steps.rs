@@ -12,6 +12,8 @@ use crate::{Failure, milliseconds};
 
 /// About what a runner stores of a step beside its name and value, in bytes.
 const STEP_BYTES: usize = 120;
+const WAIT_NAMES_MAX: usize = 20;
+const WAIT: &str = "wait for";
 
 #[derive(Debug, Clone)]
 pub(crate) enum Begun {
@@ -20,37 +22,88 @@ pub(crate) enum Begun {
     Failed(String),
 }
 
+#[derive(Debug, Clone)]
+pub(super) struct GivenEvent {
+    pub(super) name: String,
+    /// Its time since the run's start.
+    pub(super) after: Duration,
+    pub(super) json: String,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Step {
+    kind: &'static str,
+    name: String,
+    /// Such as `step "reserve"`, or `wait for "paid" or "cancelled"`.
+    pub(super) label: String,
+    catches: bool,
+    /// Its value. Empty after a sleep, a wait without an event, or a failure.
+    json: String,
+    /// The name of the event that has ended a wait.
+    event: Option<String>,
+    failure: Option<Caught>,
+}
+
+/// The failure of a step that catches.
+#[derive(Debug, Clone)]
+struct Caught {
+    message: String,
+    reason: &'static str,
+    refused: bool,
+}
+
+impl Caught {
+    /// `None` for an outcome that no step catches.
+    fn from_outcome(outcome: Outcome, attempt: u32) -> Option<Self> {
+        let refused = attempt == 1 && matches!(outcome, Outcome::Failed(Failure::Permanent(_)));
+        let (message, reason) = match outcome {
+            Outcome::Failed(Failure::Permanent(message)) => (message, "permanent"),
+            Outcome::Failed(Failure::Decode(message)) => (message, "decode"),
+            Outcome::Failed(Failure::Retry { message, .. }) => (message, "error"),
+            Outcome::Panicked(message) => (message, "panic"),
+            _ => return None,
+        };
+
+        Some(Self {
+            message,
+            reason,
+            refused,
+        })
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct Life {
     /// The job's id, if its handler declares steps.
     pub(super) run: Option<String>,
-    /// Events and children's answers: the label of their step, their time since the run's start, and their JSON.
-    pub(super) given: Vec<(String, Duration, String)>,
+    /// The unread events, the oldest first.
+    pub(super) events: Vec<GivenEvent>,
+    /// The unread answers of children: the name of their call, and their JSON.
+    pub(super) answers: Vec<(String, String)>,
     waited: Duration,
-    /// Each step's label, such as `step "reserve"`, and its end.
-    pub(super) done: Vec<(String, Begun)>,
+    pub(super) done: Vec<Step>,
     /// Those that this attempt has not asked for yet.
-    left: Vec<(String, Begun)>,
-    /// The label of the new step, and whether it catches.
-    open: Option<(String, bool)>,
+    left: Vec<Step>,
+    /// The new step.
+    open: Option<Step>,
+    /// The failure that `begin` has just returned.
+    caught: Option<Caught>,
+    pub(super) has_handed_over: bool,
     bytes: usize,
 }
 
 impl Life {
     /// Stores the step of an attempt, and returns the time since the start. `None` if the run has ended.
-    pub(super) fn store(&mut self, outcome: Outcome) -> Option<Duration> {
+    pub(super) fn store(&mut self, outcome: Outcome, attempt: u32) -> Option<Duration> {
         crate::steps::KEY.take();
-        let (label, catches) = self.open.take()?;
-        let end = match outcome {
-            Outcome::Completed(json) => Begun::Value(String::from_utf8(json).ok()?),
-            Outcome::Failed(Failure::Permanent(why) | Failure::Decode(why)) if catches => {
-                Begun::Failed(why)
-            }
-            Outcome::Failed(Failure::Retry { message, .. }) if catches => Begun::Failed(message),
-            Outcome::Panicked(why) if catches => Begun::Failed(why),
+        let mut step = self.open.take()?;
+        match outcome {
+            Outcome::Completed(json) => step.json = String::from_utf8(json).ok()?,
+            _ if step.catches => step.failure = Some(Caught::from_outcome(outcome, attempt)?),
             _ => return None,
-        };
-        self.done.push((label, end));
+        }
+
+        self.done.push(step);
         self.left.clone_from(&self.done);
         Some(self.waited)
     }
@@ -70,56 +123,109 @@ impl Life {
         );
     }
 
-    /// The stored end of a step. If there is none, it opens the step.
-    fn find(&mut self, kind: &str, name: &str, catches: bool, ms: u64) -> Begun {
+    /// Checks the name and the place of a step or a marker.
+    fn check_start(&mut self, kind: &str, name: &str) {
         let label = format!("{kind} {name:?}");
         self.demand(
             self.run.is_some(),
             "this handler has no steps: set steps = true, and use TestHost::run",
         );
         self.demand(
-            is_step_name(name, kind == "wait for"),
+            is_step_name(name, kind == WAIT),
             &format!("{label}: expected {STEP_NAME}"),
         );
         self.demand(
             self.open.is_none(),
             &format!("{label} began inside another step: don't nest them"),
         );
-        if let Some(at) = self.left.iter().position(|done| done.0 == label) {
-            return self.left.remove(at).1;
+    }
+
+    /// The stored step with the first of these names. If there is none, it opens the step. Only a wait has several names.
+    fn find(&mut self, kind: &'static str, names: &[&str], catches: bool, ms: u64) -> Option<Step> {
+        for name in names {
+            self.check_start(kind, name);
         }
+
+        let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
+        let label = format!("{kind} {}", quoted.join(" or "));
+        self.demand(
+            !self.has_handed_over,
+            &format!("{label} began after the run has handed over: return after that enqueue"),
+        );
+
+        let name = names[0];
+        let stored = self
+            .left
+            .iter()
+            .position(|step| step.kind == kind && step.name == name);
+        if let Some(index) = stored {
+            return Some(self.left.remove(index));
+        }
+
         self.at_most(self.done.len() + 1, "steps", 1_000);
         self.demand(ms <= DELAY_MS_MAX, "duration: expected at most 100 years");
         self.bytes += STEP_BYTES + name.len();
-        self.open = Some((label, catches));
-        Begun::Run(format!(
-            "{}-step-{}",
-            self.run.as_deref().unwrap_or_default(),
-            self.done.len() + 1
-        ))
+        self.open = Some(Step {
+            kind,
+            name: name.to_owned(),
+            label,
+            catches,
+            ..Step::default()
+        });
+        None
     }
 
-    /// Waits for the next thing that the test gives to the open step.
-    fn receive(&mut self, until: Duration) -> Option<String> {
-        let label = &self.open.as_ref()?.0;
-        let at = self
-            .given
+    /// Gives the open wait the oldest event with one of these names, and returns the event's value.
+    fn receive_event(&mut self, names: &[&str], until: Duration) -> Option<String> {
+        let oldest = self
+            .events
             .iter()
-            .position(|given| given.0 == *label && given.1 <= until);
-        self.waited = self.waited.max(at.map_or(until, |at| self.given[at].1));
-        let json = self.given.remove(at?).2;
+            .position(|event| names.contains(&event.name.as_str()) && event.after <= until);
+        let Some(index) = oldest else {
+            self.waited = until;
+            return None;
+        };
+
+        let event = self.events.remove(index);
+        self.check_received(&event.json);
+        self.waited = self.waited.max(event.after);
+        self.open.as_mut()?.event = Some(event.name);
+
+        if event.json == "null" {
+            return Some("true".to_owned());
+        }
+        Some(event.json)
+    }
+
+    /// The answer of the next child of a call.
+    fn receive_answer(&mut self, call: &str, until: Duration) -> String {
+        let Some(index) = self.answers.iter().position(|(name, _)| name == call) else {
+            self.waited = until;
+            return r#"{"error":"timed out"}"#.to_owned();
+        };
+
+        let (_, json) = self.answers.remove(index);
+        self.check_received(&json);
+        json
+    }
+
+    fn check_received(&mut self, json: &str) {
         self.at_most(
             json.len(),
             "bytes in an event or a child's result",
             EVENT_BYTES_MAX,
         );
-        Some(json)
     }
 
     fn end(&mut self, json: &str) -> ! {
         self.bytes += json.len();
         self.at_most(self.bytes, "bytes in the steps of a run", 1 << 20);
         std::panic::resume_unwind(Box::new(Outcome::Completed(json.into())))
+    }
+
+    /// Whether the run may enqueue a job with its own id now.
+    pub(super) fn may_hand_over(&self) -> bool {
+        self.run.is_some() && self.open.is_none() && !self.has_handed_over
     }
 
     pub(super) fn admit(&mut self, effect: &str) {
@@ -139,7 +245,29 @@ fn with<T>(work: impl FnOnce(&mut Life) -> T) -> T {
 }
 
 pub(crate) fn begin(name: &str, catches: bool) -> Begun {
-    with(|life| life.find("step", name, catches, 0))
+    with(|life| {
+        let Some(step) = life.find("step", &[name], catches, 0) else {
+            let run = life.run.as_deref().unwrap_or_default();
+            return Begun::Run(format!("{run}-step-{}", life.done.len() + 1));
+        };
+
+        life.caught = step.failure;
+        match &life.caught {
+            Some(failure) => Begun::Failed(failure.message.clone()),
+            None => Begun::Value(step.json),
+        }
+    })
+}
+
+pub(crate) fn caught() -> (String, bool) {
+    let failure = with(|life| life.caught.take()).expect("begin has returned a failure");
+    (failure.reason.to_owned(), failure.refused)
+}
+
+/// Always true, because the code doesn't change during a test.
+pub(crate) fn changed(name: &str) -> bool {
+    with(|life| life.check_start("changed", name));
+    true
 }
 
 pub(crate) fn end(json: &str) {
@@ -153,16 +281,16 @@ pub(crate) fn fail(failure: Failure) {
     std::panic::resume_unwind(Box::new(Outcome::Failed(failure)))
 }
 
-/// The stored JSON of a sleep, a wait or a call. `new` makes it, from the time of the timeout.
+/// A stored sleep, wait or call. For a new one, `new` makes its JSON from the time of the timeout.
 fn park(
-    kind: &str,
-    name: &str,
+    kind: &'static str,
+    names: &[&str],
     ms: u64,
     new: impl FnOnce(&mut Life, Duration) -> Option<String>,
-) -> String {
+) -> Step {
     with(|life| {
-        if let Begun::Value(json) = life.find(kind, name, false, ms) {
-            return json;
+        if let Some(step) = life.find(kind, names, false, ms) {
+            return step;
         }
         let json = new(life, life.waited + milliseconds(ms));
         life.end(&json.unwrap_or_default())
@@ -170,33 +298,30 @@ fn park(
 }
 
 pub(crate) fn sleep(name: &str, ms: u64) {
-    park("sleep", name, ms, Life::receive);
+    park("sleep", &[name], ms, |life, until| {
+        life.waited = until;
+        None
+    });
 }
 
 pub(crate) fn wait(name: &str, ms: u64) -> Option<String> {
-    let json = park("wait for", name, ms, |life, until| {
-        let last = life
-            .done
-            .iter()
-            .rfind(|done| done.0 == format!("wait for {name:?}"));
-        let has_had = matches!(last, Some((_, Begun::Value(json))) if !json.is_empty());
-        life.demand(
-            !has_had,
-            "the run has had this event, and takes one of each name",
-        );
-        life.receive(until).map(|json| {
-            if json == "null" {
-                "true".to_owned()
-            } else {
-                json
-            }
-        })
+    wait_any(&[name.to_owned()], ms).map(|(_, json)| json)
+}
+
+pub(crate) fn wait_any(names: &[String], ms: u64) -> Option<(String, String)> {
+    let count = names.len();
+    let rule = format!("a wait for {count} names: expected 1 to {WAIT_NAMES_MAX}");
+    with(|life| life.demand((1..=WAIT_NAMES_MAX).contains(&count), &rule));
+
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let step = park(WAIT, &names, ms, |life, until| {
+        life.receive_event(&names, until)
     });
-    Some(json).filter(|json| !json.is_empty())
+    Some((step.event?, step.json))
 }
 
 pub(crate) fn call(name: &str, jobs: &[NewJob], ms: u64) -> String {
-    park("call", name, ms, |life, until| {
+    let step = park("call", &[name], ms, |life, until| {
         life.at_most(jobs.len(), "children", 100);
         let answers = Vec::from_iter(jobs.iter().map(|job| {
             let is_set = job
@@ -208,9 +333,9 @@ pub(crate) fn call(name: &str, jobs: &[NewJob], ms: u64) -> String {
                 "a call chooses the ids and the batch of its children",
             );
             _ = add(job).map_err(|refused| fail(Failure::permanent(refused)));
-            life.receive(until)
-                .unwrap_or_else(|| r#"{"error":"timed out"}"#.to_owned())
+            life.receive_answer(name, until)
         }));
         Some(format!("[{}]", answers.join(",")))
-    })
+    });
+    step.json
 }
