@@ -14,13 +14,14 @@ from ._job import Job, Priority
 from ._log import Log, log
 from ._sql import Database, Json, Row, Rows, SqlError
 from ._state import State
-from ._values import Duration
+from ._values import Duration, Event
 from .http import HttpError, Response
 
 __all__ = [
     "Database",
     "Decode",
     "Duration",
+    "Event",
     "Failure",
     "HttpError",
     "Job",

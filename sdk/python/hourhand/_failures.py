@@ -33,6 +33,19 @@ class Permanent(Failure):
 class StepFailed(Permanent):
     """A step with `catch=True` has failed for good."""
 
+    step: str
+    """The step's name."""
+    reason: str
+    """Why its last attempt failed, such as "permanent", "error", "timeout" or "memory"."""
+    refused: bool
+    """Whether the step raised `Permanent` in its only attempt. Otherwise, its requests may have had their effect."""
+
+    def __init__(self, *args: object, step: str = "", reason: str = "error", refused: bool = False) -> None:
+        super().__init__(*args)
+        self.step = step
+        self.reason = reason
+        self.refused = refused
+
 
 class Snooze(Failure):
     """Run again after so long, a second at least. This uses no attempt."""

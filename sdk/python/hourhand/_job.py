@@ -1,8 +1,8 @@
 """The running job, and what it can do through its runner."""
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Literal
+from typing import Any, Literal, overload
 
 from . import _host, _steps
 from ._failures import Permanent, T, asked
@@ -12,8 +12,10 @@ from ._state import State
 from ._values import (
     DURATION,
     Duration,
+    Event,
     deadline_text,
     duration_ms,
+    id_text,
     instant,
     instant_ms,
     message,
@@ -197,9 +199,25 @@ class Job:
         )
         return asked(jobs.enqueue, job)
 
-    def send(self, kind: str, id: str, event: str, payload: object = None, *, queue: str | None = None) -> None:
-        """Sends an event to the run with this kind and id. It is committed like a job of `enqueue`."""
-        self.enqueue(kind, payload, queue=queue, meta={"hourhand.to": text("id", id), "hourhand.event": event})
+    def send(
+        self,
+        kind: str,
+        id: str,
+        event: str,
+        payload: object = None,
+        *,
+        queue: str | None = None,
+        event_id: str | int | None = None,
+    ) -> None:
+        """Sends an event to the run with this kind and id. It is committed like a job of `enqueue`.
+
+        Events with an `event_id` are read once each, in order. Without one, a run keeps only the first of a name.
+        """
+        meta = {"hourhand.to": text("id", id), "hourhand.event": event}
+        if event_id is not None:
+            meta["hourhand.event_id"] = id_text("event_id", event_id)
+
+        self.enqueue(kind, payload, queue=queue, meta=meta)
 
     def step(self, name: str, function: Callable[[], Coroutine[Any, Any, T] | T], *, catch: bool = False) -> T:
         """Returns the value of the function, which may be async. With `catch`, a last failure raises `StepFailed`."""
@@ -215,10 +233,29 @@ class Job:
     def sleep(self, name: str, duration: Duration) -> None:
         _host.steps.sleep(_steps.prepared(name), duration_ms("duration", duration))
 
-    def wait_for(self, event: str, *, timeout: Duration) -> Any:
-        """The event's payload, `True` if it has none, or `None` after the timeout."""
-        value = _host.steps.wait(_steps.prepared(event), duration_ms("timeout", timeout))
-        return None if value is None else _steps.decoded(event, value)
+    @overload
+    def wait_for(self, event: str, *, timeout: Duration) -> Any: ...
+
+    @overload
+    def wait_for(self, event: Sequence[str], *, timeout: Duration) -> Event | None: ...
+
+    def wait_for(self, event: str | Sequence[str], *, timeout: Duration) -> Any:
+        """The event's payload, `True` if it has none, or `None` after the timeout.
+
+        With a list of 1 to 20 names, it returns the oldest unread `Event` of those names. The first name is the step's.
+        """
+        timeout_ms = duration_ms("timeout", timeout)
+        if isinstance(event, str):
+            return _steps.wait(event, timeout_ms)
+
+        # A set has no first name.
+        if not isinstance(event, Sequence):  # pyright: ignore[reportUnnecessaryIsInstance]
+            raise TypeError(f"event: expected a str or a list of names, got {type(event).__name__}")
+        return _steps.wait_any(event, timeout_ms)
+
+    def changed(self, name: str) -> bool:
+        """Marks a change of the code. `False` where the run has passed this place before the change. It is no step."""
+        return _host.steps.changed(_steps.prepared(name))
 
     def call(
         self,

@@ -9,6 +9,8 @@ from ._settings import DAY_MS, NAME, NAME_RULE
 DELAY_MS_MAX = 36525 * DAY_MS
 DEADLINE_RULE = "deadline: expected later than the job's due time"
 EVENT_BYTES_MAX = 60 << 10
+EVENT_ID_BYTES_MAX = 100
+ID_BYTES_MAX = 200
 STEP_NAME = "1 to 100 bytes, no control characters, no white space at either end, and no @ in an event's"
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 _KEYS = {"hourhand.ordering_key", "hourhand.limit_key", "hourhand.after_batch"}
@@ -67,9 +69,9 @@ def check_kind(kind: str) -> None:
     require(not kind.endswith(".-"), f"invalid kind {kind}: no kind ends with .-")
 
 
-def check_id(id: str) -> None:
-    check_text("id", id, 200)
-    require(id == id.strip(), f"invalid id {id!r}: expected no white space at either end")
+def check_id(id: str, what: str = "id", bytes_max: int = ID_BYTES_MAX) -> None:
+    check_text(what, id, bytes_max)
+    require(id == id.strip(), f"invalid {what} {id!r}: expected no white space at either end")
 
 
 def check_due(ahead_ms: int) -> None:
@@ -108,6 +110,10 @@ def check_contents(payload: bytes, meta: Mapping[str, str], inherited: Mapping[s
         elif name == "to":
             check_id(value)
             require(len(payload) <= EVENT_BYTES_MAX, f"event of {len(payload)} bytes: expected at most 60 KiB")
+        elif name == "event_id":
+            check_id(value, name, EVENT_ID_BYTES_MAX)
+            is_event = "hourhand.to" in meta and "hourhand.event" in meta
+            require(is_event, f"{key}: expected hourhand.to and hourhand.event beside it")
         elif name in _VALUES:
             holds, expected = _VALUES[name]
             require(holds(value), f"{key}: expected {expected}, got {value!r}")

@@ -1,7 +1,7 @@
 """Runs a new step, or returns the stored end of an earlier one. The host enforces the other rules."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from decimal import Decimal
 from math import isfinite
 from typing import Any
@@ -9,7 +9,7 @@ from typing import Any
 from . import _host, _unawaited
 from ._failures import Permanent, StepFailed
 from ._log import end_line, log
-from ._values import from_json, message, text, to_json
+from ._values import Event, from_json, message, text, to_json
 
 ASYNC_RULE = "steps run one at a time, outside of asyncio: write the handler with def, and pass async def to job.step"
 key: str | None = None
@@ -32,7 +32,8 @@ def step(name: str, function: Callable[[], object], catch: bool, deadline_ms: in
     if type(begun) is _host.steps.Begun_Value:
         return decoded(name, begun.value, _restored)
     if type(begun) is _host.steps.Begun_Failed:
-        raise StepFailed(begun.value)
+        reason, refused = _host.steps.caught()
+        raise StepFailed(begun.value, step=name, reason=reason, refused=refused)
     from . import _runtime
 
     key = begun.value
@@ -41,6 +42,20 @@ def step(name: str, function: Callable[[], object], catch: bool, deadline_ms: in
     except BaseException as error:
         return _host.steps.fail(_runtime.failure_of(error))
     _host.steps.end(value)
+
+
+def wait(name: str, timeout_ms: int) -> Any:
+    value = _host.steps.wait(prepared(name), timeout_ms)
+    return None if value is None else decoded(name, value)
+
+
+def wait_any(names: Sequence[str], timeout_ms: int) -> Event | None:
+    received = _host.steps.wait_any([prepared(name) for name in names], timeout_ms)
+    if received is None:
+        return None
+
+    name, value = received
+    return Event(name, decoded(name, value))
 
 
 def _written(value: object, catch: bool) -> str:
@@ -61,10 +76,19 @@ def _storable(value: Any, depth: int = 0) -> object:
         return {"$decimal": str(value)} if cls is Decimal else value
     if cls is list and depth < 100:
         return [_storable(item, depth + 1) for item in value]
-    if cls is dict and depth < 100 and all(type(key) is str and key != "$decimal" for key in value):
-        return {key: _storable(item, depth + 1) for key, item in value.items()}
+    if cls is dict and depth < 100:
+        return {_storable_key(key): _storable(item, depth + 1) for key, item in value.items()}
     expected = "None, bool, str, finite numbers, and up to 100 levels of list, and of dict with str keys"
     raise Permanent(f"a step's value is stored as JSON: expected {expected}, got {cls.__name__}. Convert it")
+
+
+def _storable_key(key: object) -> str:
+    if type(key) is str and key != "$decimal":
+        return key
+
+    expected = 'str keys other than "$decimal"'
+    found = f"dict with the {type(key).__name__} key {key!r:.100}"
+    raise Permanent(f"a step's value is stored as JSON: expected {expected}, got {found}. Convert the key")
 
 
 def decoded(name: str, value: str, read: Callable[[str], object] = lambda value: from_json(value.encode())) -> Any:

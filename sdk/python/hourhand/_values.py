@@ -8,7 +8,7 @@ from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from itertools import accumulate
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 from uuid import UUID
 
 Duration = str | timedelta | float
@@ -28,11 +28,24 @@ _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NO_MARKS = bytes(set(range(256)) - set(b'[{]}"'))
 
 
+class Event(NamedTuple):
+    """The event that has ended a wait for several names."""
+
+    name: str
+    payload: Any
+    """`True` if the event has no payload."""
+
+
 def text(what: str, value: object) -> str:
     if not isinstance(value, str):
         raise TypeError(f"{what}: expected a str, got {type(value).__name__}")
     # Raises for a lone surrogate.
     return value if type(value) is str and value.isascii() else value.encode().decode()
+
+
+def id_text(what: str, value: object) -> str:
+    """An id, which may be given as a whole number."""
+    return str(value) if type(value) is int else text(what, value)
 
 
 def printable(value: object) -> str:

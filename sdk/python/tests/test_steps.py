@@ -1,6 +1,7 @@
 """Handlers with steps in a TestHost, and events from the clients."""
 
 import asyncio
+import hashlib
 import json
 import sqlite3
 from collections import Counter
@@ -14,7 +15,7 @@ from typing import Any
 import pytest
 from scripted import serving
 
-from hourhand import Job, Json, Permanent, Retry, Snooze, StepFailed, handler
+from hourhand import Decode, Event, Job, Json, Permanent, Retry, Snooze, StepFailed, handler
 from hourhand.client import AsyncClient, Client, Outbox
 from hourhand.receiver import Receiver
 from hourhand.testing import EnqueuedJob, FakeClient, Run, TestHost, outbox_jobs
@@ -88,6 +89,71 @@ def test_an_event_can_follow_timeouts() -> None:
     assert life(lambda job: [job.wait_for("paid", timeout=1) for _ in "123"], events=events).result == [None, None, 0]
 
 
+def test_each_event_is_read_once_in_order() -> None:
+    def run(job: Job) -> object:
+        return [job.wait_for("status", timeout=1) for _ in range(3)]
+
+    assert life(run, events=[("status", "failed"), Event("status", "paid")]).result == ["failed", "paid", None]
+    assert life(run, events={"status": [1, 2]}).result == [[1, 2], None, None]
+    assert life(run, events={"status": lambda timeouts: 7}).result == [7, None, None]
+
+
+def test_a_wait_for_several_names_takes_the_oldest_event() -> None:
+    def run(job: Job) -> object:
+        events = [job.wait_for(["paid", "cancelled"], timeout=1) for _ in range(4)]
+        return [event and {event.name: event.payload} for event in events]
+
+    ended = life(run, events=[("other", 1), ("cancelled", None), ("paid", True), ("cancelled", 0)])
+    assert ended.result == [{"cancelled": True}, {"paid": True}, {"cancelled": 0}, None]
+    assert [step.name for step in ended.steps] == ["paid"] * 4
+
+    late = life(run, events={"cancelled": lambda timeouts: timeouts or None})
+    assert late.result == [None, {"cancelled": 1}, None, None]
+
+
+def test_a_marker_is_true_and_no_step() -> None:
+    ended = life(lambda job: job.changed("monthly fee"))
+    assert ended.result is True
+    assert ended.steps == []
+
+
+def test_only_a_permanent_failure_of_the_only_attempt_is_a_refusal() -> None:
+    def charge(job: Job, *errors: Exception) -> object:
+        try:
+            job.step("charge", lambda: throw(errors[job.attempt - 1]), catch=True)
+        except StepFailed as failed:
+            return [failed.step, failed.reason, failed.refused]
+
+    def run(job: Job) -> object:
+        return [
+            charge(job, Permanent("no")),
+            charge(job, Retry("no"), Permanent("no")),
+            charge(job, Retry("no"), Retry("no"), ValueError("no")),
+            charge(job, Decode("no")),
+        ]
+
+    assert life(run).result == [
+        ["charge", "permanent", True],
+        ["charge", "permanent", False],
+        ["charge", "error", False],
+        ["charge", "decode", False],
+    ]
+    assert not StepFailed("made by a test").refused
+
+
+def test_a_hand_over_is_committed_once_with_the_completion() -> None:
+    def run(job: Job) -> None:
+        try:
+            job.sleep("month", "30d")
+        finally:
+            job.enqueue(job.kind, job.attempt, id=job.id, queue=job.queue)
+        assert job.attempt == 2
+
+    ended = life(run, id="ada", queue="billing")
+    assert ended.outcome == "completed"
+    assert [(job.id, job.payload) for job in ended.enqueued] == [("ada", 2)]
+
+
 def test_except_and_finally_change_nothing() -> None:
     def run(job: Job) -> object:
         try:
@@ -118,7 +184,14 @@ async def gathered(job: Job) -> None:
         (lambda job: job.step("a", lambda: job.state.set("k", 1)), "has no state"),
         (lambda job: job.step("a", lambda: job.sleep("b", 1), catch=True), "inside another step"),
         (lambda job: asyncio.run(gathered(job)), "one at a time"),
-        (lambda job: [job.wait_for("paid", timeout=1) for _ in "12"], "one of each name"),
+        (lambda job: job.wait_for([], timeout=1), "expected 1 to 20"),
+        (lambda job: job.wait_for([str(n) for n in range(21)], timeout=1), "expected 1 to 20"),
+        (lambda job: job.wait_for(["paid", "a@b"], timeout=1), "invalid name"),
+        (lambda job: job.changed(""), "invalid name"),
+        (lambda job: job.step("a", lambda: job.changed("fee"), catch=True), "inside another step"),
+        (lambda job: (job.enqueue("run", id=job.id), job.sleep("a", 1)), "has handed over"),
+        (lambda job: [job.enqueue("run", id=job.id) for _ in range(2)], "outside a step"),
+        (lambda job: job.enqueue("run", id=job.id, queue="other"), "outside a step"),
         (lambda job: job.step("a", tuple, catch=True), "got tuple"),
         (lambda job: job.wait_for("a@b", timeout=1), "invalid name"),
         (lambda job: job.step("a", lambda: "x" * (256 << 10), catch=True), "262146 bytes"),
@@ -134,12 +207,16 @@ def test_no_code_catches_a_broken_rule(code: Callable[[Job], object], rule: str)
 
     ended = life(run, events={"paid": 1})
     assert ended.outcome == "permanent" and rule in str(ended.message)
+    assert ended.enqueued == []
 
 
 def test_mistakes_are_named() -> None:
     assert "lambda" in str(life(lambda job: job.step("a", 1)).message)
     assert "expected a list" in str(life(lambda job: job.call("a", "b", {"id": 1}, timeout=1)).message)
     assert "outside a step" in str(life(lambda job: (job.step("a", int), job.step_key)).message)
+    assert "got set" in str(life(lambda job: job.wait_for({"a", "b"}, timeout=1)).message)
+    assert "the int key 1" in str(life(lambda job: job.step("a", lambda: {"a": 0, 1: 2})).message)
+    assert "has no steps" in str(TestHost().run(handler(kind="k")(lambda job: job.changed("a"))).message)
     assert "own id" in str(life(lambda job: job.step("a", lambda: job.enqueue("run", id=job.id))).message)
     assert "has no steps" in str(TestHost().run(handler(kind="k")(lambda job: job.sleep("a", 1))).message)
     with pytest.raises(ValueError, match="write the handler with def"):
@@ -190,3 +267,47 @@ def test_an_event_is_the_same_everywhere() -> None:
     for wrong in [(None, "paid"), (7, "a@b"), (7, ""), (7, "paid", "x" * (60 << 10))]:
         with pytest.raises((TypeError, ValueError), match="expected"):
             fake.send("order", *wrong)
+
+
+def test_every_sender_takes_an_event_id() -> None:
+    fake = FakeClient()
+    asyncio.run(fake.async_outbox.send("order", 7, "paid", event_id=0))
+    assert fake.send("order", 7, "paid", event_id="0").result == "kept"
+
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.execute("create table hourhand_outbox (seq, action, job)")
+        Outbox(db).send("order", 7, "paid", event_id=0)
+        (row,) = db.execute("select job from hourhand_outbox").fetchone()
+        assert json.loads(row) == {"kind": "order", "to": "7", "event": "paid", "event_id": "0"}
+        assert outbox_jobs(db) == fake.jobs
+
+    ended = life(lambda job: job.step("a", lambda: job.send("order", "7", "paid", event_id=0)))
+    assert ended.enqueued[0].meta == {"hourhand.to": "7", "hourhand.event": "paid", "hourhand.event_id": "0"}
+
+
+def test_a_long_id_of_an_events_job_is_hashed() -> None:
+    def hashed(text: str) -> str:
+        return f"{hashlib.sha256(text.encode()).hexdigest()}@paid"
+
+    fake = FakeClient()
+    to = "é" * 96
+    assert fake.send("order", to, "paid", event_id="ab").id == f"{to}@paid@ab"
+    assert fake.send("order", to, "paid", event_id="abc").id == hashed(f"{to}@paid@abc")
+    assert fake.send("order", "x" * 200, "paid").id == hashed("x" * 200)
+
+
+def test_an_invalid_event_id_is_refused() -> None:
+    for event_id in ["", " a", "a\nb", "x" * 101, True, 1.5]:
+        with pytest.raises((TypeError, ValueError), match="event_id"):
+            FakeClient().send("order", 7, "paid", event_id=event_id)
+
+    with pytest.raises(ValueError, match="beside it"):
+        FakeClient().enqueue("order", meta={"hourhand.event_id": "a"})
+
+
+def test_the_repeat_of_a_late_event_is_a_repeat() -> None:
+    fake = FakeClient(answer=lambda job: "late")
+    assert fake.send("order", 7, "paid", wait=1) == "late"
+
+    fake.send("order", 8, "paid")
+    assert fake.send("order", 8, "paid", wait=1) == "repeat"

@@ -1,6 +1,7 @@
 """The part of guest-examples/fixtures/saga that the acceptance cases use, and the cases of python.rs."""
 
 import asyncio
+import os
 import time
 from collections.abc import Callable
 from decimal import Decimal
@@ -9,35 +10,118 @@ from typing import Any
 
 from hourhand import Job, Permanent, StepFailed, handler
 
+Action = dict[str, Any]
+# The value of an action, and the actions that follow from it.
+Taken = tuple[object, list[Action]]
 
-def take_all(actions: list[dict[str, Any]], job: Job) -> list[object]:
+
+def take_all(actions: list[Action], job: Job) -> list[object]:
     values: list[object] = []
-    for action in actions:
+    for action in filter(is_enabled, actions):
         for _ in range(action.get("times", 1)):
-            try:
-                values.append(job.step(action["step"], partial(work, action, job), catch="catch" in action))
-            except BaseException as error:
-                if not isinstance(error, StepFailed):
-                    return ["an exception has left its step"]
-                values += [{"failed": str(error)}, *take_all(action["catch"], job)]
+            value, branch = take(action, job)
+            values.append(value)
+            values.extend(take_all(branch, job))
     return values
 
 
-def work(action: dict[str, Any], job: Job) -> object:
-    names = {"id": job.id, "attempt": job.attempt, "key": job.step_key}
-    print(action.get("log", ""), end="")
+def is_enabled(action: Action) -> bool:
+    if "if_env" in action and action["if_env"] not in os.environ:
+        return False
+    return "unless_env" not in action or action["unless_env"] not in os.environ
+
+
+def take(action: Action, job: Job) -> Taken:
+    duration = f"{action.get('ms', 3_600_000)}ms"
+    if "step" in action:
+        return take_step(action, job)
+    if "sleep" in action:
+        return job.sleep(action["sleep"], duration), []
+    if "wait" in action:
+        event = wait(action, job, duration)
+        return event, action.get("else" if event is None else "then", [])
+    if "changed" in action:
+        is_changed = job.changed(action["changed"])
+        return is_changed, action.get("then" if is_changed else "else", [])
+    if "call" in action:
+        return call(action, job, duration), []
+    return work(action, job), []
+
+
+def take_step(action: Action, job: Job) -> Taken:
+    try:
+        return job.step(action["step"], partial(work, action, job), catch="catch" in action), []
+    except StepFailed as failed:
+        if action.get("rethrow"):
+            raise
+
+        value: dict[str, object] = {"failed": str(failed)}
+        if action.get("details"):
+            value.update(step=failed.step, reason=failed.reason, refused=failed.refused)
+        return value, action["catch"]
+    except BaseException:
+        return "an exception has left its step", []
+
+
+def wait(action: Action, job: Job, timeout: str) -> object:
+    if "or" not in action:
+        return job.wait_for(action["wait"], timeout=timeout)
+
+    event = job.wait_for([action["wait"], *action["or"]], timeout=timeout)
+    return None if event is None else event._asdict()
+
+
+def call(action: Action, job: Job, timeout: str) -> object:
+    """All children have the kind and the queue of the first."""
+    children = action.get("children", [])
+    first = children[0] if children else {}
+    payloads = [child.get("payload") for child in children]
+    answers = job.call(action["call"], first.get("kind", "errand"), payloads, timeout=timeout, queue=first.get("queue"))
+
+    errors = [answer["error"] for answer in answers if "error" in answer]
+    if errors and action.get("rethrow"):
+        raise Permanent(errors[0])
+    return answers
+
+
+def work(action: Action, job: Job) -> object:
+    print(filled(action.get("log", ""), job), end="")
     if "sql" in action:
-        job.sql("shop").execute(action["sql"].format_map(names))
+        job.sql("shop").execute(filled(action["sql"], job))
     if "get" in action:
-        job.http.get(action["get"]).raise_unless_success()
+        job.http.get(filled(action["get"], job)).raise_unless_success()
     if "enqueue" in action:
-        job.enqueue(action["enqueue"]["kind"])
+        enqueue(action["enqueue"], job)
+    if "send" in action:
+        send(action["send"], job)
+    take_all(action.get("inside", []), job)
+
     if "nap_ms" in action:
         time.sleep(action["nap_ms"] / 1000)
+    assert job.attempt > action.get("fail", 0) and "panic" not in action, "as it was told"
     if "fail_for_good" in action:
         raise Permanent("as it was told")
-    assert job.attempt > action.get("fail", 0) and "panic" not in action, "as it was told"
-    return action["value"].format_map(names) if "value" in action else None
+    return filled(action.get("value"), job)
+
+
+def enqueue(new: dict[str, Any], job: Job) -> None:
+    id = filled(new.get("id"), job)
+    job.enqueue(new.get("kind", "errand"), new.get("payload"), id=id, queue=new.get("queue"), meta=new.get("meta"))
+
+
+def send(event: dict[str, Any], job: Job) -> None:
+    kind = event.get("kind", "saga")
+    to = filled(event["to"], job)
+    event_id = filled(event.get("event_id"), job)
+    job.send(kind, to, event["event"], event.get("payload"), queue=event.get("queue"), event_id=event_id)
+
+
+def filled(value: Any, job: Job) -> Any:
+    if not isinstance(value, str):
+        return value
+
+    text = value.replace("{id}", job.id).replace("{attempt}", str(job.attempt))
+    return text.replace("{key}", job.step_key) if "{key}" in text else text
 
 
 async def gathered(job: Job, get: Callable[[], int]) -> None:
@@ -72,9 +156,9 @@ CASES: dict[str, Callable[[Job, Callable[[], int]], object]] = {
 
 
 @handler(steps=True)
-def saga(payload: list[dict[str, Any]] | str, job: Job) -> object:
-    if isinstance(payload, list):
-        return take_all(payload, job)
+def saga(payload: list[Action] | str | None, job: Job) -> object:
+    if not isinstance(payload, str):
+        return take_all(payload or [], job)
     try:
         return CASES[job.id](job, lambda: job.http.get(payload).status)
     except BaseException as error:
@@ -82,7 +166,13 @@ def saga(payload: list[dict[str, Any]] | str, job: Job) -> object:
 
 
 @handler
-def errand(number: int, job: Job) -> int:
-    if number % 2:
+def errand(payload: Any, job: Job) -> object:
+    if isinstance(payload, list):
+        values = take_all(payload, job)
+        return values[-1] if values else None
+    if not isinstance(payload, int):
+        return payload
+
+    if payload % 2:
         job.sleep("undeclared", 1)
-    return number // 2
+    return payload // 2

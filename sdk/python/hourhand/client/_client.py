@@ -95,13 +95,18 @@ class Client:
         payload: object = None,
         *,
         queue: str | None = None,
+        event_id: str | int | None = None,
         wait: Duration | None = None,
     ) -> Any:
-        """Sends a run an event. Returns `Enqueued`, or with `wait` "delivered", "repeat", "too_late" or "unknown"."""
+        """Sends an event to the run with this kind and id.
+
+        Events with an `event_id` are read once each, in order. Without one, a run keeps only the first of a name.
+        Returns `Enqueued`, or with `wait` "delivered", "late", "repeat", "too_late" or "unknown".
+        """
         wait_s = None if wait is None else duration_ms("wait", wait) / 1000
-        sent = self._enqueue([new_event(kind, id, event, payload, queue)], is_list=False)[0]
+        sent = self._enqueue([new_event(kind, id, event, payload, queue, event_id)], is_list=False)[0]
         answer = sent if wait_s is None else self.result(sent.id, timeout=wait_s, queue=queue or kind)
-        return "repeat" if sent.result == "kept" and answer == "delivered" else answer
+        return "repeat" if sent.result == "kept" and answer in ("delivered", "late") else answer
 
     def cancel(self, id: str | int, *, queue: str | None = None) -> Cancelled:
         """Cancels a job. "asked" means that the job runs, and that its runner has not stopped it yet."""

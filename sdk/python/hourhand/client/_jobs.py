@@ -1,6 +1,7 @@
 """Checks the arguments of a call, and writes them as the JSON that the API and the outbox table take."""
 
 import base64
+import hashlib
 import re
 import uuid
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,7 +13,18 @@ from typing import Any, Literal, TypedDict
 from .. import _host, _rules
 from .._job import Priority
 from .._rules import require
-from .._values import Duration, deadline_text, duration_ms, instant, instant_ms, payload_bytes, text, to_json, whole
+from .._values import (
+    Duration,
+    deadline_text,
+    duration_ms,
+    id_text,
+    instant,
+    instant_ms,
+    payload_bytes,
+    text,
+    to_json,
+    whole,
+)
 
 _JOBS_AT_ONCE = 250
 _BYTES_AT_ONCE = 256 << 10
@@ -65,7 +77,7 @@ class NewJob(_Kind, JobOptions, total=False):
 _WORDS = {"priority": ("high", "normal", "low"), "on_conflict": ("keep", "reject", "replace", "reschedule")}
 _DURATIONS = ("delay", "expires_in", "at_latest", "timeout", "id_until")
 # The runner keeps these as metadata.
-_RESERVED = "ordering_key limit_key batch after_batch id_until deadline expires_in at_latest to event".split()
+_RESERVED = "ordering_key limit_key batch after_batch id_until deadline expires_in at_latest to event event_id".split()
 
 
 @dataclass
@@ -79,7 +91,7 @@ class Checked:
 
     @property
     def id(self) -> str:
-        return self.keys.get("id") or "{to}@{event}".format_map(self.keys)
+        return self.keys.get("id") or _event_job_id(self.keys["to"], self.keys["event"], self.keys.get("event_id"))
 
     @property
     def meta(self) -> dict[str, str]:
@@ -108,13 +120,23 @@ class Checked:
         return to_json(self.written() | {"payload_base64": base64.b64encode(self.payload).decode()})
 
 
+def _event_job_id(to: str, name: str, event_id: str | None) -> str:
+    """The id that the runner gives an event's job."""
+    full_id = f"{to}@{name}" if event_id is None else f"{to}@{name}@{event_id}"
+    if len(full_id.encode()) <= _rules.ID_BYTES_MAX:
+        return full_id
+
+    hashed_part = to if event_id is None else full_id
+    return f"{hashlib.sha256(hashed_part.encode()).hexdigest()}@{name}"
+
+
 def _time(ms: int | str) -> str:
     return instant(int(ms)).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _value(name: str, value: Any) -> object:
-    if name == "id" and type(value) is int:
-        return str(value)
+    if name == "id":
+        return id_text(name, value)
     if name in _WORDS:
         require(value in _WORDS[name], f"{name}: expected one of {', '.join(_WORDS[name])}, got {value!r}")
         return value
@@ -187,9 +209,14 @@ def new_job(kind: object, payload: object, options: Mapping[str, object]) -> Che
     return job
 
 
-def new_event(kind: str, id: str | int, event: str, payload: object, queue: str | None) -> Checked:
+def new_event(
+    kind: str, id: str | int, event: str, payload: object, queue: str | None, event_id: str | int | None
+) -> Checked:
     job = new_job(kind, payload, target(id, queue).keys)
     job.keys.update(to=job.keys.pop("id"), event=text("event", event))
+    if event_id is not None:
+        job.keys["event_id"] = id_text("event_id", event_id)
+
     _rules.check_contents(job.payload, job.meta, {})
     return job
 

@@ -37,9 +37,18 @@ class Outbox(_Table):
         """Returns the ids. It checks all jobs before it inserts the first."""
         return self._insert("enqueue", new_jobs(jobs))
 
-    def send(self, kind: str, id: str | int, event: str, payload: object = None, *, queue: str | None = None) -> None:
+    def send(
+        self,
+        kind: str,
+        id: str | int,
+        event: str,
+        payload: object = None,
+        *,
+        queue: str | None = None,
+        event_id: str | int | None = None,
+    ) -> None:
         """Sends an event to the run with this kind and id, after the commit."""
-        self._insert("enqueue", [new_event(kind, id, event, payload, queue)])
+        self._insert("enqueue", [new_event(kind, id, event, payload, queue, event_id)])
 
     def cancel(self, id: str | int, *, kind: str | None = None, queue: str | None = None) -> None:
         """Cancels the job after the commit, whether it waits or runs. `kind` and `queue` narrow the search for it."""
@@ -73,9 +82,16 @@ class AsyncOutbox(_Table):
         return await self._insert("enqueue", new_jobs(jobs))
 
     async def send(
-        self, kind: str, id: str | int, event: str, payload: object = None, *, queue: str | None = None
+        self,
+        kind: str,
+        id: str | int,
+        event: str,
+        payload: object = None,
+        *,
+        queue: str | None = None,
+        event_id: str | int | None = None,
     ) -> None:
-        await self._insert("enqueue", [new_event(kind, id, event, payload, queue)])
+        await self._insert("enqueue", [new_event(kind, id, event, payload, queue, event_id)])
 
     async def cancel(self, id: str | int, *, kind: str | None = None, queue: str | None = None) -> None:
         await self._insert("cancel", [target(id, queue, kind)])

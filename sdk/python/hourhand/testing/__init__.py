@@ -23,7 +23,7 @@ from .._sql import SqlError
 from .._values import Duration, duration_ms, from_json, instant_ms, payload_bytes, to_json
 from ..http import HttpError, adapters
 from ..http.testing import Answer, FakeHttp, SentRequest
-from ._fake_steps import Ended, FakeSteps
+from ._fake_steps import Ended, Events, FakeSteps
 from ._fakes import FakeHost, FakeJobs, FakeSql, FakeState, SqlAnswers
 from ._run import EnqueuedJob, LogLine, Outcome, Progress, Run, SentStatement, Step
 
@@ -82,8 +82,11 @@ class TestHost:
     """Answers requests, also those of requests, httpx and urllib, or raises `HttpError`. Without it, all are denied."""
     sql: SqlAnswers | None = None
     """Returns the rows of a statement, the number of changed rows or `Rows`, or raises `SqlError`."""
-    events: Mapping[str, object] = field(default_factory=dict[str, object])
-    """Payloads by name. Other waits time out. A function gets the number of earlier timeouts; `None` adds one."""
+    events: Events = field(default_factory=dict[str, object])
+    """Payloads by name, or a list of `(name, payload)`. Each is read once, in order, and other waits time out.
+
+    A function in place of a payload gets the number of earlier timeouts of its name; `None` adds one.
+    """
     children: Callable[[EnqueuedJob], object] | None = None
     """Returns the result of a child of `job.call`, or raises `Permanent`."""
 
@@ -116,7 +119,7 @@ class TestHost:
 
     def _attempts(self, handler: Handler, payload: bytes, fakes: "_Fakes") -> tuple[bytes, Any, object]:
         steps, job = fakes.steps, self._job(handler.declared, payload)
-        fakes.jobs.run = (job.queue, job.id) if steps.is_declared else None
+        steps.queue = job.queue
         while True:
             result, committed = b"", len(fakes.jobs.enqueued)
             with suppress(Ended), patch.object(_steps, "key", None):
@@ -133,7 +136,10 @@ class TestHost:
             if steps.is_declared and outcome == "retry" and job.attempt < job.max_attempts:
                 job.attempt += 1
             elif new and (outcome == "completed" or catches and outcome not in ("snooze", "cancelled")):
-                steps.done.append(new._replace(error=message) if failure else new)
+                if failure:
+                    steps.store_failed(new._replace(error=message), outcome, job.attempt)
+                else:
+                    steps.done.append(new)
                 job.attempt, job.deadline = 1, self._job(handler.declared, payload).deadline
             else:
                 return b"" if failure else result, error, failure
@@ -185,10 +191,13 @@ class TestHost:
             sql=FakeSql(self.sql and _watched(self.sql, mistakes)),
             steps=FakeSteps(has_steps, self.id, self.events, _watched(self._answer, mistakes)),
         )
-        guarded = dict(http="send", sql="run", jobs="enqueue", state="get", host="log") if has_steps else {}
+        guarded = dict(http="send", sql="run", state="get", host="log") if has_steps else {}
         for interface, function in guarded.items():
             fake = getattr(fakes, interface)
             setattr(fake, function, partial(fakes.steps.guarded, interface, getattr(fake, function)))
+        if has_steps:
+            fakes.jobs.enqueue = partial(fakes.steps.guarded_enqueue, fakes.jobs.enqueue)
+
         clock = _host.now_ns if self.now is None else lambda: instant_ms("now", self.now) * 1_000_000
         root, records = logging.root, Records()
         with ExitStack() as stack:

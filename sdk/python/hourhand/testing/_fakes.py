@@ -60,7 +60,6 @@ class FakeHost(_host.Host):
 class FakeJobs(_host.Jobs):
     def __init__(self, inherited: Mapping[str, str]) -> None:
         self.inherited = inherited
-        self.run: tuple[str, str] | None = None
         self.enqueued: list[EnqueuedJob] = []
 
     def enqueue(self, job: _host.Jobs.NewJob) -> str:
@@ -81,7 +80,6 @@ class FakeJobs(_host.Jobs):
             _rules.check_kind(new.kind)
             _rules.check_name(new.queue)
             _rules.check_id(new.id)
-            _rules.require((new.queue, new.id) != self.run, "the run keeps its own id until it ends: choose another id")
             _rules.check_due(job.due.value - (0 if is_delay else _host.now_ns() // 1_000_000))
             _rules.check_limits(job.max_attempts, job.timeout_ms)
             _rules.check_contents(job.payload, new.meta, self.inherited)
