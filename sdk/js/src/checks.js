@@ -109,6 +109,7 @@ export const EVENT_NAME = [(name) => STEP_NAME[0](name) && !name.includes("@"), 
 const RESERVED = {
   "hourhand.to": [(id) => isLine(id, 200) && id.trim() === id, "the id of a job"],
   "hourhand.event": EVENT_NAME,
+  "hourhand.event_id": STEP_NAME,
   "hourhand.ordering_key": KEY,
   "hourhand.limit_key": KEY,
   "hourhand.batch": BATCH,
@@ -138,9 +139,16 @@ function checkMeta(job, inherited) {
   }
   const keys = meta.filter(([key]) => KEYS.includes(key));
   expect(keys.length <= 1, "ordering key, limit key and after_batch: expected one of them, got more");
-  const { "hourhand.batch": batch, "hourhand.after_batch": after, "hourhand.event": event } = Object.fromEntries(meta);
+
+  const values = Object.fromEntries(meta);
+  const event = values["hourhand.event"];
   expect(!event || job.payload.length <= 60 * KIB, `event of ${job.payload.length} bytes: expected at most 60 KiB`);
+  if ("hourhand.event_id" in values) {
+    expect(event && values["hourhand.to"], "hourhand.event_id: expected hourhand.to and hourhand.event beside it");
+  }
+
+  const after = values["hourhand.after_batch"];
   if (after === undefined) return;
-  expect(after !== batch, "a job cannot come after its own batch");
+  expect(after !== values["hourhand.batch"], "a job cannot come after its own batch");
   expect(job.payload.length === 0, "payload of a job that comes after a batch: expected none");
 }

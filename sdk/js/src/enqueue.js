@@ -1,8 +1,8 @@
 // Jobs that a handler enqueues. The client reads its arguments in the same way.
-/** @import { EnqueueOptions, Handler } from "../types/index.js" */
+/** @import { EnqueueOptions, EventOptions, Handler } from "../types/index.js" */
 /** @import { Imports, WitNewJob } from "../types/runtime.js" */
 import { refusable } from "./errors.js";
-import { checkKeys, toMs, toPayload, toText, wrong } from "./values.js";
+import { checkKeys, toId, toMs, toPayload, toText, wrong } from "./values.js";
 
 /** The options that travel as metadata. */
 const RESERVED = /** @type {const} */ ([
@@ -23,10 +23,15 @@ export function enqueue(jobs, kind, payload, options = {}) {
   return refusable(() => jobs.enqueue(job));
 }
 
-/** @type {(id: string, event: string, options: EnqueueOptions, more?: string[]) => EnqueueOptions} */
+/** @type {(id: string, event: string, options: EventOptions, more?: string[]) => EnqueueOptions} */
 export function asEvent(id, event, options, more = []) {
-  checkKeys("options of send", options, ["queue", ...more]);
-  return { queue: options.queue, meta: { "hourhand.to": toText(id, "id"), "hourhand.event": toText(event, "event") } };
+  checkKeys("options of send", options, ["queue", "eventId", ...more]);
+
+  /** @type {Record<string, string>} */
+  const meta = { "hourhand.to": toText(id, "id"), "hourhand.event": toText(event, "event") };
+  if (options.eventId !== undefined) meta["hourhand.event_id"] = toId(options.eventId, "eventId");
+
+  return { queue: options.queue, meta };
 }
 
 /** @type {(kind: string | Handler, payload: unknown, options: EnqueueOptions) => WitNewJob} */

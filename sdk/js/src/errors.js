@@ -1,5 +1,5 @@
 // The errors of the library, and how anything that was thrown becomes text.
-/** @import { Duration, Refusal, SqlErrorDetails } from "../types/index.js" */
+/** @import { Duration, Refusal, SqlErrorDetails, StepFailedOptions } from "../types/index.js" */
 import { checkKeys, toJson, toMs } from "./values.js";
 
 /** Causes can form a cycle. */
@@ -25,6 +25,16 @@ export class Permanent extends Error {
 
 export class StepFailed extends Permanent {
   name = "StepFailed";
+  /**
+   * @param {string} message
+   * @param {StepFailedOptions} [options]
+   */
+  constructor(message, options) {
+    super(message, options);
+    this.step = options?.step ?? "";
+    this.reason = options?.reason ?? "error";
+    this.refused = options?.refused ?? false;
+  }
 }
 
 export class Decode extends Error {

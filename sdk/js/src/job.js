@@ -150,6 +150,10 @@ export class Job {
     return this.#steps.call;
   }
 
+  get changed() {
+    return this.#steps.changed;
+  }
+
   get stepKey() {
     if (this.#steps.key) return this.#steps.key;
     throw new Permanent("stepKey outside a step: read it in the function that you pass to job.step");

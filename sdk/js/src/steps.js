@@ -41,7 +41,12 @@ export class Steps {
     checkKeys("options of step", options, ["catch"]);
     return this.#add("step", name, (name) => {
       const { tag, val } = this.host.begin(name, Boolean(options.catch));
-      if (tag !== "run") return tag === "value" ? fromJson(val) : Promise.reject(new StepFailed(val));
+      if (tag === "value") return fromJson(val);
+      if (tag === "failed") {
+        const [reason, refused] = this.host.caught();
+        return Promise.reject(new StepFailed(val, { step: name, reason, refused }));
+      }
+
       this.key = val;
       // It never settles, so no `catch` or `finally` around the step runs in this attempt.
       return new Promise(() => this.#run(body, options.catch).then(this.wakeLoop, this.fail));
@@ -54,12 +59,16 @@ export class Steps {
     return this.#add("sleep", name, (name) => this.host.sleep(name, ms));
   };
 
-  /** @type {(name: string, options: { timeout: Duration }) => Promise<any>} */
+  /** @type {(name: string | readonly string[], options: { timeout: Duration }) => Promise<any>} */
   waitFor = (name, options) => {
     checkKeys("options of waitFor", options, ["timeout"]);
     const ms = BigInt(toMs(options.timeout, "the timeout of waitFor"));
+    if (Array.isArray(name)) return this.#waitForAny(name, ms);
     return this.#add("wait for", name, (name) => fromJson(this.host.wait(name, ms) ?? "null"));
   };
+
+  /** @type {(name: string) => boolean} */
+  changed = (name) => this.host.changed(toText(name, "the name of a change"));
 
   /** @type {(name: string, kind: string | Handler, payloads: readonly unknown[], options: CallOptions) => Promise<any>} */
   call = (name, kind, payloads, options) => {
@@ -91,7 +100,21 @@ export class Steps {
     this.host.fail({ tag: "permanent", val: `${this.waiting[0].title} ${fault}: ${RULE}` });
   }
 
-  /** @type {(word: string, given: string, ask: (name: string) => unknown) => Promise<any>} */
+  /** @type {(given: unknown[], timeoutMs: bigint) => Promise<any>} */
+  #waitForAny(given, timeoutMs) {
+    const names = Array.from(given, (name) => toText(name, "the name of an event"));
+
+    // The host refuses an empty list.
+    return this.#add("wait for", names[0] ?? "", () => {
+      const event = this.host.waitAny(names, timeoutMs);
+      if (!event) return null;
+
+      const [name, json] = event;
+      return { name, payload: fromJson(json) };
+    });
+  }
+
+  /** @type {(word: string, given: unknown, ask: (name: string) => unknown) => Promise<any>} */
   #add(word, given, ask) {
     const name = toText(given, "the name of a step");
     let take = () => {};
@@ -107,7 +130,7 @@ export class Steps {
     try {
       const json = new TextDecoder().decode(toResult(storable("", value)));
       // A call for each value is slow, so look for traces of a lost value first.
-      if (["{}", '{"0":', '"bodyUsed"'].some((trace) => json.includes(trace))) JSON.stringify(value, checkInner);
+      if (["{}", '{"0":', '"bodyUsed"'].some((trace) => json.includes(trace))) checkContents(value);
       this.value = json;
     } catch (error) {
       if (!catches) throw error;
@@ -118,12 +141,48 @@ export class Steps {
   }
 }
 
+/** @type {(key: string) => string} */
+const placeOf = (key) => `${key && `"${key}" in `}the value of a step`;
+
 /** @type {(key: string, value: unknown) => unknown} */
 function storable(key, value) {
-  const lost = value instanceof Response ? "a Response: return its body" : asBytes(value) && "bytes: return Base64";
-  if (lost) throw new Permanent(`${key && `"${key}" in `}the value of a step: expected JSON, got ${lost}`);
+  const lost = describeLostData(value);
+  if (lost) throw new Permanent(`${placeOf(key)}: expected JSON, got ${lost}`);
   return value;
 }
 
-/** @type {typeof storable} */
-const checkInner = (key, value) => (typeof value === "bigint" ? 0 : storable(key, value));
+/** @type {(value: unknown) => string | undefined} The type and the remedy, for data that JSON can't hold. */
+function describeLostData(value) {
+  if (typeof value !== "object") return undefined;
+  if (value instanceof Response) return "a Response: return its body";
+  if (value instanceof Blob) return "a Blob: return its text or Base64";
+  if (value instanceof URLSearchParams) return "a URLSearchParams: return its string";
+  if (asBytes(value)) return "bytes: return Base64";
+  return undefined;
+}
+
+/**
+ * Throws for lost data at any depth. An instance without public fields only gets a warning: it may really be empty,
+ * or be a library's return value that no code reads.
+ * @param {unknown} value
+ */
+function checkContents(value) {
+  let warning;
+  JSON.stringify(value, (key, inner) => {
+    if (isInstanceWithoutFields(inner)) {
+      warning ??= `${placeOf(key)} is stored as {}, because ${inner.constructor?.name} has no public fields`;
+    }
+    return typeof inner === "bigint" ? 0 : storable(key, inner);
+  });
+
+  if (warning) console.warn(`${warning}: return plain data, or add toJSON`);
+}
+
+/** @type {(value: unknown) => boolean} */
+function isInstanceWithoutFields(value) {
+  if (typeof value !== "object" || value === null || Array.isArray(value)) return false;
+
+  const prototype = Object.getPrototypeOf(value);
+  const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null;
+  return !isPlain && Object.keys(value).length === 0;
+}

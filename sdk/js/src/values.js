@@ -27,6 +27,12 @@ export function toText(value, what) {
   return value.toWellFormed();
 }
 
+/** @type {(id: unknown, what?: string) => string} */
+export function toId(id, what = "id") {
+  if (typeof id === "string" || typeof id === "bigint" || Number.isSafeInteger(id)) return String(id).toWellFormed();
+  throw wrong(what, "a string or an integer", id);
+}
+
 /**
  * Returns undefined if the value is not bytes. Bytes from the runner are no instance of this realm's class.
  * @type {(value: any) => Bytes | undefined}

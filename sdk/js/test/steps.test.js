@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { test } from "node:test";
-import { handler, Snooze, StepFailed } from "hourhand";
+import { handler, Permanent, Snooze, StepFailed } from "hourhand";
 import { Client, Outbox } from "hourhand/client";
 import { Receiver } from "hourhand/receiver";
 import { FakeClient, TestHost } from "hourhand/testing";
@@ -11,6 +12,7 @@ const live = (work, options) => new TestHost(options).run(handler("test", { step
 const hour = { timeout: "1h" };
 const url = "http://127.0.0.1/";
 const http = () => new Response("ok");
+const handOver = (job) => job.enqueue("test", "next", { id: job.id });
 const raise = (error) => {
   throw error;
 };
@@ -66,6 +68,84 @@ test("a step that catches throws its failure, but not a snooze", async () => {
   assert.equal((await failing(new Snooze("1m"))).outcome, "snooze");
 });
 
+test("only a permanent failure of a step's only attempt is a refusal", async () => {
+  for (const [thrown, attempt, expected] of [
+    [new Permanent("declined"), 1, ["charge", "permanent", true]],
+    [new Permanent("declined"), 2, ["charge", "permanent", false]],
+    [new Error("no response"), 1, ["charge", "error", false]],
+  ]) {
+    const { error } = await live((job) => job.step("charge", () => raise(thrown), { catch: true }), { attempt });
+    assert.deepEqual([error.step, error.reason, error.refused], expected);
+  }
+
+  const constructed = new StepFailed("declined", { cause: 1 });
+  assert.deepEqual([constructed.cause, constructed.reason, constructed.refused], [1, "error", false]);
+});
+
+test("a marker is true, is no step, and needs a handler with steps", async () => {
+  const run = await live(({ changed }) => changed("fee"));
+  assert.deepEqual([run.result, run.steps], [true, []]);
+
+  const plain = await attempt((job) => job.changed("fee"));
+  assert.match(plain.message, /set steps to true/);
+});
+
+test("each wait takes the oldest unread event of its names", async () => {
+  const events = [{ name: "c" }, { name: "b", payload: 1 }, { name: "a", payload: 2 }, null, { name: "a", payload: 0 }];
+  const work = async (job) => {
+    const received = [];
+    for (const names of [["a", "b"], "a", ["a", "b"], "a", ["a", "c"], "c"]) {
+      received.push(await job.waitFor(names, hour));
+    }
+    return received;
+  };
+
+  const run = await live(work, { events });
+  assert.deepEqual(run.result, [{ name: "b", payload: 1 }, 2, null, 0, { name: "c", payload: true }, null]);
+  assert.deepEqual(run.steps[0], { kind: "wait", name: "a", waitMs: 3_600_000, event: "b", value: 1 });
+
+  const again = await live(work, { events });
+  assert.deepEqual(again.result, run.result);
+  await assert.rejects(live(work, { events: [{ paid: 1 }] }), /an event of TestHost/);
+});
+
+test("an event that is given by name is read once", async () => {
+  for (const paid of [7, () => 7]) {
+    const work = async (job) => [await job.waitFor("paid", hour), await job.waitFor("paid", hour)];
+    const run = await live(work, { events: { paid } });
+    assert.deepEqual(run.result, [7, null]);
+  }
+});
+
+test("a run hands over only if it completes", async () => {
+  const run = await live(handOver);
+  assert.deepEqual(
+    run.enqueued.map(({ id, payload }) => [id, payload]),
+    [["test", "next"]],
+  );
+
+  const failed = await live((job) => handOver(job) && raise(new Error("after the enqueue")));
+  assert.deepEqual([failed.outcome, failed.enqueued], ["retry", []]);
+});
+
+test("a step warns once of instances that are stored as empty objects", async (context) => {
+  class Money {
+    #cents = 990;
+    get cents() {
+      return this.#cents;
+    }
+  }
+  const warn = context.mock.method(console, "warn", () => {});
+
+  await live((job) => job.step("a", () => [{}, [], Object.create(null), new Date(0), new URL(url)]));
+  assert.equal(warn.mock.callCount(), 0);
+
+  const run = await live((job) => job.step("a", () => ({ net: new Money(), tax: new Money() })));
+  assert.deepEqual(run.result, { net: {}, tax: {} });
+  assert.equal(warn.mock.callCount(), 1);
+  assert.match(warn.mock.calls[0].arguments[0], /"net" in the value of a step .* Money has no public fields/);
+});
+
 test("each use of a name has its own key", async () => {
   const run = await live(async (job) => [
     await job.step("a", () => job.stepKey),
@@ -106,7 +186,16 @@ test("a broken rule fails for good, and no body runs", async () => {
     [/no state/, (job) => job.step("a", () => job.state.get("k"))],
     [/own id/, (job) => job.step("a", () => job.enqueue("test", 1, { id: job.id }), { catch: true })],
     [/without @/, (job) => job.waitFor("a@b", hour)],
-    [/one of each name/, forever((job) => job.waitFor("paid", hour))],
+    [/without @/, (job) => job.waitFor(["a", "a@b"], hour)],
+    [/expected 1 to 20/, (job) => job.waitFor([], hour)],
+    [/expected 1 to 20/, (job) => job.waitFor([..."abcdefghijklmnopqrstu"], hour)],
+    [/invalid name/, (job) => job.changed("")],
+    [/inside another step/, (job) => job.step("a", () => assert.throws(() => job.changed("b")), { catch: true })],
+    [/has handed over/, (job) => handOver(job) && job.step("a", body)],
+    [/send outside/, (job) => handOver(job) && handOver(job)],
+    [/send outside/, (job) => job.enqueue("test", 1, { id: job.id, queue: "other" })],
+    [/got a Blob/, (job) => job.step("a", () => new Blob(["a"]))],
+    [/"query" in .* got a URLSearchParams/, (job) => job.step("a", () => ({ query: new URLSearchParams("a=1") }))],
     [/got a Map/, (job) => job.step("a", () => new Map())],
     [/got bytes/, (job) => job.step("a", () => new Uint8Array(1))],
     [/got a Response/, (job) => job.step("a", () => fetch(url))],
@@ -162,5 +251,42 @@ test("the client, the outbox and their fake send events", async () => {
   assert.deepEqual(
     fake.jobs.map(({ id, payload }) => [id, payload]),
     [["7@paid", 1]],
+  );
+});
+
+test("a handler, the client and the outbox send an event's id", async () => {
+  const run = await attempt((job) => job.send("order", "7", "price", 1, { eventId: 0 }));
+  assert.equal(run.enqueued[0].meta["hourhand.event_id"], "0");
+
+  const sent = [];
+  const fetch = async (_, { body }) => {
+    sent.push(body);
+    return Response.json({ id: "7@price@0", due_at: "2030-01-01" });
+  };
+  await new Client({ url, token: "t", fetch }).send("order", 7, "price", 1, { eventId: 0 });
+  await new Outbox(async (_, row) => sent.push(row)).send("order", 7, "price", 1, { eventId: "0" });
+
+  const expected = '{"kind":"order","to":"7","event":"price","event_id":"0","payload":1}';
+  assert.deepEqual(sent, [expected, expected]);
+});
+
+test("an invalid event id is rejected", async () => {
+  const fake = new FakeClient();
+  for (const eventId of ["", " a", "x".repeat(101), 1.5, null]) {
+    await assert.rejects(fake.send("order", 7, "price", 1, { eventId }), /(event_id|eventId): expected/);
+  }
+  await assert.rejects(fake.enqueue("order", 1, { meta: { "hourhand.event_id": "a" } }), /beside it/);
+});
+
+test("the fake client keeps one job for each event id", async () => {
+  const fake = new FakeClient();
+  const longId = "x".repeat(200);
+  for (const eventId of ["a", "b", "a"]) await fake.send("order", 7, "price", 1, { eventId });
+  await fake.send("order", longId, "price", 1, { eventId: "a" });
+
+  const hash = createHash("sha256").update(`${longId}@price@a`).digest("hex");
+  assert.deepEqual(
+    fake.jobs.map(({ id }) => id),
+    ["7@price@a", "7@price@b", `${hash}@price`],
   );
 });

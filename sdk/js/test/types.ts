@@ -146,6 +146,14 @@ handler("order", { steps: true }, async (tree: Tree, job) => {
   is<[number, null]>()(await job.step("tuple", (): [number, undefined] => [1, undefined]));
   (await job.step("recursive", () => tree)) satisfies Tree;
   is<{ at: string } | null>()(await job.waitFor<{ at: Date }>("paid", { timeout: "1h" }));
+  const either = await job.waitFor(["paid", "cancelled"], { timeout: "1h" });
+  if (either) is<"paid" | "cancelled">()(either.name);
+  if (either) is<unknown>()(either.payload);
+  const event = await job.waitFor<{ paid: Date; cancelled: true }>(["paid", "cancelled"], { timeout: "1h" });
+  if (event?.name === "paid") is<string>()(event.payload);
+  // @ts-expect-error: no such event
+  await job.waitFor<{ paid: Date }>(["payed"], { timeout: "1h" });
+  is<boolean>()(job.changed("fee"));
   const [answer] = await job.call("close", close, [{ id: "7" }], { timeout: "1h" });
   if (answer.error === undefined) is<{ closed: number }>()(answer.result);
   // @ts-expect-error: another payload
@@ -154,5 +162,9 @@ handler("order", { steps: true }, async (tree: Tree, job) => {
   await job.waitFor("paid");
 });
 new TestHost({ events: { paid: (timeouts) => is<number>()(timeouts), packed: { parcels: 2 } } });
+new TestHost({ events: [{ name: "price", payload: 2 }, null, { name: "cancel" }] });
+job.send("report", "7", "price", 2, { eventId: 1 });
+fake.outbox.send("report", 7, "price", 2, { eventId: "a" });
+is<Promise<clientApi.Enqueued>>()(fake.send("report", 7, "price", 2, { eventId: "a" }));
 is<Promise<clientApi.Delivery>>()(fake.send("report", 7, "paid", null, { wait: "5s" }));
 is<Promise<clientApi.Enqueued>>()(fake.send("report", 7, "paid"));

@@ -1,4 +1,4 @@
-import type { Duration, EnqueueOptions, Handler } from "./index.js";
+import type { Duration, EnqueueOptions, EventOptions, Handler } from "./index.js";
 
 export { Refused } from "./index.js";
 
@@ -20,7 +20,13 @@ export class Client<Kinds = AnyKinds> {
   enqueueMany(jobs: Iterable<NewJob<Kinds>>, options?: Abortable): Promise<Enqueued[]>;
   /** Sends an event to the run with this kind and id. Returns the event's job, or with `wait` the result of that job. */
   send(kind: Kind<Kinds>, id: Id, event: string, payload: unknown, options: Waiting): Promise<Delivery>;
-  send(kind: Kind<Kinds>, id: Id, event: string, payload?: unknown, options?: Target & Abortable): Promise<Enqueued>;
+  send(
+    kind: Kind<Kinds>,
+    id: Id,
+    event: string,
+    payload?: unknown,
+    options?: EventOptions & Abortable,
+  ): Promise<Enqueued>;
   cancel(id: Id, options?: Target & Abortable): Promise<Cancelled>;
   reschedule(id: Id, options: Target & DueOptions & Abortable): Promise<Rescheduled>;
   /**
@@ -48,7 +54,7 @@ export interface Outbox<Kinds = AnyKinds, IsSync = false> {
   enqueue<K extends Kind<Kinds>>(kind: K, ...rest: Rest<Kinds, K, JobOptions>): Written<string, IsSync>;
   /** At most 10,000 jobs. Returns their ids. */
   enqueueMany(jobs: Iterable<NewJob<Kinds>>): Written<string[], IsSync>;
-  send(kind: Kind<Kinds>, id: Id, event: string, payload?: unknown, options?: Target): Written<void, IsSync>;
+  send(kind: Kind<Kinds>, id: Id, event: string, payload?: unknown, options?: EventOptions): Written<void, IsSync>;
   cancel(id: Id, options?: RowTarget): Written<void, IsSync>;
   reschedule(id: Id, options: RowTarget & DueOptions): Written<void, IsSync>;
 }
@@ -124,8 +130,8 @@ export interface ResultOptions extends Target, Abortable {
 }
 
 export type SendOptions = Partial<Waiting>;
-type Waiting = Target & Abortable & { wait: Duration };
-export type Delivery = "delivered" | "repeat" | "too_late" | "unknown";
+type Waiting = EventOptions & Abortable & { wait: Duration };
+export type Delivery = "delivered" | "late" | "repeat" | "too_late" | "unknown";
 
 export interface Enqueued {
   id: string;

@@ -133,6 +133,7 @@ export interface Job {
   /**
    * Enqueues a job together with this job's completion, and returns its id. The payload is written like a result.
    * With a handler in place of its kind, the type checker compares the payload.
+   * Outside its steps, a run can only hand over: it enqueues one job with its own id and queue, and returns.
    * @throws {Refused}
    */
   enqueue<Payload = unknown>(
@@ -144,7 +145,7 @@ export interface Job {
   /** The database that has this name in the runner's settings. */
   sql(database: string): Database;
   /** Sends an event to the run with this kind and id. It is committed like a job of `enqueue`. */
-  send(kind: string | Handler, id: string, event: string, payload?: unknown, options?: { queue?: string }): void;
+  send(kind: string | Handler, id: string, event: string, payload?: unknown, options?: EventOptions): void;
   /** Runs `body` as an attempt of its own, and stores its value. With `catch`, a last failure throws `StepFailed`. */
   step<T>(name: string, body: () => T, options?: { catch?: boolean }): Promise<Stored<Awaited<T>>>;
   /** Only inside a step. The same in each of its attempts, so it is a good idempotency key. */
@@ -152,6 +153,13 @@ export interface Job {
   sleep(name: string, duration: Duration): Promise<void>;
   /** The event's payload, `true` if it has none, or `null` after the timeout. Nothing checks that it is a `T`. */
   waitFor<T = unknown>(event: string, options: { timeout: Duration }): Promise<Stored<T> | null>;
+  /** The oldest unread event with one of 1 to 20 names, or `null` after the timeout. The first name is the step's. */
+  waitFor<Payloads = Record<string, unknown>, Name extends keyof Payloads & string = keyof Payloads & string>(
+    events: readonly Name[],
+    options: { timeout: Duration },
+  ): Promise<NoInfer<ReceivedEvent<Payloads, Name>> | null>;
+  /** Marks a change of the code, outside a step. `false` where the run has passed this place before the change. */
+  changed(name: string): boolean;
   /** Runs a child job for each payload, and returns their answers in the same order. */
   call<Result = unknown, Payload = unknown>(
     name: string,
@@ -159,6 +167,18 @@ export interface Job {
     payloads: readonly NoInfer<Payload>[],
     options: CallOptions,
   ): Promise<({ result: Stored<Result>; error?: undefined } | { result?: undefined; error: string })[]>;
+}
+
+/** `Payloads` has the type of each name's payload. An event without a payload has `true`. */
+export type ReceivedEvent<Payloads, Name extends keyof Payloads = keyof Payloads> = Name extends unknown
+  ? { name: Name; payload: Stored<Payloads[Name]> }
+  : never;
+
+export interface EventOptions {
+  /** The run's queue. Default: the kind. */
+  queue?: string | undefined;
+  /** At most 100 bytes. A run reads each event with an id once, in order. Without ids, it keeps only a name's first. */
+  eventId?: string | number | bigint | undefined;
 }
 
 /** The timeout is that of the whole call. The other options apply to each child. */
@@ -274,7 +294,22 @@ export class Permanent extends Error {
 }
 
 /** A step with `catch: true` has failed for good. The message is that of its last attempt. */
-export class StepFailed extends Permanent {}
+export class StepFailed extends Permanent {
+  constructor(message: string, options?: StepFailedOptions);
+  /** The step's name. */
+  readonly step: string;
+  /** Such as `"permanent"`, `"error"`, `"timeout"` or `"memory"`. */
+  readonly reason: string;
+  /** Whether the step threw `Permanent` in its only attempt. If not, its requests may have had their effect. */
+  readonly refused: boolean;
+}
+
+export interface StepFailedOptions {
+  step?: string;
+  reason?: string;
+  refused?: boolean;
+  cause?: unknown;
+}
 
 /** Runs the job again after this duration, at least 1 s. This doesn't count as an attempt. */
 export class Snooze extends Error {

@@ -7,7 +7,7 @@ export function connect(imports: Imports): void;
 export function declarations(): string;
 /** Runs a job with the handler of its kind. Rejects with a `WitFailure`. `trace` is on while it calls the handler. */
 export function run(job: WitJob, steps?: Stepper, trace?: (isOn: boolean) => void): Promise<Uint8Array>;
-export type Stepper = Pick<Job, "step" | "sleep" | "waitFor" | "call"> & { key: string | undefined };
+export type Stepper = Pick<Job, "step" | "sleep" | "waitFor" | "call" | "changed"> & { key: string | undefined };
 
 /** A function that returns a `result` throws an error whose `payload` is the error case. */
 export interface Imports {
@@ -35,6 +35,9 @@ export interface Imports {
     fail(why: WitFailure): void;
     sleep(name: string, ms: bigint): void;
     wait(name: string, timeoutMs: bigint): string | undefined;
+    waitAny(names: string[], timeoutMs: bigint): [name: string, value: string] | undefined;
+    changed(name: string): boolean;
+    caught(): [reason: string, refused: boolean];
     call(name: string, children: WitNewJob[], timeoutMs: bigint): string;
   };
 }

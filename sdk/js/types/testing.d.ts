@@ -42,15 +42,27 @@ export interface TestOptions {
   http?: (request: Request) => Response | Promise<Response>;
   /** Answers statements. To fail one, throw a `SqlError`. Without this option, all statements are denied. */
   sql?: (statement: SentStatement) => SqlAnswer;
-  /** Payloads by name. A wait without one times out at once. A function gets the number of earlier timeouts. */
-  events?: Record<string, ((timeouts: number) => unknown) | NonNullable<unknown> | null | undefined>;
+  /**
+   * A list of events in order, or one payload for each name. Each is read once, and a wait without one times out at once.
+   * Events after a `null` in the list arrive after a timeout. A function as payload gets the number of earlier timeouts.
+   */
+  events?:
+    | readonly (TestEvent | null)[]
+    | Record<string, ((timeouts: number) => unknown) | NonNullable<unknown> | null | undefined>;
   /** Returns the result of a call's child, without a promise. To fail the child, throw. */
   children?: (child: EnqueuedJob) => unknown;
+}
+
+export interface TestEvent {
+  name: string;
+  payload?: unknown;
 }
 
 export type TestStep = {
   kind: "step" | "sleep" | "wait" | "call";
   name: string;
+  /** The name of the event that ended a wait for several. */
+  event?: string;
   value?: unknown;
   error?: string;
   waitMs?: number;

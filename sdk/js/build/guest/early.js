@@ -78,6 +78,7 @@ for (const name of /** @type {const} */ (["getRandomValues", "randomUUID"])) {
   const draw = /** @type {(...values: unknown[]) => unknown} */ (crypto[name]).bind(crypto);
   const value = (/** @type {unknown[]} */ ...values) => {
     needJob(`crypto.${name}`);
+    current.beforeRandom(name);
     return draw(...values);
   };
   Object.defineProperty(crypto, name, { value, configurable: true, writable: true });

@@ -26,8 +26,11 @@
 export const engine = __engine;
 export const { imports } = engine;
 
-/** @type {{ job: WitJob | undefined, fail: (thrown: unknown) => void, beforeEffect: () => void }} loop.js sets them. */
-export const current = { job: undefined, fail() {}, beforeEffect() {} };
+/**
+ * loop.js sets them.
+ * @type {{ job: WitJob | undefined, fail(thrown: unknown): void, beforeEffect(): void, beforeRandom(name: string): void }}
+ */
+export const current = { job: undefined, fail() {}, beforeEffect() {}, beforeRandom() {} };
 
 /** @param {string} what */
 export function needJob(what) {

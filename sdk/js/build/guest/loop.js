@@ -3,7 +3,7 @@
 /** @import { WitFailure, WitJob } from "../../types/runtime.js" */
 /** @import { HttpEvent } from "./job.js" */
 import { Permanent, Retry } from "../../src/errors.js";
-import { toFailure } from "../../src/handler.js";
+import { handlers, toFailure } from "../../src/handler.js";
 import { run } from "../../src/runtime.js";
 import { unendedTransaction } from "../../src/sql.js";
 import { Steps } from "../../src/steps.js";
@@ -31,6 +31,16 @@ let hasWarnedOfInterval = false;
 const steps = new Steps(imports.steps, (thrown) => current.fail(thrown));
 /** @param {Timeout} timer */
 const holdsJob = (timer) => timer.hasRef() && !timer.repeats;
+
+// Only the first draw of an attempt needs a check, because no code outside a step runs after a step has opened.
+current.beforeRandom = (name) => {
+  current.beforeRandom = () => {};
+
+  const handler = handlers.find(({ kind }) => kind === current.job?.kind);
+  if (handler?.declaration.steps && steps.key === undefined) {
+    imports.host.log("warn", `crypto.${name} outside a step gives a new value after each step: call it inside a step`);
+  }
+};
 
 /** @param {WitJob} job */
 export async function handle(job) {

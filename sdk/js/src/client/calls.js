@@ -1,11 +1,12 @@
 // Checks the arguments of calls, and writes them as the HTTP API and the outbox table take them.
 /** @import { DueOptions, Id, JobOptions, NewJob as GivenJob, RowTarget } from "../../types/client.js" */
-/** @import { Handler } from "../../types/index.js" */
+/** @import { EventOptions, Handler } from "../../types/index.js" */
 /** @import { NewJob } from "../checks.js" */
+import { createHash } from "node:crypto";
 import { checkDue, checkId, checkJob, checkName, expect, isLine } from "../checks.js";
 import { asEvent, dueOf, OPTIONS, toNewJob } from "../enqueue.js";
 import { refusable } from "../errors.js";
-import { asBytes, checkKeys, toMs, toText, wrong } from "../values.js";
+import { asBytes, checkKeys, toId, toMs, toText, wrong } from "../values.js";
 
 /** @typedef {NewJob & {onConflict: string, json: string}} CheckedJob */
 /** @typedef {{id: string, queue: string | undefined, kind?: string, due?: NewJob["due"]}} Change A cancel, or a reschedule. */
@@ -44,11 +45,30 @@ export function checkedJob(kind, payload, options, more = []) {
   return { ...job, onConflict, json: jsonOf(job, options, asBytes(payload) !== undefined) };
 }
 
-/** @type {(kind: string | Handler, id: Id, event: string, payload: unknown, options: object, more?: string[]) => CheckedJob} */
+/** @type {(kind: string | Handler, id: Id, event: string, payload: unknown, options: EventOptions, more?: string[]) => CheckedJob} */
 export function checkedEvent(kind, id, event, payload, options, more) {
-  const job = checkedJob(kind, payload, asEvent(toId(id), event, options, more));
-  const json = jsonOf({ ...job, meta: [] }, options, asBytes(payload) !== undefined, { to: toId(id), event });
-  return { ...job, id: `${id}@${event}`, priority: "high", meta: [...job.meta, ["hourhand.id_until", "ended"]], json };
+  const to = toId(id);
+  const job = checkedJob(kind, payload, asEvent(to, event, options, more));
+  const eventId = Object.fromEntries(job.meta)["hourhand.event_id"];
+  const address = { to, event, event_id: eventId };
+
+  return {
+    ...job,
+    id: eventJobId(to, event, eventId),
+    priority: "high",
+    meta: [...job.meta, ["hourhand.id_until", "ended"]],
+    json: jsonOf({ ...job, meta: [] }, options, asBytes(payload) !== undefined, address),
+  };
+}
+
+/** @type {(to: string, event: string, eventId?: string) => string} The id that a runner gives to an event's job. */
+function eventJobId(to, event, eventId) {
+  const fullId = eventId === undefined ? `${to}@${event}` : `${to}@${event}@${eventId}`;
+  if (isLine(fullId, 200)) return fullId;
+
+  const hashedText = eventId === undefined ? to : fullId;
+  const hash = createHash("sha256").update(hashedText).digest("hex");
+  return `${hash}@${event}`;
 }
 
 /** @type {(job: NewJob, options: JobOptions, isBytes: boolean, address?: object) => string} */
@@ -99,12 +119,6 @@ export function checkedTarget(call, id, options, more = []) {
   refusable(() => target.queue === undefined || checkName(toText(target.queue, "queue")));
   refusable(() => target.kind === undefined || checkName(toText(target.kind, "kind")));
   return target;
-}
-
-/** @type {(id: Id) => string} */
-function toId(id) {
-  if (typeof id === "string" || typeof id === "bigint" || Number.isSafeInteger(id)) return String(id).toWellFormed();
-  throw wrong("id", "a string or an integer", id);
 }
 
 /** @type {(id: Id, options: RowTarget & DueOptions, more?: string[]) => Change} */

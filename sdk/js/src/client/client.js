@@ -44,7 +44,8 @@ export class Client {
     const sent = await this[POST](job, options, false);
     if (timeout === undefined) return sent;
     const delivery = await this.result(sent.id, { queue: job.queue, timeout, signal: options.signal });
-    return sent.result === "kept" && delivery === "delivered" ? "repeat" : delivery;
+    const isStored = delivery === "delivered" || delivery === "late";
+    return sent.result === "kept" && isStored ? "repeat" : delivery;
   }
 
   /** @type {(job: CheckedJob, options: Abortable, isUnsafe: boolean) => Promise<Enqueued>} */

@@ -1,16 +1,17 @@
 // A host for tests that run natively. The API and its documentation are in types/testing.d.ts.
 /** @import { Job as JobApi } from "../../types/index.js" */
-/** @import { Imports, WitFailure, WitJob } from "../../types/runtime.js" */
+/** @import { Imports, WitFailure, WitJob, WitNewJob } from "../../types/runtime.js" */
 /** @import { TestOptions, TestRun } from "../../types/testing.js" */
 /** @import { Declaration } from "../settings.js" */
 /** @import { NewJob } from "../checks.js" */
-import { thrown } from "../checks.js";
+import { expect, thrown } from "../checks.js";
 import { describe, Snooze } from "../errors.js";
 import { Handler, toFailure, toResult } from "../handler.js";
 import { Job } from "../job.js";
 import { unendedTransaction } from "../sql.js";
 import { Steps } from "../steps.js";
 import { asBytes, checkKeys, readAny, readUnlessEmpty, toBytes, toMs, toPayload, wrong } from "../values.js";
+import { Inbox } from "./events.js";
 import { withFetch } from "./fetch.js";
 import { fakeJobs, fakeState, toEnqueued } from "./rules.js";
 import { fakeSql } from "./sql.js";
@@ -106,6 +107,7 @@ class Fake {
     let asked = 0;
     this.options = options;
     this.entries = entriesOf(options);
+    this.history = { done: this.seen.steps, errors: new Map(), inbox: new Inbox(options.events) };
     /** @type {Imports} */
     this.imports = {
       host: {
@@ -121,7 +123,7 @@ class Fake {
         },
       },
       jobs: fakeJobs([], meta),
-      steps: fakeSteps([], options, false),
+      steps: fakeSteps(this.history, options, false),
       state: fakeState(this.entries),
       sql: fakeSql(this.seen.statements, options.sql),
     };
@@ -130,10 +132,10 @@ class Fake {
   /** @type {(job: WitJob, handler: Handler) => Promise<unknown>} The result, or `STORED` after a new step. */
   async attempt(job, handler) {
     const isRun = handler.declaration.steps;
-    const host = fakeSteps(this.seen.steps, this.options, isRun);
+    const host = fakeSteps(this.history, this.options, isRun);
     /** @type {NewJob[]} */
     const jobs = [];
-    const { enqueue } = fakeJobs(jobs, this.options.meta ?? {}, this.jobs.length, isRun ? job : undefined);
+    const { enqueue } = fakeJobs(jobs, this.options.meta ?? {}, this.jobs.length);
     const sql = fakeSql(this.seen.statements, this.options.sql);
     /** @type {unknown[]} */
     const errors = [];
@@ -148,12 +150,32 @@ class Fake {
     };
     /** @param {string} effect */
     const admit = (effect) => Boolean(steps.key) || !isRun || refuse(`${effect} outside a step would repeat`);
+    /** @param {WitNewJob} next */
+    const enqueueFromRun = (next) => {
+      const hasOwnId = next.id === job.id && (next.queue ?? next.kind) === job.queue;
+      expect(!(hasOwnId && steps.key), "a step can't enqueue a job with its run's own id");
+
+      const isHandOver = hasOwnId && host.handOver();
+      if (!isHandOver) admit("an enqueue or a send");
+      return enqueue(next);
+    };
+
+    // The handler calls this function directly, and so could catch a broken rule.
+    const { changed } = host;
+    host.changed = (name) => {
+      try {
+        return changed(name);
+      } catch (error) {
+        return refuse(describe(error));
+      }
+    };
+
     const { state } = this.imports;
     this.imports = {
       ...this.imports,
       state: isRun ? new Proxy(state, { get: () => refuse("a handler with steps has no state") }) : state,
       sql: { ...sql, run: (...call) => admit("a SQL statement") && sql.run(...call) },
-      jobs: { enqueue: (next) => admit("an enqueue or a send") && enqueue(next) },
+      jobs: { enqueue: isRun ? enqueueFromRun : enqueue },
     };
     /** @type {{ result: unknown } | undefined} */
     let returned;
@@ -182,7 +204,9 @@ class Fake {
     } catch (error) {
       if (error !== STORED) {
         if (!host.catching || this.wasCancelled || error instanceof Broken || error instanceof Snooze) throw error;
-        this.seen.steps.push({ ...host.catching, error: describe(error) });
+        const failed = { ...host.catching, error: describe(error) };
+        this.history.done.push(failed);
+        this.history.errors.set(failed, error);
         return STORED;
       }
     }

@@ -1,5 +1,5 @@
 // The state and the enqueued jobs of a test, with the refusals of a runner.
-/** @import { Imports, WitJob } from "../../types/runtime.js" */
+/** @import { Imports } from "../../types/runtime.js" */
 /** @import { EnqueuedJob } from "../../types/testing.js" */
 /** @import { NewJob } from "../checks.js" */
 import { checkJob, expect, isLine, KIB, MIB } from "../checks.js";
@@ -54,9 +54,9 @@ export function fakeState(entries) {
 
 /**
  * Appends to `jobs`. The handler may pass on `inherited`, the metadata of its own job.
- * @type {(jobs: NewJob[], inherited: Record<string, string>, earlier?: number, run?: WitJob) => Imports["jobs"]}
+ * @type {(jobs: NewJob[], inherited: Record<string, string>, earlier?: number) => Imports["jobs"]}
  */
-export function fakeJobs(jobs, inherited, earlier = 0, run = undefined) {
+export function fakeJobs(jobs, inherited, earlier = 0) {
   const lanes = new Set();
   let payloadBytes = 0;
   return {
@@ -68,7 +68,6 @@ export function fakeJobs(jobs, inherited, earlier = 0, run = undefined) {
         { ...job, meta: job.meta.filter(([key]) => !/^hourhand\.(depth|parent|receipt|outbox_row)$/.test(key)) },
         inherited,
       );
-      expect(id !== run?.id || queue !== run.queue, "a step can't enqueue a job with its run's own id");
       const lane = `${queue} ${kind}`;
       expect(jobs.length < 2_000, "an attempt may enqueue at most 2000 jobs", "limit");
       expect(payloadBytes + payload.length <= 4 * MIB, "an attempt may enqueue at most 4 MiB of payloads", "limit");
