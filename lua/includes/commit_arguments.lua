@@ -5,6 +5,7 @@
 --- @include base36
 --- @include lanes
 --- @include finish
+--- @include commit_state
 
 -- Returns { lanes, places, buckets, completions }. The places are the lanes of the new jobs.
 local function commit_read(arguments)
@@ -44,16 +45,6 @@ local function commit_read(arguments)
     }
   end)
 
-  local function read_entry_read()
-    local key, version = arguments.texts(2)
-    return { key = key, version = version }
-  end
-
-  local function read_change()
-    local key, letter, value = arguments.texts(3)
-    return { key = key, letter = letter, value = value }
-  end
-
   local function read_job()
     local class, id, payload = arguments.texts(3)
     return { class = classes[tonumber(class)], id = id, payload = payload }
@@ -68,8 +59,7 @@ local function commit_read(arguments)
       event = event, conflict = conflict, result = result, bucket = buckets[tonumber(bucket)],
       step_due = sign and digits(math.max(NOW_MS, ms + (sign == '+' and NOW_MS or 0))),
     }
-    completion.reads = arguments.list(read_entry_read)
-    completion.changes = arguments.list(read_change)
+    completion.reads, completion.changes = state_uses_read(arguments)
     completion.jobs = arguments.list(read_job)
     completions[#completions + 1] = completion
   end

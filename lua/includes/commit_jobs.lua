@@ -67,7 +67,8 @@ local function enqueue_children(item, places, outbox, sequence)
       .. (left.is_conflict and '. A job of another kind is no duplicate: choose another id' or '')
   end
 
-  local fields, taken = {}, {}
+  -- By `queue/id`: the lanes of the jobs of this completion, and their records with their record ids.
+  local fields, taken, records, rids = {}, {}, {}, {}
   for i, job in ipairs(item.jobs) do
     fields[i] = job.class.prefix .. job.id
   end
@@ -77,22 +78,30 @@ local function enqueue_children(item, places, outbox, sequence)
   for i, job in ipairs(item.jobs) do
     local class, id, field = job.class, job.id, fields[i]
     local other = taken[field] and 'not ended' or ((ids[i] or class.numbered) and in_the_way(class, id, ids[i]))
-    if other then
+    local record = class.before .. id .. class.after .. job.payload
+    local event_takes, event_follows = false, false
+    if other and (taken[field] or ids[i]) then
+      event_takes, event_follows = event_takes_id(record, records[field] or redis.call('HGET', KEY.jobs, ids[i]))
+    end
+
+    if other and not event_takes then
       local kind = (taken[field] or stored(ids[i] or rid_in(class, id)) or class.place).kind
       left.is_conflict = left.is_conflict or string.gsub(kind, '%.%-$', '') ~= string.gsub(class.place.kind, '%.%-$', '')
       left[#left + 1] = field .. ' (' .. other .. ')'
     elseif class.shard then
       local letter = (ids[i] == item.rid or was_enqueued_by(field)) and 'c' or 'n'
-      local record = class.before .. id .. class.after .. job.payload
       local past = class.due < NOW_MS and cmsgpack.pack(past_text(past_fresh(0, 0, class.due_text, '0'))) or ''
       post(outbox, class.shard, item.has_posted and letter or string.upper(letter), past, record)
-      taken[field], item.has_posted = class.place, true
+      taken[field], records[field], item.has_posted = class.place, record, true
     else
       taken[field], sequence = class.place, sequence + 1
       local rid = string.format('%014.0f', sequence)
-      local record = class.before .. id .. class.after .. job.payload
       local member = new_member(rid, class.due, NOW_MS)
-      record = ids[i] and record_with(record, 'hourhand.follows', follows(stored(ids[i]), item.rid)) or record
+      local holder = rids[field] or ids[i]
+      if holder and (event_follows or not event_takes) then
+        record = record_with(record, 'hourhand.follows', follows(stored(holder, records[field]), item.rid))
+      end
+      records[field], rids[field] = record, rid
       jobs_set[n + 1], jobs_set[n + 2], n = rid, record, n + 2
       ids_set[m + 1], ids_set[m + 2], m = field, rid, m + 2
       if #record > largest then

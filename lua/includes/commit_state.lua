@@ -4,6 +4,19 @@
 --- @include state
 --- @include exact_sums
 
+-- Takes the reads and the changes of a bucket from the arguments.
+local function state_uses_read(arguments)
+  local reads = arguments.list(function()
+    local key, version = arguments.texts(2)
+    return { key = key, version = version }
+  end)
+  local changes = arguments.list(function()
+    local key, letter, value = arguments.texts(3)
+    return { key = key, letter = letter, value = value }
+  end)
+  return reads, changes
+end
+
 -- The stored texts for reads or changes of a bucket, in their order.
 local function entries_of(bucket, uses)
   local keys = {}

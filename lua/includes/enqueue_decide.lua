@@ -202,6 +202,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     local batch = (old.batch or not KEY.open or redis.call('HEXISTS', KEY.members, old.rid) == 1) and meta_value(meta, 'hourhand.batch')
     batch = not job.batch and batch ~= awaited_batch(job) and batch
     local earlier = not old.has_started and meta_value(meta, 'hourhand.follows')
+    local inbox = not old.has_started and meta_value(meta, 'hourhand.inbox')
     old.is_first = old.gate == job.gate and old.is_first
     old.replaced, old.past, old.attempt, old.crashes = not old.new, nil, '0', 0
     -- The time of the enqueue identifies a run, so the new job must not have that of a started one.
@@ -213,6 +214,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
       expire_like(old, job)
     end
     put(old, 'hourhand.follows', earlier)
+    put(old, 'hourhand.inbox', inbox)
     return 'replaced', job.id, old
   end
 
@@ -243,6 +245,15 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
     return has_left(old, job.on_conflict) or (job.gate and is_next(old, job.gate))
   end
 
+  -- See `event_takes_id`.
+  local function event_takes_id_from(job, old)
+    if not old or old.lasting or job.id_rule == 'merge' or not meta_value(meta_in(job.options), 'hourhand.event') then
+      return false
+    end
+    local record = record_of(job.max, job.lane.queue, job.lane.kind, job.id, job.accepted, job.due, job.options, job.payload)
+    return event_takes_id(record, old.record or old.rid and redis.call('HGET', KEY.jobs, old.rid))
+  end
+
   local function decide(job)
     local old, field = nil, nil
     if job.id ~= '' then
@@ -252,7 +263,10 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
       -- A row that finds its own job without a recorded result has created that job.
       return job.id_rule and 'created' or 'kept', job.id, old
     end
-    if not old or takes_id(job, old) then
+    local event_takes, event_follows = event_takes_id_from(job, old)
+    if event_takes and not event_follows then
+      return create(job, field)
+    elseif not old or event_takes or takes_id(job, old) then
       local earlier = old and job.id_rule ~= 'take_unordered' and follows(old)
       job.options = earlier and options_with(job.options, 'hourhand.follows', earlier) or job.options
       return create(job, field)

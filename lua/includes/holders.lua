@@ -109,3 +109,26 @@ local function is_same_row(options, other)
   local row = meta_value(meta_in(options), 'hourhand.outbox_row')
   return row and row == meta_value(meta_in(other), 'hourhand.outbox_row')
 end
+
+-- Whether a new event takes its id from another job, and whether it follows that job. Both are records, and a remembered id
+-- has none. runner/crates/core/src/steps/event.rs has the same rule.
+local function event_takes_id(record, holder)
+  local name, to = record_value(record, 'hourhand.event'), record_value(record, 'hourhand.to')
+  if not (name and to) then
+    return false
+  elseif not holder then
+    return true, false
+  end
+
+  local function kind_and_payload(text)
+    local _, queue, kind, _, _, _, _, payload_at = string.match(text, RECORD_HEADER .. '\31()')
+    return queue and string.gsub(kind == '' and queue or kind, '%.%-$', ''), string.sub(text, payload_at or 1)
+  end
+  local kind, payload = kind_and_payload(record)
+  local holder_kind, holder_payload = kind_and_payload(holder)
+  local holder_name = record_value(holder, 'hourhand.event')
+
+  local has_other_address = holder_name ~= name or record_value(holder, 'hourhand.to') ~= to
+  local is_first_repeat = holder_payload ~= payload and not record_value(holder, 'hourhand.follows')
+  return kind == holder_kind and (has_other_address or is_first_repeat), holder_name ~= nil
+end

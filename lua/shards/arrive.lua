@@ -82,6 +82,11 @@ local function arrive(letter, more, record, is_taken)
   local job = record_parse('', record)
   local field = job.queue .. '/' .. job.id
   local owner = owner_here(job, field)
+  local event_takes, event_follows = false, false
+  if owner and not taken[field] then
+    event_takes, event_follows = event_takes_id(record, owner.rid and redis.call('HGET', KEY.jobs, owner.rid))
+  end
+
   if letter == 'm' or letter == 'l' then
     -- It was acknowledged, so it stays even if its id is taken. But a shard that has lost data may send it again.
     if not (owner and owner.rid and redis.call('HGET', KEY.jobs, owner.rid) == record) then
@@ -89,10 +94,10 @@ local function arrive(letter, more, record, is_taken)
       -- The shard that it comes from has counted it. This makes its queue known here.
       hincr(KEY.totals, job.queue .. ':enqueued', 0)
     end
-  elseif is_taken or owner and not (owner.state and letter == 'c') then
+  elseif is_taken or owner and not event_takes and not (owner.state and letter == 'c') then
     skipped[#skipped + 1] = field
   else
-    local earlier = follows(stored(redis.call('HGET', KEY.ids, field) or ''))
+    local earlier = (event_follows or not event_takes) and follows(stored(redis.call('HGET', KEY.ids, field) or ''))
     create(job, record_with(record, 'hourhand.follows', earlier), more, field)
     hincr(KEY.totals, job.queue .. ':enqueued', 1)
   end

@@ -2,13 +2,17 @@
 
 mod acceptance;
 mod calls;
+mod changes;
 mod crossings;
+mod events;
+mod examples;
 mod moving;
 mod python;
 mod races;
 mod rules;
 mod sending;
 mod showing;
+mod stuck;
 mod sweeping;
 mod trials;
 mod typescript;
@@ -20,7 +24,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use hourhand_core::steps::Step;
-use hourhand_core::steps::stored::{Head, RunKey, bucket};
+use hourhand_core::steps::stored::bucket;
 use serde_json::{Value, json};
 
 use crate::databases::shop::{Gates, failure, result};
@@ -103,8 +107,7 @@ impl Sagas {
             let Some(view) = store.find(None, &id).await.unwrap().pop() else {
                 return Vec::new();
             };
-            let run =
-                hourhand_store::run::Run::read(&*store, RunKey::of(&view.job), Head::of(&view.job));
+            let run = hourhand_store::run::Run::of(&*store, &view.job);
             run.await.unwrap().steps
         })
     }
@@ -182,4 +185,9 @@ pub fn saga(id: &str, actions: impl Into<Value>) -> Value {
 /// The job of an event. Its id is `TO@NAME`.
 pub fn event(to: &str, name: &str, payload: impl Into<Value>) -> Value {
     json!({"kind": "saga", "to": to, "event": name, "payload": payload.into()})
+}
+
+/// The job of an event whose id is also its value.
+pub fn event_with_id(to: &str, name: &str, id: &str) -> Value {
+    json!({"kind": "saga", "to": to, "event": name, "event_id": id, "payload": id})
 }

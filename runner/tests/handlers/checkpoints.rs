@@ -112,7 +112,7 @@ fn preview1() -> Vec<Import> {
     imports.collect()
 }
 
-/// The functions of `wit/job.wit`. Those of `steps` are left out, because they return only once for each stored step.
+/// The functions of `wit/job.wit`. Those of `steps` are left out, because they need a run.
 fn job_functions() -> Vec<Import> {
     let wit = wit();
     let mut functions = wit.functions(true);

@@ -6,12 +6,11 @@ use crate::enqueue::{Due, META_DEADLINE, NewJob};
 use crate::spans::whole_milliseconds;
 
 /// What a runner attaches itself. It counts as metadata, and what a handler puts there is dropped.
-pub(super) const RUNNERS_OWN: [&str; 5] = [
+pub(super) const RUNNERS_OWN: [&str; 4] = [
     META_DEPTH,
     META_PARENT,
     "hourhand.receipt",
     "hourhand.outbox_row",
-    "hourhand.has_events",
 ];
 pub(super) const META_DEPTH: &str = "hourhand.depth";
 pub(super) const META_PARENT: &str = "hourhand.parent";
@@ -89,7 +88,7 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
         |bytes_max| (1..=bytes_max).contains(&value.len()) && !value.contains(char::is_control);
     let ms = value.parse::<u64>().ok();
     let (is_valid, expected) = match name {
-        "depth" | "parent" | "receipt" | "outbox_row" | "has_events" => return Ok(()),
+        "depth" | "parent" | "receipt" | "outbox_row" => return Ok(()),
         "ordering_key" | "limit_key" => (
             is_text(KEY_BYTES_MAX),
             "1 to 200 bytes without control characters",

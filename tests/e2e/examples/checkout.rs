@@ -115,7 +115,12 @@ fn a_failed_insert_into_the_outbox_changes_nothing(shop: &Shop) {
         (Some(409), Some(404))
     );
     assert_eq!(shop.db.number("select count(*) from hourhand_outbox"), 3);
-    assert_eq!(shop.here.job("order-early@paid")["result"], r#""too_late""#);
+    // The event races with the end of its run.
+    let result = &shop.here.job("order-early@paid")["result"];
+    assert!(
+        result == r#""late""# || result == r#""too_late""#,
+        "{result}"
+    );
     runner.stop();
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Sagas, event, saga};
 use crate::databases::shop::{events, result, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::scenario::dice::Dice;
 use hourhand_harness::seeds::seed;
 use hourhand_harness::servers::database::{Database, DatabaseKind};
@@ -18,6 +18,10 @@ on_both_stores! {
     a_step_that_catches_rolls_back_and_is_undone_once
     a_sleeping_run_holds_its_key_its_batch_and_its_caller
 }
+on_one_store! {
+    Sqlite: steps_that_wait_for_a_server_hold_no_connection;
+    Redis: only_a_permanent_failure_of_the_first_attempt_is_a_refusal;
+}
 
 /// The cases for the fixture's ports to other languages.
 pub fn in_every_language(store: StoreKind) {
@@ -25,6 +29,10 @@ pub fn in_every_language(store: StoreKind) {
     a_receipt_supplies_the_step_that_the_store_has_missed(store);
     a_dead_run_goes_on_at_its_step_and_a_completed_one_starts_again(store);
     a_step_that_catches_rolls_back_and_is_undone_once(store);
+    if store == StoreKind::Sqlite {
+        only_a_permanent_failure_of_the_first_attempt_is_a_refusal(store);
+        super::changes::a_marker_skips_the_past_turns_of_a_loop(store);
+    }
 }
 
 /// The table `writes` has no key, so it gets a row each time that a write counts.
@@ -293,4 +301,37 @@ fn a_sleeping_run_holds_its_key_its_batch_and_its_caller(store: StoreKind) {
         7,
         "one record for each job, and one for the event"
     );
+}
+
+fn steps_that_wait_for_a_server_hold_no_connection(store: StoreKind) {
+    let (sagas, db) = with_database(store);
+    let _runner = sagas.here.runner(&["--concurrency", "128"]);
+    // A step after a wait looks for its receipt first.
+    let actions =
+        json!([{"wait": "go", "ms": 0}, {"step": "ask", "get": sagas.gate("api")}, write("save")]);
+    let run = |number: u32| saga(&number.to_string(), actions.clone());
+    sagas.enqueue(&Vec::from_iter((0..100).map(run)));
+    sagas.gates.wait_for("api", 100);
+
+    let plain = json!([{"sql": "insert into writes values ('plain', 'save')", "value": 1}]);
+    sagas.enqueue(&[json!({"kind": "errand", "id": "plain", "payload": plain})]);
+    assert_eq!(sagas.result("plain"), 1);
+
+    sagas.gates.open("api");
+    sagas.all_ended(100);
+    let counts = db.rows("select count(*), count(distinct job) from writes");
+    assert_eq!(counts, [["101", "101"]]);
+}
+
+fn only_a_permanent_failure_of_the_first_attempt_is_a_refusal(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let _runner = sagas.here.runner(&[]);
+    let step = |errors: u32| json!({"step": "charge", "fail": errors, "fail_for_good": true, "catch": [], "details": true});
+    sagas.enqueue(&[saga("run", [0, 1, 3].map(step))]);
+
+    let failures = sagas.result("run");
+    let column = |key| json!([0, 1, 2].map(|index| &failures[index][key]));
+    assert_eq!(column("refused"), json!([true, false, false]));
+    assert_eq!(column("reason"), json!(["permanent", "permanent", "error"]));
+    assert_eq!(failures[0]["step"], "charge");
 }

@@ -101,7 +101,10 @@ fn results_are_whole_and_in_order_up_to_their_limits(store: StoreKind) {
                 (0..count).map(|n| json!({"payload": n})),
             ))],
         ),
-        saga("too much", [call([largest; 18].map(sized))]),
+        saga(
+            "too much",
+            [call([largest; 18].map(sized)), json!({"sleep": "stay"})],
+        ),
     ]);
     sagas.parked("large", 2);
     let answers = json!(sagas.steps("large")[0].value);
@@ -116,4 +119,10 @@ fn results_are_whole_and_in_order_up_to_their_limits(store: StoreKind) {
     );
     let why = sagas.failure("too much");
     assert!(why.contains("expected at most 1048576"), "{why}");
+
+    sagas.here.ok(&["dead", "retry", "too much"]);
+    sagas.parked("too much", 2);
+    let answers = json!(sagas.steps("too much")[0].value);
+    assert_eq!(answers[13]["result"].as_str().map(str::len), Some(largest));
+    assert_error(&answers[14], "no room");
 }

@@ -82,6 +82,7 @@ fn an_expired_run_keeps_its_id_and_may_still_return(store: StoreKind) {
 impl Sagas {
     /// As if the deadline had passed just after the delivery of this event.
     fn requeue_expired_with(&self, id: &str, event: &str) {
+        use hourhand_core::steps::event::EventRef;
         use hourhand_core::steps::stored::{Head, RunKey, bucket};
         use hourhand_store::{Amendment, JobRef};
         tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -95,7 +96,7 @@ impl Sagas {
             store
                 .set_state(
                     &bucket(),
-                    &RunKey::of(&job).event(event),
+                    &RunKey::of(&job).event(&EventRef::without_id(event)),
                     &Head::of(&job).with(b""),
                 )
                 .await

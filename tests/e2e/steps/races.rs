@@ -98,6 +98,7 @@ fn the_sender_and_the_run_agree_on_a_race_with_the_timeout(store: StoreKind) {
         ]);
         let ends = [
             json!([["yes", "ship"], "delivered", ["/ship"]]),
+            json!([[null, "close"], "late", ["/close"]]),
             json!([[null, "close"], "too_late", ["/close"]]),
         ];
         assert!(
@@ -169,7 +170,7 @@ fn events_before_a_wait_and_after_its_timeout(store: StoreKind) {
             "reminded",
             json!([reminder("open"), reminder("open"), wait]),
         ),
-        saga("twice", json!([wait, wait])),
+        saga("twice", json!([wait, timeout])),
     ]);
     let gates = ["early", "late", "between"];
     gates.iter().for_each(|name| sagas.gates.wait_for(name, 1));
@@ -179,15 +180,19 @@ fn events_before_a_wait_and_after_its_timeout(store: StoreKind) {
     assert_eq!(sagas.result("early@paid"), "delivered");
     sagas.enqueue(&[event("early", "paid", 2)]);
     assert_eq!(sagas.result("early@paid"), "repeat");
+    assert_eq!(
+        ["late@paid", "between@paid"].map(|id| sagas.result(id)),
+        ["late"; 2]
+    );
     gates.iter().for_each(|name| sagas.gates.open(name));
 
     let jobs = sagas.all_ended(11);
     let end = |id: &str| json!([result(&jobs[id]), result(&jobs[&format!("{id}@paid")])]);
     assert_eq!(result(&jobs["early"]), json!([0, 1]));
-    assert_eq!(end("late"), json!([[null, 0], "too_late"]));
-    assert_eq!(end("between"), json!([[null, 0, null, 0, 1], "delivered"]));
-    assert_eq!(end("reminded"), end("between"));
-    assert!(sagas.failure("twice").contains("one of each name"));
+    assert_eq!(end("late"), json!([[null, 0], "late"]));
+    assert_eq!(end("between"), json!([[null, 0, null, 0, 1], "late"]));
+    assert_eq!(end("reminded"), json!([[null, 0, null, 0, 1], "delivered"]));
+    assert_eq!(end("twice"), json!([[1, null], "delivered"]));
     assert_eq!(
         gates.map(|name| sagas.gates.arrivals(name)),
         [1; 3],

@@ -93,6 +93,15 @@ fn a_broken_rule_makes_a_dead_letter_that_names_it(store: StoreKind) {
             json!([{"step": "a", "enqueue": {"kind": "saga", "id": "{id}"}}]),
             "own id",
         ),
+        (
+            json!([{"enqueue": {"kind": "saga", "id": "{id}"}}, {"step": "a"}]),
+            "has handed over",
+        ),
+        (
+            json!([{"wait": "a", "or": vec!["b"; 20]}]),
+            "expected 1 to 20",
+        ),
+        nested(json!({"changed": "b"})),
         (json!([{"step": ""}]), "1 to 100 bytes"),
         (json!([{"wait": "a@b"}]), "no @"),
         nested(json!({"step": "b"})),

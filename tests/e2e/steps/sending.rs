@@ -135,14 +135,14 @@ fn the_sender_of_a_duplicate_gets_repeat(store: StoreKind) {
     );
     assert_eq!(post("/v1/jobs", "first", 1).json()["result"], "kept");
     assert_eq!(post("/v1/jobs", "first", 2).status, 422);
-    let second = post("/v1/jobs?wait=1ms", "second", 2);
+    let second = post("/v1/jobs?wait=1ms", "second", 1);
     assert_eq!(
         (second.status, &second.json()["result"]),
         (202, &json!("kept"))
     );
 
     let mut third = sagas.here.spawned(
-        sagas.here.command(&words("send saga a paid 3 --wait")),
+        sagas.here.command(&words("send saga a paid 1 --wait")),
         |_| {},
     );
     third.logs("nothing was enqueued");
@@ -178,6 +178,7 @@ fn wrong_events_are_rejected(store: StoreKind) {
         ("to", Value::Null, "event: expected the id of its run"),
         ("event", Value::Null, "to: expected the name of an event"),
         ("id", json!("b"), "no id"),
+        ("event_id", json!("x".repeat(101)), "1 to 100 bytes"),
         ("delay", json!("1m"), "no due time"),
         ("ordering_key", json!("b"), "no key"),
         ("priority", json!("low"), "no priority"),
@@ -215,6 +216,7 @@ fn a_transaction_starts_a_run_and_its_first_event_wins(store: StoreKind) {
     let rows = [
         waiting("a"),
         event("a", "paid", 1),
+        event("a", "paid", 1),
         event("a", "paid", 2),
         event("b", "paid", 3),
         waiting("b"),
@@ -226,11 +228,13 @@ fn a_transaction_starts_a_run_and_its_first_event_wins(store: StoreKind) {
         let sent = db
             .rows("select result from hourhand_outbox where state = 1 order by seq")
             .concat();
-        (sent.len() == 5).then_some(sent)
+        (sent.len() == 6).then_some(sent)
     });
     assert_eq!(
         results,
-        ["created", "created", "kept", "created", "created"]
+        [
+            "created", "created", "kept", "created", "created", "created"
+        ]
     );
     assert_eq!(
         (sagas.result("a"), sagas.result("b")),

@@ -7,9 +7,10 @@ use serde_json::json;
 use super::{MODULE, Sagas, acceptance, event, saga};
 use hourhand_harness::backing::StoreKind;
 use hourhand_harness::inputs::languages::build;
+use hourhand_harness::waiting::{PATIENCE, eventually};
 
 /// The case in `saga.ts`, and a part of its failure.
-const MISTAKES: [(&str, &str); 9] = [
+const MISTAKES: [(&str, &str); 10] = [
     ("outside", "an HTTP request outside a step"),
     ("nested", "inside another step"),
     (
@@ -21,6 +22,7 @@ const MISTAKES: [(&str, &str); 9] = [
     ("for_each", "is not awaited"),
     ("forgotten", "is not awaited"),
     ("used", "is not awaited"),
+    ("blob", "got a Blob"),
     ("response", "got a Response"),
 ];
 
@@ -54,7 +56,12 @@ fn mistakes_are_named_and_a_whole_life_completes(store: StoreKind) {
     }
     assert_eq!(sagas.gates.arrivals("body"), 0);
 
-    sagas.enqueue(&[run("stuck"), run("whole")]);
+    sagas.enqueue(&[run("stuck"), run("whole"), run("random")]);
+    eventually("the log has the warning", PATIENCE, || {
+        let log = sagas.here.ok(&["job", "logs", "random"]);
+        log.contains("crypto.randomUUID outside a step")
+            .then_some(())
+    });
     assert!(sagas.failure("stuck").contains("never settles"));
     sagas.parked("whole", 2);
     sagas.enqueue(&[event("whole", "paid", json!({"cents": 990}))]);

@@ -112,6 +112,11 @@ macro_rules! conformance {
                 a_job_that_completes_before_its_cancel_commits
                 foreign_data_stops_a_commit_before_it_writes
                 one_run_that_is_at_fault_keeps_no_other_from_completing;
+            work::events:
+                only_a_repeat_of_an_event_is_a_duplicate
+                an_event_takes_no_id_of_another_kind
+                no_id_swallows_the_event_of_a_handler
+                a_change_of_state_is_whole_or_in_conflict;
             work::steps:
                 a_step_commits_once_and_resets_the_attempts
                 a_step_in_conflict_does_not_park

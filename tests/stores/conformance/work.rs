@@ -4,6 +4,7 @@ pub mod batches;
 pub mod claim;
 pub mod commit;
 pub mod enqueue;
+pub mod events;
 pub mod expiry;
 pub mod heartbeat;
 pub mod keys;

@@ -171,11 +171,9 @@ impl Client {
             };
             let invalid = |error| StoreError::Invalid(format!("job {index}: {error}"));
             checked.map_err(invalid)?;
-            if job
-                .meta
-                .iter()
-                .any(|(key, _)| key == facts::META_TO || key == facts::META_EVENT)
-            {
+            if job.meta.iter().any(|(key, _)| {
+                [facts::META_TO, facts::META_EVENT, facts::META_EVENT_ID].contains(&key.as_str())
+            }) {
                 accepted.to_mut()[index] =
                     event::from_meta(accepted[index].clone()).map_err(invalid)?;
             }

@@ -182,7 +182,11 @@ impl Effects {
 }
 
 impl StateEffects {
-    fn validate(&self) -> Result<(), String> {
+    /// Checks the keys and values.
+    ///
+    /// # Errors
+    /// A message that says what was expected and what was found.
+    pub fn validate(&self) -> Result<(), String> {
         let mut reads: Vec<&str> = self.reads.iter().map(|(key, _)| key.as_str()).collect();
         let mut changes: Vec<&str> = self.changes.iter().map(|(key, _)| key.as_str()).collect();
         for keys in [&mut reads, &mut changes] {

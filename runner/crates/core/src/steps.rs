@@ -1,16 +1,27 @@
 //! Runs: jobs whose handler has steps. A run is one job, and each step is one attempt of it. Pure, no IO.
 
+pub mod answers;
 pub mod event;
+pub mod inbox;
+pub mod replay;
 pub mod stored;
+
+use std::ops::{Not, Range};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use self::event::EventRef;
 use crate::names::{JobId, Name, shortened};
+use crate::outcome::Reason;
 use crate::spelled;
 
 /// Steps of a run, with its sleeps, waits and calls.
 pub const STEPS_MAX: usize = 1_000;
+/// How many further steps each retry of an operator gives to a run at its limit.
+pub const STEPS_PER_RETRY: usize = 100;
+/// Names of events in one wait.
+pub const WAIT_NAMES_MAX: usize = 20;
 /// All steps of a run as they are stored, in bytes.
 pub const RUN_BYTES_MAX: usize = 1 << 20;
 /// Largest value of a step, in bytes.
@@ -33,7 +44,7 @@ spelled! {
         Step = "step",
         /// Waits for a time.
         Sleep = "sleep",
-        /// Waits for the event of its name.
+        /// Waits for an event.
         Wait = "wait",
         /// Waits for child jobs.
         Call = "call",
@@ -47,7 +58,7 @@ pub struct Step {
     pub kind: StepKind,
     /// The handler's n-th use of a kind and name gets the n-th such step.
     pub name: String,
-    /// What the step returned, the event, or a list with an [`Answer`] of each child. `None` is `null`.
+    /// What the step returned, the event, or a list with an [`Answer`](answers::Answer) of each child. `None` is `null`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<Json>,
     /// The failure that a step has caught, or [`TIMED_OUT`].
@@ -69,6 +80,35 @@ pub struct Step {
     pub attempts: u32,
     /// First 12 hex digits of the sha256 of the module.
     pub handler: String,
+    /// The names of events for which a wait waits beside its own name.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_names: Vec<String>,
+    /// The event of a wait, if it has an id or another name. [`Self::event`] covers all waits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub received: Option<EventRef>,
+    /// The reason of the failure that a step has caught.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<Reason>,
+    /// Whether that failure was permanent, and of the step's only attempt. Otherwise its requests may have had their effect.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub refused: bool,
+    /// Whether an operator's retry has taken back its failure. A call then waits again, and a step is followed by a new one.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub reopened: bool,
+    /// Of a step that changed code has added to the run's past: the index of the stored step that lay ahead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub added_before: Option<usize>,
+    /// The markers that were true for the first time in its attempt.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub markers: Vec<Marker>,
+}
+
+/// Calls of `changed` that have returned true.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marker {
+    pub name: String,
+    /// Which of an attempt's calls with this name, from 0.
+    pub uses: Range<u32>,
 }
 
 impl Step {
@@ -95,9 +135,57 @@ impl Step {
         })
     }
 
-    /// Whether it is a wait for this event.
-    pub fn is_wait_for(&self, event: &str) -> bool {
-        self.kind == StepKind::Wait && self.name == event
+    /// Whether both have the same kind and name.
+    pub fn is_named_like(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.name == other.name
+    }
+
+    /// Whether the handler no longer sees it. It stays in the list, because the keys of receipts count the steps.
+    pub fn is_superseded(&self) -> bool {
+        self.kind == StepKind::Step && self.reopened
+    }
+
+    /// Whether it gives the handler a caught failure, or the error of a child.
+    pub fn holds_failure(&self) -> bool {
+        match self.kind {
+            StepKind::Step => self.error.is_some() && !self.reopened,
+            StepKind::Call => self.answers().iter().any(answers::Answer::is_error),
+            StepKind::Sleep | StepKind::Wait => false,
+        }
+    }
+
+    /// Ends a step with a failure that it catches.
+    pub fn catch(&mut self, reason: Reason, message: String, is_only_attempt: bool) {
+        self.value = None;
+        self.error = Some(message);
+        self.reason = Some(reason);
+        self.refused = reason == Reason::Permanent && is_only_attempt;
+    }
+
+    /// The names of the events that end a wait.
+    pub fn event_names(&self) -> impl Iterator<Item = &str> {
+        let names = std::iter::once(&self.name).chain(&self.other_names);
+        names.map(String::as_str)
+    }
+
+    /// Whether it is a wait for events of this name.
+    pub fn is_wait_for(&self, name: &str) -> bool {
+        self.kind == StepKind::Wait && self.event_names().any(|own| own == name)
+    }
+
+    /// The event that has ended a wait.
+    pub fn event(&self) -> Option<EventRef> {
+        self.sent_ms?;
+        let of_own_name = || EventRef::without_id(&self.name);
+        Some(self.received.clone().unwrap_or_else(of_own_name))
+    }
+
+    /// Ends a wait with an event.
+    pub fn end_with(&mut self, event: EventRef, value: Json, sent_ms: u64) {
+        self.received = (event != EventRef::without_id(&self.name)).then_some(event);
+        self.value = Some(value);
+        self.sent_ms = Some(sent_ms);
+        self.ended_ms = Some(sent_ms.max(self.started_ms));
     }
 }
 
@@ -108,24 +196,12 @@ impl std::fmt::Display for Step {
         } else {
             self.kind.as_str()
         };
-        write!(f, "{word} \"{}\"", self.name)
-    }
-}
+        write!(f, "{word} \"{}\"", self.name)?;
 
-/// How the child of a call has ended.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Answer {
-    Result(Json),
-    Error(String),
-}
-
-impl Answer {
-    /// The answer of a child that has completed.
-    pub fn of_result(result: &[u8]) -> Self {
-        let binary =
-            || Self::Error("completed, but its result is not text: return JSON".to_owned());
-        Json::of_text(result).map_or_else(binary, Self::Result)
+        for name in &self.other_names {
+            write!(f, " or \"{name}\"")?;
+        }
+        Ok(())
     }
 }
 
@@ -160,6 +236,12 @@ impl Json {
     pub fn as_str(&self) -> &str {
         self.0.get()
     }
+
+    /// Whether both are equal apart from spaces and the order of keys.
+    pub fn has_value_of(&self, other: &Self) -> bool {
+        let parse = |json: &Self| serde_json::from_str::<serde_json::Value>(json.as_str()).ok();
+        parse(self) == parse(other)
+    }
 }
 
 impl PartialEq for Json {
@@ -182,16 +264,35 @@ pub fn check_name(name: &str) -> Result<(), String> {
     ))
 }
 
+/// Checks whether a run with so many steps may take another. `is_retried` if an operator has retried it since its last step.
+///
+/// # Errors
+/// A message with the numbers and the remedy.
+pub fn check_count(count: usize, is_retried: bool) -> Result<(), String> {
+    let is_at_limit = count >= STEPS_MAX && count.is_multiple_of(STEPS_PER_RETRY);
+    if !is_at_limit || is_retried {
+        return Ok(());
+    }
+
+    Err(format!(
+        "the run would have {} steps: expected at most {count}. Let it hand over: enqueue its own id outside a step, and \
+         return. A retry allows {STEPS_PER_RETRY} more steps",
+        count + 1
+    ))
+}
+
+/// The size of these steps in a store.
+pub fn stored_bytes<'a>(steps: impl IntoIterator<Item = &'a Step>) -> usize {
+    let bytes_of = |step| Json::of(step).as_str().len() + 1;
+    steps.into_iter().map(bytes_of).sum()
+}
+
 /// Checks the size of a run with these steps.
 ///
 /// # Errors
 /// A message with the numbers.
 pub fn check_size<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Result<(), String> {
-    match steps
-        .into_iter()
-        .map(|step| Json::of(step).as_str().len() + 1)
-        .sum()
-    {
+    match stored_bytes(steps) {
         0..=RUN_BYTES_MAX => Ok(()),
         bytes => Err(format!(
             "the steps of this run would have {bytes} bytes: expected at most {RUN_BYTES_MAX}. Return ids instead of data"

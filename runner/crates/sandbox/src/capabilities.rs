@@ -72,7 +72,7 @@ impl Capabilities {
             .enqueue
             .as_ref()
             .map(|_| Box::new(EnqueuedJobs::of(job)));
-        let steps = job.steps.as_ref().map(steps::Position::at_the_top);
+        let steps = steps::Position::at_the_top(job);
         http.hooks.refused_outside_step = steps.is_some().then_some(false);
         Self {
             outside,

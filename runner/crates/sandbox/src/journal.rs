@@ -175,6 +175,7 @@ impl Journal {
                 key,
                 done: done.collect(),
                 has_expired: false,
+                is_retried: false,
             }),
         }
     }

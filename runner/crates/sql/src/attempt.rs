@@ -29,6 +29,9 @@ pub trait Job: Send + Sync {
     /// Its receipt.
     fn receipt(&self) -> Receipt<'_>;
 
+    /// Whether the attempt is a step of a run. The grant covers all steps, so a step takes no connection until it needs one.
+    fn is_step(&self) -> bool;
+
     /// Whether the job is still this runner's. Otherwise nothing is committed.
     fn is_leased(&self) -> bool;
 
@@ -54,6 +57,8 @@ pub struct Attempt {
 struct State {
     /// One at most, except in a rehearsal.
     transactions: Vec<Transaction>,
+    /// The database of a step's `write` grant, until the step has a transaction there.
+    unconnected: Option<Arc<Database>>,
     /// The connection of statements that commit by themselves. For a module, it is here for one statement.
     session: Option<Seat>,
     /// The word with which a module's last statement has left something in its session.
@@ -91,8 +96,8 @@ impl State {
 }
 
 impl Attempt {
-    /// Prepares an attempt, before its handler starts. It waits for the connection of a `write` grant. If the job
-    /// `may_have_run`, it also looks for the receipt.
+    /// Prepares an attempt, before its handler starts. It waits for the connection of a `write` grant, except for a
+    /// step. If the job `may_have_run`, it also looks for the receipt.
     ///
     /// # Errors
     /// Why the handler must not start.
@@ -103,6 +108,7 @@ impl Attempt {
         listener: Listener,
         may_have_run: bool,
     ) -> Result<Self, Verdict> {
+        let is_step = job.is_step();
         let attempt = Self {
             job: Some(job),
             ..Self::rehearsal(Arc::clone(databases), listener)
@@ -119,17 +125,23 @@ impl Attempt {
             if let Some(trouble) = database.trouble(grant.access) {
                 return Err(Verdict::waits(&database, &trouble));
             }
-            if grant.access == Access::Write {
+            if grant.access != Access::Write {
+                continue;
+            }
+
+            if is_step {
+                state.unconnected = Some(Arc::clone(&database));
+            }
+            if !is_step || may_have_run {
                 let Usage { waiting, max, .. } = database.usage();
                 let patience = (waiting >= max).then_some(START_WAIT_MAX);
-                let seat = attempt
-                    .connected(&database, grant.access, patience, &mut State::default())
-                    .await?;
-                let mut transaction = Transaction::new(database, seat, attempt.job.clone());
+                let mut transaction = attempt.for_receipt(database, patience).await?;
                 if may_have_run {
                     transaction.look_for_receipt().await?;
                 }
-                state.transactions.push(transaction);
+                if !is_step {
+                    state.transactions.push(transaction);
+                }
             }
         }
         Ok(Self {
@@ -193,6 +205,13 @@ impl Attempt {
         let mut state = std::mem::take(&mut *self.state.lock().await);
         state.end_session().await;
         let mut result = state.verdict.map_or(Ok(()), Err);
+        if result.is_ok()
+            && let Some(database) = state.unconnected.filter(|it| it.settings().receipts)
+        {
+            let transaction = self.for_receipt(database, None).await?;
+            state.transactions.push(transaction);
+        }
+
         for transaction in &mut state.transactions {
             if result.is_ok() {
                 result = match self.check_lease() {
@@ -243,13 +262,20 @@ impl Attempt {
         };
         let (verdict, takes_a_login) = tokio::join!(self.stop(), examining);
         let State {
-            transactions,
+            mut transactions,
+            unconnected,
             waited,
             has_answers,
             ..
         } = std::mem::take(&mut *self.state.lock().await);
         if let Some(verdict) = verdict.or(takes_a_login.clone().err()) {
             return Some(verdict);
+        }
+        if let Some(database) = unconnected.filter(|it| it.settings().receipts) {
+            match self.for_receipt(database, None).await {
+                Ok(transaction) => transactions.push(transaction),
+                Err(verdict) => return Some(verdict),
+            }
         }
         for mut transaction in transactions {
             if let Err(verdict) = transaction.look_for_receipt().await {
@@ -280,6 +306,18 @@ impl Attempt {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The transaction that has the job's receipt, for use before or after the handler.
+    async fn for_receipt(
+        &self,
+        database: Arc<Database>,
+        patience: Option<Duration>,
+    ) -> Result<Transaction, Verdict> {
+        let seat = self
+            .connected(&database, Access::Write, patience, &mut State::default())
+            .await?;
+        Ok(Transaction::new(database, seat, self.job.clone()))
     }
 
     /// Waits for a seat, and gives it a connection.

@@ -8,7 +8,7 @@ pub mod schedules;
 pub mod tokens;
 
 use async_trait::async_trait;
-use hourhand_core::effects::{BucketSeen, StateEntry, StateFound};
+use hourhand_core::effects::{BucketSeen, StateEffects, StateEntry, StateFound};
 use hourhand_core::names::Name;
 
 use crate::{
@@ -50,6 +50,9 @@ pub trait HandlerState: Send + Sync {
 
     /// Sets an entry of a bucket, and returns its version.
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError>;
+
+    /// Makes all changes in one step, as a completion would. False after a conflict, which changes nothing.
+    async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError>;
 
     /// Deletes an entry of a bucket. False when there was none.
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError>;

@@ -1,26 +1,37 @@
-//! Reads the steps of a run from a store, and makes the changes of state that write them back.
+//! Reads the steps and events of a run from a store, and makes the changes of state that write them back.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use hourhand_core::effects::{STATE_VALUE_BYTES_MAX, StateChange, StateEffects, StateValue};
-use hourhand_core::job::JobView;
+use hourhand_core::job::{Job, JobView};
+use hourhand_core::steps::event::EventRef;
+use hourhand_core::steps::inbox::Inbox;
 use hourhand_core::steps::stored::{Head, RunKey, bucket};
 use hourhand_core::steps::{Json, Step, StepKind};
+use serde::de::DeserializeOwned;
 
 use crate::checks::lasting_name;
 use crate::{FindJobs, HandlerState, StoreError};
+
+/// How many unread events a completion deletes. The sweep deletes the others.
+const DELETED_EVENTS_MAX: usize = 100;
 
 /// A run that has not completed.
 #[derive(Debug)]
 pub struct Run {
     pub key: RunKey,
+    /// See [`RunKey::of_inbox`].
+    pub inbox_key: RunKey,
     pub head: Head,
     pub steps: Vec<Step>,
+    pub inbox: Inbox,
     pages: Vec<Option<StateValue>>,
-    /// The keys and versions of the events that were looked for; 0 for a missing one.
-    events: BTreeMap<String, u64>,
-    /// A wait that has given its event back.
-    undone: Option<Step>,
+    inbox_version: u64,
+    /// The versions that entries beside the pages must still have at the commit; 0 for a missing entry.
+    conditions: BTreeMap<String, u64>,
+    /// The changes of entries beside the pages.
+    changes: BTreeMap<String, StateChange>,
 }
 
 /// An event that no step has yet.
@@ -32,60 +43,69 @@ pub struct StoredEvent {
 }
 
 impl Run {
-    /// Reads a run. `head` is for one without steps.
+    /// Reads the run of a job.
     ///
     /// # Errors
     /// [`StoreError::Invalid`] if its steps are damaged, or of a newer version.
+    pub async fn of(store: &dyn HandlerState, job: &Job) -> Result<Self, StoreError> {
+        Self::read(store, RunKey::of(job), RunKey::of_inbox(job), Head::of(job)).await
+    }
+
+    /// Reads a run by its keys. `head` is for one without steps.
+    ///
+    /// # Errors
+    /// As [`Self::of`].
     pub async fn read(
         store: &dyn HandlerState,
         key: RunKey,
+        inbox_key: RunKey,
         head: Head,
     ) -> Result<Self, StoreError> {
-        Ok(Self::read_with_event(store, key, head, None).await?.0)
-    }
-
-    /// Reads a run, and at the same moment its stored event of this name.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub async fn read_with_event(
-        store: &dyn HandlerState,
-        key: RunKey,
-        head: Head,
-        name: Option<&str>,
-    ) -> Result<(Self, Option<StoredEvent>), StoreError> {
         let mut keys = key.pages();
-        keys.extend(name.map(|name| key.event(name)));
+        keys.push(inbox_key.inbox());
         let mut pages = store.read_state(&bucket(), &keys).await?.values;
-        let event = event(name.and_then(|_| pages.pop()?))?;
-        let text = pages
-            .iter()
-            .flatten()
-            .map(|page| &page.value[..])
-            .collect::<Vec<_>>()
-            .concat();
-        let (head, steps) = match text.is_empty() {
-            true => (head, Vec::new()),
-            false => Head::split(&text)
-                .and_then(|(head, steps)| Some((head, serde_json::from_slice(steps).ok()?)))
-                .ok_or_else(unreadable)?,
+        let inbox = pages.pop().flatten();
+
+        let parts = Vec::from_iter(pages.iter().flatten().map(|page| &page.value[..]));
+        let (head, steps) = if parts.is_empty() {
+            (head, Vec::new())
+        } else {
+            decode(&parts.concat())?
         };
-        Ok((
-            Self {
-                key,
-                head,
-                steps,
-                pages,
-                events: BTreeMap::new(),
-                undone: None,
-            },
-            event,
-        ))
+
+        let mut run = Self {
+            key,
+            inbox_key,
+            head,
+            steps,
+            inbox: Inbox::default(),
+            pages,
+            inbox_version: 0,
+            conditions: BTreeMap::new(),
+            changes: BTreeMap::new(),
+        };
+        run.set_inbox(inbox)?;
+        Ok(run)
     }
 
     /// The sleep, wait or call at which the run is parked.
     pub fn open(&self) -> Option<&Step> {
         self.steps.last().filter(|step| step.ended_ms.is_none())
+    }
+
+    /// See [`Self::open`].
+    pub fn open_mut(&mut self) -> Option<&mut Step> {
+        self.steps.last_mut().filter(|step| step.ended_ms.is_none())
+    }
+
+    /// Whether its next step takes the place of one that has failed.
+    pub fn repeats_step(&self) -> bool {
+        self.steps.last().is_some_and(Step::is_superseded)
+    }
+
+    /// Whether the store has neither steps nor an inbox of it.
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty() && self.inbox_version == 0
     }
 
     /// Ends the open step if it is a sleep that is over, or a wait whose event is stored. Neither can be undone, so the next
@@ -98,96 +118,195 @@ impl Run {
         store: &dyn HandlerState,
         now_ms: u64,
     ) -> Result<(), StoreError> {
-        let Some(mut step) = self.steps.pop_if(|step| step.ended_ms.is_none()) else {
+        let Some(step) = self.open_mut() else {
             return Ok(());
         };
+
         if step.kind == StepKind::Sleep && step.until_ms() <= now_ms {
             step.ended_ms = Some(step.until_ms());
-        } else if step.kind == StepKind::Wait
-            && let Some(Some(event)) = self
-                .take_events(store, std::slice::from_ref(&step.name))
-                .await?
-                .pop()
-        {
-            (step.value, step.sent_ms) =
-                (Some(Json::of_event(&event.payload)), Some(event.sent_ms));
-            step.ended_ms = Some(event.sent_ms.max(step.started_ms));
+        } else if step.kind == StepKind::Wait {
+            let wait = step.clone();
+            if let Some((event, stored)) = self.take_event(store, &wait).await?
+                && let Some(wait) = self.open_mut()
+            {
+                wait.end_with(event, Json::of_event(&stored.payload), stored.sent_ms);
+            }
         }
-        self.steps.push(step);
         Ok(())
     }
 
-    /// Reads events. The run's effects delete those that are there, and conflict if another of them has come since.
+    /// Takes the next event for a wait. If there is none, the run's effects conflict with each event that comes.
+    async fn take_event(
+        &mut self,
+        store: &dyn HandlerState,
+        wait: &Step,
+    ) -> Result<Option<(EventRef, StoredEvent)>, StoreError> {
+        let key_without_id = |name| self.inbox_key.event(&EventRef::without_id(name));
+        let mut keys = Vec::from_iter(wait.event_names().map(key_without_id));
+        keys.push(self.inbox_key.inbox());
+        let mut values = store.read_state(&bucket(), &keys).await?.values;
+        self.set_inbox(values.pop().flatten())?;
+        let mut without_id = BTreeMap::from_iter(keys.into_iter().zip(values));
+
+        for event in self.inbox.candidates_for(wait, &self.steps) {
+            let key = self.inbox_key.event(&event);
+            let entry = match without_id.get_mut(&key) {
+                Some(entry) => entry.take(),
+                None => read_entry(store, &key).await?,
+            };
+            if let Some(entry) = entry {
+                return Ok(Some((event, self.take(key, &entry)?)));
+            }
+        }
+
+        for (key, entry) in without_id {
+            self.conditions.entry(key).or_insert(version(&entry));
+        }
+        self.depend_on_inbox();
+        Ok(None)
+    }
+
+    /// Reads the events of a call. The run's effects delete those that are there, and conflict if another of them comes.
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn take_events(
+    pub async fn take_call_events(
         &mut self,
         store: &dyn HandlerState,
         names: &[String],
     ) -> Result<Vec<Option<StoredEvent>>, StoreError> {
-        let keys: Vec<String> = names.iter().map(|name| self.key.event(name)).collect();
+        let keys = Vec::from_iter(names.iter().map(|name| self.key.call_event(name)));
         let values = store.read_state(&bucket(), &keys).await?.values;
-        self.events
-            .extend(keys.into_iter().zip(values.iter().map(version)));
-        values.into_iter().map(event).collect()
+
+        let mut events = Vec::new();
+        for (key, entry) in keys.into_iter().zip(values) {
+            self.conditions.insert(key.clone(), version(&entry));
+            events.push(entry.map(|entry| self.take(key, &entry)).transpose()?);
+        }
+        Ok(events)
     }
 
-    /// Gives the last step the end that it had before a loss of data. If it had timed out, its event is left for a later wait.
+    /// Reads the value of an unread event. The run's effects conflict if that event comes or goes.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn unread_value(
+        &mut self,
+        store: &dyn HandlerState,
+        event: &EventRef,
+    ) -> Result<Option<Json>, StoreError> {
+        let key = self.inbox_key.event(event);
+        let entry = read_entry(store, &key).await?;
+        self.conditions.insert(key, version(&entry));
+
+        let stored = entry.as_ref().map(decode_event).transpose()?;
+        Ok(stored.map(|stored| Json::of_event(&stored.payload)))
+    }
+
+    /// Lets the run's effects store the payload of an event.
+    pub fn put_event(&mut self, event: &EventRef, sent_ms: u64, payload: &[u8]) {
+        let entry = self.head.with_event(sent_ms, payload);
+        self.changes
+            .insert(self.inbox_key.event(event), StateChange::Set(entry));
+    }
+
+    /// Lets the run's effects write its inbox.
+    pub fn put_inbox(&mut self) {
+        let entry = self.head.with_json(&self.inbox);
+        self.changes
+            .insert(self.inbox_key.inbox(), StateChange::Set(entry));
+        self.depend_on_inbox();
+    }
+
+    /// Gives the last step the end that it had before a loss of data. An event that it didn't have then is left for a later wait.
     pub fn restore_last(&mut self, earlier: Step) {
-        self.undone = self
-            .steps
-            .pop()
-            .filter(|now| now.sent_ms.is_some() && earlier.sent_ms.is_none());
+        if let Some(now) = self.steps.pop()
+            && let Some(event) = now.event()
+            && let Some(value) = &now.value
+            && earlier.event().as_ref() != Some(&event)
+        {
+            let sent_ms = now.sent_ms.unwrap_or(0);
+            self.put_event(&event, sent_ms, value.as_str().as_bytes());
+        }
         self.steps.push(earlier);
     }
 
-    /// Writes the pages that have changed, unless another writer has changed one. A run without steps has no pages.
-    pub fn into_effects(mut self) -> StateEffects {
-        let text = (!self.steps.is_empty())
-            .then(|| self.head.with(Json::of(&self.steps).as_str().as_bytes()));
-        let text = text.unwrap_or_default();
-        let mut pages = text
-            .chunks(STATE_VALUE_BYTES_MAX)
-            .map(|page| text.slice_ref(page));
-        let taken = self.events.iter().filter(|(_, version)| **version > 0);
-        let mut changes =
-            BTreeMap::from_iter(taken.map(|(key, _)| (key.clone(), StateChange::Delete)));
-        if let Some(Step {
-            name,
-            value: Some(value),
-            sent_ms,
-            ..
-        }) = self.undone
-        {
-            self.head.sent_ms = sent_ms;
-            changes.insert(
-                self.key.event(&name),
-                StateChange::Set(self.head.with(value.as_str().as_bytes())),
-            );
+    /// The effects of its completion, which delete its steps and its events.
+    pub fn into_completion(mut self) -> StateEffects {
+        let unread = self.inbox.unread(&self.steps);
+        for event in unread.iter().take(DELETED_EVENTS_MAX) {
+            self.changes
+                .insert(self.inbox_key.event(event), StateChange::Delete);
         }
-        let changes = Vec::from_iter(changes);
-        let mut effects = StateEffects {
-            reads: Vec::from_iter(self.events),
-            changes,
-            ..StateEffects::unbounded(bucket())
+        if self.inbox_version > 0 {
+            self.changes
+                .insert(self.inbox_key.inbox(), StateChange::Delete);
+        }
+        self.depend_on_inbox();
+
+        self.steps.clear();
+        self.into_effects()
+    }
+
+    /// The effects of a completion that leaves its unread events to the next run.
+    pub fn into_hand_over(mut self) -> StateEffects {
+        self.inbox = self.inbox.handed_over(&self.steps);
+        self.put_inbox();
+
+        self.steps.clear();
+        self.into_effects()
+    }
+
+    /// Writes what has changed, unless another writer has changed a page. A run without steps has no pages.
+    pub fn into_effects(mut self) -> StateEffects {
+        let text = if self.steps.is_empty() {
+            Bytes::new()
+        } else {
+            self.head.with_steps(&self.steps)
         };
-        for (key, old) in self.key.pages().into_iter().zip(self.pages) {
-            let new = pages.next();
-            if old.is_some() || new.is_some() {
-                effects.reads.push((key.clone(), version(&old)));
+        let mut new_pages = text.chunks(STATE_VALUE_BYTES_MAX);
+
+        for (index, (key, old)) in self.key.pages().into_iter().zip(self.pages).enumerate() {
+            let new = new_pages.next().map(|page| text.slice_ref(page));
+            if index == 0 || old.is_some() || new.is_some() {
+                self.conditions.insert(key.clone(), version(&old));
             }
             if old.map(|old| old.value) != new {
-                effects
-                    .changes
-                    .push((key, new.map_or(StateChange::Delete, StateChange::Set)));
+                let change = new.map_or(StateChange::Delete, StateChange::Set);
+                self.changes.insert(key, change);
             }
         }
-        effects
+
+        StateEffects {
+            reads: Vec::from_iter(self.conditions),
+            changes: Vec::from_iter(self.changes),
+            ..StateEffects::unbounded(bucket())
+        }
+    }
+
+    fn take(&mut self, key: String, entry: &StateValue) -> Result<StoredEvent, StoreError> {
+        self.conditions.insert(key.clone(), entry.version);
+        self.changes.insert(key, StateChange::Delete);
+        decode_event(entry)
+    }
+
+    fn set_inbox(&mut self, entry: Option<StateValue>) -> Result<(), StoreError> {
+        self.inbox_version = version(&entry);
+        self.inbox = match entry {
+            Some(entry) => decode(&entry.value)?.1,
+            None => Inbox::default(),
+        };
+        Ok(())
+    }
+
+    fn depend_on_inbox(&mut self) {
+        self.conditions
+            .insert(self.inbox_key.inbox(), self.inbox_version);
     }
 }
 
-/// The job of a run, by its id or else by its record. The view of a job whose id a newer one has taken has its lasting name.
+/// The job whose run or inbox has this key, by its id or else by its record. The view of a job whose id a newer one has taken
+/// has its lasting name.
 ///
 /// # Errors
 /// When the store fails.
@@ -196,32 +315,54 @@ pub async fn find_job(
     key: &RunKey,
     head: &Head,
 ) -> Result<Option<JobView>, StoreError> {
-    for name in [head.id.clone(), lasting_name(&head.id, head.record)] {
-        let is_its = |view: &JobView| {
-            RunKey::of(&hourhand_core::job::Job {
-                id: head.id.clone(),
-                ..view.job.clone()
-            }) == *key
+    let has_key = |view: &JobView| {
+        let job = Job {
+            id: head.id.clone(),
+            ..view.job.clone()
         };
-        if let Some(view) = store
-            .find(Some(&head.queue), &name)
-            .await?
-            .into_iter()
-            .find(is_its)
-        {
+        RunKey::of(&job) == *key || RunKey::of_inbox(&job) == *key
+    };
+
+    for name in [head.id.clone(), lasting_name(&head.id, head.record)] {
+        let views = store.find(Some(&head.queue), &name).await?;
+        if let Some(view) = views.into_iter().find(has_key) {
             return Ok(Some(view));
         }
     }
     Ok(None)
 }
 
-fn event(entry: Option<StateValue>) -> Result<Option<StoredEvent>, StoreError> {
-    let Some(entry) = entry else { return Ok(None) };
+/// Reads an entry that [`Head::with_json`] has made.
+///
+/// # Errors
+/// When the store fails, or the entry is damaged.
+pub async fn read_json<T: DeserializeOwned>(
+    store: &dyn HandlerState,
+    key: &str,
+) -> Result<Option<T>, StoreError> {
+    match read_entry(store, key).await? {
+        Some(entry) => Ok(Some(decode(&entry.value)?.1)),
+        None => Ok(None),
+    }
+}
+
+async fn read_entry(store: &dyn HandlerState, key: &str) -> Result<Option<StateValue>, StoreError> {
+    let mut found = store.read_state(&bucket(), &[key.to_owned()]).await?;
+    Ok(found.values.pop().flatten())
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Head, T), StoreError> {
+    let (head, json) = Head::split(bytes).ok_or_else(unreadable)?;
+    let value = serde_json::from_slice(json).map_err(|_| unreadable())?;
+    Ok((head, value))
+}
+
+fn decode_event(entry: &StateValue) -> Result<StoredEvent, StoreError> {
     let (head, payload) = Head::split(&entry.value).ok_or_else(unreadable)?;
-    Ok(Some(StoredEvent {
+    Ok(StoredEvent {
         sent_ms: head.sent_ms.unwrap_or(0),
         payload: payload.to_vec(),
-    }))
+    })
 }
 
 fn version(entry: &Option<StateValue>) -> u64 {

@@ -25,6 +25,8 @@ use hourhand_test_guests::*;
 /// In the names of the functions for steps. They answer only for a stored step, whose name `a` is at this address.
 const STEPS: &str = "/steps@";
 const STEP_NAME: i32 = 120;
+/// A list with that name.
+const STEP_NAMES: i32 = 112;
 
 /// A call of an imported function, with its core signature.
 struct Call {
@@ -58,7 +60,9 @@ impl Call {
         if by_address {
             arguments[0] = ARGUMENTS as i32;
         }
-        if self.name.contains(STEPS) && self.answers_at {
+        if self.function == "wait-any" {
+            arguments[..2].copy_from_slice(&[STEP_NAMES, 1]);
+        } else if self.name.contains(STEPS) && self.answers_at && self.function != "caught" {
             arguments[..2].copy_from_slice(&[STEP_NAME, 1]);
         }
         if let Some(last) = arguments.last_mut().filter(|_| self.answers_at) {
@@ -85,6 +89,8 @@ impl Call {
         let params: Vec<ValType> = self.params.iter().map(|ty| val(*ty)).collect();
         let body = [
             store(STEP_NAME as u64, b'a'.into()).to_vec(),
+            store(STEP_NAMES as u64, STEP_NAME).to_vec(),
+            store(STEP_NAMES as u64 + 4, 1).to_vec(),
             code,
             ok(0, 0),
         ]

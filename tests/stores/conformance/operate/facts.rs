@@ -37,7 +37,9 @@ const VERBS: [Verb; 8] = [
 /// A value that keeps no job from starting. `unique` differs for each job.
 fn sample(fact: &Fact, unique: &str) -> String {
     let text = match fact.value {
-        Type::Key | Type::Batch | Type::JobId | Type::EventName | Type::Text => unique,
+        Type::Key | Type::Batch | Type::JobId | Type::EventName | Type::EventId | Type::Text => {
+            unique
+        }
         Type::Delay | Type::Deadline | Type::IdUntil | Type::Milliseconds => "36000000",
         Type::Microseconds | Type::Count | Type::Records => "7",
         Type::Instant => "2026-12-01T09:00:00Z",

@@ -91,6 +91,9 @@ pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
             .map_err(|e| format!("meta: hourhand.deadline: {e}"))?;
     }
     job.payload = payload(field("payload"), given("payload_base64"))?;
+    if let Some(id) = given("event_id") {
+        job = job.with_event_id(&label("event_id", id)?);
+    }
     job = match (given("to"), given("event")) {
         (None, None) => event::from_meta(job)?,
         (Some(to), Some(name)) => {
@@ -192,7 +195,14 @@ pub fn parse_id(text: &[u8]) -> Option<JobId> {
             .find(|(name, raw)| *name == key && raw.get() != "null")?;
         JobId::new(&label(key, raw.get()).ok()?).ok()
     };
-    given("id").or_else(|| Some(event::event_id(&given("to")?, given("event")?.as_str())))
+    let id_of_event = || {
+        let event = event::EventRef {
+            name: given("event")?.to_string(),
+            id: given("event_id").map(|id| id.to_string()),
+        };
+        Some(event.job_id(&given("to")?))
+    };
+    given("id").or_else(id_of_event)
 }
 
 /// Parses an edit of a job: its new payload, whether to retry it, and its new deadline.

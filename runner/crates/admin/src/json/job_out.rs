@@ -91,7 +91,7 @@ pub struct JobOut<'a> {
     result: ResultOut<'a>,
     /// An explanation, if the handler's result was too large to keep, or a webhook's response broke off.
     result_not_kept: Option<&'a str>,
-    /// How many warnings of a database or a webhook the log of a completed job has.
+    /// How many warnings the log of a completed job has, or the steps of an open run.
     warnings: u64,
     /// Whether the job is dead or cancelled after a runner was lost during an attempt, which may have done its work.
     may_have_worked: bool,
@@ -234,7 +234,9 @@ impl<'a> JobOut<'a> {
     }
 
     pub fn with_steps(self, steps: &'a [StepOut]) -> Self {
+        let warnings_of_steps: usize = steps.iter().map(|step| step.warnings.len()).sum();
         Self {
+            warnings: self.warnings + warnings_of_steps as u64,
             steps: Some(steps),
             ..self
         }

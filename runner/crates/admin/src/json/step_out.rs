@@ -41,6 +41,14 @@ pub struct StepOut {
     /// The queue and the id of each child of a call, until the job has completed.
     #[schemars(with = "Vec<Vec<String>>")]
     pub children: Vec<(Name, JobId)>,
+    /// The names of events for which a wait waits beside its own name.
+    pub other_names: Vec<String>,
+    /// The name of the event that has ended a wait.
+    pub event: Option<String>,
+    /// Repeats of events that were dropped although their payload differed. A completed job has them in its log.
+    pub warnings: Vec<String>,
+    #[serde(skip)]
+    pub holds_failure: bool,
 }
 
 impl StepOut {
@@ -49,12 +57,22 @@ impl StepOut {
         let step = Step {
             kind: self.kind,
             name: self.name.clone(),
+            other_names: self.other_names.clone(),
             ..Step::default()
         };
         if self.name.is_empty() {
             format!("step {}", self.number)
         } else {
             step.to_string()
+        }
+    }
+
+    /// Its value for people. After a wait for several events, it begins with the name of the one that came.
+    pub fn value_text(&self) -> Option<String> {
+        let event = self.event.as_ref().filter(|_| !self.other_names.is_empty());
+        match (event, &self.value) {
+            (Some(event), Some(value)) => Some(format!("{event}: {value}")),
+            (event, value) => event.or(value.as_ref()).cloned(),
         }
     }
 

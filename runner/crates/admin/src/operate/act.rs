@@ -28,8 +28,10 @@ use crate::json::schema;
 
 mod deadline;
 mod reschedule;
+mod wake;
 
 pub use reschedule::reschedule;
+pub use wake::wake;
 
 /// How long a runner may take to release a prefetched job.
 const GIVE_BACK_MAX: Duration = Duration::from_secs(1);
@@ -56,7 +58,7 @@ pub struct Answer<'a> {
     /// Until when the id of a deleted job stays taken.
     #[schemars(with = "Option<schema::Time>")]
     id_taken_until: Option<String>,
-    /// Only if a newer job has taken the id of the retried job, or the job waits for an earlier one of its id.
+    /// Only if a newer job has taken the id of the retried job, the job waits for an earlier one of its id, or it has steps.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub warning: Option<String>,
@@ -347,6 +349,8 @@ pub async fn edit<'a>(
     // An error here only makes the answer shorter.
     let view = store.find(Some(queue), id).await.unwrap_or_default().pop();
     let state = view.as_ref().map(JobView::state_word);
+    let with_new_payload = view.as_ref().filter(|_| edit.payload.is_some());
+    let warning_of_run = with_new_payload.and_then(super::steps::keeps_its_steps);
     let message = match state {
         Some(state) if !edit.requeue && view.is_some_and(|view| view.state.is_finished()) => {
             format!("{id} edited, and is {state}: it runs with this payload once you retry it")
@@ -362,7 +366,7 @@ pub async fn edit<'a>(
     Ok(Answer {
         queue: Some(queue.clone()),
         state,
-        warning,
+        warning: warning_of_run.or(warning),
         ..Answer::done(id, "edited", message)
     })
 }

@@ -31,7 +31,7 @@ pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> CliErr
 
 /// Whether a repeat can create a second job as soon as this one has ended. After a deadline that is a time, the repeat expires too.
 pub fn frees_its_id(job: &NewJob) -> bool {
-    // A run keeps only the first event of a name.
+    // A run keeps only the first event of a name and id.
     if job.facts().event().is_some() {
         return false;
     }

@@ -127,7 +127,10 @@ impl Followed {
                 ..Self::seen(view)
             };
             let result = |delivery: Delivery| Some(format!("{:?}", delivery.as_str()).into());
-            if self.is_repeat && view.result == result(Delivery::Delivered) {
+            let is_stored = [Delivery::Delivered, Delivery::Late]
+                .map(result)
+                .contains(&view.result);
+            if self.is_repeat && is_stored {
                 view.result = result(Delivery::Repeat);
             }
         }

@@ -1,7 +1,7 @@
 //! Reads the steps of a job for an operator.
 
 use hourhand_core::job::{Job, JobView, State};
-use hourhand_core::steps::stored::{Head, RunKey};
+use hourhand_core::steps::inbox::Inbox;
 use hourhand_core::steps::{Step, StepKind};
 use hourhand_store::run::Run;
 use hourhand_store::{Counted, FindJobs, JobRef, Store, StoreError};
@@ -13,8 +13,8 @@ use crate::json::step_out::{StepOut, event_word};
 
 /// The stored steps of a job, then the one that is running, retrying or dead. Empty until the job has stored a step.
 pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>, StoreError> {
-    let mut steps = if view.state == State::Completed {
-        view.completed_steps()
+    let (mut steps, inbox) = if view.state == State::Completed {
+        (view.completed_steps(), Inbox::default())
     } else {
         stored(store, view).await?
     };
@@ -42,8 +42,21 @@ pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>,
             ..named
         });
     }
-    let shown = |(step, number): (Step, usize)| StepOut {
+
+    // A warning shows at the last wait for its event, or else at the last step.
+    let mut warnings = vec![Vec::new(); steps.len()];
+    for (name, warning) in inbox.warnings() {
+        let wait = steps.iter().rposition(|step| step.is_wait_for(name));
+        if let Some(index) = wait.or(steps.len().checked_sub(1)) {
+            warnings[index].push(warning);
+        }
+    }
+
+    let shown = |((step, warnings), number): ((Step, Vec<String>), usize)| StepOut {
         number,
+        warnings,
+        holds_failure: step.holds_failure(),
+        event: step.event().map(|event| event.name),
         state: match (step.ended_ms, &step.error) {
             (Some(_), None) => "completed",
             (Some(_), Some(_)) if step.kind == StepKind::Step => "failed",
@@ -61,43 +74,72 @@ pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>,
         started_ms: Some(step.started_ms).filter(|ms| *ms > 0),
         ended_ms: step.ended_ms,
         children: step.children,
+        other_names: step.other_names,
     };
-    Ok(steps.into_iter().zip(1..).map(shown).collect())
+    Ok(steps
+        .into_iter()
+        .zip(warnings)
+        .zip(1..)
+        .map(shown)
+        .collect())
 }
 
-async fn stored(
-    store: &dyn Store,
-    view @ JobView { job, .. }: &JobView,
-) -> Result<Vec<Step>, StoreError> {
+async fn stored(store: &dyn Store, view: &JobView) -> Result<(Vec<Step>, Inbox), StoreError> {
+    let job = &view.job;
     if !job.has_stepped() {
-        return Ok(Vec::new());
+        return Ok(Default::default());
     }
-    // `ID~N` is either the job's id or its lasting name.
-    let original = job
-        .id
-        .as_str()
-        .rsplit_once('~')
-        .and_then(|(id, _)| id.parse().ok());
-    for id in [job.id.clone()].into_iter().chain(original) {
-        match Run::read(store, RunKey::of(&Job { id, ..job.clone() }), Head::of(job)).await {
-            Ok(mut run) if !run.steps.is_empty() => {
-                let now_ms = store.counts_of(Counted::None).await?.now_ms;
-                run.catch_up(store, finished_us(view).map_or(now_ms, |us| us / 1_000))
-                    .await?;
-                return Ok(run.steps);
-            }
-            // Unreadable steps must not hide the job. Its next attempt reports them.
-            Ok(_) | Err(StoreError::Invalid(_)) => {}
-            Err(error) => return Err(error),
+
+    match run_of(store, job).await {
+        Ok(Some(mut run)) => {
+            let now_ms = store.counts_of(Counted::None).await?.now_ms;
+            run.catch_up(store, finished_us(view).map_or(now_ms, |us| us / 1_000))
+                .await?;
+            return Ok((run.steps, run.inbox));
+        }
+        // Unreadable steps must not hide the job. Its next attempt reports them.
+        Ok(None) | Err(StoreError::Invalid(_)) => {}
+        Err(error) => return Err(error),
+    }
+
+    // The job may have completed since the view was read.
+    let now = store.find(Some(&job.queue), &job.id).await?.pop();
+    let completed = now.filter(|now| now.state == State::Completed);
+    let steps = completed.map(|view| view.completed_steps());
+    Ok((steps.unwrap_or_default(), Inbox::default()))
+}
+
+/// The run of a job that was found by its id or by its lasting name. `None` if it has no stored steps.
+pub(super) async fn run_of(store: &dyn Store, job: &Job) -> Result<Option<Run>, StoreError> {
+    let parts = job.id.as_str().rsplit_once('~');
+    let original_id = parts.and_then(|(id, _)| id.parse().ok());
+
+    for id in [job.id.clone()].into_iter().chain(original_id) {
+        let run = Run::of(store, &Job { id, ..job.clone() }).await?;
+        if !run.steps.is_empty() {
+            return Ok(Some(run));
         }
     }
-    // The job may have completed since the view was read.
-    let now = store
-        .find(Some(&job.queue), &job.id)
-        .await?
-        .pop()
-        .filter(|now| now.state == State::Completed);
-    Ok(now.map(|now| now.completed_steps()).unwrap_or_default())
+    Ok(None)
+}
+
+/// Whether an operator has retried a run since it last stored a step.
+pub fn is_retried_since_last_step(view: &JobView) -> bool {
+    let latest_first = view.history.iter().rev().map(event_word);
+    latest_first
+        .take_while(|word| *word != "step")
+        .any(|word| word == "requeued")
+}
+
+/// The warning after an edit of a job's payload, if the job is an open run.
+pub(super) fn keeps_its_steps(view: &JobView) -> Option<String> {
+    (view.job.has_stepped() && view.state != State::Completed).then(|| {
+        format!(
+            "the finished steps of {} keep their places: a list in the payload must still begin with the finished items, \
+             or the run skips as many others",
+            view.job.id
+        )
+    })
 }
 
 /// What a parked run waits for. It follows the words "waits for".
@@ -105,7 +147,10 @@ pub(super) fn awaited(steps: &[StepOut], now_ms: u64) -> Option<String> {
     let step = steps.last().filter(|step| step.state == "waiting")?;
     let until = rfc3339(step.until_ms.filter(|ms| *ms > now_ms)?);
     Some(match step.kind {
-        StepKind::Wait => format!("event \"{}\" until {until}", step.name),
+        StepKind::Wait => {
+            let names = [std::slice::from_ref(&step.name), &step.other_names].concat();
+            format!("event \"{}\" until {until}", names.join("\" or \""))
+        }
         StepKind::Call => format!(
             "{} until {until}",
             counted(step.children.len() as u64, "child job")
@@ -138,10 +183,24 @@ pub(super) async fn starts_again(store: &dyn FindJobs, job: &JobRef) -> Option<S
 
 /// What a reschedule does to a parked run, or a retry to one that has stopped.
 pub fn advice(steps: &[StepOut]) -> Option<String> {
-    let (title, state) = steps.last().map(|step| (step.title(), step.state))?;
-    match state {
+    let (last, earlier) = steps.split_last()?;
+    let title = last.title();
+    let stored_failure = earlier.iter().rfind(|step| step.holds_failure);
+
+    if let Some(failed) = stored_failure.filter(|_| last.state == "dead" && last.name.is_empty()) {
+        return Some(if failed.number == earlier.len() {
+            format!("a retry repeats what has failed in {}", failed.title())
+        } else {
+            format!(
+                "the failure of {} is stored, and later steps have acted on it: a retry gets it again",
+                failed.title()
+            )
+        });
+    }
+
+    match last.state {
         "waiting" => Some(format!(
-            "the {title} can't end early by a reschedule, which can only postpone it"
+            "the {title} can't end early by a reschedule, which can only postpone it: `hourhand job wake` ends it"
         )),
         "dead" | "cancelled" => Some(format!(
             "a retry goes on at {title}, and repeats no earlier step"

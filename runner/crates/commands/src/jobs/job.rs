@@ -73,6 +73,8 @@ pub enum JobCommand {
         )]
         at: Option<String>,
     },
+    /// End the sleep of a run now, or let its wait or call time out
+    Wake(OneJob),
     /// Change the payload or the deadline of a job that is not running
     ///
     /// The job keeps its id, history, key and batch, even a limit key that came from its old payload. A ready or blocked
@@ -226,6 +228,7 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
             )
             .await
         }
+        JobCommand::Wake(job) => wake(context, job).await,
         JobCommand::Edit(args) => edit(context, args).await,
         JobCommand::Reschedule { job, delay, at } => {
             reschedule(context, job, delay.as_deref(), at.as_deref()).await
@@ -303,6 +306,24 @@ async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, CliErr
     context.out.answer(&answer, &answer.message);
     if let Some(warning) = &answer.warning {
         note(&format!("warning: {warning}"));
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn wake(context: &mut Context, job: &OneJob) -> Result<ExitCode, CliError> {
+    let store = context.store()?;
+    let view = find(&*store, job.queue.as_ref(), &job.id).await?;
+    let step = act::wake(&*store, &view, &context.machine.source()).await?;
+
+    let answer = serde_json::json!({"id": job.id, "queue": view.job.queue, "step": step.name});
+    context
+        .out
+        .answer(&answer, &format!("{}: the {step} ends now", job.id));
+    if view.state.is_finished() {
+        note(&format!(
+            "{} is {}: it goes on once you retry it",
+            job.id, view.state
+        ));
     }
     Ok(ExitCode::Done)
 }

@@ -14,7 +14,7 @@ use crate::input::payload;
 /// Arguments of `send`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "An event may come before its wait. A run keeps the first event of each name.\nWith --wait, \
+    after_help = "An event may come before its wait. Without --event-id, a run keeps the first event of each name.\nWith --wait, \
                   the exit code is 0 for each result. It is 1 if the event's job did not complete, as when \
                   there is no such run. It is 5 if the event went to the spool, where it is not lost."
 )]
@@ -28,22 +28,29 @@ pub struct SendArgs {
     /// Value of the event: JSON, @FILE for the text of a file, or - for stdin [default: true]
     #[arg(allow_negative_numbers = true)]
     payload: Option<OsString>,
+    /// Your id for the event. A run reads events with ids once each, in order
+    #[arg(long, value_name = "ID")]
+    event_id: Option<String>,
     /// Queue of the run [default: the name of its kind]
     #[arg(long)]
     queue: Option<Name>,
-    /// Wait until a runner has handled the event, and print the result: "delivered", "repeat", "too_late" or "unknown"
+    /// Wait until a runner has handled the event, and print the result: "delivered", "late", "repeat", "too_late" or "unknown"
     #[arg(long)]
     wait: bool,
 }
 
 /// Runs `send`.
 pub async fn run(context: &mut Context, args: &SendArgs) -> Result<ExitCode, CliError> {
-    let job = NewJob {
+    let mut job = NewJob {
         queue: args.queue.as_ref().unwrap_or(&args.kind).clone(),
         payload: payload::read(args.payload.as_deref(), None)?,
         source: context.machine.source(),
         ..NewJob::new(args.kind.clone())
     };
+    if let Some(id) = &args.event_id {
+        job = job.with_event_id(id);
+    }
+
     let event = job
         .into_event(&args.id, &args.event)
         .map_err(CliError::usage)?;

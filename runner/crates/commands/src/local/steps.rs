@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use hourhand_core::steps::event::{check_event_name, check_payload};
+use hourhand_core::steps::event::{EventRef, check_event_name, check_payload};
 use hourhand_core::steps::{Json, Step, StepKind, TIMED_OUT};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -15,31 +15,38 @@ pub enum ChildAnswer {
     Error(String),
 }
 
-/// The events and the answers of children that no step has taken yet, by the names of the steps.
+/// The events and the answers of children that no step has taken yet.
 #[derive(Debug, Clone)]
 pub struct Given {
-    pub events: BTreeMap<String, Value>,
+    /// Their names and values, in the order of their arrival.
+    pub events: Vec<(String, Value)>,
+    /// By the name of the call.
     pub calls: BTreeMap<String, VecDeque<ChildAnswer>>,
 }
 
 impl Given {
     pub(super) fn check(&self) -> Result<(), String> {
-        self.events
-            .keys()
-            .try_for_each(|name| check_event_name(name))?;
-        self.events
-            .values()
-            .try_for_each(|value| check_payload(value.to_string().as_bytes()))
+        for (name, value) in &self.events {
+            check_event_name(name)?;
+            check_payload(value.to_string().as_bytes())?;
+        }
+        Ok(())
     }
 
     /// Ends a wait or a call. Without its event or the answer of a child, it times out.
     pub(super) fn answer(&mut self, step: &mut Step, children: usize) {
         if step.kind == StepKind::Wait {
-            step.value = self
+            let next = self
                 .events
-                .remove(&step.name)
-                .map(|it| Json::of_event(it.to_string().as_bytes()));
-            step.error = step.value.is_none().then(|| TIMED_OUT.to_owned());
+                .iter()
+                .position(|(name, _)| step.is_wait_for(name));
+            match next.map(|index| self.events.remove(index)) {
+                Some((name, value)) => {
+                    let value = Json::of_event(value.to_string().as_bytes());
+                    step.end_with(EventRef::without_id(&name), value, 0);
+                }
+                None => step.error = Some(TIMED_OUT.to_owned()),
+            }
         } else if step.kind == StepKind::Call {
             let left = self.calls.entry(step.name.clone()).or_default();
             let missing = ChildAnswer::Error(format!(
@@ -57,8 +64,8 @@ impl Given {
         let calls = calls
             .map(|(name, left)| format!("no child took {} of the answers {name:?}", left.len()));
         self.events
-            .keys()
-            .map(|name| format!("no wait took the event {name:?}"))
+            .iter()
+            .map(|(name, _)| format!("no wait took the event {name:?}"))
             .chain(calls)
     }
 }

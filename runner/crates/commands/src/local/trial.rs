@@ -172,8 +172,11 @@ pub async fn run(
         };
         match &mut end {
             RunEnd::Completed(_) => job.given.answer(&mut new.step, effects.children.len()),
-            RunEnd::Failed { message, .. } | RunEnd::Permanent { message, .. } => {
-                (new.step.value, new.step.error) = (None, Some(message.clone()));
+            RunEnd::Failed {
+                reason, message, ..
+            }
+            | RunEnd::Permanent { reason, message } => {
+                new.step.catch(*reason, message.clone(), job.attempt == 1);
                 *message = log.scrub().marked(&format!("{}: {message}", new.step));
             }
             _ => break (end, effects),
@@ -299,6 +302,7 @@ fn guest_job(
             key: job.id.to_string(),
             done: done.into(),
             has_expired: false,
+            is_retried: false,
         }),
     }
 }

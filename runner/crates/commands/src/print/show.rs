@@ -139,6 +139,9 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], 
     if let count @ 1.. = view.warnings() {
         fields.push(("warnings", format!("{count}: see `hourhand job logs`")));
     }
+    for warning in steps.iter().flat_map(|step| &step.warnings) {
+        fields.push(("warning", plain(warning)));
+    }
     fields.extend(
         view.may_have_worked()
             .then(|| ("note", MAY_HAVE_WORKED.to_owned())),
@@ -195,7 +198,7 @@ fn step_table(steps: &[StepOut]) -> Table {
             bytes_shown(
                 step.error
                     .as_ref()
-                    .or(step.value.as_ref())
+                    .or(step.value_text().as_ref())
                     .unwrap_or(&children)
                     .as_bytes(),
             ),

@@ -22,7 +22,7 @@ pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
 
 /// All facts.
 #[rustfmt::skip]
-pub const FACTS: [Fact; 31] = [
+pub const FACTS: [Fact; 33] = [
     fact(META_ORDERING_KEY, Type::Key, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
     fact(META_LIMIT_KEY, Type::Key, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
     fact(META_BATCH, Type::Batch, Access::Anyone, Survives::ALL),
@@ -35,6 +35,7 @@ pub const FACTS: [Fact; 31] = [
     fact(META_SCHEDULED_FOR, Type::Instant, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
     fact(META_TO, Type::JobId, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
     fact(META_EVENT, Type::EventName, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
+    fact(META_EVENT_ID, Type::EventId, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
     fact(META_SCHEDULE, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
     fact(META_OVERLAP, Type::Text, Access::Hourhand, Survives::CHANGES_AND_INHERITANCE),
     fact(META_PARENT, Type::Text, Access::Hourhand, Survives::CHANGES),
@@ -50,6 +51,7 @@ pub const FACTS: [Fact; 31] = [
     fact(META_MADE_ID, Type::Text, Access::Hidden, Survives::CHANGES),
     fact(META_OUTBOX_AFTER, Type::OutboxRow, Access::Hidden, Survives::CHANGES),
     fact(META_STEPPED, Type::Microseconds, Access::Hidden, Survives::CHANGES),
+    fact(META_INBOX, Type::Text, Access::Hidden, Survives::CHANGES_AND_REPLACE),
     fact(META_CALLER, Type::Json, Access::Hidden, Survives::CHANGES),
     fact(META_UNKEPT, Type::Microseconds, Access::Hidden, Survives::NOTHING),
     fact(META_SUMMARY, Type::Json, Access::Hidden, Survives::NOTHING),
@@ -103,6 +105,8 @@ pub enum Type {
     JobId,
     /// The name of an event.
     EventName,
+    /// The sender's id for an event.
+    EventId,
     /// A [`RowId`](crate::outbox::RowId).
     OutboxRow,
     /// Numbers of records, separated by spaces.

@@ -17,7 +17,7 @@ const WARNINGS_MARK: char = '\u{1d}';
 pub struct CompletionNote<'a> {
     /// Why the handler's result was not kept.
     pub unkept: Option<&'a str>,
-    /// How many warnings of a database its log has.
+    /// How many warnings its log has.
     pub warnings: u64,
 }
 

@@ -1,29 +1,104 @@
 //! Events. An event is an ordinary job of its run's kind and queue, so it needs no route, right or script of its own. The
 //! runner delivers it without a sandbox.
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{EVENT_BYTES_MAX, check_name};
+use super::{EVENT_BYTES_MAX, NAME_BYTES_MAX, check_name};
 use crate::hex;
 use crate::job::IdUntil;
-use crate::job::facts::{META_EVENT, META_ID_UNTIL, META_TO, set};
-use crate::job::{Due, Job, NewJob, OnConflict, Priority};
+use crate::job::facts::{Facts, META_EVENT, META_EVENT_ID, META_ID_UNTIL, META_TO, set};
+use crate::job::{Due, Job, Key, NewJob, OnConflict, Priority};
 use crate::names::{JobId, shortened};
 use crate::spelled;
 
 spelled! {
     /// The result of an event's job, as a JSON string.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Delivery {
+    pub enum Delivery: Serialize, Deserialize {
         /// The run has the event, or gets it when it waits for it.
         Delivered = "delivered",
-        /// The run has an earlier event of this name.
+        /// The run's last wait for this name has ended without it. A later wait can still read it.
+        Late = "late",
+        /// The run has an earlier event of this name and id.
         Repeat = "repeat",
-        /// The run has ended without it. After a timeout, the event waits for that end: the run may wait for it again.
+        /// The run has ended without it.
         TooLate = "too_late",
         /// The run has ended and its record is gone, so it may have had an earlier event of this name.
         Unknown = "unknown",
     }
+}
+
+/// Identifies an event within its run. A second event with the same name and id is a repeat.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct EventRef {
+    pub name: String,
+    /// The sender's id for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+}
+
+impl EventRef {
+    pub fn without_id(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            id: None,
+        }
+    }
+
+    /// The event of this name, with the id that the facts of its job have.
+    pub fn new(name: &str, facts: Facts<'_>) -> Self {
+        Self {
+            name: name.to_owned(),
+            id: facts.event_id().map(str::to_owned),
+        }
+    }
+
+    /// # Errors
+    /// When the name or the id is invalid.
+    pub fn check(&self) -> Result<(), String> {
+        check_event_name(&self.name)?;
+        self.id.as_deref().map_or(Ok(()), check_event_id)
+    }
+
+    /// The id of its job: `RUN@NAME` or `RUN@NAME@ID`. If that is too long, it is `HASH@NAME`.
+    pub fn job_id(&self, to: &JobId) -> JobId {
+        let name = &self.name;
+        let whole = match &self.id {
+            Some(id) => format!("{to}@{name}@{id}"),
+            None => format!("{to}@{name}"),
+        };
+        if let Ok(id) = JobId::new(&whole) {
+            return id;
+        }
+
+        let hashed = if self.id.is_some() {
+            &whole
+        } else {
+            to.as_str()
+        };
+        let hash = hex::encode(Sha256::digest(hashed));
+        JobId::new(&format!("{hash}@{name}")).unwrap_or_else(|_| to.clone())
+    }
+}
+
+/// The ordering key of the events with ids for this run. Runners would otherwise deliver them concurrently.
+pub fn ordering_key(to: &JobId) -> String {
+    EventRef::without_id("events").job_id(to).to_string()
+}
+
+/// Checks the sender's id for an event.
+///
+/// # Errors
+/// A message that says what was expected and what was found.
+pub fn check_event_id(id: &str) -> Result<(), String> {
+    check_name(id).map_err(|_| {
+        format!(
+            "invalid id {} of an event: expected 1 to {NAME_BYTES_MAX} bytes, no control characters, no white space at \
+             either end",
+            shortened(id)
+        )
+    })
 }
 
 /// Checks the name of an event. Names with `@` are the runner's, for calls.
@@ -62,34 +137,30 @@ pub fn check_payload(payload: &[u8]) -> Result<(), String> {
     }
 }
 
-/// The id of an event's job: `ID@NAME`, with a hash in place of an id that leaves no room.
-pub fn event_id(to: &JobId, name: &str) -> JobId {
-    let hashed = || {
-        JobId::new(&format!(
-            "{}@{name}",
-            hex::encode(Sha256::digest(to.as_str()))
-        ))
-    };
-    JobId::new(&format!("{to}@{name}"))
-        .or_else(|_| hashed())
-        .unwrap_or_else(|_| to.clone())
-}
-
 impl NewJob {
+    /// The same job with the sender's id for its event. Call it before [`into_event`](Self::into_event).
+    pub fn with_event_id(mut self, id: &str) -> Self {
+        set(&mut self.meta, META_EVENT_ID, id.to_owned());
+        self
+    }
+
     /// The same job as an event for the run with the id `to`, which has the job's kind and queue.
     ///
     /// # Errors
     /// When the name or the payload is invalid, or the job has a setting that an event can't have.
     pub fn into_event(self, to: &JobId, name: &str) -> Result<Self, String> {
-        check_event_name(name)?;
+        let event = EventRef::new(name, self.facts());
+        event.check()?;
         check_payload(&self.payload)?;
+
+        let own_key = ordering_key(to);
+        let has_other_key = self.key().is_some_and(|key| key != Key::Ordering(&own_key));
+        if self.id.as_ref().is_some_and(|id| *id != event.job_id(to)) {
+            return Err("an event's job has no id of its own: use event_id".to_owned());
+        }
         let settings = [
-            (
-                "id",
-                self.id.as_ref().is_some_and(|id| *id != event_id(to, name)),
-            ),
             ("due time", self.due != Due::NOW),
-            ("key", self.key().is_some()),
+            ("key", has_other_key),
             ("priority", self.priority == Priority::Low),
             ("timeout", self.timeout_ms.is_some()),
             (
@@ -118,8 +189,13 @@ pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
     ] {
         set(&mut job.meta, key, value.to_owned());
     }
+
+    let event = EventRef::new(name, job.facts());
+    if event.id.is_some() {
+        job = job.with_key(Key::Ordering(&ordering_key(to)));
+    }
     NewJob {
-        id: Some(event_id(to, name)),
+        id: Some(event.job_id(to)),
         priority: Priority::High,
         ..job
     }
@@ -134,12 +210,29 @@ pub fn from_meta(job: NewJob) -> Result<NewJob, String> {
         job.facts().event_to().map(JobId::new),
         job.facts().event().map(str::to_owned),
     ) {
+        (None, None) if job.facts().event_id().is_some() => {
+            Err("the id of an event: expected its run and its name too, got neither".to_owned())
+        }
         (None, None) => Ok(job),
         (Some(to), Some(name)) => job.into_event(&to.map_err(|error| error.to_string())?, &name),
         _ => Err(format!(
             "{META_TO} and {META_EVENT}: expected both, got one"
         )),
     }
+}
+
+/// Whether a new event takes its id from this unfinished or kept job, which would otherwise swallow it as a duplicate.
+/// lua/includes/holders.lua has the same rule.
+///
+/// A repeat with another payload follows the first event, so that the run gets its warning. One such repeat is enough.
+pub fn takes_id_from(event: &NewJob, holder: &Job) -> bool {
+    let address = event.facts().event_to().zip(event.facts().event());
+    if address.is_none() || event.kind != holder.kind {
+        return false;
+    }
+
+    let is_first_repeat = event.payload != holder.payload && holder.follows().next().is_none();
+    address != holder.event() || is_first_repeat
 }
 
 impl Job {

@@ -3,7 +3,10 @@
 //! | key | value |
 //! |---|---|
 //! | `RUN/0`, `RUN/1`, ... | the pages of one text: a line with the [`Head`], then the list of steps |
-//! | `RUN@NAME` | a line with a [`Head`], then the payload of an event that no step has yet |
+//! | `INBOX@@inbox` | a line with a [`Head`], then the [`Inbox`](super::inbox::Inbox) |
+//! | `INBOX@NAME`, `INBOX@NAME@@ID` | a line with a [`Head`], then the payload of an event that no step has yet |
+//! | `RUN@NAME@CALL` | the same for an event of a call |
+//! | `EVENT@@decision` | a line with the [`Head`] of an event's job, then its result, until that job has completed |
 //!
 //! The completion deletes the pages, and leaves a summary in the job's history.
 
@@ -11,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::event::EventRef;
 use super::{Json, RUN_BYTES_MAX, Step};
 use crate::effects::STATE_VALUE_BYTES_MAX;
 use crate::hex;
@@ -19,9 +23,14 @@ use crate::names::{JobId, Name};
 
 /// The name of the bucket.
 pub const BUCKET: &str = "hourhand.steps";
-/// The last page has room for the head, and for the times and the error of the last step.
+/// The last page has room for the head, and for the times and the error or event of the last step.
 const PAGES: usize = RUN_BYTES_MAX / STATE_VALUE_BYTES_MAX + 1;
+/// The room for steps in all pages, in bytes.
+pub const STEPS_ROOM_BYTES: usize = PAGES * STATE_VALUE_BYTES_MAX - HEAD_BYTES_MAX;
+const HEAD_BYTES_MAX: usize = 1 << 10;
 const FORMAT: u32 = 1;
+/// The format of steps that version 0.4 would misread. It makes a dead letter of such a run.
+const EXTENDED_FORMAT: u32 = 2;
 /// Encloses the summary at the start of a completion's note. JSON never has this character.
 const SUMMARY_MARK: char = '\u{1e}';
 
@@ -40,6 +49,14 @@ impl RunKey {
         Self(hex::encode(&Sha256::digest(parts)[..16]))
     }
 
+    /// The key of the job's events. It is that of its run, unless the job has the events of an earlier job.
+    pub fn of_inbox(job: &Job) -> Self {
+        match job.facts().inbox() {
+            Some(key) => Self(key.to_owned()),
+            None => Self::of(job),
+        }
+    }
+
     /// The keys of all pages that the run can have.
     pub fn pages(&self) -> Vec<String> {
         (0..PAGES)
@@ -47,9 +64,27 @@ impl RunKey {
             .collect()
     }
 
-    /// The key of an event.
-    pub fn event(&self, name: &str) -> String {
+    /// The key of the list of events.
+    pub fn inbox(&self) -> String {
+        format!("{}@@inbox", self.0)
+    }
+
+    /// The key of an event's payload.
+    pub fn event(&self, EventRef { name, id }: &EventRef) -> String {
+        match id {
+            Some(id) => format!("{}@{name}@@{id}", self.0),
+            None => format!("{}@{name}", self.0),
+        }
+    }
+
+    /// The key of a child's result, or of the end of all children.
+    pub fn call_event(&self, name: &str) -> String {
         format!("{}@{name}", self.0)
+    }
+
+    /// For the job of an event: the key of its result.
+    pub fn decision(&self) -> String {
+        format!("{}@@decision", self.0)
     }
 }
 
@@ -91,12 +126,42 @@ impl Head {
             .into()
     }
 
+    /// The head's line, then a value as JSON.
+    pub fn with_json(&self, value: &impl Serialize) -> Bytes {
+        self.with(Json::of(value).as_str().as_bytes())
+    }
+
+    /// The entry of an event.
+    pub fn with_event(&self, sent_ms: u64, payload: &[u8]) -> Bytes {
+        let head = Self {
+            sent_ms: Some(sent_ms),
+            ..self.clone()
+        };
+        head.with(payload)
+    }
+
+    /// The text of a run's pages, in the oldest format that has these steps.
+    pub fn with_steps(&self, steps: &[Step]) -> Bytes {
+        let is_extended = |step: &Step| {
+            step.reopened
+                || step.received.is_some()
+                || !step.other_names.is_empty()
+                || !step.markers.is_empty()
+        };
+
+        let mut head = self.clone();
+        if steps.iter().any(is_extended) {
+            head.format = EXTENDED_FORMAT;
+        }
+        head.with_json(&steps)
+    }
+
     /// Splits what [`Self::with`] has joined. `None` if it is damaged, or of a newer version.
     pub fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let end = bytes.iter().position(|byte| *byte == b'\n')?;
         let head = serde_json::from_slice::<Self>(&bytes[..end])
             .ok()
-            .filter(|head| head.format == FORMAT)?;
+            .filter(|head| [FORMAT, EXTENDED_FORMAT].contains(&head.format))?;
         Some((head, &bytes[end + 1..]))
     }
 }
@@ -110,6 +175,7 @@ pub fn note_with_summary(steps: &[Step], note: Option<&str>) -> String {
             .clone()
             .map(|error| crate::outcome::capped(error, 100)),
         children: Vec::new(),
+        markers: Vec::new(),
         ..step.clone()
     };
     let summary = Json::of(&steps.iter().map(brief).collect::<Vec<_>>());

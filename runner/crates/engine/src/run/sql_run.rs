@@ -232,10 +232,11 @@ impl SqlRun {
     async fn end(&self, attempt: &Attempt, mut report: RunReport) -> (RunReport, Option<Verdict>) {
         let job = &self.job.job;
         let after = job.steps.get().and_then(RunSteps::last_wait);
-        // The end of a run has no statements and no jobs. It needs a receipt only to keep the path that a wait has chosen.
+        // The end of a run has no statements. It needs a receipt only for a hand-over, or to keep the path that a wait has chosen.
         if self.handler.steps
             && report.step.is_none()
             && after.is_none()
+            && report.effects.is_none()
             && matches!(report.end, RunEnd::Completed(_))
         {
             return (report, attempt.stop().await);
@@ -398,7 +399,7 @@ pub(super) fn with_receipts(handler: &Handler) -> Option<&Arc<Settings>> {
 }
 
 /// Reads a running job from the store, with its history.
-pub(super) async fn views_of(executor: &Executor, job: &ActiveJob) -> Result<Vec<JobView>, String> {
+pub(crate) async fn views_of(executor: &Executor, job: &ActiveJob) -> Result<Vec<JobView>, String> {
     let (store, queue) = (Arc::clone(&executor.link.store), job.job.queue.clone());
     // A newer job may have its id.
     let name = lasting_name(&job.job.id, job.current_lease().record);
@@ -428,6 +429,10 @@ impl hourhand_sql::Job for SqlJob {
             key: &self.key,
             job: &self.label,
         }
+    }
+
+    fn is_step(&self) -> bool {
+        self.job.steps.get().is_some()
     }
 
     fn is_leased(&self) -> bool {

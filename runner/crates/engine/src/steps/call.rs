@@ -6,9 +6,10 @@ use hourhand_core::job::facts::{META_CALLER, set};
 use hourhand_core::job::{Job, JobView, Key, NewJob, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::{RunEnd, capped};
-use hourhand_core::steps::event::{addressed, event_id};
+use hourhand_core::steps::answers::{self, Answer};
+use hourhand_core::steps::event::{EventRef, addressed};
 use hourhand_core::steps::stored::{Head, RunKey};
-use hourhand_core::steps::{Answer, Json, StepKind};
+use hourhand_core::steps::{Json, Step, StepKind, check_size, stored_bytes};
 use hourhand_sandbox::RunReport;
 use hourhand_store::run::Run;
 use hourhand_store::{Store, StoreError};
@@ -35,9 +36,12 @@ impl Caller {
         job.facts().caller()
     }
 
-    /// The run, if it waits for a call.
-    pub(super) fn waiting(run: &Run) -> Option<Self> {
-        let step = run.open().filter(|step| step.kind == StepKind::Call)?;
+    /// The run, if its last step is a call.
+    fn of_last_step(run: &Run) -> Option<Self> {
+        let step = run
+            .steps
+            .last()
+            .filter(|step| step.kind == StepKind::Call)?;
         let call = format!("{}-{}", run.steps.len(), step.started_ms);
         Some(Self {
             run: run.key.clone(),
@@ -45,6 +49,23 @@ impl Caller {
             call,
             child: None,
         })
+    }
+
+    /// Reads the steps of the run. A call doesn't use its inbox.
+    pub(super) async fn read_run(&self, store: &dyn Store) -> Result<Run, StoreError> {
+        Run::read(store, self.run.clone(), self.run.clone(), self.head.clone()).await
+    }
+
+    /// Whether the run can still use this event. An operator's retry can reopen a call that has ended, if no step follows it.
+    pub(super) fn is_needed_by(&self, run: &Run) -> bool {
+        let is_last_step = Self::of_last_step(run).is_some_and(|last| last.call == self.call);
+        is_last_step && (run.open().is_some() || self.child.is_some())
+    }
+
+    /// Whether this event wakes the run. A reopened call has no last job.
+    pub(super) fn wakes(&self, run: &Run) -> bool {
+        run.open()
+            .is_some_and(|call| self.child.is_none() || call.reopened)
     }
 
     pub(super) fn batch(&self) -> String {
@@ -91,7 +112,7 @@ pub(crate) fn is_called(job: &Job) -> bool {
 
 /// Makes these jobs the children of the run's new call.
 pub(super) fn begin(run: &mut Run, jobs: &mut Vec<NewJob>) {
-    let (Some(caller), Some(step)) = (Caller::waiting(run), run.steps.last_mut()) else {
+    let (Some(caller), Some(step)) = (Caller::of_last_step(run), run.steps.last_mut()) else {
         return;
     };
     if jobs.is_empty() {
@@ -132,58 +153,76 @@ pub(crate) fn send_result(job: &ActiveJob, report: &mut RunReport) {
 }
 
 /// Ends the run's call, if its children have ended or its timeout has passed. Returns in how many milliseconds to look again, if
-/// no event will wake the run.
+/// no event may wake the run.
 pub(super) async fn collect(
     store: &dyn Store,
     run: &mut Run,
     now_ms: u64,
+    is_retried: bool,
 ) -> Result<Option<u64>, StoreError> {
-    let (Some(caller), Some(step)) = (Caller::waiting(run), run.open().cloned()) else {
+    let (Some(caller), Some(mut call)) = (Caller::of_last_step(run), run.open().cloned()) else {
         return Ok(None);
     };
-    if run.take_events(store, &[caller.event_name(None)]).await?[0].is_none()
-        && now_ms < step.until_ms()
-    {
-        // An operator may have cancelled the batch's last job together with the run, and retried only the run.
-        if is_open(
-            store,
-            &run.head.queue,
-            &event_id(&run.head.id, &caller.event_name(None)),
-        )
-        .await?
-        {
+
+    let last_event = caller.event_name(None);
+    let last_job = EventRef::without_id(&last_event).job_id(&run.head.id);
+    let has_last_event = run.take_call_events(store, &[last_event]).await?[0].is_some();
+    if !has_last_event && now_ms < call.until_ms() {
+        if is_open(store, &run.head.queue, &last_job).await? {
             return Ok(None);
         }
-        for (queue, id) in &step.children {
+
+        // The call is reopened, or an operator has cancelled the last job together with the run, and retried only the run.
+        for (queue, id) in &call.children {
             if is_open(store, queue, id).await? {
-                return Ok(Some(
-                    (now_ms.saturating_sub(step.started_ms) / 4)
-                        .clamp(1_000, 60_000)
-                        .min(step.until_ms() - now_ms),
-                ));
+                let age_ms = now_ms.saturating_sub(call.started_ms);
+                let pause_ms = (age_ms / 4).clamp(1_000, 60_000);
+                return Ok(Some(pause_ms.min(call.until_ms() - now_ms)));
             }
         }
     }
-    let names: Vec<String> = (0..step.children.len())
-        .map(|child| caller.event_name(Some(child)))
-        .collect();
-    let mut answers = Vec::new();
-    for ((event, name), child) in run
-        .take_events(store, &names)
-        .await?
-        .into_iter()
-        .zip(&names)
-        .zip(&step.children)
-    {
-        answers.push(match event {
-            Some(event) => Answer::of_result(&event.payload),
-            None => look_up(store, child, &run.head, name).await?,
-        });
+
+    let mut answers = answers_of(store, run, &caller, &call).await?;
+    call.value = Some(Json::of(&answers));
+    call.ended_ms = Some(now_ms);
+    run.steps.pop();
+
+    if let Err(why) = check_size(run.steps.iter().chain([&call])) {
+        if !is_retried {
+            return Err(StoreError::Invalid(format!(
+                "{call}: {why}, and retry the children. A retry of the run gives it an error for each result that still \
+                 doesn't fit"
+            )));
+        }
+        answers::fit(&mut answers, stored_bytes(&run.steps));
+        call.value = Some(Json::of(&answers));
     }
-    if let Some(step) = run.steps.last_mut() {
-        (step.value, step.ended_ms) = (Some(Json::of(&answers)), Some(now_ms));
-    }
+    run.steps.push(call);
     Ok(None)
+}
+
+/// The answer of each child. A reopened call keeps the results that it had.
+async fn answers_of(
+    store: &dyn Store,
+    run: &mut Run,
+    caller: &Caller,
+    call: &Step,
+) -> Result<Vec<Answer>, StoreError> {
+    let name_of = |child| caller.event_name(Some(child));
+    let names = Vec::from_iter((0..call.children.len()).map(name_of));
+    let events = run.take_call_events(store, &names).await?;
+    let earlier = call.answers();
+
+    let mut answers = Vec::new();
+    for (index, child) in call.children.iter().enumerate() {
+        let answer = match (&events[index], earlier.get(index)) {
+            (Some(event), _) => Answer::of_result(&event.payload),
+            (None, Some(result @ Answer::Result(_))) => result.clone(),
+            (None, _) => look_up(store, child, &run.head, &names[index]).await?,
+        };
+        answers.push(answer);
+    }
+    Ok(answers)
 }
 
 async fn is_open(store: &dyn Store, queue: &Name, id: &JobId) -> Result<bool, StoreError> {
@@ -203,7 +242,10 @@ async fn look_up(
 ) -> Result<Answer, StoreError> {
     let child = store.find(Some(queue), id).await?.pop();
     if let Some(event) = store
-        .find(Some(&run.queue), &event_id(&run.id, event))
+        .find(
+            Some(&run.queue),
+            &EventRef::without_id(event).job_id(&run.id),
+        )
         .await?
         .pop()
     {

@@ -1,22 +1,39 @@
-//! Runs the job of an event: stores the event, and only then looks whether the run is parked for it.
+//! Runs the job of an event: finds its run, stores the event, and wakes the run.
+//!
+//! One change of state stores the event and the job's result, if the run has not changed since it was read. So the result is
+//! true, and a job that runs again after a crash can't reach a later run of the same id.
 
-use hourhand_core::job::{Due, JobView, State};
+use hourhand_core::effects::{Effects, StateChange, StateEffects};
+use hourhand_core::job::{Due, JobView};
 use hourhand_core::names::JobId;
 use hourhand_core::outcome::{Outcome, Reason, RunEnd};
-use hourhand_core::steps::event::{Delivery, check_event_name, check_payload};
+use hourhand_core::steps::Json;
+use hourhand_core::steps::event::{Delivery, EventRef, check_payload};
+use hourhand_core::steps::inbox::Arrival;
 use hourhand_core::steps::stored::{Head, RunKey, bucket};
-use hourhand_store::run::{Run, find_job};
+use hourhand_store::run::{Run, find_job, read_json};
 use hourhand_store::{Change, JobRef, RunFacts, Settlement, StoreError, Verdict};
+use serde::{Deserialize, Serialize};
 
 use super::call::Caller;
+use super::recipient::Recipient;
 use super::turn::Turn;
 use crate::random_unit;
 use crate::run::retry_policy::{Attempt, outcome_of};
 use crate::run::run_job::attempt;
 
-/// The shortest and the longest time before an event looks at its run again, in milliseconds. The time doubles, because each
-/// look counts against the kind's rate.
-const AGAIN_MS: (u64, u64) = (50, 3_600_000);
+/// How often an event reads a run that keeps changing, before it pauses.
+const TRIES: usize = 10;
+/// The pause of an event whose run is busy, in milliseconds.
+const PAUSE_MS: u64 = 50;
+
+/// What an event's job has done. It is stored as JSON until that job has completed.
+#[derive(Serialize, Deserialize)]
+struct Decision {
+    delivery: Delivery,
+    /// The run, if it is parked for this event.
+    wakes: Option<(RunKey, Head)>,
+}
 
 impl Turn {
     pub(crate) async fn deliver(self) -> Settlement {
@@ -34,187 +51,242 @@ impl Turn {
     }
 
     async fn to_run(&self, to: &str, name: &str) -> Result<Settlement, StoreError> {
-        let (store, event) = (&*self.executor.link.store, &self.job.job);
-        // The Lua script and `job edit` check none of this.
-        check_event_name(name)
-            .and(check_payload(&event.payload))
-            .map_err(StoreError::Invalid)?;
-        let id = JobId::new(to).map_err(|error| StoreError::Invalid(error.to_string()))?;
-        let why = match store.find(Some(&event.queue), &id).await?.pop() {
-            Some(view) if view.job.kind != event.kind => {
-                format!(
-                    "job {to:?} is not of kind {}: send the event to the kind of its run",
-                    event.kind
-                )
-            }
+        let job = &self.job.job;
+        let event = EventRef::new(name, job.facts());
 
-            Some(view) if view.job.has_stepped() || self.kind_has_steps() => {
-                return self.to_wait(view, name).await;
+        // The Lua script and `job edit` check none of this.
+        event.check().map_err(StoreError::Invalid)?;
+        check_payload(&job.payload).map_err(StoreError::Invalid)?;
+        let id = JobId::new(to).map_err(|error| StoreError::Invalid(error.to_string()))?;
+
+        let decision_key = self.decision_key();
+        for _ in 0..TRIES {
+            let (decision, recipient) = tokio::try_join!(
+                read_json(self.store(), &decision_key),
+                Recipient::find(self.store(), &job.queue, &id),
+            )?;
+
+            if let Some(decision) = decision {
+                return self.resume(decision).await;
             }
-            Some(_) => format!(
-                "kind {} has no steps, so its jobs take no events",
-                event.kind
-            ),
-            None if !store.kept_ids(Some(&event.queue), &id).await?.is_empty() => {
-                return Ok(self.ends(Delivery::Unknown));
+            let Some(recipient) = recipient else {
+                return self.without_run(&id).await;
+            };
+            if let Some(why) = self.refusal(&recipient) {
+                return Ok(self.fails(why));
             }
-            None => format!(
-                "there is no run {to:?} in queue {}: check the id and the queue",
-                event.queue
-            ),
+            if let Some(settlement) = self.try_deliver(recipient, &event).await? {
+                return Ok(settlement);
+            }
+        }
+        Ok(self.waits(PAUSE_MS, "its run is busy".to_owned()))
+    }
+
+    /// `None` if the run has changed meanwhile.
+    async fn try_deliver(
+        &self,
+        recipient: Recipient,
+        event: &EventRef,
+    ) -> Result<Option<Settlement>, StoreError> {
+        let store = self.store();
+        let job = &self.job.job;
+        let Some(mut run) = recipient.read_run(store).await? else {
+            return Ok(None);
         };
+
+        let stored_value = run.unread_value(store, event).await?;
+        let wakes = recipient.is_parked_for(&run, event);
+        let arrival = Arrival {
+            event,
+            value: &Json::of_event(&job.payload),
+            stored_value: stored_value.as_ref(),
+            steps: &run.steps,
+            has_ended: recipient.has_ended(self.now_ms()),
+        };
+        let delivery = match run.inbox.receive(&arrival) {
+            Ok(delivery) if arrival.has_ended => return Ok(Some(self.ends(delivery))),
+            Ok(delivery) => delivery,
+            Err(full) => return Ok(Some(self.fails(full.to_string()))),
+        };
+
+        let is_before_first_step = run.steps.is_empty();
+        if is_before_first_step {
+            recipient.keep_inbox(store, &self.actor()).await?;
+        }
+        if !self.commit(run, event, delivery, wakes).await? {
+            return Ok(None);
+        }
+        if is_before_first_step && recipient.take_back_if_gone(store, event).await? {
+            store.delete_state(&bucket(), &self.decision_key()).await?;
+            return Ok(None);
+        }
+
+        let parked = wakes.then_some(recipient.view);
+        self.conclude(delivery, parked).await.map(Some)
+    }
+
+    /// Stores the inbox, the event and the decision. False if the run has changed since it was read.
+    async fn commit(
+        &self,
+        mut run: Run,
+        event: &EventRef,
+        delivery: Delivery,
+        wakes: bool,
+    ) -> Result<bool, StoreError> {
+        let job = &self.job.job;
+        let decision = Decision {
+            delivery,
+            wakes: wakes.then(|| (run.key.clone(), run.head.clone())),
+        };
+
+        run.put_inbox();
+        if delivery != Delivery::Repeat {
+            run.put_event(event, job.enqueued_ms, &job.payload);
+        }
+
+        let mut effects = run.into_effects();
+        let entry = StateChange::Set(Head::of(job).with_json(&decision));
+        effects.changes.push((self.decision_key(), entry));
+        self.store().change_state(&effects).await
+    }
+
+    /// Goes on after an earlier attempt has stored the event.
+    async fn resume(&self, decision: Decision) -> Result<Settlement, StoreError> {
+        let Some((key, head)) = decision.wakes else {
+            return self.conclude(decision.delivery, None).await;
+        };
+
+        // The job to which the run has handed over keeps its due time.
+        let view = find_job(self.store(), &key, &head).await?;
+        let parked = view.filter(|view| view.job.has_stepped());
+        self.conclude(decision.delivery, parked).await
+    }
+
+    /// Wakes the run, and completes the job. The completion deletes the decision.
+    async fn conclude(
+        &self,
+        delivery: Delivery,
+        parked: Option<JobView>,
+    ) -> Result<Settlement, StoreError> {
+        if let Some(run) = parked
+            && let Some(pause) = self.wake(run, &self.actor()).await?
+        {
+            return Ok(pause);
+        }
+
+        let mut state = StateEffects::unbounded(bucket());
+        state.changes = vec![(self.decision_key(), StateChange::Delete)];
+        let effects = Effects {
+            children: Vec::new(),
+            state: Some(state),
+        };
+        Ok(Settlement {
+            effects: Some(Box::new(effects)),
+            ..self.ends(delivery)
+        })
+    }
+
+    async fn without_run(&self, id: &JobId) -> Result<Settlement, StoreError> {
+        let queue = &self.job.job.queue;
+        if !self.store().kept_ids(Some(queue), id).await?.is_empty() {
+            return Ok(self.ends(Delivery::Unknown));
+        }
+
+        Ok(self.fails(format!(
+            "there is no run {:?} in queue {queue}: check the id and the queue",
+            id.as_str()
+        )))
+    }
+
+    /// Why this job takes no events.
+    fn refusal(&self, recipient: &Recipient) -> Option<String> {
+        let kind = &self.job.job.kind;
+
+        if recipient.job.kind != *kind {
+            Some(format!(
+                "job {:?} is not of kind {kind}: send the event to the kind of its run",
+                recipient.job.id.as_str()
+            ))
+        } else if !recipient.job.has_stepped() && !self.kind_has_steps() {
+            Some(format!(
+                "kind {kind} has no steps, so its jobs take no events"
+            ))
+        } else {
+            None
+        }
+    }
+
+    /// In a canary, the run may get another version than its event.
+    fn kind_has_steps(&self) -> bool {
+        let served = self.executor.served.said();
+        let mut with_steps = served.report.steps.iter().flatten();
+        self.handler.steps || with_steps.any(|kind| *kind == self.job.job.kind)
+    }
+
+    /// Delivers the result of a child, or the end of all children. It stores that, and only then looks whether the run needs it.
+    async fn to_call(&self, caller: Caller, name: &str) -> Result<Settlement, StoreError> {
+        let store = self.store();
+        let job = &self.job.job;
+        if caller.child.is_none() {
+            store.delete_batch(&caller.batch()).await?;
+        }
+
+        let key = caller.run.call_event(name);
+        let entry = caller.head.with_event(job.enqueued_ms, &job.payload);
+        store.set_state(&bucket(), &key, &entry).await?;
+
+        let run = caller.read_run(store).await?;
+        if !caller.is_needed_by(&run) {
+            store.delete_state(&bucket(), &key).await?;
+        } else if caller.wakes(&run)
+            && let Some(view) = find_job(store, &run.key, &run.head).await?
+            && let Some(pause) = self.wake(view, "the end of its child jobs").await?
+        {
+            return Ok(pause);
+        }
+
+        // The records of these jobs would push those of runs out of the kind's retention.
+        let mut settlement = self.ends(Delivery::Delivered);
+        settlement.retention.age_ms = Some(0);
+        Ok(settlement)
+    }
+
+    /// Makes a run due. A running one needs no waking: it reads the event, or its commit conflicts. Returns a settlement if the
+    /// job must try again.
+    async fn wake(&self, run: JobView, by: &str) -> Result<Option<Settlement>, StoreError> {
+        let place = JobRef {
+            queue: run.job.queue,
+            id: run.job.id,
+        };
+        let change = Change::Reschedule(Due::NOW);
+        let verdicts = self.store().change(&[place], change, by).await?;
+
+        let pause = || self.waits(PAUSE_MS, "a runner has prefetched its run".to_owned());
+        Ok(verdicts.contains(&Verdict::Asked).then(pause))
+    }
+
+    fn decision_key(&self) -> String {
+        RunKey::of(&self.job.job).decision()
+    }
+
+    /// The event, as the history of its run names it.
+    fn actor(&self) -> String {
+        let name = self.job.job.facts().event().unwrap_or_default();
+        format!("event \"{name}\"")
+    }
+
+    /// Uses an attempt of the event's job.
+    fn fails(&self, message: String) -> Settlement {
         let failed = RunEnd::Failed {
             reason: Reason::Error,
-            message: why,
+            message,
             after_ms: None,
         };
         let attempt = Attempt {
             backoff: self.handler.backoff,
             ..attempt(&self.job)
         };
-        Ok(self.settlement(outcome_of(failed, attempt, random_unit), self.facts()))
-    }
-
-    /// In a canary, the run may get another version than its event.
-    fn kind_has_steps(&self) -> bool {
-        self.handler.steps
-            || self
-                .executor
-                .served
-                .said()
-                .report
-                .steps
-                .iter()
-                .flatten()
-                .any(|it| *it == self.job.job.kind)
-    }
-
-    /// Looks at the run before and after it stores the event. Only the run and this job delete a stored event.
-    async fn to_wait(&self, mut view: JobView, name: &str) -> Result<Settlement, StoreError> {
-        let (store, own_ms) = (&*self.executor.link.store, self.job.job.enqueued_ms);
-        let (key, head, mut has_stored) = (RunKey::of(&view.job), Head::of(&view.job), false);
-        let verdict = |sent_ms| {
-            if sent_ms == own_ms {
-                Delivery::Delivered
-            } else {
-                Delivery::Repeat
-            }
-        };
-        loop {
-            let (mut run, stored) =
-                Run::read_with_event(store, key.clone(), head.clone(), Some(name)).await?;
-            if has_stored && stored.is_none() {
-                return Ok(self.ends(Delivery::Delivered));
-            }
-            if run.steps.is_empty() {
-                let had_steps = view.job.has_stepped();
-                let Some(now) = find_job(store, &key, &head).await? else {
-                    return Ok(self.ends(Delivery::Unknown));
-                };
-                view = now;
-                if view.state == State::Completed {
-                    run.steps = view.completed_steps();
-                } else if had_steps && head.id.as_str().contains('~') {
-                    return Err(StoreError::Invalid(format!(
-                        "a newer job has taken the id of run {}, and gets its events",
-                        head.id
-                    )));
-                }
-            }
-            let wait = run.steps.iter().rfind(|step| step.is_wait_for(name));
-            let stored_ms = stored.map(|event| event.sent_ms);
-            if let Some(sent_ms) = wait
-                .and_then(|wait| wait.sent_ms)
-                .or(stored_ms.filter(|ms| *ms != own_ms))
-            {
-                // A copy can bring an event without waking its run.
-                if wait
-                    .is_some_and(|wait| wait.ended_ms.is_none() && wait.until_ms() == view.due_ms)
-                {
-                    self.wake(view, &format!("event \"{name}\"")).await?;
-                }
-                return Ok(self.ends(verdict(sent_ms)));
-            }
-            let has_expired =
-                stored_ms.is_none() && view.job.deadline_ms().is_some_and(|ms| ms < self.now_ms());
-            if has_expired || matches!(view.state, State::Completed | State::Cancelled) {
-                let was_taken =
-                    stored_ms.is_some() && !store.delete_state(&bucket(), &key.event(name)).await?;
-                return Ok(self.ends(if was_taken {
-                    Delivery::Delivered
-                } else {
-                    Delivery::TooLate
-                }));
-            }
-            match (wait, stored_ms) {
-                // Neither "delivered" nor "too_late" is true yet.
-                (Some(wait), _) if wait.ended_ms.is_some() => {
-                    return Ok(
-                        self.again("its wait has timed out, and the run may wait for it again")
-                    );
-                }
-                (_, None) => self.store(&key, &run.head, name).await?,
-                (Some(_), Some(_)) => return self.wake(view, &format!("event \"{name}\"")).await,
-                (None, Some(_)) => return Ok(self.ends(Delivery::Delivered)),
-            }
-            has_stored = true;
-        }
-    }
-
-    /// Delivers the result of a child, or the end of all children.
-    async fn to_call(&self, caller: Caller, name: &str) -> Result<Settlement, StoreError> {
-        let store = &*self.executor.link.store;
-        if caller.child.is_none() {
-            store.delete_batch(&caller.batch()).await?;
-        }
-        self.store(&caller.run, &caller.head, name).await?;
-        let run = Run::read(store, caller.run.clone(), caller.head.clone()).await?;
-        if Caller::waiting(&run).is_none_or(|waiting| waiting.call != caller.call) {
-            store.delete_state(&bucket(), &run.key.event(name)).await?;
-            return Ok(self.ends(Delivery::TooLate));
-        }
-        if caller.child.is_none()
-            && let Some(view) = find_job(store, &run.key, &run.head).await?
-        {
-            return self.wake(view, "the end of its child jobs").await;
-        }
-        Ok(self.ends(Delivery::Delivered))
-    }
-
-    async fn store(&self, key: &RunKey, head: &Head, name: &str) -> Result<(), StoreError> {
-        let (event, mut head) = (&self.job.job, head.clone());
-        head.sent_ms = Some(event.enqueued_ms);
-        self.executor
-            .link
-            .store
-            .set_state(&bucket(), &key.event(name), &head.with(&event.payload))
-            .await
-            .map(drop)
-    }
-
-    /// A running job needs no waking: it reads the event, or its commit conflicts.
-    async fn wake(&self, run: JobView, by: &str) -> Result<Settlement, StoreError> {
-        let place = JobRef {
-            queue: run.job.queue,
-            id: run.job.id,
-        };
-        Ok(
-            match self
-                .executor
-                .link
-                .store
-                .change(&[place], Change::Reschedule(Due::NOW), by)
-                .await?[..]
-            {
-                [Verdict::Asked] => self.again("a runner has prefetched its run"),
-                _ => self.ends(Delivery::Delivered),
-            },
-        )
-    }
-
-    fn again(&self, why: &str) -> Settlement {
-        let age_ms = self.now_ms().saturating_sub(self.job.job.enqueued_ms);
-        self.waits(age_ms.clamp(AGAIN_MS.0, AGAIN_MS.1), why.to_owned())
+        self.settlement(outcome_of(failed, attempt, random_unit), self.facts())
     }
 
     fn ends(&self, delivery: Delivery) -> Settlement {
@@ -222,11 +294,7 @@ impl Turn {
             handler: String::new(),
             ..self.facts()
         };
-        self.settlement(
-            Outcome::Completed {
-                result: Some(format!("\"{delivery}\"").into()),
-            },
-            facts,
-        )
+        let result = Some(format!("\"{delivery}\"").into());
+        self.settlement(Outcome::Completed { result }, facts)
     }
 }

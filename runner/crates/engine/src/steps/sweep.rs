@@ -171,10 +171,12 @@ async fn spare_renamed(store: &dyn Store, orphans: &mut Orphans) -> Result<(), S
                     .range(start.to_owned()..)
                     .take_while(|(id, _)| id.starts_with(start));
                 for (_, id) in ids.filter(|(_, id)| is_lasting_name_of(&job.id, id)) {
-                    orphans.remove(&RunKey::of(&Job {
+                    let original = Job {
                         id: id.clone(),
                         ..job.clone()
-                    }));
+                    };
+                    orphans.remove(&RunKey::of(&original));
+                    orphans.remove(&RunKey::of_inbox(&original));
                 }
             }
             next = page.cursor.map(Some);

@@ -1,28 +1,31 @@
 //! One attempt of a run: reads its steps before the handler starts, and makes the settlement that stores the next one.
 //!
-//! Each parking is a commit that has read the key of the awaited event. So no event is missed: either that commit conflicts, or
+//! Each parking is a commit that has read the inbox. So no event is missed: either that commit conflicts, or
 //! the event's job finds the run parked, and wakes it.
 
 use std::sync::Arc;
 
+use hourhand_admin::operate::steps::is_retried_since_last_step;
 use hourhand_core::clock::{boot_time, monotonic};
 use hourhand_core::effects::Effects;
 use hourhand_core::hex;
-use hourhand_core::job::{Due, NewJob};
+use hourhand_core::job::NewJob;
+use hourhand_core::job::facts::has_life;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
-use hourhand_core::steps::event::event_id;
-use hourhand_core::steps::stored::{Head, RunKey, note_with_summary};
-use hourhand_core::steps::{Step, StepKind, TIMED_OUT, check_size};
+use hourhand_core::steps::stored::STEPS_ROOM_BYTES;
+use hourhand_core::steps::{StepKind, TIMED_OUT, check_size, stored_bytes};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{NewStep, RunSteps};
 use hourhand_store::run::Run;
-use hourhand_store::{JobRef, RunFacts, Settlement, StoreError};
+use hourhand_store::{RunFacts, Settlement, Store, StoreError};
 
-use super::call;
+use super::complete::complete;
+use super::reopen::{FailedAt, reopen};
+use super::{call, pending};
 use crate::run::executor::Executor;
 use crate::run::receipt::key_of_run;
 use crate::run::run_job::facts;
-use crate::run::sql_run::record_caught;
+use crate::run::sql_run::{record_caught, views_of};
 use crate::shared::active_job::ActiveJob;
 
 /// How long a job waits for the store, and a timeout for an event that is under way, in milliseconds.
@@ -60,9 +63,12 @@ impl Turn {
     ) -> Settlement {
         let taking = async {
             let run = self.on_io(self.clone().read()).await?;
+            let is_retried = self.is_retried().await?;
             if run.open().is_some() && !has_expired {
-                return self.on_io(self.clone().go_on_waiting(run)).await;
+                let waiting = self.clone().go_on_waiting(run, is_retried);
+                return self.on_io(waiting).await;
             }
+
             let key = hex::encode(key_of_run(
                 &self.executor.served.namespace,
                 &self.job.job,
@@ -72,8 +78,9 @@ impl Turn {
                 key,
                 done: run.steps.as_slice().into(),
                 has_expired,
+                is_retried,
             });
-            self.end(run, attempt.await).await
+            self.end(run, attempt.await, is_retried).await
         };
         taking
             .await
@@ -81,152 +88,157 @@ impl Turn {
     }
 
     async fn read(self) -> Result<Run, StoreError> {
-        let (store, job) = (&*self.executor.link.store, &self.job.job);
-        let mut run = Run::read(store, RunKey::of(job), Head::of(job)).await?;
+        let job = &self.job.job;
+        let mut run = Run::of(self.store(), job).await?;
         if job.has_stepped() && run.steps.is_empty() {
             self.job
                 .log
                 .note("the store has no earlier steps of this run, so it starts from the top");
         }
         run.head.record = self.job.current_lease().record;
-        run.catch_up(store, self.now_ms()).await?;
+        run.catch_up(self.store(), self.now_ms()).await?;
         Ok(run)
+    }
+
+    /// Whether an operator has retried the run since its last step.
+    async fn is_retried(&self) -> Result<bool, StoreError> {
+        if !has_life(&self.job.job.meta) {
+            return Ok(false);
+        }
+
+        let views = views_of(&self.executor, &self.job).await;
+        let views = views.map_err(StoreError::NotReady)?;
+        Ok(views.iter().any(is_retried_since_last_step))
     }
 
     /// Parks the run again, or stores the end of its wait or call. Those ends can depend on the moment, so no code sees them before
     /// they are stored.
-    async fn go_on_waiting(self, mut run: Run) -> Result<Settlement, StoreError> {
-        let (store, now_ms) = (&*self.executor.link.store, self.now_ms());
-        match run.steps.last_mut() {
+    async fn go_on_waiting(self, mut run: Run, is_retried: bool) -> Result<Settlement, StoreError> {
+        let now_ms = self.now_ms();
+        let mut delay_ms = None;
+
+        match run.open_mut() {
             Some(step) if step.kind == StepKind::Call => {
-                let delay_ms = call::collect(store, &mut run, now_ms).await?;
-                return self.park(run, Vec::new(), self.facts(), delay_ms);
+                delay_ms = call::collect(self.store(), &mut run, now_ms, is_retried).await?;
             }
-            Some(step) if step.kind == StepKind::Wait => {
-                if self.hastens_event(&step.name).await? {
-                    return self.park(run, Vec::new(), self.facts(), Some(AGAIN_MS));
-                }
-                if step.until_ms() <= now_ms {
-                    (step.error, step.ended_ms) = (Some(TIMED_OUT.to_owned()), Some(now_ms));
+            Some(wait) if wait.kind == StepKind::Wait => {
+                if pending::hasten(self.store(), &self.job.job, wait, now_ms).await? {
+                    delay_ms = Some(AGAIN_MS);
+                } else if wait.until_ms() <= now_ms {
+                    wait.error = Some(TIMED_OUT.to_owned());
+                    wait.ended_ms = Some(now_ms);
                 }
             }
             _ => {}
         }
-        self.park(run, Vec::new(), self.facts(), None)
+        self.park(run, Vec::new(), self.facts(), delay_ms)
     }
 
-    /// Takes the event of a new wait, or hastens it. True if the run must do that again: an event that has come after a timeout
-    /// stays pending until this wait is stored.
-    async fn begin_wait(self, mut run: Run) -> Result<(Run, bool), StoreError> {
-        run.catch_up(&*self.executor.link.store, self.now_ms())
-            .await?;
-        let Some(Step { name, .. }) = run.open() else {
-            return Ok((run, false));
-        };
-        let waits = run
-            .steps
-            .iter()
-            .filter(|step| step.is_wait_for(name))
-            .count();
-        let is_pending = self.hastens_event(name).await? && waits > 1;
-        Ok((run, is_pending))
-    }
-
-    /// Makes the job of an event due, if it is under way. After an outage, it starts together with the timeout, and must win.
-    async fn hastens_event(&self, name: &str) -> Result<bool, StoreError> {
-        let (store, job) = (&self.executor.link.store, &self.job.job);
-        let place = JobRef {
-            queue: job.queue.clone(),
-            id: event_id(&job.id, name),
-        };
-        let event = store.find(Some(&place.queue), &place.id).await?.pop();
-        let event = event.filter(|it| {
-            !it.state.is_finished() && it.job.kind == job.kind && it.job.event().is_some()
-        });
-        if event
-            .as_ref()
-            .is_some_and(|event| event.due_ms > self.now_ms())
-        {
-            store.reschedule(&place, Due::NOW).await?;
+    /// Takes the event of a new wait, or hastens it.
+    async fn begin_wait(self, mut run: Run) -> Result<Run, StoreError> {
+        run.catch_up(self.store(), self.now_ms()).await?;
+        if let Some(wait) = run.open() {
+            pending::hasten(self.store(), &self.job.job, wait, self.now_ms()).await?;
         }
-        // One that waits for the run's own key would never come.
-        Ok(event.is_some_and(|event| event.job.key().is_none()))
+        Ok(run)
     }
 
     async fn end(
         &self,
         mut run: Run,
         (mut settlement, new): Attempted,
+        is_retried: bool,
     ) -> Result<Settlement, StoreError> {
-        let Some(facts) = &mut settlement.run else {
+        let Some(facts) = settlement.run.clone() else {
             return Ok(settlement);
         };
-        let Some(NewStep {
-            mut step,
-            catches,
-            after,
-        }) = new.map(|new| *new)
-        else {
-            if matches!(settlement.outcome, Outcome::Completed { .. }) && !run.steps.is_empty() {
-                facts.note = Some(note_with_summary(
-                    &std::mem::take(&mut run.steps),
-                    facts.note.as_deref(),
-                ));
-                settlement.effects.get_or_insert_default().state = Some(run.into_effects());
+
+        let has_failed = matches!(
+            settlement.outcome,
+            Outcome::Dead { .. } | Outcome::Retry { .. }
+        );
+        if has_failed
+            && is_retried
+            && let Some(last) = run.steps.last_mut().filter(|step| step.holds_failure())
+        {
+            let failed_at = match new {
+                Some(_) => FailedAt::NextStep,
+                None => FailedAt::OutsideSteps,
+            };
+            if reopen(self.store(), last, failed_at, self.now_ms()).await? {
+                return self.park(run, Vec::new(), facts, Some(0));
+            }
+        }
+
+        let Some(mut new) = new else {
+            if matches!(settlement.outcome, Outcome::Completed { .. }) {
+                complete(&self.job, run, &mut settlement);
             }
             return Ok(settlement);
         };
-        // The restored wait may have given back the event of this step.
-        let mut looks_again = after.is_some();
         match &mut settlement.outcome {
-            Outcome::Completed { .. } => after.into_iter().for_each(|wait| run.restore_last(wait)),
-            Outcome::Dead { message, .. } if catches => {
-                (step.value, step.error) = (None, Some(std::mem::take(message)));
-                let new = NewStep {
-                    step: step.clone(),
-                    catches,
-                    after,
-                };
-                Box::pin(record_caught(&self.executor, &self.job, &self.handler, new)).await;
+            Outcome::Completed { .. } => {}
+            Outcome::Dead { reason, message } if new.catches => {
+                let is_only_attempt = self.job.attempt == 1 && !is_retried && !run.repeats_step();
+                new.step.catch(*reason, message.clone(), is_only_attempt);
+
+                let caught = NewStep::clone(&new);
+                Box::pin(record_caught(
+                    &self.executor,
+                    &self.job,
+                    &self.handler,
+                    caught,
+                ))
+                .await;
             }
             Outcome::Dead { message, .. } | Outcome::Retry { message, .. } => {
-                *message = capped(
-                    format!(
-                        "{}: {message}",
-                        self.job.log.scrub().marked(&step.to_string())
-                    ),
-                    MESSAGE_BYTES_MAX,
-                );
+                let title = self.job.log.scrub().marked(&new.step.to_string());
+                *message = capped(format!("{title}: {message}"), MESSAGE_BYTES_MAX);
                 return Ok(settlement);
             }
             _ => return Ok(settlement),
         }
-        let (facts, kind) = (facts.clone(), step.kind);
-        let (started_ms, ended_ms) = match kind {
-            StepKind::Step => (facts.started_us / 1_000, Some(facts.ended_ms())),
-            _ => (facts.ended_ms(), None),
-        };
-        run.steps.push(Step {
-            started_ms,
-            ended_ms,
-            attempts: self.job.attempt,
-            handler: facts.handler.clone(),
-            ..step
-        });
-        let mut jobs = settlement
-            .effects
-            .map(|effects| effects.children)
-            .unwrap_or_default();
+
+        let jobs = settlement.effects.unwrap_or_default().children;
+        self.store_step(run, *new, jobs, facts).await
+    }
+
+    async fn store_step(
+        &self,
+        mut run: Run,
+        NewStep {
+            mut step, after, ..
+        }: NewStep,
+        mut jobs: Vec<NewJob>,
+        facts: RunFacts,
+    ) -> Result<Settlement, StoreError> {
+        let mut delay_ms = None;
+        if let Some(earlier) = after {
+            run.restore_last(earlier);
+            // The restored wait may have given back the event of this step.
+            delay_ms = Some(0);
+        }
+
+        let kind = step.kind;
+        if kind == StepKind::Step {
+            step.started_ms = facts.started_us / 1_000;
+            step.ended_ms = Some(facts.ended_ms());
+        } else {
+            step.started_ms = facts.ended_ms();
+            step.ended_ms = None;
+        }
+        step.attempts = self.job.attempt;
+        step.handler.clone_from(&facts.handler);
+        run.steps.push(step);
+
         match kind {
             StepKind::Call => call::begin(&mut run, &mut jobs),
-            StepKind::Wait => {
-                let is_pending;
-                (run, is_pending) = self.on_io(self.clone().begin_wait(run)).await?;
-                looks_again |= is_pending;
+            StepKind::Wait if delay_ms.is_none() => {
+                run = self.on_io(self.clone().begin_wait(run)).await?;
             }
-            StepKind::Step | StepKind::Sleep => {}
+            StepKind::Step | StepKind::Sleep | StepKind::Wait => {}
         }
-        self.park(run, jobs, facts, looks_again.then_some(0))
+        self.park(run, jobs, facts, delay_ms)
     }
 
     /// Commits the run with these jobs. It is due in `delay_ms`, or else when its last step ends.
@@ -241,7 +253,10 @@ impl Turn {
             .open()
             .map_or(0, |step| step.until_ms().saturating_sub(facts.ended_ms()));
         // The sandbox has checked a step before its transaction committed, but it doesn't see events and answers.
-        if let Some(step) = run.steps.last().filter(|step| step.kind != StepKind::Step) {
+        // They may use the spare room, so that the handler still runs, and can hand over.
+        if let Some(step) = run.steps.last().filter(|step| step.kind != StepKind::Step)
+            && stored_bytes(&run.steps) > STEPS_ROOM_BYTES
+        {
             check_size(&run.steps).map_err(|why| StoreError::Invalid(format!("{step}: {why}")))?;
         }
         let note = run.steps.last().map(|step| match &step.error {
@@ -305,6 +320,10 @@ impl Turn {
             monotonic(),
             boot_time(),
         )
+    }
+
+    pub(super) fn store(&self) -> &dyn Store {
+        &*self.executor.link.store
     }
 
     pub(super) fn now_ms(&self) -> u64 {

@@ -1,9 +1,11 @@
-//! Reads and changes the state of handlers: the Rust side of lua/records/state_read.lua, lua/records/state_set.lua and
-//! lua/records/state_delete.lua. Also lists buckets and entries for operators.
+//! Reads and changes the state of handlers: the Rust side of lua/records/state_read.lua, lua/records/state_set.lua,
+//! lua/records/state_change.lua and lua/records/state_delete.lua. Also lists buckets and entries for operators.
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hourhand_core::effects::{BucketSeen, StateEntry, StateFound, StateValue};
+use hourhand_core::effects::{
+    BucketSeen, StateChange, StateEffects, StateEntry, StateFound, StateValue,
+};
 use hourhand_core::names::Name;
 use hourhand_store::checks::{check_state_entry, check_state_keys};
 use hourhand_store::operate::listing::invalid_cursor;
@@ -20,6 +22,24 @@ const PAGE_BUCKETS: usize = 500;
 const PAGE_ENTRIES: usize = 50;
 /// Entries that one step deletes.
 const DELETE_STEP: usize = 50;
+
+/// Adds the arguments that lua/includes/commit_state.lua reads.
+pub(crate) fn push_reads_and_changes(args: &mut Vec<Vec<u8>>, state: &StateEffects) {
+    args.push(state.reads.len().to_string().into());
+    for (key, version) in &state.reads {
+        args.extend([key.as_bytes().to_vec(), version.to_string().into()]);
+    }
+
+    args.push(state.changes.len().to_string().into());
+    for (key, change) in &state.changes {
+        let (letter, value) = match change {
+            StateChange::Set(value) => ("s", value.to_vec()),
+            StateChange::Delete => ("d", Vec::new()),
+            StateChange::Add(by) => ("a", by.to_string().into()),
+        };
+        args.extend([key.as_bytes().to_vec(), letter.into(), value]);
+    }
+}
 
 /// Parses an entry of lua/includes/state.lua: version, space, value.
 pub(crate) fn read_value(bytes: &Bytes) -> Option<StateValue> {
@@ -138,6 +158,24 @@ impl HandlerState for RedisStore {
                 .script(script, &self.bucket_keys(bucket), &args, Repeat::Once)
                 .await?,
         )
+    }
+
+    async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError> {
+        effects.validate().map_err(StoreError::Invalid)?;
+        let keys = self.bucket_keys(&effects.bucket);
+        let mut args = vec![
+            effects.bucket.as_str().into(),
+            effects.entries_max.to_string().into(),
+            effects.bytes_max.to_string().into(),
+        ];
+        push_reads_and_changes(&mut args, effects);
+
+        // No retry: a second run would report a conflict with the first.
+        let reply = self
+            .connection
+            .script(&self.scripts.state_change, &keys, &args, Repeat::Never)
+            .await?;
+        Ok(number::<u64>(reply)? == 1)
     }
 
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {

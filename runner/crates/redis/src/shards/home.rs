@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hourhand_core::effects::{BucketSeen, StateEntry, StateFound};
+use hourhand_core::effects::{BucketSeen, StateEffects, StateEntry, StateFound};
 use hourhand_core::job::JobView;
 use hourhand_core::names::Name;
 use hourhand_store::maintain::copy::{self, CopyNotes, ExportedJob, Origin, Put};
@@ -66,6 +66,7 @@ forward! {
     fn buckets(cursor: Option<String>) -> Page<BucketSeen>;
     fn state_page(bucket: &Name, cursor: Option<String>) -> Page<StateEntry>;
     fn set_state(bucket: &Name, key: &str, value: &[u8]) -> u64;
+    fn change_state(effects: &StateEffects) -> bool;
     fn delete_state(bucket: &Name, key: &str) -> bool;
     fn empty_bucket(bucket: &Name) -> (u64, bool);
     {

@@ -19,6 +19,7 @@ use crate::connection::Repeat;
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::record::{Head, rid_text};
 use crate::format::reply::text as reply_text;
+use crate::records::state::push_reads_and_changes;
 use crate::shards::Guard;
 
 /// Most completions in one script call, and most new jobs in a call that has several completions.
@@ -203,22 +204,8 @@ fn push_completion(
     match &effects.state {
         None => args.extend([text(0), text(0), text(0)]),
         Some(state) => {
-            args.extend([
-                text(buckets.get(&bucket_of(state)).copied().unwrap_or(0)),
-                text(state.reads.len()),
-            ]);
-            for (key, version) in &state.reads {
-                args.extend([key.as_bytes().to_vec(), version.to_string().into()]);
-            }
-            args.push(text(state.changes.len()));
-            for (key, change) in &state.changes {
-                let (letter, value) = match change {
-                    StateChange::Set(value) => ("s", value.to_vec()),
-                    StateChange::Delete => ("d", Vec::new()),
-                    StateChange::Add(by) => ("a", by.to_string().into()),
-                };
-                args.extend([key.as_bytes().to_vec(), letter.into(), value]);
-            }
+            args.push(text(buckets.get(&bucket_of(state)).copied().unwrap_or(0)));
+            push_reads_and_changes(args, state);
         }
     }
     args.push(text(effects.children.len()));

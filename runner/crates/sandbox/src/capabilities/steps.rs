@@ -2,26 +2,27 @@
 //!
 //! A new step, a broken rule and a limit each end the attempt with a trap, which no code of the handler can catch.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::job::facts::{META_AFTER_BATCH, META_BATCH, META_EVENT, value};
+use hourhand_core::outcome::Reason;
 use hourhand_core::steps::event::check_event_name;
+use hourhand_core::steps::replay::Replay;
 use hourhand_core::steps::{
-    CALL_JOBS_MAX, Json, STEPS_MAX, Step, StepKind, VALUE_BYTES_MAX, check_name, check_size,
+    CALL_JOBS_MAX, Json, STEPS_MAX, Step, StepKind, VALUE_BYTES_MAX, WAIT_NAMES_MAX, check_count,
+    check_name, check_size,
 };
 use wasmtime::{Error, Result};
 
-use super::linkers::Reply;
 use super::{Capabilities, Linkers, jobs};
 use crate::attempt::bindings::hourhand::job::jobs::NewJob;
 use crate::attempt::bindings::hourhand::job::steps as wit;
-use crate::attempt::bindings::hourhand::job::types::Failure;
+use crate::attempt::bindings::hourhand::job::types::{Failure, Refusal};
 use crate::attempt::classify::Ended;
 use crate::attempt::direct::variant;
 use crate::attempt::guest::GuestState;
-use crate::sha256_of;
+use crate::{GuestJob, sha256_of};
 
 const REQUEST: &str = "an HTTP request";
 
@@ -34,14 +35,16 @@ pub struct RunSteps {
     pub done: Arc<[Step]>,
     /// The run may still return, but begins no further step.
     pub has_expired: bool,
+    /// An operator has retried the run since its last step.
+    pub is_retried: bool,
 }
 
 impl RunSteps {
-    /// The last step, if it is a wait or a call. After a loss of data, it may have ended differently the first time.
+    /// The last step, if it is a wait, a call or reopened. After a loss of data, it may have ended differently the first time.
     pub fn last_wait(&self) -> Option<&Step> {
         self.done
             .last()
-            .filter(|step| matches!(step.kind, StepKind::Wait | StepKind::Call))
+            .filter(|step| step.reopened || matches!(step.kind, StepKind::Wait | StepKind::Call))
     }
 }
 
@@ -59,9 +62,13 @@ pub struct NewStep {
 /// How far an attempt has come.
 pub(super) struct Position {
     run: RunSteps,
-    /// The finished steps that the handler has not asked for yet.
-    left: VecDeque<usize>,
+    queue: String,
+    id: String,
+    replay: Replay,
+    /// The index of the stored step that the handler has got last.
+    last_found: Option<usize>,
     new: Option<Box<NewStep>>,
+    has_handed_over: bool,
 }
 
 /// The trap that ends an attempt.
@@ -84,17 +91,21 @@ pub(super) fn link(linkers: &mut Linkers) -> Result<()> {
     })?;
     linkers.add_sync("steps", "sleep", |guest, (name, ms)| {
         position(guest)?
-            .find(StepKind::Sleep, name, Some(ms))?
+            .find(asked(StepKind::Sleep, name, Some(ms)))?
             .map(drop)
             .ok_or_else(|| End::Made.into())
     })?;
     linkers.add("steps", "wait", wait)?;
+    linkers.add("steps", "wait-any", wait_any)?;
+    linkers.add("steps", "changed", changed)?;
+    linkers.add("steps", "caught", caught)?;
     linkers.add("steps", "call", call)
 }
 
 async fn begin(guest: &mut GuestState, (name, catches): (String, bool)) -> Result<wit::Begun> {
     let position = position(guest)?;
-    if let Some(done) = position.find(StepKind::Step, name.clone(), None)? {
+    let step = asked(StepKind::Step, name.clone(), None);
+    if let Some(done) = position.find(step.clone())? {
         return Ok(done
             .error
             .clone()
@@ -105,12 +116,7 @@ async fn begin(guest: &mut GuestState, (name, catches): (String, bool)) -> Resul
         .iter_mut()
         .for_each(|new| new.catches = catches);
     // Not by its number: another version may add a step between two attempts of this one.
-    let uses = position
-        .run
-        .done
-        .iter()
-        .filter(|done| done.kind == StepKind::Step && done.name == name)
-        .count();
+    let uses = position.replay.uses_of(&step);
     let key = sha256_of(format!("{} {uses} {name}", position.run.key).as_bytes());
     guest.capabilities.http.hooks.refused_outside_step = None;
     Ok(wit::Begun::Run(key[..32].to_owned()))
@@ -134,30 +140,106 @@ fn end(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
     Err(End::Made.into())
 }
 
-async fn wait(guest: &mut GuestState, (name, timeout_ms): (String, u64)) -> Result<Option<String>> {
-    check_event_name(&name).map_err(refused)?;
+async fn caught(guest: &mut GuestState, (): ()) -> Result<(String, bool)> {
     let position = position(guest)?;
-    if let Some(done) = position.find(StepKind::Wait, name.clone(), Some(timeout_ms))? {
-        return Ok(done.error.is_none().then(|| json_of(done)));
+    let step = position.last_found.map(|index| &position.run.done[index]);
+
+    // Version 0.4 stores no reason.
+    let reason = step.and_then(|step| step.reason).unwrap_or(Reason::Error);
+    Ok((reason.to_string(), step.is_some_and(|step| step.refused)))
+}
+
+async fn changed(guest: &mut GuestState, (name,): (String,)) -> Result<bool> {
+    let position = position(guest)?;
+    check_name(&name).map_err(refused)?;
+    if position.new.is_some() {
+        return Err(refused(format!(
+            "the marker \"{name}\" is inside another step, whose code is not replayed: ask for it before that step"
+        )));
     }
-    if position
-        .run
-        .done
-        .iter()
-        .any(|done| done.is_wait_for(&name) && done.error.is_none())
-    {
-        return Err(refused(
-            "the run has had this event, and takes one of each name: give each event its own name",
-        ));
+
+    let is_changed = position.replay.changed(&name);
+    if position.replay.marker_count() > STEPS_MAX {
+        return Err(refused(format!(
+            "too many markers: expected at most {STEPS_MAX} names. A loop needs only one"
+        )));
     }
-    Err(End::Made.into())
+    Ok(is_changed)
+}
+
+async fn wait(guest: &mut GuestState, (name, timeout_ms): (String, u64)) -> Result<Option<String>> {
+    let event = wait_any(guest, (vec![name], timeout_ms)).await?;
+    Ok(event.map(|(_, json)| json))
+}
+
+async fn wait_any(
+    guest: &mut GuestState,
+    (names, timeout_ms): (Vec<String>, u64),
+) -> Result<Option<(String, String)>> {
+    if !(1..=WAIT_NAMES_MAX).contains(&names.len()) {
+        return Err(refused(format!(
+            "a wait for {} events: expected 1 to {WAIT_NAMES_MAX} names",
+            names.len()
+        )));
+    }
+    for name in &names {
+        check_event_name(name).map_err(refused)?;
+    }
+
+    let wait = Step {
+        other_names: names[1..].to_vec(),
+        ..asked(StepKind::Wait, names[0].clone(), Some(timeout_ms))
+    };
+    let Some(done) = position(guest)?.find(wait)? else {
+        return Err(End::Made.into());
+    };
+    if done.error.is_some() {
+        return Ok(None);
+    }
+
+    let name = done.received.as_ref().map_or(&done.name, |it| &it.name);
+    if !names.contains(name) {
+        return Err(refused(format!(
+            "the stored {done} has read \"{name}\", which the code no longer waits for: keep that name for open runs, and \
+             retry the run"
+        )));
+    }
+    Ok(Some((name.clone(), json_of(done))))
+}
+
+/// Checks an enqueue of a run. Outside a step it may only hand over: the job with its own id is stored with its completion.
+///
+/// # Errors
+/// The trap that ends the attempt. A refusal is for the handler.
+pub(super) fn admit_enqueue(guest: &mut GuestState, job: &NewJob) -> Result<Option<Refusal>> {
+    let Some(position) = guest.capabilities.steps.as_deref_mut() else {
+        return Ok(None);
+    };
+    let queue = job.queue.as_ref().unwrap_or(&job.kind);
+    let has_own_id = *queue == position.queue && job.id.as_ref() == Some(&position.id);
+
+    if position.new.is_some() {
+        let why =
+            "the run keeps its own id until it ends: enqueue that id outside a step, and return";
+        return Ok(has_own_id.then(|| Refusal::Invalid(why.to_owned())));
+    }
+    if !has_own_id || position.has_handed_over {
+        return Err(refused(outside_step("an enqueue or a send")));
+    }
+    if position.run.has_expired {
+        return Err(refused("the run has expired"));
+    }
+
+    position.replay.admit_hand_over().map_err(refused)?;
+    position.has_handed_over = true;
+    Ok(None)
 }
 
 async fn call(
     guest: &mut GuestState,
     (name, jobs, timeout_ms): (String, Vec<NewJob>, u64),
 ) -> Result<String> {
-    if let Some(done) = position(guest)?.find(StepKind::Call, name, Some(timeout_ms))? {
+    if let Some(done) = position(guest)?.find(asked(StepKind::Call, name, Some(timeout_ms)))? {
         return Ok(json_of(done));
     }
     if jobs.len() > CALL_JOBS_MAX {
@@ -176,11 +258,8 @@ async fn call(
                 "a call chooses the ids and the batch of its children: leave them out",
             ));
         }
-        // The reply keeps a denial, which gives the dead letter its reason.
         jobs::enqueue(guest, (job,))
-            .await
-            .finish(guest)?
-            .0
+            .await?
             .map_err(|why| refused(jobs::refusal_text(why)))?;
     }
     if guest
@@ -206,61 +285,63 @@ fn position(guest: &mut GuestState) -> Result<&mut Position> {
 }
 
 impl Position {
-    pub(super) fn at_the_top(run: &RunSteps) -> Box<Self> {
-        Box::new(Self {
+    /// `None` for a handler without steps.
+    pub(super) fn at_the_top(job: &GuestJob) -> Option<Box<Self>> {
+        let run = job.steps.as_ref()?;
+
+        Some(Box::new(Self {
             run: run.clone(),
-            left: (0..run.done.len()).collect(),
+            queue: job.queue.clone(),
+            id: job.id.clone(),
+            replay: Replay::new(Arc::clone(&run.done)),
+            last_found: None,
             new: None,
-        })
+            has_handed_over: false,
+        }))
     }
 
     /// The next finished step of this kind and name. If there is none, the step becomes the attempt's new one.
-    fn find(
-        &mut self,
-        kind: StepKind,
-        name: String,
-        wait_ms: Option<u64>,
-    ) -> Result<Option<&Step>> {
-        check_name(&name).map_err(refused)?;
-        let step = Step {
-            kind,
-            name,
-            wait_ms,
-            ..Step::default()
-        };
+    fn find(&mut self, mut step: Step) -> Result<Option<&Step>> {
+        check_name(&step.name).map_err(refused)?;
         if self.new.is_some() {
             return Err(refused(format!(
                 "{step} began inside another step. Steps run one at a time: don't nest them, and use call for parallel work"
             )));
         }
-        let done = &self.run.done;
-        if let Some(at) = self
-            .left
-            .iter()
-            .position(|at| done[*at].kind == kind && done[*at].name == step.name)
-        {
-            return Ok(self.left.remove(at).map(|at| &self.run.done[at]));
+        if self.has_handed_over {
+            return Err(refused(format!(
+                "{step} began after the run has handed over: return after the enqueue of its own id"
+            )));
         }
+
+        self.last_found = self.replay.ask(&step);
+        if let Some(index) = self.last_found {
+            return Ok(Some(&self.run.done[index]));
+        }
+
+        // A refused step is the new one too, so that the dead letter names it.
+        let admitted = self.admit_step(&mut step);
         self.new = Some(Box::new(NewStep {
             step,
             catches: false,
             after: None,
         }));
+        admitted?;
+        self.check_size().map(|()| None)
+    }
+
+    fn admit_step(&self, step: &mut Step) -> Result<()> {
         if self.run.has_expired {
             return Err(refused("the run has expired"));
         }
-        if done.len() >= STEPS_MAX {
-            return Err(refused(format!(
-                "the run would have {} steps: expected at most {STEPS_MAX}. Let a step enqueue a job that goes on",
-                done.len() + 1
-            )));
-        }
-        if let Some(ms) = wait_ms.filter(|ms| *ms > DELAY_MS_MAX) {
+        if let Some(ms) = step.wait_ms.filter(|ms| *ms > DELAY_MS_MAX) {
             return Err(refused(format!(
                 "duration of {ms} ms: expected at most 100 years"
             )));
         }
-        self.check_size().map(|()| None)
+
+        self.replay.admit(step).map_err(refused)?;
+        check_count(self.run.done.len(), self.run.is_retried).map_err(refused)
     }
 
     fn check_size(&self) -> Result<()> {
@@ -283,7 +364,6 @@ impl Position {
             }
             ("http", "send") | ("requests", "start") => REQUEST,
             ("sql", _) => "a SQL statement",
-            ("jobs", _) => "an enqueue or a send",
             _ => return Ok(()),
         };
         if self.new.is_some() {
@@ -331,6 +411,15 @@ impl Capabilities {
     }
 }
 
+fn asked(kind: StepKind, name: String, wait_ms: Option<u64>) -> Step {
+    Step {
+        kind,
+        name,
+        wait_ms,
+        ..Step::default()
+    }
+}
+
 fn json_of(step: &Step) -> String {
     step.value.as_ref().map_or("null", Json::as_str).to_owned()
 }
@@ -339,6 +428,6 @@ fn outside_step(effect: &str) -> String {
     format!("{effect} outside a step would repeat with each step: move it into a step")
 }
 
-fn refused(why: impl Into<String>) -> Error {
-    End::Refused(why.into()).into()
+fn refused(why: impl ToString) -> Error {
+    End::Refused(why.to_string()).into()
 }

@@ -180,7 +180,13 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
         step.error
             .iter_mut()
             .chain([&mut step.name])
+            .chain(&mut step.other_names)
+            .chain(step.markers.iter_mut().map(|marker| &mut marker.name))
             .for_each(&mut *change);
+        if let Some(event) = &mut step.received {
+            change(&mut event.name);
+            event.id.iter_mut().for_each(&mut *change);
+        }
     }
     // Names every field, so that a new input doesn't compile until it is scrubbed here.
     let Inputs {

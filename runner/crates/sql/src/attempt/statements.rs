@@ -280,9 +280,9 @@ impl Attempt {
             let seat = self
                 .connected(sent.database, sent.access, state.patience(), state)
                 .await?;
-            state
-                .transactions
-                .push(Transaction::new(Arc::clone(sent.database), seat, None));
+            let transaction = Transaction::new(Arc::clone(sent.database), seat, self.job.clone());
+            state.transactions.push(transaction);
+            state.unconnected = None;
         }
         let index = known.unwrap_or(state.transactions.len() - 1);
         let caller = &mut state.transactions[index].seat.caller;

@@ -1,7 +1,7 @@
 //! State of handlers: the entries of buckets, and the size of each bucket.
 
 use async_trait::async_trait;
-use hourhand_core::effects::{BucketSeen, StateEntry, StateFound, StateValue};
+use hourhand_core::effects::{BucketSeen, StateEffects, StateEntry, StateFound, StateValue};
 use hourhand_core::names::Name;
 use hourhand_store::checks::{check_state_entry, check_state_keys};
 use hourhand_store::operate::listing::invalid_cursor;
@@ -11,6 +11,7 @@ use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::disk::check_room;
 use crate::file::tx::Tx;
+use crate::work::commit::commit_state;
 
 /// Buckets of a page.
 const PAGE_BUCKETS: u64 = 500;
@@ -83,6 +84,14 @@ impl HandlerState for SqliteStore {
                 held.save(tx)?;
                 Ok(version)
             })
+            .await
+    }
+
+    async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError> {
+        effects.validate().map_err(StoreError::Invalid)?;
+        let effects = effects.clone();
+        self.database
+            .write(Durable::Yes, move |tx| commit_state(tx, &effects))
             .await
     }
 

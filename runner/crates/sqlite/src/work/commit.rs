@@ -5,6 +5,7 @@ use hourhand_core::names::Name;
 use hourhand_store::{Enqueued, Settlement, StoreError};
 
 use super::enqueue::enqueue_children;
+use crate::file::disk::check_room;
 use crate::file::tx::Tx;
 use crate::operate::edit::mark_stepped;
 use crate::records::state::{Held, entry};
@@ -41,14 +42,39 @@ pub(crate) fn commit(
     if of.is_step() {
         mark_stepped(tx, of.lease.record)?;
     }
-    if let Some((state, values, held)) = judged.filter(|(_, values, _)| !values.is_empty()) {
-        let version = tx.next_number()?;
-        for ((key, _), value) in state.changes.iter().zip(&values) {
-            held.write(tx, key, value.as_deref(), version)?;
-        }
-        held.save(tx)?;
+    if let Some((state, values, held)) = judged {
+        write(tx, state, &values, held)?;
     }
     Ok(Committed::Done { skipped })
+}
+
+/// Writes changes of state without a job. False after a conflict.
+pub(crate) fn commit_state(tx: &Tx<'_>, state: &StateEffects) -> Result<bool, StoreError> {
+    let Judged::Values(values, held) = judge(tx, state)? else {
+        return Ok(false);
+    };
+
+    let bytes: usize = values.iter().flatten().map(Vec::len).sum();
+    check_room(tx, bytes as u64)?;
+    write(tx, state, &values, held)?;
+    Ok(true)
+}
+
+fn write(
+    tx: &Tx<'_>,
+    state: &StateEffects,
+    values: &[Option<Vec<u8>>],
+    held: Held,
+) -> Result<(), StoreError> {
+    if values.is_empty() {
+        return Ok(());
+    }
+
+    let version = tx.next_number()?;
+    for ((key, _), value) in state.changes.iter().zip(values) {
+        held.write(tx, key, value.as_deref(), version)?;
+    }
+    held.save(tx)
 }
 
 fn judge(tx: &Tx<'_>, state: &StateEffects) -> Result<Judged, StoreError> {

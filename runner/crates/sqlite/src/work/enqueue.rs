@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use hourhand_core::job::facts::{META_FOLLOWS, set};
 use hourhand_core::job::{DELAY_MS_MAX, Job, Key, NewJob, OnConflict, State};
 use hourhand_core::names::{JobId, Name};
+use hourhand_core::steps::event;
 use hourhand_store::checks::{check_batch, is_same_row, random_text};
 use hourhand_store::work::outbox_rows::IdRule;
 use hourhand_store::{Disposition, EnqueueJobs, Enqueued, Lane, Settlement, StoreError};
@@ -177,7 +178,11 @@ impl<'a> Batch<'a> {
         let takes_id = match id_rule {
             Some(IdRule::Merge) => false,
             Some(IdRule::Take | IdRule::TakeUnordered) if is_unfinished => true,
-            _ => self.is_next(job, &owner)? || self.may_have_id(job, id, &owner)?,
+            _ => {
+                self.is_next(job, &owner)?
+                    || self.may_have_id(job, id, &owner)?
+                    || self.event_takes_id(job, &owner)?
+            }
         };
         if takes_id && id_rule == Some(IdRule::TakeUnordered) {
             return self.create(job, due_ms);
@@ -230,6 +235,10 @@ impl<'a> Batch<'a> {
         let Owner::Job { job: holder, .. } = owner else {
             return Ok(job);
         };
+        if job.facts().event().is_some() && holder.job.event().is_none() {
+            return Ok(job);
+        }
+
         let earlier = holder.earlier_jobs(self.tx)?;
         let counts =
             |other: &&Holder| other.may_run(self.tx) && Some(other.row.record) != self.completes;
@@ -243,6 +252,29 @@ impl<'a> Batch<'a> {
             set(&mut job.meta, META_FOLLOWS, records.join(" "));
         }
         Ok(job)
+    }
+
+    /// See [`event::takes_id_from`]. A remembered id is never that of an event.
+    fn event_takes_id(&self, job: &NewJob, owner: &Owner) -> Result<bool, StoreError> {
+        if job.facts().event().is_none() || job.facts().event_to().is_none() {
+            return Ok(false);
+        }
+        let Owner::Job {
+            job: holder,
+            lasting,
+        } = owner
+        else {
+            return Ok(true);
+        };
+
+        let select = "SELECT payload FROM jobs WHERE record = ?1";
+        let payload: Option<Vec<u8>> =
+            self.tx.row(select, [holder.row.record], |row| row.get(0))?;
+        let holder = Job {
+            payload: payload.unwrap_or_default().into(),
+            ..holder.job.clone()
+        };
+        Ok(!lasting && event::takes_id_from(job, &holder))
     }
 
     /// Whether `job` is a batch's follow-up job that may take over the id of `owner`. A new batch may reuse the name of

@@ -69,7 +69,7 @@ pub struct TryArgs {
     /// File with the state before the run, a JSON object [default: empty]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// Event for the wait of this name; may be given several times [default: waits time out]
+    /// Event for a wait; give several in the order of their arrival [default: waits time out]
     #[arg(long, value_name = "NAME=JSON", value_parser = meta)]
     event: Vec<(String, String)>,
     /// Answers for the children of this call, such as labels=[{"result":7},{"error":"no"}]; may be given several times
@@ -151,10 +151,21 @@ fn job(args: &TryArgs) -> Result<TrialJob, CliError> {
             .map_err(|e| flag("--http", &e))?,
         sql: None,
         given: Given {
-            events: by_name("--event", &args.event)?,
+            events: parsed("--event", &args.event)?,
             calls: by_name("--call", &args.call)?,
         },
     })
+}
+
+fn parsed<T: DeserializeOwned>(
+    of: &str,
+    all: &[(String, String)],
+) -> Result<Vec<(String, T)>, CliError> {
+    let parse = |(name, json): &(String, String)| match serde_json::from_str(json) {
+        Ok(value) => Ok((name.clone(), value)),
+        Err(error) => Err(flag(of, &format!("JSON of {name:?}: {error}"))),
+    };
+    all.iter().map(parse).collect()
 }
 
 fn by_name<T: DeserializeOwned>(
@@ -162,9 +173,7 @@ fn by_name<T: DeserializeOwned>(
     all: &[(String, String)],
 ) -> Result<BTreeMap<String, T>, CliError> {
     let mut values = BTreeMap::new();
-    for (name, json) in all {
-        let value =
-            serde_json::from_str(json).map_err(|e| flag(of, &format!("JSON of {name:?}: {e}")))?;
+    for (name, value) in parsed(of, all)? {
         if values.insert(name.clone(), value).is_some() {
             return Err(flag(
                 of,

@@ -77,8 +77,10 @@ keys! {
         after_batch: Option<String>,
         /// With `event`: the id of a run of this kind and queue. The job is then an event for that run, and `payload` is its value.
         to: Option<String>,
-        /// With `to`: the name of the event. The job's result is `delivered`, `repeat`, `too_late` or `unknown`.
+        /// With `to`: the name of the event. The job's result is `delivered`, `late`, `repeat`, `too_late` or `unknown`.
         event: Option<String>,
+        /// With `event`: your id for the event. A run reads events with ids once each, in order. Without one, it keeps only the first event of a name.
+        event_id: Option<String>,
     }
 }
 

@@ -7,7 +7,7 @@ use super::{
 use crate::job::{DELAY_MS_MAX, META_BYTES_MAX, deadline, id_until, key};
 use crate::names::{JobId, shortened};
 use crate::outbox::RowId;
-use crate::steps::event::check_event_name;
+use crate::steps::event::{check_event_id, check_event_name};
 
 impl Type {
     /// Checks a value of this type.
@@ -36,6 +36,7 @@ impl Type {
                 .map(drop)
                 .map_err(|error| error.to_string()),
             Self::EventName => check_event_name(text),
+            Self::EventId => check_event_id(text),
             Self::OutboxRow => expect(RowId::read(text).is_some(), "SEQ/CREATED", text),
             Self::Records => {
                 let is_valid = text.split(' ').all(|record| record.parse::<u64>().is_ok());

@@ -42,6 +42,8 @@ pub const META_EDITED_FROM: &str = "hourhand.edited_from";
 pub const META_TO: &str = "hourhand.to";
 /// Metadata of an event: its name.
 pub const META_EVENT: &str = "hourhand.event";
+/// Metadata of an event: the sender's id for it.
+pub const META_EVENT_ID: &str = "hourhand.event_id";
 /// Metadata of the jobs of a bound token, and of all that they lead to: see [`BatchScope`](crate::job::BatchScope).
 pub const META_BATCHES: &str = "hourhand.batches";
 
@@ -68,9 +70,11 @@ pub const META_UNKEPT: &str = "hourhand.unkept_us";
 /// When a run stored its first step, in microseconds since 1970. The stores write it with a step, unless it
 /// is later than [`META_COMPLETED`] already.
 pub const META_STEPPED: &str = "hourhand.stepped_us";
+/// The key under which a run has events from before its start. It carries them through a `replace` and a hand-over.
+pub const META_INBOX: &str = "hourhand.inbox";
 /// The steps of a completed run.
 pub const META_SUMMARY: &str = "hourhand.steps";
 /// Of the child of a call, and of the events of that call: the run that waits, as JSON.
 pub const META_CALLER: &str = "hourhand.caller";
-/// How many warnings of a database the log of a completed attempt has.
+/// How many warnings the log of a completed attempt has.
 pub const META_WARNINGS: &str = "hourhand.warnings";

@@ -116,7 +116,7 @@ impl Job {
 }
 
 impl JobView {
-    /// How many warnings of a database the log of its completed attempt has.
+    /// How many warnings the log of its completed attempt has.
     pub fn warnings(&self) -> u64 {
         self.job.facts().warnings().unwrap_or(0)
     }

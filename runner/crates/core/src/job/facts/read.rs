@@ -79,6 +79,16 @@ impl<'a> Facts<'a> {
         value(self.0, META_EVENT)
     }
 
+    /// Of an event: the sender's id for it.
+    pub fn event_id(self) -> Option<&'a str> {
+        value(self.0, META_EVENT_ID)
+    }
+
+    /// See [`META_INBOX`].
+    pub fn inbox(self) -> Option<&'a str> {
+        value(self.0, META_INBOX)
+    }
+
     /// See [`META_REQUEST`].
     pub fn request(self) -> Option<&'a str> {
         value(self.0, META_REQUEST)

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use async_trait::async_trait;
-use hourhand_core::effects::{BucketSeen, StateEntry, StateFound};
+use hourhand_core::effects::{BucketSeen, StateEffects, StateEntry, StateFound};
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outbox::{RowId, RowResult};
@@ -118,6 +118,10 @@ impl HandlerState for CrashingStore<'_> {
 
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError> {
         self.call(self.store.set_state(bucket, key, value)).await
+    }
+
+    async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError> {
+        self.call(self.store.change_state(effects)).await
     }
 
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {

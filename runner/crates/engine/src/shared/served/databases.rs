@@ -64,16 +64,16 @@ impl Served {
             let taken = match access {
                 _ if database.trouble(access).is_some() => return 0,
                 // Such a job has a connection from its start to its end.
-                Access::Write => {
+                Access::Write if !handler.steps => {
                     let is_same =
                         |grant: &Grant| grant.access == access && grant.name == *database.name();
                     let snapshot = self.registry.snapshot();
                     let writers = snapshot
                         .handlers()
-                        .filter(|(_, it)| it.grants.sql.iter().any(is_same));
+                        .filter(|(_, it)| !it.steps && it.grants.sql.iter().any(is_same));
                     writers.map(|(kind, _)| in_flight.busy(kind) as usize).sum()
                 }
-                Access::Read | Access::Autocommit => usage.waiting,
+                Access::Read | Access::Autocommit | Access::Write => usage.waiting,
             };
             room(usage, taken, in_flight.slots()) as u32
         };

@@ -20,7 +20,8 @@ use crate::attempt::bindings::hourhand::job::jobs;
 use crate::attempt::bindings::hourhand::job::types::Refusal;
 use crate::attempt::direct::{record, variant};
 use crate::attempt::guest::GuestState;
-use crate::capabilities::Linkers;
+use crate::capabilities::linkers::Reply;
+use crate::capabilities::{Linkers, steps};
 use crate::grants::Grants;
 
 /// The maximum length of a job's `source` field, in bytes: see [`NewJob::validate`].
@@ -47,7 +48,18 @@ pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
 pub(crate) async fn enqueue(
     guest: &mut GuestState,
     (job,): (jobs::NewJob,),
-) -> Result<String, Refusal> {
+) -> wasmtime::Result<Result<String, Refusal>> {
+    let answer = match steps::admit_enqueue(guest, &job)? {
+        Some(refusal) => Err(refusal),
+        None => buffer(guest, job),
+    };
+
+    // This keeps a denial, which gives a dead letter its reason.
+    let (answer,) = answer.finish(guest)?;
+    Ok(answer)
+}
+
+fn buffer(guest: &mut GuestState, job: jobs::NewJob) -> Result<String, Refusal> {
     let manifest = guest.manifest();
     match (
         &mut guest.capabilities.jobs,
@@ -134,7 +146,6 @@ struct Parent {
     source: String,
     traceparent: Option<String>,
     depth: u32,
-    has_steps: bool,
 }
 
 impl EnqueuedJobs {
@@ -158,7 +169,6 @@ impl EnqueuedJobs {
                 .map(|(_, t)| t.clone()),
             // Programs that enqueue jobs may have put any value into this metadata.
             depth: Facts::of(&job.meta).depth().unwrap_or(0),
-            has_steps: job.steps.is_some(),
         };
         Self {
             jobs: Vec::new(),
@@ -191,11 +201,6 @@ impl EnqueuedJobs {
         let queue = job.queue.unwrap_or_else(|| kind.to_string());
         // Check first whether the job is allowed, then whether it is valid.
         let place = format!("{queue}/{id}");
-        if self.parent.has_steps && place == self.parent.place {
-            return Err(Refusal::Invalid(format!(
-                "the run keeps its own id {id:?} until it ends: choose another id"
-            )));
-        }
         let depth = self.depth_of(&place);
         self.check_room(grant, depth, job.payload.len(), manifest)?;
         let id = JobId::new(&id).map_err(|error| Refusal::Invalid(error.to_string()))?;

@@ -1,7 +1,7 @@
 //! An enqueue that replaces or reschedules the waiting job with its id.
 
 use hourhand_core::job::facts::{
-    META_BATCH, META_DEADLINE, META_EXPIRES, META_FOLLOWS, set, value,
+    META_BATCH, META_DEADLINE, META_EXPIRES, META_FOLLOWS, META_INBOX, set, value,
 };
 use hourhand_core::job::{Job, NewJob, OnConflict};
 use hourhand_store::{Disposition, Enqueued, Lane, StoreError};
@@ -70,8 +70,10 @@ impl Batch<'_> {
             new.enqueued_ms = old.job.enqueued_ms;
             expire_like(&mut new, &asked);
         }
-        if let Some(earlier) = value(&old.job.meta, META_FOLLOWS).filter(|_| !old.has_started(tx)) {
-            set(&mut new.meta, META_FOLLOWS, earlier.to_owned());
+        for key in [META_FOLLOWS, META_INBOX] {
+            if let Some(kept) = value(&old.job.meta, key).filter(|_| !old.has_started(tx)) {
+                set(&mut new.meta, key, kept.to_owned());
+            }
         }
         let holds_key = job.key() == old.job.key()
             && tx.number(

@@ -57,7 +57,7 @@ struct CaseFile {
     http: Option<Value>,
     #[serde(default)]
     sql: Vec<Value>,
-    events: Option<BTreeMap<String, Value>>,
+    events: Option<Events>,
     calls: Option<BTreeMap<String, VecDeque<ChildAnswer>>>,
     expect: Option<Expect>,
 }
@@ -146,7 +146,7 @@ impl Case {
             http: Some(said.answers(file.parent().unwrap_or(Path::new("")))?),
             sql: Some(sql_answers::read(&said.sql)?),
             given: Given {
-                events: said.events.unwrap_or_default(),
+                events: said.events.map(Events::in_order).unwrap_or_default(),
                 calls: said.calls.unwrap_or_default(),
             },
         };
@@ -158,6 +158,26 @@ impl Case {
             job,
             expect: said.expect,
         })
+    }
+}
+
+/// The table `[events]`, or several `[[events]]` in the order of their arrival.
+#[derive(Debug, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "expected a table with the value of each event, or a list of such tables"
+)]
+enum Events {
+    Table(BTreeMap<String, Value>),
+    Tables(Vec<BTreeMap<String, Value>>),
+}
+
+impl Events {
+    fn in_order(self) -> Vec<(String, Value)> {
+        match self {
+            Self::Table(table) => table.into_iter().collect(),
+            Self::Tables(tables) => tables.into_iter().flatten().collect(),
+        }
     }
 }
 

@@ -41,7 +41,8 @@ pub(crate) fn show(steps: &[StepOut], logs: &[AttemptLog], now_ms: u64) -> Marku
                     }
                     td data-label="attempts" { (step.attempts) }
                     td.long {
-                        @if let Some(value) = &step.value { code { (capped(value.clone(), TEXT_SHOWN)) } }
+                        @if let Some(value) = step.value_text() { code { (capped(value, TEXT_SHOWN)) } }
+                        @for warning in &step.warnings { p.late { "Warning: " (warning) "." } }
                         @if let Some(error) = &step.error { p.bad[step.state != "timed_out"] { (capped(error.clone(), TEXT_SHOWN)) } }
                         @if !step.children.is_empty() { details {
                             summary { (counted(step.children.len() as u64, "child job")) }

@@ -1,0 +1,58 @@
+//! The answers of a call's children.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Json, RUN_BYTES_MAX, Step, StepKind};
+
+/// The room that [`fit`] leaves for later steps, in bytes.
+const SPARE_BYTES: usize = 128 << 10;
+
+/// How the child of a call has ended.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Answer {
+    Result(Json),
+    Error(String),
+}
+
+impl Answer {
+    /// The answer of a child that has completed.
+    pub fn of_result(result: &[u8]) -> Self {
+        let binary =
+            || Self::Error("completed, but its result is not text: return JSON".to_owned());
+        Json::of_text(result).map_or_else(binary, Self::Result)
+    }
+
+    pub fn is_error(&self) -> bool {
+        matches!(self, Self::Error(_))
+    }
+}
+
+impl Step {
+    /// The answers of a call that has ended before. Empty for any other step.
+    pub fn answers(&self) -> Vec<Answer> {
+        match (self.kind, &self.value) {
+            (StepKind::Call, Some(json)) => serde_json::from_str(json.as_str()).unwrap_or_default(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Replaces the results that don't fit into a run of `run_bytes` with errors.
+pub fn fit(answers: &mut [Answer], run_bytes: usize) {
+    let mut room = RUN_BYTES_MAX.saturating_sub(run_bytes + SPARE_BYTES);
+
+    for answer in answers {
+        let Answer::Result(result) = answer else {
+            continue;
+        };
+        let bytes = result.as_str().len();
+        match room.checked_sub(bytes) {
+            Some(left) => room = left,
+            None => {
+                let why = format!("completed, but the run has no room for its {bytes} bytes");
+                *answer = Answer::Error(why);
+            }
+        }
+    }
+}

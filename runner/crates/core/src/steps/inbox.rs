@@ -1,0 +1,185 @@
+//! The events that have reached a run: what becomes of a new one, and which one a wait gets.
+//!
+//! An open run doesn't write its inbox, or an event that arrives during a step would make that step conflict and repeat. Its
+//! steps record which events it has read.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::event::{Delivery, EventRef};
+use super::{EVENT_BYTES_MAX, Json, Step};
+
+/// How many ids of read events a run passes to the run to which it hands over.
+const HANDED_IDS_MAX: usize = 100;
+/// How many names of dropped repeats an inbox has room for.
+const DROPPED_NAMES_MAX: usize = 10;
+
+/// It is stored as JSON, so its keys can't change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inbox {
+    /// In the order of their arrival. The next arrival removes those that the run has read.
+    events: Vec<EventRef>,
+    /// The last events that were read before a hand-over.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    read_earlier: Vec<EventRef>,
+    /// How many repeats with another payload were dropped, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    dropped: BTreeMap<String, u64>,
+}
+
+/// An event, and what the store has of its run.
+#[derive(Debug)]
+pub struct Arrival<'a> {
+    pub event: &'a EventRef,
+    pub value: &'a Json,
+    /// The value of an unread event with the same name and id.
+    pub stored_value: Option<&'a Json>,
+    pub steps: &'a [Step],
+    /// Whether the run has completed, expired or was cancelled.
+    pub has_ended: bool,
+}
+
+/// The inbox has no room for a further event.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the run has {0} unread events, whose names and ids fill {EVENT_BYTES_MAX} bytes: retry this event when it has read some"
+)]
+pub struct InboxFull(usize);
+
+impl Inbox {
+    /// Decides about an event, and adds it if the run can read it.
+    ///
+    /// # Errors
+    /// When there is no room.
+    pub fn receive(&mut self, arrival: &Arrival<'_>) -> Result<Delivery, InboxFull> {
+        let Arrival { event, steps, .. } = *arrival;
+        let reader = steps
+            .iter()
+            .find(|step| step.event().as_ref() == Some(event));
+
+        let is_repeat =
+            reader.is_some() || arrival.stored_value.is_some() || self.read_earlier.contains(event);
+        if is_repeat {
+            let first_value = reader.map_or(arrival.stored_value, |step| step.value.as_ref());
+            let differs = first_value.is_some_and(|first| !first.has_value_of(arrival.value));
+            if differs && event.id.is_none() {
+                self.count_dropped(&event.name);
+            }
+            return Ok(Delivery::Repeat);
+        }
+        if arrival.has_ended {
+            return Ok(Delivery::TooLate);
+        }
+
+        let is_late = self.is_late(&event.name, steps);
+        self.add(event, steps)?;
+        Ok(if is_late {
+            Delivery::Late
+        } else {
+            Delivery::Delivered
+        })
+    }
+
+    /// The events that none of these steps has read, the oldest first.
+    pub fn unread(&self, steps: &[Step]) -> Vec<EventRef> {
+        let read = read_by(steps);
+        let unread = self.events.iter().filter(|event| !read.contains(event));
+        unread.cloned().collect()
+    }
+
+    /// The unread event that ends this wait.
+    pub fn next_for(&self, wait: &Step, steps: &[Step]) -> Option<EventRef> {
+        let mut unread = self.unread(steps).into_iter();
+        unread.find(|event| wait.is_wait_for(&event.name))
+    }
+
+    /// The events that a wait may get. It takes the first one that is stored. Version 0.4 stores events without listing them.
+    pub fn candidates_for(&self, wait: &Step, steps: &[Step]) -> Vec<EventRef> {
+        let read = read_by(steps);
+        let unlisted = wait
+            .event_names()
+            .map(EventRef::without_id)
+            .filter(|event| !self.events.contains(event));
+        let listed = self.events.iter().cloned();
+
+        unlisted
+            .chain(listed)
+            .filter(|event| wait.is_wait_for(&event.name) && !read.contains(event))
+            .collect()
+    }
+
+    /// The inbox of the run to which a run with these steps hands over.
+    pub fn handed_over(&self, steps: &[Step]) -> Self {
+        let read = steps.iter().filter_map(Step::event);
+        let mut read_earlier = self.read_earlier.clone();
+        read_earlier.extend(read.filter(|event| event.id.is_some()));
+        read_earlier.drain(..read_earlier.len().saturating_sub(HANDED_IDS_MAX));
+
+        let mut next = Self {
+            events: self.unread(steps),
+            read_earlier,
+            dropped: BTreeMap::new(),
+        };
+        while next.is_too_large() && !next.read_earlier.is_empty() {
+            next.read_earlier.remove(0);
+        }
+        next
+    }
+
+    /// The name of each event of which a repeat with another payload was dropped, and the warning.
+    pub fn warnings(&self) -> impl Iterator<Item = (&str, String)> {
+        self.dropped.iter().map(|(name, count)| {
+            let warning = format!(
+                "event \"{name}\" came again with another payload, and was dropped as a repeat ({count} in all): give \
+                 each event an id"
+            );
+            (name.as_str(), warning)
+        })
+    }
+
+    /// Whether the run's last wait for this name has timed out, or ends with an event of another name.
+    fn is_late(&self, name: &str, steps: &[Step]) -> bool {
+        let Some(wait) = steps.iter().rfind(|step| step.is_wait_for(name)) else {
+            return false;
+        };
+
+        match wait.ended_ms {
+            Some(_) => wait.event().is_none_or(|event| event.name != name),
+            None => self
+                .next_for(wait, steps)
+                .is_some_and(|event| event.name != name),
+        }
+    }
+
+    fn add(&mut self, event: &EventRef, steps: &[Step]) -> Result<(), InboxFull> {
+        // After a loss of data, the last step may give its event back.
+        let settled_steps = &steps[..steps.len().saturating_sub(1)];
+        self.events = self.unread(settled_steps);
+        self.events.push(event.clone());
+
+        if self.is_too_large() {
+            self.events.pop();
+            return Err(InboxFull(self.events.len()));
+        }
+        Ok(())
+    }
+
+    fn count_dropped(&mut self, name: &str) {
+        if self.dropped.len() < DROPPED_NAMES_MAX || self.dropped.contains_key(name) {
+            *self.dropped.entry(name.to_owned()).or_default() += 1;
+        }
+    }
+
+    fn is_too_large(&self) -> bool {
+        Json::of(self).as_str().len() > EVENT_BYTES_MAX
+    }
+}
+
+fn read_by(steps: &[Step]) -> HashSet<EventRef> {
+    steps.iter().filter_map(Step::event).collect()
+}

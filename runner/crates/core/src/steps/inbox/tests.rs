@@ -1,0 +1,172 @@
+use super::*;
+use crate::steps::{StepKind, TIMED_OUT};
+use Delivery::{Delivered, Late, Repeat, TooLate};
+
+/// A run, with the payloads that a store would have.
+#[derive(Default)]
+struct Run {
+    inbox: Inbox,
+    steps: Vec<Step>,
+    stored: Vec<(EventRef, Json)>,
+    has_ended: bool,
+}
+
+impl Run {
+    /// Sends `NAME` or `NAME@ID`.
+    fn try_send(&mut self, event: &str, json: &str) -> Result<Delivery, InboxFull> {
+        let mut parts = event.split('@').map(str::to_owned);
+        let event = EventRef {
+            name: parts.next().unwrap(),
+            id: parts.next(),
+        };
+        let value = Json::of_event(json.as_bytes());
+        let stored = self.stored.iter().find(|(other, _)| *other == event);
+
+        let delivery = self.inbox.receive(&Arrival {
+            event: &event,
+            value: &value,
+            stored_value: stored.map(|(_, value)| value),
+            steps: &self.steps,
+            has_ended: self.has_ended,
+        })?;
+        if matches!(delivery, Delivered | Late) {
+            self.stored.push((event, value));
+        }
+        Ok(delivery)
+    }
+
+    fn send(&mut self, event: &str, json: &str) -> Delivery {
+        self.try_send(event, json).unwrap()
+    }
+
+    fn park(&mut self, names: &str) {
+        let mut names = names.split(' ').map(str::to_owned);
+        self.steps.push(Step {
+            kind: StepKind::Wait,
+            name: names.next().unwrap(),
+            other_names: names.collect(),
+            ..Step::default()
+        });
+    }
+
+    /// Waits, and returns the value or [`TIMED_OUT`].
+    fn read(&mut self, names: &str) -> String {
+        self.park(names);
+        let candidates = self
+            .inbox
+            .candidates_for(self.steps.last().unwrap(), &self.steps);
+        let position_of = |event| self.stored.iter().position(|(other, _)| other == event);
+        let position = candidates.iter().find_map(position_of);
+
+        let wait = self.steps.last_mut().unwrap();
+        let Some((event, value)) = position.map(|index| self.stored.remove(index)) else {
+            wait.ended_ms = Some(1);
+            return TIMED_OUT.to_owned();
+        };
+        wait.end_with(event, value.clone(), 1);
+        value.as_str().to_owned()
+    }
+}
+
+#[test]
+fn events_with_ids_are_read_once_in_order() {
+    let mut run = Run::default();
+    assert_eq!(run.send("status@b", "1"), Delivered);
+    assert_eq!(run.send("status@a", "2"), Delivered);
+    assert_eq!(run.send("status@b", "3"), Repeat);
+    assert_eq!([run.read("status"), run.read("status")], ["1", "2"]);
+
+    assert_eq!(run.send("status@c", "4"), Delivered);
+    assert_eq!(run.send("status@b", "5"), Repeat);
+    assert_eq!([run.read("status"), run.read("status")], ["4", TIMED_OUT]);
+    assert_eq!(run.inbox.warnings().count(), 0);
+}
+
+#[test]
+fn only_a_repeat_with_another_value_is_a_warning() {
+    let mut run = Run::default();
+    run.send("status", r#"{"a":1,"b":2}"#);
+    assert_eq!(run.send("status", r#"{"b": 2, "a": 1}"#), Repeat);
+    assert_eq!(run.inbox.warnings().count(), 0);
+
+    assert_eq!(run.send("status", "2"), Repeat);
+    run.read("status");
+    assert_eq!(run.send("status", "3"), Repeat);
+    assert_eq!(run.inbox.dropped["status"], 2);
+}
+
+#[test]
+fn a_wait_for_several_names_takes_the_oldest_event() {
+    let mut run = Run::default();
+    run.send("other", "0");
+    run.send("cancelled", "1");
+    run.send("paid@a", "2");
+
+    let values = [(); 3].map(|()| run.read("paid cancelled"));
+    assert_eq!(values, ["1", "2", TIMED_OUT]);
+    assert_eq!(
+        run.inbox.unread(&run.steps),
+        [EventRef::without_id("other")]
+    );
+}
+
+#[test]
+fn an_event_after_a_timeout_is_late_and_stays_readable() {
+    let mut run = Run::default();
+    run.read("paid");
+    assert_eq!(run.send("paid", "1"), Late);
+    assert_eq!(run.read("paid"), "1");
+}
+
+#[test]
+fn the_second_of_two_awaited_names_is_late() {
+    let mut run = Run::default();
+    run.park("paid cancelled");
+    assert_eq!(run.send("cancelled", "1"), Delivered);
+    assert_eq!(run.send("paid", "2"), Late);
+}
+
+#[test]
+fn an_ended_run_still_recognizes_a_repeat() {
+    let mut run = Run::default();
+    run.send("paid@a", "1");
+    run.read("paid");
+
+    run.has_ended = true;
+    assert_eq!(run.send("paid@a", "1"), Repeat);
+    assert_eq!(run.send("paid@b", "1"), TooLate);
+}
+
+#[test]
+fn an_event_that_version_0_4_has_stored_is_read() {
+    let mut run = Run::default();
+    run.stored
+        .push((EventRef::without_id("paid"), Json::of(&1)));
+    assert_eq!(run.send("paid", "1"), Repeat);
+    assert_eq!(run.read("cancelled paid"), "1");
+}
+
+#[test]
+fn a_hand_over_keeps_unread_events_and_read_ids() {
+    let mut run = Run::default();
+    run.send("price@a", "1");
+    run.send("price@b", "2");
+    run.read("price");
+
+    run.inbox = run.inbox.handed_over(&run.steps);
+    run.steps.clear();
+    assert_eq!(run.send("price@a", "1"), Repeat);
+    assert_eq!([run.read("price"), run.read("price")], ["2", TIMED_OUT]);
+}
+
+#[test]
+fn a_full_inbox_has_room_again_after_reads() {
+    let mut run = Run::default();
+    let event = |number: usize| format!("{}@{number:0100}", "n".repeat(100));
+    let count = (0..1_000).position(|number| run.try_send(&event(number), "1").is_err());
+    assert_eq!(count, Some(279));
+
+    run.read(&"n".repeat(100));
+    run.read(&"n".repeat(100));
+    assert_eq!(run.send(&event(279), "1"), Delivered);
+}

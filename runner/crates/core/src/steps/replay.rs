@@ -1,0 +1,221 @@
+//! Matches the steps that a handler asks for with the stored ones, and decides whether a new step may run.
+//!
+//! The n-th use of a name gets the n-th stored step of that name. While stored steps lie ahead, the handler is in the run's
+//! past. A step that changed code adds there may run once.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::{Marker, Step, StepKind};
+
+/// One attempt's way through the stored steps.
+#[derive(Debug)]
+pub struct Replay {
+    stored: Arc<[Step]>,
+    /// The indexes of the stored steps that the handler has not asked for, in ascending order.
+    unasked: VecDeque<usize>,
+    /// The index after the step that the handler has asked for last. Added steps are stored out of order, and don't move it.
+    cursor: usize,
+    /// How often the handler has asked for each marker.
+    marker_uses: BTreeMap<String, u32>,
+    /// The uses of markers that are true, and that no stored step has yet.
+    new_markers: Vec<Marker>,
+}
+
+/// Why the handler may not go on in the run's past.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{fault}, and the code has not reached the stored {ahead} (number {number}). Roll back the change, or put it under the \
+     marker `changed` with the old steps in the other branch. Then retry the run. If the code is the same, read the clock and \
+     random numbers in a step"
+)]
+pub struct Mismatch {
+    pub fault: Fault,
+    /// The title of the stored step.
+    ahead: String,
+    /// Its number, from 1.
+    number: usize,
+}
+
+/// What the handler would do in the run's past.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Fault {
+    #[error("it could repeat finished work: the run has used this name already")]
+    RepeatedName,
+    #[error("it would run for each past turn of a loop: another step was added in an earlier turn")]
+    SecondTurn,
+    #[error("it would decide about finished work: the wait is new")]
+    WaitBeforeWork,
+    #[error("the next run could repeat finished work: this run hands over")]
+    HandOver,
+}
+
+impl Replay {
+    pub fn new(stored: Arc<[Step]>) -> Self {
+        let unasked = (0..stored.len())
+            .filter(|index| !stored[*index].is_superseded())
+            .collect();
+
+        Self {
+            stored,
+            unasked,
+            cursor: 0,
+            marker_uses: BTreeMap::new(),
+            new_markers: Vec::new(),
+        }
+    }
+
+    /// The index of the next stored step with the kind and name of this one. `None` if the step is new.
+    pub fn ask(&mut self, step: &Step) -> Option<usize> {
+        let position = self
+            .unasked
+            .iter()
+            .position(|index| self.stored[*index].is_named_like(step))?;
+        let index = self.unasked.remove(position)?;
+
+        if self.stored[index].added_before.is_none() {
+            self.cursor = index + 1;
+        }
+        Some(index)
+    }
+
+    /// Records in a new step where the handler has made it.
+    ///
+    /// # Errors
+    /// When the step must not run.
+    pub fn admit(&self, step: &mut Step) -> Result<(), Mismatch> {
+        let next = self.ahead().next();
+
+        if let Some(next) = next {
+            self.check_added(step, next)?;
+        }
+        if let Some(replaced) = self.replaced_by_earlier_use(step) {
+            return Err(self.mismatch(Fault::RepeatedName, replaced));
+        }
+
+        step.added_before = next;
+        step.markers.clone_from(&self.new_markers);
+        Ok(())
+    }
+
+    /// # Errors
+    /// When the run must not hand over to a new run here.
+    pub fn admit_hand_over(&self) -> Result<(), Mismatch> {
+        match self.work_ahead() {
+            Some(work) => Err(self.mismatch(Fault::HandOver, work)),
+            None => Ok(()),
+        }
+    }
+
+    /// Answers the next use of a marker: false if the run has passed this place without the change.
+    pub fn changed(&mut self, name: &str) -> bool {
+        let uses = self.marker_uses.entry(name.to_owned()).or_default();
+        let this_use = *uses;
+        *uses += 1;
+
+        let mut stored_markers = self.stored.iter().flat_map(|step| &step.markers);
+        let was_true =
+            stored_markers.any(|marker| marker.name == name && marker.uses.contains(&this_use));
+        if !was_true {
+            if self.ahead().next().is_some() {
+                return false;
+            }
+            self.record_marker(name, this_use);
+        }
+
+        if this_use > 0 {
+            self.forget_steps_added_to_past_turns();
+        }
+        true
+    }
+
+    /// How many different markers the handler has asked for.
+    pub fn marker_count(&self) -> usize {
+        self.marker_uses.len()
+    }
+
+    /// How many stored steps have the kind and name of this one.
+    pub fn uses_of(&self, step: &Step) -> usize {
+        self.earlier_uses(step).count()
+    }
+
+    fn check_added(&self, step: &Step, next: usize) -> Result<(), Mismatch> {
+        if self.uses_of(step) > 0 {
+            return Err(self.mismatch(Fault::RepeatedName, next));
+        }
+
+        // Names such as "fee 1" and "fee 2" differ, but the steps after them show the loop.
+        let is_other_turn = |place: usize| {
+            let after_added = self.stored.get(place);
+            place != next && after_added.is_some_and(|it| it.is_named_like(&self.stored[next]))
+        };
+        let mut places_of_added = self.stored.iter().filter_map(|step| step.added_before);
+        if places_of_added.any(is_other_turn) {
+            return Err(self.mismatch(Fault::SecondTurn, next));
+        }
+
+        match self.work_ahead() {
+            Some(work) if step.kind == StepKind::Wait => {
+                Err(self.mismatch(Fault::WaitBeforeWork, work))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The stored step in whose place this name has run already. A name with today's date does that, and would run twice today.
+    fn replaced_by_earlier_use(&self, step: &Step) -> Option<usize> {
+        self.earlier_uses(step)
+            .filter_map(|earlier| earlier.added_before)
+            .find(|place| self.unasked.contains(place))
+    }
+
+    fn record_marker(&mut self, name: &str, this_use: u32) {
+        let is_previous_use = |it: &&mut Marker| it.name == name && it.uses.end == this_use;
+
+        match self.new_markers.iter_mut().find(is_previous_use) {
+            Some(marker) => marker.uses.end += 1,
+            None => self.new_markers.push(Marker {
+                name: name.to_owned(),
+                uses: this_use..this_use + 1,
+            }),
+        }
+    }
+
+    /// A step may have run for a past turn before its author put it under a marker. It must not stand in for this turn's step.
+    fn forget_steps_added_to_past_turns(&mut self) {
+        self.unasked.retain(|index| {
+            let place = self.stored[*index].added_before;
+            place.is_none_or(|place| place + 1 >= self.cursor)
+        });
+    }
+
+    fn earlier_uses<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Step> {
+        self.stored
+            .iter()
+            .filter(|stored| stored.is_named_like(step) && !stored.is_superseded())
+    }
+
+    /// The indexes of the stored steps that lie ahead. The code has removed or moved those before the cursor.
+    fn ahead(&self) -> impl Iterator<Item = usize> {
+        self.unasked
+            .iter()
+            .copied()
+            .filter(|index| *index >= self.cursor && self.stored[*index].added_before.is_none())
+    }
+
+    fn work_ahead(&self) -> Option<usize> {
+        self.ahead()
+            .find(|index| matches!(self.stored[*index].kind, StepKind::Step | StepKind::Call))
+    }
+
+    fn mismatch(&self, fault: Fault, index: usize) -> Mismatch {
+        Mismatch {
+            fault,
+            ahead: self.stored[index].to_string(),
+            number: index + 1,
+        }
+    }
+}

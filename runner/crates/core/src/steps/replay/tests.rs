@@ -1,0 +1,272 @@
+use super::*;
+
+/// A line of a workflow: a step with the row that it writes, or a marker with the lines under it.
+#[derive(Debug, Clone)]
+enum Line {
+    Step(Box<Step>, String),
+    Changed(&'static str, Vec<Line>, Vec<Line>),
+}
+
+fn line(kind: StepKind, name: &str, row: &str) -> Line {
+    let step = Step {
+        kind,
+        name: name.to_owned(),
+        ..Step::default()
+    };
+    Line::Step(Box::new(step), row.to_owned())
+}
+
+/// `NAME` and `NAME=ROW` are steps, `~NAME` is a sleep, and `?NAME` a wait. `+` puts a word under a marker, and `-` into the
+/// marker's other branch.
+fn code(text: &str) -> Vec<Line> {
+    let parse = |word: &str| match word.split_at(1) {
+        ("~", name) => line(StepKind::Sleep, name, ""),
+        ("?", name) => line(StepKind::Wait, name, ""),
+        ("+", rest) => Line::Changed("added", code(rest), Vec::new()),
+        ("-", rest) => Line::Changed("removed", Vec::new(), code(rest)),
+        _ => {
+            let (name, row) = word.split_once('=').unwrap_or((word, word));
+            line(StepKind::Step, name, row)
+        }
+    };
+    text.split_whitespace().map(parse).collect()
+}
+
+/// A loop. `#` is the number of the turn.
+fn turns(count: usize, body: &str) -> Vec<Line> {
+    let turn = |number: usize| code(&body.replace('#', &number.to_string()));
+    (1..=count).flat_map(turn).collect()
+}
+
+#[derive(Debug, Clone, Default)]
+struct Run {
+    steps: Vec<Step>,
+    rows: Vec<String>,
+}
+
+impl Run {
+    /// A run that has stored so many steps.
+    fn parked(code: &[Line], steps: usize) -> Self {
+        let mut run = Self::default();
+        for _ in 0..steps {
+            assert_eq!(run.attempt(code), Ok(true));
+        }
+        run
+    }
+
+    /// Whether it has made a new step.
+    fn attempt(&mut self, code: &[Line]) -> Result<bool, Mismatch> {
+        let mut replay = Replay::new(self.steps.as_slice().into());
+        self.follow(&mut replay, code)
+    }
+
+    fn follow(&mut self, replay: &mut Replay, code: &[Line]) -> Result<bool, Mismatch> {
+        for line in code {
+            match line {
+                Line::Changed(name, new, old) => {
+                    let branch = if replay.changed(name) { new } else { old };
+                    if self.follow(replay, branch)? {
+                        return Ok(true);
+                    }
+                }
+                Line::Step(step, _) if replay.ask(step).is_some() => {}
+                Line::Step(step, row) => {
+                    let mut step = Step::clone(step);
+                    replay.admit(&mut step)?;
+                    self.steps.push(step);
+                    self.rows.extend((!row.is_empty()).then(|| row.clone()));
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Goes on to its end. Returns the new rows, and the fault that has stopped it.
+    fn finish(&mut self, code: &[Line]) -> (String, Option<Fault>) {
+        let old_rows = self.rows.len();
+        let fault = loop {
+            match self.attempt(code) {
+                Ok(true) => {}
+                Ok(false) => break None,
+                Err(mismatch) => break Some(mismatch.fault),
+            }
+        };
+        (self.rows[old_rows..].join(" "), fault)
+    }
+}
+
+#[test]
+fn a_change_of_straight_code_follows_the_guides_table() {
+    for (new, rows, fault) in [
+        ("a b ?paid c", "c", None),
+        ("x a y b ?paid c", "x y c", None),
+        ("b ?paid c c", "c c", None),
+        ("b a ?paid c", "c", None),
+        ("x b ?paid c", "x c", None),
+        ("a ~pause b ?paid c", "c", None),
+        ("a b ?settled c", "c", None),
+        ("a b -?paid c c", "c c", None),
+        ("+x a b ?paid +y c", "y c", None),
+        ("a a b ?paid c", "", Some(Fault::RepeatedName)),
+        ("x x a b ?paid c", "x", Some(Fault::RepeatedName)),
+        ("a ?approved b ?paid c", "", Some(Fault::WaitBeforeWork)),
+    ] {
+        let mut run = Run::parked(&code("a b ?paid c"), 3);
+        assert_eq!(run.finish(&code(new)), (rows.to_owned(), fault), "{new}");
+    }
+}
+
+#[test]
+fn a_change_of_a_loop_acts_for_one_past_turn_at_most() {
+    for (body, rows, fault) in [
+        ("charge=c# ~month", "c4", None),
+        ("mail charge=c# ~month", "mail c4", None),
+        ("charge=c# +fee=f# ~month", "c4 f4", None),
+        ("charge=c# fee=f# ~month", "f1", Some(Fault::RepeatedName)),
+        ("charge=c# fee# ~month", "fee1", Some(Fault::SecondTurn)),
+        ("bill=c# mail ~month", "c1", Some(Fault::RepeatedName)),
+    ] {
+        let mut run = Run::parked(&turns(4, "charge=c# mail ~month"), 9);
+        let end = run.finish(&turns(4, body));
+        assert_eq!(end, (rows.to_owned(), fault), "{body}");
+    }
+}
+
+#[test]
+fn a_rollback_or_a_marker_continues_a_stopped_run() {
+    let old = turns(4, "charge=c# ~month");
+    let mut stopped = Run::parked(&old, 4);
+    stopped.finish(&turns(4, "charge=c# fee=f# ~month"));
+
+    assert_eq!(stopped.clone().finish(&old).0, "c3 c4");
+    let marked = turns(4, "charge=c# +fee=f# ~month");
+    assert_eq!(stopped.finish(&marked).0, "c3 f3 c4 f4");
+}
+
+#[test]
+fn a_marker_skips_the_turns_of_a_rollback() {
+    let old = turns(4, "charge=c# ~month");
+    let new = turns(4, "charge=c# +fee=f# ~month");
+    let mut run = Run::parked(&new, 3);
+    run.finish(&old[..6]);
+
+    assert_eq!(run.finish(&new), ("c4 f4".to_owned(), None));
+}
+
+#[test]
+fn a_further_use_of_a_helper_names_the_stored_step() {
+    let mut run = Run::parked(&code("book=debit book=credit ?go"), 3);
+    let mismatch = run.attempt(&code("book=fee book=debit book=credit ?go"));
+
+    let message = mismatch.unwrap_err().to_string();
+    assert!(message.contains(r#"wait for "go" (number 3)"#), "{message}");
+}
+
+#[test]
+fn a_name_with_todays_date_runs_once_a_day() {
+    let mut run = Run::parked(&turns(4, "monday ~day"), 2);
+    let end = run.finish(&turns(4, "tuesday ~day"));
+    assert_eq!(end, ("tuesday".to_owned(), Some(Fault::RepeatedName)));
+}
+
+#[test]
+fn a_run_hands_over_only_after_its_finished_work() {
+    let run = Run::parked(&turns(2, "charge ~month"), 4);
+    let mut replay = Replay::new(run.steps.as_slice().into());
+
+    let mut admitted = Vec::new();
+    for step in &run.steps {
+        replay.ask(step);
+        admitted.push(replay.admit_hand_over().is_ok());
+    }
+    assert_eq!(admitted, [false, false, true, true]);
+}
+
+/// SplitMix64.
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut bits = self.0;
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (bits ^ (bits >> 31)) as usize % bound
+    }
+}
+
+/// Loops that follow each other, each with its count and the words of its body. A body ends with a sleep.
+type Workflow = Vec<(usize, Vec<String>)>;
+
+fn random_workflow(random: &mut Random) -> Workflow {
+    let mut workflow = Workflow::new();
+    for block in 0..=random.below(3) {
+        let mut body = Vec::new();
+        for place in 0..=random.below(3) {
+            let row = format!("{block}.{place}.#");
+            body.push(match random.below(3) {
+                0 => format!("helper={row}"),
+                1 => format!("{block}.{place}={row}"),
+                _ => row,
+            });
+        }
+        body.push(format!("~{block}"));
+        workflow.push((1 + random.below(4), body));
+    }
+    workflow
+}
+
+fn unrolled(workflow: &Workflow) -> Vec<Line> {
+    let unroll = |(count, body): &(usize, Vec<String>)| turns(*count, &body.join(" "));
+    workflow.iter().flat_map(unroll).collect()
+}
+
+/// Adds, removes or moves a step. Returns whether the run must get to its end. The guide says that a renamed step runs again.
+fn change(workflow: &mut Workflow, random: &mut Random) -> bool {
+    let block = random.below(workflow.len());
+    let body = &mut workflow[block].1;
+    let place = random.below(body.len() - 1);
+    let added = ["new=new#", "new#", "helper=new#"][random.below(3)];
+
+    match random.below(4) {
+        0 => {
+            body.insert(place, added.to_owned());
+            return false;
+        }
+        1 => body.insert(place, format!("+{added}")),
+        2 => drop(body.remove(place)),
+        _ => body.swap(0, place),
+    }
+    true
+}
+
+#[test]
+fn a_random_change_of_a_parked_run_repeats_no_write() {
+    let mut stopped_runs = 0;
+
+    for seed in 0..3_000 {
+        let random = &mut Random(seed);
+        let mut workflow = random_workflow(random);
+        let old = unrolled(&workflow);
+        let is_sleep = |index: &usize| matches!(&old[*index], Line::Step(_, row) if row.is_empty());
+        let sleeps = Vec::from_iter((0..old.len()).filter(is_sleep));
+        let past_turns = 1 + random.below(sleeps.len());
+        let mut run = Run::parked(&old, sleeps[past_turns - 1] + 1);
+
+        let must_finish = change(&mut workflow, random);
+        let (_, fault) = run.finish(&unrolled(&workflow));
+        let case = format!("seed {seed}: {workflow:?} after {past_turns} turns: {fault:?}");
+        if fault.is_some() {
+            assert!(!must_finish, "{case}");
+            assert_eq!(run.finish(&old).1, None, "the rollback of {case}");
+            stopped_runs += 1;
+        }
+
+        let added = run.steps.iter().filter(|step| step.added_before.is_some());
+        assert!(added.count() <= usize::from(!must_finish), "{case}");
+        run.rows.sort();
+        assert!(run.rows.windows(2).all(|two| two[0] != two[1]), "{case}");
+    }
+    assert!(stopped_runs > 100, "{stopped_runs}");
+}

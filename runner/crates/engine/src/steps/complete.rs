@@ -1,0 +1,49 @@
+//! The completion of a run.
+
+use hourhand_core::job::NewJob;
+use hourhand_core::job::facts::{META_INBOX, set};
+use hourhand_core::job::notes::CompletionNote;
+use hourhand_core::steps::stored::note_with_summary;
+use hourhand_store::Settlement;
+use hourhand_store::run::Run;
+
+use crate::shared::active_job::ActiveJob;
+
+/// Lets a completion delete the run's steps, and keep their summary. A job with the run's id gets its unread events.
+pub(super) fn complete(job: &ActiveJob, run: Run, settlement: &mut Settlement) {
+    let effects = settlement.effects.get_or_insert_default();
+    let has_own_id = |child: &&mut NewJob| {
+        child.queue == job.job.queue && child.id.as_ref() == Some(&job.job.id)
+    };
+    let next_run = effects.children.iter_mut().find(has_own_id);
+
+    for (_, warning) in run.inbox.warnings() {
+        job.log.warn(&warning);
+    }
+    let unread = run.inbox.unread(&run.steps);
+    if let (Some(first), None) = (unread.first(), &next_run) {
+        job.log.warn(&format!(
+            "the run has ended without reading event \"{}\" ({} unread in all)",
+            first.name,
+            unread.len()
+        ));
+    }
+
+    if let Some(facts) = &mut settlement.run {
+        let note = CompletionNote {
+            warnings: job.log.warnings(),
+            ..CompletionNote::decode(facts.note.as_deref().unwrap_or_default())
+        };
+        facts.note = note.encode();
+        if !run.steps.is_empty() {
+            facts.note = Some(note_with_summary(&run.steps, facts.note.as_deref()));
+        }
+    }
+
+    if let Some(next_run) = next_run {
+        set(&mut next_run.meta, META_INBOX, run.inbox_key.0.clone());
+        effects.state = Some(run.into_hand_over());
+    } else if !run.is_empty() {
+        effects.state = Some(run.into_completion());
+    }
+}

@@ -1,0 +1,132 @@
+//! The run to which an event goes.
+
+use hourhand_core::job::facts::META_INBOX;
+use hourhand_core::job::{Job, JobView, State};
+use hourhand_core::names::{JobId, Name};
+use hourhand_core::steps::event::EventRef;
+use hourhand_core::steps::stored::{RunKey, bucket};
+use hourhand_store::checks::lasting_name;
+use hourhand_store::run::Run;
+use hourhand_store::{Amendment, JobRef, Store, StoreError};
+
+pub(super) struct Recipient {
+    /// Its id is the name that leads to the job in the store.
+    pub(super) view: JobView,
+    /// With the id that its handler sees.
+    pub(super) job: Job,
+}
+
+impl Recipient {
+    /// The oldest unfinished job of an id, because later ones wait for it. If all have finished, it is the newest.
+    pub(super) async fn find(
+        store: &dyn Store,
+        queue: &Name,
+        id: &JobId,
+    ) -> Result<Option<Self>, StoreError> {
+        let holder = store.find(Some(queue), id).await?.pop();
+        let Some(mut view) = holder.filter(|view| view.job.event().is_none()) else {
+            return Ok(None);
+        };
+
+        for record in Vec::from_iter(view.job.follows()) {
+            let name = lasting_name(id, record);
+            if let Some(earlier) = store.find(Some(queue), &name).await?.pop()
+                && earlier.job.kind == view.job.kind
+                && !earlier.state.is_finished()
+            {
+                view = earlier;
+                break;
+            }
+        }
+
+        let job = Job {
+            id: id.clone(),
+            ..view.job.clone()
+        };
+        Ok(Some(Self { view, job }))
+    }
+
+    /// Reads its run. A completed one has the steps of its summary. `None` if the job has ended or changed since it was found.
+    pub(super) async fn read_run(&self, store: &dyn Store) -> Result<Option<Run>, StoreError> {
+        let mut run = Run::of(store, &self.job).await?;
+        if self.view.state == State::Completed {
+            run.steps = self.view.completed_steps();
+            return Ok(Some(run));
+        }
+        if !run.steps.is_empty() {
+            return Ok(Some(run));
+        }
+
+        // A completion deletes the steps, so only the job shows whether the run is new or over.
+        let now = self.find_again(store).await?;
+        if now.is_none_or(|now| RunKey::of(&now.job) != run.key) {
+            return Ok(None);
+        }
+
+        let id = &self.job.id;
+        if self.job.has_stepped() && id.as_str().contains('~') {
+            return Err(StoreError::Invalid(format!(
+                "a newer job has taken the id of run {id}: send the event to the id before the ~"
+            )));
+        }
+        Ok(Some(run))
+    }
+
+    pub(super) fn has_ended(&self, now_ms: u64) -> bool {
+        let has_expired = self.job.deadline_ms().is_some_and(|ms| ms < now_ms);
+        has_expired || matches!(self.view.state, State::Completed | State::Cancelled)
+    }
+
+    /// Whether this event must wake the run. A run that has its event already may be pausing before a retry of the next step.
+    pub(super) fn is_parked_for(&self, run: &Run, event: &EventRef) -> bool {
+        let Some(wait) = run.open().filter(|step| step.is_wait_for(&event.name)) else {
+            return false;
+        };
+
+        // A copy can bring an event without waking its run.
+        let was_never_woken = wait.until_ms() == self.view.due_ms;
+        was_never_woken || run.inbox.next_for(wait, &run.steps).is_none()
+    }
+
+    /// Lets a job that has not started keep its events through a `replace`, which gives it another [`RunKey`].
+    pub(super) async fn keep_inbox(&self, store: &dyn Store, by: &str) -> Result<(), StoreError> {
+        if self.job.facts().inbox().is_some() || self.view.attempt > 0 {
+            return Ok(());
+        }
+
+        let place = JobRef {
+            queue: self.job.queue.clone(),
+            id: self.view.job.id.clone(),
+        };
+        let amendment = Amendment {
+            payload: None,
+            meta: vec![(META_INBOX.to_owned(), RunKey::of(&self.job).0)],
+            requeue: false,
+        };
+        // The store refuses this if the job is starting.
+        store.amend(&place, &amendment, by).await.map(drop)
+    }
+
+    /// Deletes an event that was stored just after its run was replaced or had completed. No entry of a run without steps makes
+    /// that change conflict.
+    pub(super) async fn take_back_if_gone(
+        &self,
+        store: &dyn Store,
+        event: &EventRef,
+    ) -> Result<bool, StoreError> {
+        let inbox = RunKey::of_inbox(&self.job);
+        let now = self.find_again(store).await?;
+        if now.is_some_and(|now| RunKey::of_inbox(&now.job) == inbox) {
+            return Ok(false);
+        }
+
+        store.delete_state(&bucket(), &inbox.inbox()).await?;
+        store.delete_state(&bucket(), &inbox.event(event)).await
+    }
+
+    /// The present recipient for its id, unless that has completed.
+    async fn find_again(&self, store: &dyn Store) -> Result<Option<Self>, StoreError> {
+        let now = Self::find(store, &self.job.queue, &self.job.id).await?;
+        Ok(now.filter(|now| now.view.state != State::Completed))
+    }
+}

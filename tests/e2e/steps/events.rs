@@ -1,0 +1,149 @@
+//! Which run gets an event, and in which order. The unit tests of `core/steps/inbox.rs` have the results.
+
+use serde_json::{Value, json};
+
+use super::{Sagas, event, event_with_id, saga};
+use crate::databases::shop::{result, with};
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
+use hourhand_harness::size::small_or_full;
+use hourhand_harness::waiting::{PATIENCE, eventually};
+
+on_both_stores! {
+    events_with_ids_are_read_once_in_order_on_two_runners
+    a_dropped_repeat_is_a_warning_on_the_run
+    a_replace_before_the_start_keeps_the_events
+    a_hand_over_passes_on_the_id_and_the_unread_events
+}
+on_one_store! {
+    Sqlite: a_late_event_stays_with_its_run;
+    Redis: an_event_goes_to_the_run_for_which_a_later_one_waits;
+}
+
+fn send(sagas: &Sagas, line: &str) -> Value {
+    let line = format!("send saga {line} --wait");
+    result(&sagas.here.json(&Vec::from_iter(line.split(' '))))
+}
+
+fn events_with_ids_are_read_once_in_order_on_two_runners(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let _runners = [sagas.here.runner(&[]), sagas.here.runner(&[])];
+    let count = small_or_full(20, 300);
+    sagas.enqueue(&[saga(
+        "run",
+        json!([{"wait": "a", "or": ["b"], "times": count}]),
+    )]);
+
+    let mut events = Vec::new();
+    let mut expected = Vec::new();
+    for number in 0..count {
+        let name = ["a", "b", "b"][number % 3];
+        events.push(event_with_id("run", name, &number.to_string()));
+        expected.push(json!({"name": name, "payload": number.to_string()}));
+    }
+    sagas.enqueue(&events[..count / 2]);
+    sagas.enqueue(&events);
+
+    assert_eq!(sagas.result("run"), json!(expected));
+    assert_eq!(send(&sagas, "run a --event-id 0"), "repeat");
+    assert_eq!(send(&sagas, "run a --event-id new"), "too_late");
+    sagas.assert_nothing_stays();
+}
+
+fn a_dropped_repeat_is_a_warning_on_the_run(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    sagas.enqueue(&[
+        saga("run", json!([{"wait": "status"}, {"wait": "end"}])),
+        event("run", "status", "failed"),
+        event("run", "status", "paid"),
+    ]);
+    let _runner = sagas.here.runner(&[]);
+    sagas.parked("run", 2);
+
+    assert_eq!(sagas.result("run@status"), "repeat");
+    assert_eq!(sagas.here.job("run")["warnings"], 1);
+    assert!(
+        sagas
+            .here
+            .ok(&["job", "show", "run"])
+            .contains("another payload")
+    );
+
+    sagas.enqueue(&[event("run", "end", 1)]);
+    assert_eq!(sagas.result("run"), json!(["failed", 1]));
+    assert_eq!(sagas.here.job("run")["warnings"], 1);
+}
+
+fn a_replace_before_the_start_keeps_the_events(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let _runner = sagas.here.runner(&[]);
+    let run = saga("run", json!([{"wait": "paid", "ms": 0}]));
+    sagas.enqueue(&[with(run.clone(), "delay", "1h")]);
+    assert_eq!(send(&sagas, "run paid 7"), "delivered");
+
+    sagas.enqueue(&[with(run, "on_conflict", "replace")]);
+    assert_eq!(sagas.result("run"), json!([7]));
+    sagas.assert_nothing_stays();
+}
+
+fn a_hand_over_passes_on_the_id_and_the_unread_events(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let _runner = sagas.here.runner(&[]);
+    // More runs than the default depth of a chain allows.
+    let mut actions = json!([{"wait": "price"}, {"wait": "price"}]);
+    for _ in 0..12 {
+        let next_run = json!({"kind": "saga", "id": "{id}", "payload": actions});
+        actions = json!([{"wait": "price"}, {"enqueue": next_run}]);
+    }
+    let price = |number: u32| event_with_id("run", "price", &number.to_string());
+    sagas.enqueue(&[saga("run", actions)]);
+    sagas.enqueue(&Vec::from_iter((0..13).map(price)));
+    sagas.parked("run", 2);
+
+    assert_eq!(send(&sagas, "run price --event-id 0"), "repeat");
+    sagas.enqueue(&[price(13)]);
+    assert_eq!(sagas.result("run"), json!(["12", "13"]));
+    sagas.all_ended(13);
+    sagas.assert_nothing_stays();
+}
+
+fn a_late_event_stays_with_its_run(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let _runner = sagas.here.runner(&[]);
+    let first = saga(
+        "run",
+        json!([{"wait": "decision", "ms": 0}, {"wait": "end"}]),
+    );
+    sagas.enqueue(&[with(first, "id_until", "ended")]);
+    sagas.parked("run", 2);
+
+    assert_eq!(send(&sagas, "run decision approve"), "late");
+    sagas.enqueue(&[event("run", "end", 1)]);
+    assert_eq!(sagas.ended("run")["warnings"], 1);
+    eventually("the log names the unread event", PATIENCE, || {
+        let log = sagas.here.ok(&["job", "logs", "run"]);
+        log.contains("without reading event \"decision\"")
+            .then_some(())
+    });
+
+    sagas.enqueue(&[saga("run", json!([{"wait": "decision"}]))]);
+    assert_eq!(send(&sagas, "run decision reject"), "delivered");
+    assert_eq!(sagas.result("run"), json!(["reject"]));
+}
+
+fn an_event_goes_to_the_run_for_which_a_later_one_waits(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let _runner = sagas.here.runner(&[]);
+    let run = |ms| {
+        with(
+            saga("run", json!([{"wait": "paid", "ms": ms}])),
+            "id_until",
+            "started",
+        )
+    };
+    sagas.enqueue(&[run(3_600_000)]);
+    sagas.parked("run", 1);
+    sagas.enqueue(&[run(0), event("run", "paid", 7)]);
+
+    let results = Vec::from_iter(sagas.all_ended(3).values().map(result));
+    assert_eq!(json!(results), json!([[null], "delivered", [7]]));
+}

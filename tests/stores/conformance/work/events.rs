@@ -1,0 +1,127 @@
+//! The events of runs: their ids (rule 13), and the change of state that stores them.
+
+use bytes::Bytes;
+use hourhand_core::effects::{StateChange, StateEffects};
+use hourhand_core::job::NewJob;
+use hourhand_core::outcome::Outcome;
+use hourhand_store::Disposition::{Conflict, Created, Kept};
+use hourhand_store::{Retention, Store};
+
+use super::commit::{children, committing};
+use crate::fixture::*;
+
+fn event(to: &str, payload: &'static str) -> NewJob {
+    let job = NewJob {
+        payload: payload.into(),
+        ..NewJob::new(name("a"))
+    };
+    job.into_event(&id(to), "paid").expect("an event")
+}
+
+/// The payload of the event that has the id, and how many jobs it follows.
+async fn holder(store: &dyn Store, to: &str) -> (Bytes, usize) {
+    let job = view(store, &id(&format!("{to}@paid"))).await.job;
+    assert_eq!(job.event(), Some((to, "paid")));
+    (job.payload.clone(), job.follows().count())
+}
+
+/// Gives the ids of the events for `ended` and `waiting` to ordinary jobs.
+async fn take_ids(store: &dyn Store) {
+    let mut hand = Hand::new(store, "ids");
+    enqueue_one(store, &job_with_id("a", "ended@paid")).await;
+    let mut end = settlement(
+        &hand.claim_one("a").await,
+        Outcome::Completed { result: None },
+    );
+    end.retention = Retention {
+        age_ms: Some(0),
+        ..end.retention
+    };
+    hand.settle_all(&[end]).await;
+
+    enqueue_one(store, &job_with_id("a", "waiting@paid")).await;
+}
+
+fn events() -> Vec<NewJob> {
+    let pairs = [
+        ("ended", "1"),
+        ("waiting", "1"),
+        ("run", "1"),
+        ("run", "1"),
+        ("run", "2"),
+        ("run", "3"),
+    ];
+    Vec::from(pairs.map(|(to, payload)| event(to, payload)))
+}
+
+async fn assert_holders(store: &dyn Store) {
+    assert_eq!(holder(store, "ended").await, ("1".into(), 0));
+    assert_eq!(holder(store, "waiting").await, ("1".into(), 0));
+    assert_eq!(holder(store, "run").await, ("2".into(), 1));
+}
+
+pub async fn only_a_repeat_of_an_event_is_a_duplicate<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    take_ids(store).await;
+
+    let answers = store.enqueue(&events()).await.expect("answers");
+    let dispositions = Vec::from_iter(answers.iter().map(|answer| answer.disposition));
+    assert_eq!(
+        dispositions,
+        [Created, Created, Created, Kept, Created, Kept]
+    );
+    assert_holders(store).await;
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn an_event_takes_no_id_of_another_kind<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let other = NewJob {
+        queue: name("a"),
+        ..job_with_id("b", "run@paid")
+    };
+
+    let answers = store.enqueue(&[other, event("run", "1")]).await;
+    assert_eq!(answers.expect("answers")[1].disposition, Conflict);
+}
+
+pub async fn no_id_swallows_the_event_of_a_handler<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    take_ids(store).await;
+
+    let mut hand = Hand::new(store, "s");
+    enqueue_one(store, &job_with_id("sender", "1")).await;
+    let sender = hand.claim_one("sender").await;
+    hand.settle_all(&[committing(&sender, children(events()))])
+        .await;
+
+    assert_holders(store).await;
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn a_change_of_state_is_whole_or_in_conflict<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let bucket = name("b");
+    let keys = ["old", "new"].map(str::to_owned);
+    let version = store
+        .set_state(&bucket, "old", b"1")
+        .await
+        .expect("a version");
+
+    for (read_version, is_done) in [(0, false), (version, true)] {
+        let effects = StateEffects {
+            reads: vec![("old".to_owned(), read_version), ("new".to_owned(), 0)],
+            changes: vec![
+                ("old".to_owned(), StateChange::Delete),
+                ("new".to_owned(), StateChange::Set("2".into())),
+            ],
+            ..StateEffects::unbounded(bucket.clone())
+        };
+        assert_eq!(store.change_state(&effects).await, Ok(is_done));
+
+        let found = store.read_state(&bucket, &keys).await.expect("state");
+        let are_stored = Vec::from_iter(found.values.iter().map(Option::is_some));
+        assert_eq!(are_stored, [!is_done, is_done]);
+    }
+    assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
