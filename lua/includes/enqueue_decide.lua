@@ -239,7 +239,7 @@ local function decide_enqueued(jobs, lanes_by_name, key_lines, id_suffix)
   local function takes_id(job, old)
     if job.id_rule == 'merge' then
       return false
-    elseif (job.id_rule == 'take' or job.id_rule == 'take_unordered') and not STATES[old.letter] and not old.lasting then
+    elseif (job.id_rule == 'take' or job.id_rule == 'take_unordered') and old.rid and not old.lasting then
       return true
     end
     return has_left(old, job.on_conflict) or (job.gate and is_next(old, job.gate))

@@ -62,6 +62,10 @@ local function apply_rounds(rounds, results, lanes_by_name, policy)
   local function apply_enqueues(rows)
     local new_rows, jobs = {}, {}
     for _, row in ipairs(rows) do
+      -- A busy row may still add a job to the batch.
+      if row.is_last_job and next(busy) then
+        busy[row.field] = true
+      end
       answers[row.number] = busy[row.field] and 'busy' or results.get(row)
       if not answers[row.number] then
         new_rows[#new_rows + 1], jobs[#jobs + 1] = row, row.job

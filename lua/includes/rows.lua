@@ -31,6 +31,7 @@ local function read_rows()
       local id_rule = arguments.text()
       row.job = read_job(0, arguments)
       row.job.id_rule = id_rule
+      row.is_last_job = row.job.gate and string.sub(row.job.gate, 1, 2) == 'b/'
       row.field = row.job.lane.queue .. '/' .. row.job.id
     else
       row.queue, row.job_id, row.named_rid, row.kinds = arguments.texts(4)
@@ -51,7 +52,7 @@ end
 -- keep their order, and so do the rows of each job.
 --
 -- A round decides its enqueues together, so none of them can wait for a busy one. The enqueues of an id share a round only
--- while they have the same rules, because then all of them are busy, or none is.
+-- while they have the same rules, because then all of them are busy, or none is. The last job of a batch begins a round.
 local function rounds_of(rows)
   local rounds = {}
   local first_round_of = {}
@@ -64,7 +65,7 @@ local function rounds_of(rows)
       if (last_rules_of[row.field] or rules) ~= rules then
         number = number + 1
       end
-      number = math.max(number, last_with_enqueue)
+      number = math.max(number, last_with_enqueue, row.is_last_job and #rounds + 1 or 1)
       last_with_enqueue = number
     end
     rounds[number] = rounds[number] or { enqueues = {}, changes = {} }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Row, enqueue, reschedule};
 use crate::databases::shop::{PATIENCE, Shop, with};
-use hourhand_harness::backing::{StoreKind, on_both_stores};
+use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
 use hourhand_harness::servers::database::DatabaseKind::Sqlite;
 
 on_both_stores! {
@@ -14,6 +14,10 @@ on_both_stores! {
     a_resent_row_that_moved_a_job_makes_no_second_one
     a_replaced_job_keeps_its_place_in_its_key
     a_cancel_does_not_delay_its_id_in_another_queue
+}
+on_one_store! {
+    Sqlite: a_lost_debounced_job_is_not_postponed_over_the_next_row;
+    Redis: a_new_batch_gets_its_last_job_beside_a_lost_one;
 }
 
 /// A job with this id that writes `name`.
@@ -189,4 +193,59 @@ fn a_cancel_does_not_delay_its_id_in_another_queue(store: StoreKind) {
     assert_eq!(in_queue("order_close")["state"], "cancelled");
     assert_eq!(in_queue("other")["state"], "ready");
     assert_eq!(in_queue("other")["due_at"], at);
+}
+
+/// Lets the first rows do their work, loses the store, and sends the others together with the resent ones.
+fn lose_between(shop: &Shop, before: &[Row], during: &[Row]) {
+    let mut runner = shop.runner();
+    shop.send(before);
+    shop.ended();
+    runner.stop();
+
+    shop.store.empty();
+    shop.insert(during);
+}
+
+fn a_lost_debounced_job_is_not_postponed_over_the_next_row(store: StoreKind) {
+    let shop = Shop::with_outbox(store, Sqlite.start());
+    let row = |name| enqueue(debounced(writing_as(&shop, "x", name)));
+    lose_between(
+        &shop,
+        &[row("first")],
+        &[reschedule("x", "1h"), row("second")],
+    );
+
+    let _runner = shop.runner();
+    shop.drained();
+    shop.ended();
+    assert_eq!(written(&shop), ["first", "second"]);
+}
+
+fn a_new_batch_gets_its_last_job_beside_a_lost_one(store: StoreKind) {
+    let shop = Shop::with_outbox(store, Sqlite.start());
+    let batch = |id| {
+        let last_job = json!({"kind": "write", "id": "report", "after_batch": "import"});
+        [with(shop.writing("write", id), "batch", "import"), last_job].map(enqueue)
+    };
+    lose_between(&shop, &batch("first"), &batch("second"));
+
+    let _runner = shop.runner();
+    shop.drained();
+    let results = shop.db.rows("select result from hourhand_outbox");
+    assert_eq!(results.concat(), ["created"; 4]);
+}
+
+#[test]
+fn a_lost_job_that_may_have_written_keeps_its_id_past_its_deadline() {
+    let shop = Shop::with_outbox(StoreKind::Sqlite, Sqlite.start());
+    let row = || enqueue(with(shop.writing("write", "invoice"), "deadline", "1h"));
+    lose_between(&shop, &[row()], &[row()]);
+    // The receipt's key has no deadline, so this is as if the hour had passed.
+    shop.db
+        .sql(r#"update hourhand_outbox set job = replace(job, '"1h"', '"1ms"') where seq = 1"#);
+
+    let _runner = shop.runner();
+    shop.drained();
+    shop.ended();
+    assert_eq!(written(&shop), ["invoice"]);
 }

@@ -190,6 +190,8 @@ macro_rules! conformance {
                 a_job_that_has_started_keeps_its_id_until_a_runner_ends_it_as_expired
                 a_cancelled_job_keeps_its_id_beyond_its_deadline;
             work::outbox_rows:
+                the_last_job_of_a_batch_waits_for_a_busy_row
+                a_lost_row_takes_its_id_from_a_finished_job
                 a_row_that_is_sent_again_gets_its_result_and_changes_nothing
                 a_cancel_applies_again_after_a_row_that_has_committed_late
                 a_row_changes_only_the_job_that_it_means

@@ -1,7 +1,7 @@
 //! The rows of outbox tables: each is decided once, and no job starts between the rows of a call.
 
 use hourhand_core::job::facts::{META_DEADLINE, META_OUTBOX_ROW};
-use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict, State};
+use hourhand_core::job::{Due, IdUntil, Key, NewJob, OnConflict, State};
 use hourhand_core::outbox::{RowId, RowResult};
 use hourhand_core::outcome::Outcome;
 use hourhand_store::Store;
@@ -259,4 +259,37 @@ pub async fn old_results_are_forgotten_by_table<B: Fixture>(fixture: B) {
     assert_eq!(left_after("shop", 100, u64::MAX).await, 1);
     assert_eq!(left_after("shop", 101, u64::MAX).await, 0);
     assert_eq!(fixture.audit().await, Vec::<String>::new());
+}
+
+pub async fn the_last_job_of_a_batch_waits_for_a_busy_row<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let member = NewJob {
+        on_conflict: OnConflict::Replace,
+        ..job_with_id("a", "x").in_batch("b")
+    };
+    let last_job = job_with_id("a", "last").with_key(Key::AfterBatch("b"));
+    let mut hand = Hand::new(store, "s");
+    enqueue_one(store, &member).await;
+    let running = hand.claim_one("a").await;
+
+    let mut rows = [
+        enqueue_by(1, member, IdRule::Usual),
+        enqueue_by(2, last_job, IdRule::Usual),
+    ];
+    rows[0].waits_for = WaitsFor::AnyLease;
+    assert_eq!(apply(store, &rows).await, "busy busy");
+
+    hand.settle(&running, Outcome::Completed { result: None })
+        .await;
+    assert_eq!(apply(store, &rows).await, "created created");
+}
+
+pub async fn a_lost_row_takes_its_id_from_a_finished_job<B: Fixture>(fixture: B) {
+    let store = fixture.store();
+    let rows = [
+        enqueue(1, "x", OnConflict::Keep),
+        cancel(2, "x"),
+        enqueue_by(3, job_with_id("a", "x"), IdRule::Take),
+    ];
+    assert_eq!(apply(store, &rows).await, "created cancelled created");
 }

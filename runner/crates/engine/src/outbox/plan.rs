@@ -62,10 +62,16 @@ pub(super) fn by_id(requests: &[Request]) -> HashMap<&JobId, Vec<&Request>> {
 }
 
 pub(super) fn plan<'a>(requests: &'a [Request], known: &Known<'_>) -> Plan<'a> {
+    let by_id = by_id(requests);
+    let rows_of_new_ids = by_id.values().filter(|rows| rows[0].is_new()).flatten();
+    let joined_batches = rows_of_new_ids
+        .filter_map(|row| row.job()?.batch())
+        .collect();
+
     let mut plan = Plan::default();
-    for (id, rows) in by_id(requests) {
+    for (id, rows) in by_id {
         let holders = known.holders.get(id).map_or(&[][..], Vec::as_slice);
-        let mut of_id = PlanOfId::new(&rows, holders, known);
+        let mut of_id = PlanOfId::new(&rows, holders, known, &joined_batches);
         for request in &rows {
             match of_id.decide(request) {
                 Decision::Command(action) => of_id.commands.push(Command { request, action }),
@@ -73,7 +79,7 @@ pub(super) fn plan<'a>(requests: &'a [Request], known: &Known<'_>) -> Plan<'a> {
             }
         }
 
-        unchain_replays(&mut of_id.commands);
+        unchain_resends(&mut of_id.commands);
         plan.commands.append(&mut of_id.commands);
     }
 
@@ -114,11 +120,16 @@ struct PlanOfId<'a, 'b> {
     is_ordered: bool,
     commands: Vec<Command<'a>>,
     targets: Targets<'b>,
-    lost_jobs: LostJobs,
+    lost_jobs: LostJobs<'b>,
 }
 
 impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
-    fn new(rows: &'b [&'a Request], holders: &'b [JobView], known: &'b Known<'b>) -> Self {
+    fn new(
+        rows: &'b [&'a Request],
+        holders: &'b [JobView],
+        known: &'b Known<'b>,
+        joined_batches: &'b HashSet<&str>,
+    ) -> Self {
         let stored_keys = holders.iter().map(|view| view.job.key());
         let new_keys = rows.iter().filter_map(|row| row.job()).map(NewJob::key);
 
@@ -129,7 +140,7 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
             is_ordered: stored_keys.chain(new_keys).any(is_ordered),
             commands: Vec::new(),
             targets: Targets::new(holders, known.rules),
-            lost_jobs: LostJobs::new(holders, known),
+            lost_jobs: LostJobs::new(holders, known, joined_batches),
         }
     }
 
@@ -158,13 +169,12 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
         // A row that the store has lost does what it did at first.
         let is_running = holder.is_some_and(|view| view.state == State::Running);
         let id_rule = match request.send_state.first_result() {
-            Some(RowResult::Created) => self.lost_jobs.rule_for_replay(request, job),
+            Some(RowResult::Created) => self.lost_jobs.rule_for_resend(request, job),
             Some(RowResult::Replaced) if is_running => IdRule::Take,
             Some(RowResult::Replaced) => IdRule::Usual,
             Some(RowResult::Kept | RowResult::Rescheduled) => IdRule::Merge,
             Some(_) => return Decision::SUPERSEDED,
-            None if self.lost_jobs.would_swallow(request, job) => IdRule::Take,
-            None => IdRule::Usual,
+            None => self.lost_jobs.rule_for_new_row(request, job),
         };
 
         self.targets.note_enqueue(job);
@@ -197,6 +207,14 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
             self.targets.note_cancel(&target.job.queue);
             return Decision::Command(PlannedAction::Cancel(target));
         };
+        if self
+            .lost_jobs
+            .must_stay_due(request, &target.job.queue, due)
+            && decided.is_none()
+        {
+            return Decision::Answer(Ok(RowResult::TooLate));
+        }
+
         self.lost_jobs
             .note_reschedule(request, &target.job.queue, due);
         Decision::Command(PlannedAction::Reschedule {
@@ -245,7 +263,7 @@ fn check_due(request: &Request, due: Due) -> Result<(), String> {
 /// Lets a job that is made again wait for no other, if the next such job takes its id in turn.
 ///
 /// A busy id can have hundreds of lost jobs, nearly all of which have ended before. In a chain, each would add up to 30 seconds.
-fn unchain_replays(commands: &mut [Command<'_>]) {
+fn unchain_resends(commands: &mut [Command<'_>]) {
     let mut queues_taken_later = HashSet::new();
     for command in commands.iter_mut().rev() {
         match &mut command.action {

@@ -173,11 +173,10 @@ impl<'a> Batch<'a> {
             });
         }
 
-        let is_unfinished =
-            matches!(owner, Owner::Job { lasting: false, .. }) && owner.until_ms().is_none();
+        let has_record = matches!(owner, Owner::Job { lasting: false, .. });
         let takes_id = match id_rule {
             Some(IdRule::Merge) => false,
-            Some(IdRule::Take | IdRule::TakeUnordered) if is_unfinished => true,
+            Some(IdRule::Take | IdRule::TakeUnordered) if has_record => true,
             _ => {
                 self.is_next(job, &owner)?
                     || self.may_have_id(job, id, &owner)?

@@ -82,7 +82,10 @@ struct ResultPage {
 impl<'a> Applying<'a> {
     fn answer(&mut self, command: &'a RowCommand) -> Result<RowReply, StoreError> {
         let place = command.action.place();
-        if self.busy.contains(&place) {
+        // A busy row may still add a job to the batch.
+        let is_last_job = matches!(&command.action, RowAction::Enqueue(job, _) if job.facts().after_batch().is_some());
+        if self.busy.contains(&place) || is_last_job && !self.busy.is_empty() {
+            self.busy.insert(place);
             return Ok(RowReply::Busy);
         }
 

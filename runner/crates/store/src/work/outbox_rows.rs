@@ -126,7 +126,7 @@ pub enum IdRule {
     Usual,
     /// It never takes the id, also if that is free.
     Merge,
-    /// It also takes the id from a job that has not ended, and starts after that job.
+    /// It also takes the id from any job that has a record, and starts after that job.
     Take,
     /// Like `Take`, but it waits for no job.
     TakeUnordered,
@@ -164,6 +164,7 @@ pub enum RowReply {
     /// The job would be due after its deadline, which is at this time.
     PastDeadline(u64),
     /// A runner has the job of this row, or of an earlier row with its queue and id. A prefetched job is recalled.
+    /// The last job of a batch also waits for each earlier row.
     Busy,
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use hourhand_core::job::facts::Facts;
 use hourhand_core::job::{Due, IdUntil, JobView, NewJob, OnConflict, State};
 use hourhand_core::names::Name;
 use hourhand_core::outbox::{RowId, RowResult};
@@ -27,11 +28,13 @@ pub(in crate::outbox) fn is_lost(request: &Request, results: &HashMap<RowId, Row
     }
 }
 
-pub(super) struct LostJobs {
+pub(super) struct LostJobs<'a> {
     by_queue: HashMap<Name, LostJob>,
     /// The queues in which a new row has made a job beside a lost one. Later rows merge into that job. Otherwise each row that
     /// came during an outage would make a job.
     renewed_queues: HashSet<Name>,
+    /// The batches to which new rows add jobs.
+    joined_batches: &'a HashSet<&'a str>,
     /// See [`Known`].
     lost_ms: u64,
 }
@@ -41,10 +44,15 @@ struct LostJob {
     enqueued_ms: u64,
     due_ms: u64,
     id_until: Option<IdUntil>,
+    can_expire: bool,
 }
 
-impl LostJobs {
-    pub(super) fn new(holders: &[JobView], known: &Known<'_>) -> Self {
+impl<'a> LostJobs<'a> {
+    pub(super) fn new(
+        holders: &[JobView],
+        known: &Known<'_>,
+        joined_batches: &'a HashSet<&str>,
+    ) -> Self {
         let lost_ms = known.lost_ms;
         let mut by_queue = HashMap::new();
         for view in holders {
@@ -56,31 +64,57 @@ impl LostJobs {
         Self {
             by_queue,
             renewed_queues: HashSet::new(),
+            joined_batches,
             lost_ms,
         }
     }
 
-    /// Whether this row would merge into a job whose run had already freed the id.
-    pub(super) fn would_swallow(&self, request: &Request, job: &NewJob) -> bool {
-        let Some(lost) = self.by_queue.get(&job.queue) else {
-            return false;
+    /// The rule for a row without a first result. It treats a lost job that was due as one that has run.
+    pub(super) fn rule_for_new_row(&self, request: &Request, job: &NewJob) -> IdRule {
+        let Some(lost) = self.due_job(request, &job.queue) else {
+            return IdRule::Usual;
         };
 
         let inserted_ms = request.due_ms(Due::NOW);
-        let was_due = lost.due_ms <= self.lost_ms && !is_after_insert(lost.due_ms, request);
         let had_freed_id = lost
             .id_until
             .is_some_and(|until| until.stays_ms(lost.enqueued_ms, inserted_ms) == 0);
+        let awaited_batch = job.facts().after_batch();
+        let ends_new_batch = awaited_batch.is_some_and(|batch| self.joined_batches.contains(batch));
+
         match job.on_conflict {
             // The new job has a receipt of its own.
-            OnConflict::Replace => false,
-            OnConflict::Reschedule => was_due,
-            OnConflict::Keep | OnConflict::Reject => was_due && had_freed_id,
+            OnConflict::Replace => IdRule::Usual,
+            OnConflict::Reschedule => IdRule::Take,
+            OnConflict::Keep | OnConflict::Reject if had_freed_id || ends_new_batch => IdRule::Take,
+            // The store would free the id, as for a job that has expired before its start.
+            OnConflict::Keep | OnConflict::Reject if lost.can_expire => IdRule::Merge,
+            OnConflict::Keep | OnConflict::Reject => IdRule::Usual,
         }
     }
 
+    /// Whether a reschedule would postpone a debounced job that may have run. Later rows would then merge into that job.
+    pub(super) fn must_stay_due(&self, request: &Request, queue: &Name, due: Due) -> bool {
+        let was_debounced_and_due = |lost: &LostJob| {
+            lost.id_until == Some(IdUntil::Started) && lost.due_ms <= request.due_ms(Due::NOW)
+        };
+
+        request.is_new()
+            && due != Due::NOW
+            && self
+                .due_job(request, queue)
+                .is_some_and(was_debounced_and_due)
+    }
+
+    /// The lost job in this queue, if it was due before the loss and before this row.
+    fn due_job(&self, request: &Request, queue: &Name) -> Option<&LostJob> {
+        let lost = self.by_queue.get(queue)?;
+        let was_due = lost.due_ms <= self.lost_ms && !is_after_insert(lost.due_ms, request);
+        was_due.then_some(lost)
+    }
+
     /// The rule for a lost row that had made a job. The job that now waits with its id had freed the id by then.
-    pub(super) fn rule_for_replay(&self, request: &Request, job: &NewJob) -> IdRule {
+    pub(super) fn rule_for_resend(&self, request: &Request, job: &NewJob) -> IdRule {
         let is_earlier = |lost: &&LostJob| lost.enqueued_ms <= request.due_ms(Due::NOW);
         match self.by_queue.get(&job.queue).filter(is_earlier) {
             Some(_) if job.on_conflict == OnConflict::Replace => IdRule::Usual,
@@ -139,6 +173,7 @@ impl LostJob {
                 view.due_ms
             },
             id_until: view.job.facts().id_until(),
+            can_expire: can_expire(view.job.facts()),
         }
     }
 
@@ -153,6 +188,11 @@ impl LostJob {
             enqueued_ms,
             due_ms: request.due_ms(job.due).min(latest_ms),
             id_until: job.facts().id_until(),
+            can_expire: can_expire(job.facts()),
         }
     }
+}
+
+fn can_expire(facts: Facts<'_>) -> bool {
+    facts.deadline().is_some() || facts.expires_in_ms().is_some()
 }
