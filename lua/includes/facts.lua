@@ -11,6 +11,7 @@ local HIDDEN_FACTS = {
   ['hourhand.made_id'] = true,
   ['hourhand.outbox_after'] = true,
   ['hourhand.stepped_us'] = true,
+  ['hourhand.inbox'] = true,
   ['hourhand.caller'] = true,
   ['hourhand.unkept_us'] = true,
   ['hourhand.steps'] = true,

@@ -80,7 +80,7 @@ pub(super) enum Command {
     Outbox(OutboxCommand),
     /// List, show, cancel, retry or change jobs, or print their logs
     ///
-    /// To change a job, reschedule, edit or delete it. You can also replay a recorded attempt.
+    /// To change a job, reschedule, wake, edit or delete it. You can also replay a recorded attempt.
     ///
     /// An id is unique within its queue. Without --queue, these commands search all queues, and exit with 4 if several have
     /// the id.

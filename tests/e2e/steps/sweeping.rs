@@ -92,8 +92,18 @@ fn the_sweep_deletes_only_the_entries_of_ended_runs(store: StoreKind) {
     for id in ["completed", "retried", "dead"] {
         sagas.enqueue(&[event(id, "unused", 1)]);
         sagas.ended(&format!("{id}@unused"));
+        let before_end = entries(&sagas);
         sagas.enqueue(&[event(id, "go", 1)]);
         sagas.ended(id);
+        sagas.ended(&format!("{id}@go"));
+
+        // A runner of 0.4 leaves the unread events of a completed run.
+        for (key, value) in before_end
+            .iter()
+            .filter(|(key, _)| key.ends_with("@unused"))
+        {
+            set(&sagas, key, value);
+        }
     }
     runner.stop();
     run("queue pause saga");
@@ -112,14 +122,13 @@ fn the_sweep_deletes_only_the_entries_of_ended_runs(store: StoreKind) {
         }
     }
 
-    let marked =
-        "cancelled completed! dead dead dead deleted! parked purged! renamed replaced! retried!";
+    let marked = "cancelled completed! dead dead dead dead deleted! parked purged! renamed replaced! retried!";
     assert_eq!([pass(&sagas), pass(&sagas)], [marked; 2]);
     run("job retry retried");
     let_an_hour_pass(&sagas);
     assert_eq!(
         pass(&sagas),
-        "cancelled dead dead dead parked renamed retried"
+        "cancelled dead dead dead dead parked renamed retried"
     );
     ["cancelled", "dead", "parked"]
         .iter()

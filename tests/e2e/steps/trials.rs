@@ -139,7 +139,12 @@ fn handler_run_takes_events_and_prints_the_steps() {
             r#"no child took 1 of the answers "label""#,
         ),
         (&["--event", "paid={"], 2, r#"JSON of "paid""#),
-        (&["--event", "a=1", "--event", "a=2"], 2, "twice"),
+        (&["--call", "a=[]", "--call", "a=[]"], 2, "twice"),
+        (
+            &["--event", "paid=1", "--event", "paid=2"],
+            0,
+            r#"no wait took the event "paid""#,
+        ),
         (&["--event", "a@b=1"], 2, "expected no @"),
     ] {
         let args = [

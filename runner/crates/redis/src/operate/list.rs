@@ -73,10 +73,22 @@ impl FindJobs for RedisStore {
             Some(queue) => vec![queue.clone()],
             None => self.queues().await?,
         };
-        let mut records = self.given_ids(&queues, id).await?;
-        // A job copied from another store is found both by its record id and in `ids`.
-        records.retain(|record| found.iter().all(|(known, _)| known != record));
-        found.extend(self.views(&records).await?);
+
+        // Between the two calls, a job may end and pass its id to a job that it enqueues. Then the id is looked up again.
+        let mut earlier_records = Vec::new();
+        loop {
+            let mut records = self.given_ids(&queues, id).await?;
+            // A job copied from another store is found both by its record id and in `ids`.
+            records.retain(|record| found.iter().all(|(known, _)| known != record));
+            let views = self.views(&records).await?;
+
+            let with_id = views.iter().filter(|(_, view)| view.job.id == *id);
+            if with_id.count() == records.len() || records == earlier_records {
+                found.extend(views);
+                break;
+            }
+            earlier_records = records;
+        }
         Ok(found.into_iter().map(|(_, view)| view).collect())
     }
 
