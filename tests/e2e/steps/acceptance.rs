@@ -19,7 +19,8 @@ on_both_stores! {
     a_sleeping_run_holds_its_key_its_batch_and_its_caller
 }
 on_one_store! {
-    Sqlite: steps_that_wait_for_a_server_hold_no_connection;
+    Sqlite: steps_that_wait_for_a_server_hold_no_connection
+        a_step_that_a_shutdown_has_interrupted_is_no_refusal;
     Redis: only_a_permanent_failure_of_the_first_attempt_is_a_refusal;
 }
 
@@ -334,4 +335,18 @@ fn only_a_permanent_failure_of_the_first_attempt_is_a_refusal(store: StoreKind) 
     assert_eq!(column("refused"), json!([true, false, false]));
     assert_eq!(column("reason"), json!(["permanent", "permanent", "error"]));
     assert_eq!(failures[0]["step"], "charge");
+}
+
+fn a_step_that_a_shutdown_has_interrupted_is_no_refusal(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let mut runner = sagas.here.runner(&["--grace", "0s"]);
+    let step = json!({"step": "charge", "get": sagas.gate("bank"), "fail_for_good": true, "catch": [], "details": true});
+    sagas.enqueue(&[saga("run", [step])]);
+    sagas.gates.wait_for("bank", 1);
+    runner.stop();
+
+    sagas.gates.open("bank");
+    let _runner = sagas.here.runner(&[]);
+    assert_eq!(sagas.result("run")[0]["refused"], false);
+    assert_eq!(sagas.here.job("run")["steps"][0]["attempts"], 1);
 }

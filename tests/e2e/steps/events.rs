@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::acceptance::with_database;
 use super::{Sagas, event, event_with_id, saga};
 use crate::databases::shop::{result, with};
 use hourhand_harness::backing::{StoreKind, on_both_stores, on_one_store};
@@ -15,8 +16,11 @@ on_both_stores! {
     a_hand_over_passes_on_the_id_and_the_unread_events
 }
 on_one_store! {
-    Sqlite: a_late_event_stays_with_its_run;
-    Redis: an_event_goes_to_the_run_for_which_a_later_one_waits;
+    Sqlite: a_late_event_stays_with_its_run
+        a_run_that_has_freed_its_id_cannot_hand_over
+        an_export_keeps_the_first_event_first;
+    Redis: an_event_goes_to_the_run_for_which_a_later_one_waits
+        a_restored_hand_over_leaves_a_new_event_to_the_next_run;
 }
 
 fn send(sagas: &Sagas, line: &str) -> Value {
@@ -100,6 +104,12 @@ fn a_hand_over_passes_on_the_id_and_the_unread_events(store: StoreKind) {
     sagas.parked("run", 2);
 
     assert_eq!(send(&sagas, "run price --event-id 0"), "repeat");
+    let completed = sagas.here.all_jobs(&["--state", "completed"]);
+    let mut ids = completed.iter().filter_map(|job| job["id"].as_str());
+    let earlier_run = ids.find(|id| id.starts_with("run~")).unwrap();
+    sagas.here.ok(&["job", "retry", earlier_run]);
+    assert!(sagas.failure(earlier_run).contains("has handed over"));
+
     sagas.enqueue(&[price(13)]);
     assert_eq!(sagas.result("run"), json!(["12", "13"]));
     sagas.all_ended(13);
@@ -146,4 +156,49 @@ fn an_event_goes_to_the_run_for_which_a_later_one_waits(store: StoreKind) {
 
     let results = Vec::from_iter(sagas.all_ended(3).values().map(result));
     assert_eq!(json!(results), json!([[null], "delivered", [7]]));
+}
+
+fn run_that_hands_over() -> Value {
+    let next_run =
+        json!({"kind": "saga", "id": "{id}", "payload": [{"step": "new"}, {"wait": "price"}]});
+    saga("run", json!([{"wait": "price"}, {"enqueue": next_run}]))
+}
+
+fn a_restored_hand_over_leaves_a_new_event_to_the_next_run(store: StoreKind) {
+    let (mut sagas, _db) = with_database(store);
+    let mut runner = sagas.here.runner(&[]);
+    sagas.enqueue(&[run_that_hands_over()]);
+    sagas.parked("run", 1);
+    let backup = sagas.store.backup();
+    sagas.enqueue(&[event_with_id("run", "price", "first")]);
+    sagas.parked("run", 2);
+    runner.kill();
+
+    sagas.store.go_back(&backup);
+    sagas.enqueue(&[event_with_id("run", "price", "second")]);
+    let _runner = sagas.here.runner(&[]);
+    assert_eq!(sagas.result("run"), json!([null, "second"]));
+}
+
+fn a_run_that_has_freed_its_id_cannot_hand_over(store: StoreKind) {
+    let sagas = Sagas::new(store);
+    let _runner = sagas.here.runner(&[]);
+    let run = with(run_that_hands_over(), "id_until", "started");
+    sagas.enqueue(&[run, event("run", "price", 1)]);
+    assert!(sagas.failure("run").contains("has freed its id"));
+}
+
+fn an_export_keeps_the_first_event_first(store: StoreKind) {
+    let source = Sagas::new(store);
+    let run = saga("run", json!([{"wait": "paid"}]));
+    source.enqueue(&[run, event("run", "paid", 1), event("run", "paid", 2)]);
+    let export = source.here.ok(&["job", "list", "--ndjson"]);
+
+    let target = Sagas::new(store);
+    let jobs = export
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap());
+    target.enqueue(&Vec::from_iter(jobs));
+    let _runner = target.here.runner(&[]);
+    assert_eq!(target.result("run"), json!([1]));
 }

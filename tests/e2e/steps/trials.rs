@@ -363,3 +363,19 @@ fn a_shadow_that_loses_its_steps_differs_despite_the_same_result() {
     );
     assert_eq!(shadow["different"], 2, "{shadow}");
 }
+
+#[test]
+fn a_case_gives_a_list_of_events_in_order() {
+    let here = project("write");
+    let case = here.handlers().join("fixtures/events.toml");
+    fs::create_dir(case.parent().unwrap()).unwrap();
+    let actions = json!([{"wait": "a", "or": ["b"]}, {"wait": "b"}, {"wait": "a"}]);
+    let events = "events = [{ b = 1 }, { a = 2 }, { b = 3 }]";
+    let text = format!("kind = 'saga'\npayload_text = '{actions}'\n{events}");
+    fs::write(&case, text).unwrap();
+
+    here.ok(&["handler", "test", MODULE, "--bless"]);
+    let blessed = fs::read_to_string(&case).unwrap();
+    let values = r#"[{"name":"b","payload":1},3,2]"#;
+    assert!(blessed.contains(values), "{blessed}");
+}

@@ -290,8 +290,9 @@ impl Attempt {
         }
         let (database, since, before) = waited?;
         let waited = before + since.map_or(Duration::ZERO, |since| since.elapsed());
-        // Jobs that are too long by themselves also make each other wait.
-        let verdict = if has_answers {
+        // Jobs that are too long by themselves also make each other wait. A step may have made its requests before it waited.
+        let is_step = self.job.as_ref().is_some_and(|job| job.is_step());
+        let verdict = if has_answers || is_step {
             Verdict::Again
         } else {
             Verdict::Wait

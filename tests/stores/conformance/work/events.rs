@@ -92,7 +92,7 @@ pub async fn no_id_swallows_the_event_of_a_handler<B: Fixture>(fixture: B) {
     let mut hand = Hand::new(store, "s");
     enqueue_one(store, &job_with_id("sender", "1")).await;
     let sender = hand.claim_one("sender").await;
-    hand.settle_all(&[committing(&sender, children(events()))])
+    hand.settle_all(&[committing(&sender, children(&events()))])
         .await;
 
     assert_holders(store).await;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hourhand_core::job::{JobView, Priority, facts};
+use hourhand_store::checks::lasting_record;
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -12,7 +13,9 @@ use serde_json::value::RawValue;
 /// The parts of a job that a program can set.
 #[derive(Debug, Serialize)]
 pub struct JobLine<'a> {
-    id: &'a str,
+    /// An event has none if another has taken its id. The import makes that id again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<&'a str>,
     kind: &'a str,
     queue: &'a str,
     priority: Priority,
@@ -83,8 +86,9 @@ impl<'a> JobLine<'a> {
             &job.payload
         };
         let payload = one_line_of_json(bytes);
+        let is_renamed_event = job.event().is_some() && lasting_record(&job.id).is_some();
         Ok(Self {
-            id: job.id.as_str(),
+            id: (!is_renamed_event).then(|| job.id.as_str()),
             kind: job.kind.as_str(),
             queue: job.queue.as_str(),
             priority: job.priority,

@@ -123,14 +123,6 @@ pub(super) async fn run_of(store: &dyn Store, job: &Job) -> Result<Option<Run>, 
     Ok(None)
 }
 
-/// Whether an operator has retried a run since it last stored a step.
-pub fn is_retried_since_last_step(view: &JobView) -> bool {
-    let latest_first = view.history.iter().rev().map(event_word);
-    latest_first
-        .take_while(|word| *word != "step")
-        .any(|word| word == "requeued")
-}
-
 /// The warning after an edit of a job's payload, if the job is an open run.
 pub(super) fn keeps_its_steps(view: &JobView) -> Option<String> {
     (view.job.has_stepped() && view.state != State::Completed).then(|| {

@@ -79,7 +79,10 @@ impl Export<'_> {
         if view.job.has_stepped() {
             self.count(Difference::StepsLost, view);
         }
-        if lasting_record(&view.job.id).is_some() && !view.state.is_finished() {
+        if lasting_record(&view.job.id).is_some()
+            && !view.state.is_finished()
+            && view.job.event().is_none()
+        {
             self.count(Difference::IdOrderLost, view);
         }
         Ok(())

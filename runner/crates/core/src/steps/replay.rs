@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::{Marker, Step, StepKind};
@@ -19,10 +19,20 @@ pub struct Replay {
     unasked: VecDeque<usize>,
     /// The index after the step that the handler has asked for last. Added steps are stored out of order, and don't move it.
     cursor: usize,
-    /// How often the handler has asked for each marker.
-    marker_uses: BTreeMap<String, u32>,
+    markers: BTreeMap<String, MarkerState>,
+    /// The markers that have been false since the cursor last moved.
+    false_markers: BTreeSet<String>,
     /// The uses of markers that are true, and that no stored step has yet.
     new_markers: Vec<Marker>,
+}
+
+#[derive(Debug, Default)]
+struct MarkerState {
+    /// How often the handler has asked for it.
+    uses: u32,
+    /// The indexes of the stored steps that the handler has passed over where the marker was false. They ran before their
+    /// author added the marker, and must not stand in for the steps of a later turn.
+    skipped: Vec<usize>,
 }
 
 /// Why the handler may not go on in the run's past.
@@ -47,6 +57,8 @@ pub enum Fault {
     RepeatedName,
     #[error("it would run for each past turn of a loop: another step was added in an earlier turn")]
     SecondTurn,
+    #[error("it could repeat finished work: the run has taken the other branch of a marker")]
+    OtherBranch,
     #[error("it would decide about finished work: the wait is new")]
     WaitBeforeWork,
     #[error("the next run could repeat finished work: this run hands over")]
@@ -63,21 +75,27 @@ impl Replay {
             stored,
             unasked,
             cursor: 0,
-            marker_uses: BTreeMap::new(),
+            markers: BTreeMap::new(),
+            false_markers: BTreeSet::new(),
             new_markers: Vec::new(),
         }
     }
 
     /// The index of the next stored step with the kind and name of this one. `None` if the step is new.
     pub fn ask(&mut self, step: &Step) -> Option<usize> {
-        let position = self
-            .unasked
-            .iter()
-            .position(|index| self.stored[*index].is_named_like(step))?;
-        let index = self.unasked.remove(position)?;
+        // A wait may have got further names, also before its first one.
+        let is_same_wait = |index: &usize| {
+            let stored = &self.stored[*index];
+            stored.kind == StepKind::Wait && step.is_wait_for(&stored.name)
+        };
+        let has_same_name = |index: &usize| self.stored[*index].is_named_like(step);
+
+        let same_wait = self.ahead().next().filter(is_same_wait);
+        let index = same_wait.or_else(|| self.unasked.iter().copied().find(has_same_name))?;
+        self.mark_asked(index);
 
         if self.stored[index].added_before.is_none() {
-            self.cursor = index + 1;
+            self.move_cursor_past(index);
         }
         Some(index)
     }
@@ -86,7 +104,7 @@ impl Replay {
     ///
     /// # Errors
     /// When the step must not run.
-    pub fn admit(&self, step: &mut Step) -> Result<(), Mismatch> {
+    pub fn place(&self, step: &mut Step) -> Result<(), Mismatch> {
         let next = self.ahead().next();
 
         if let Some(next) = next {
@@ -112,29 +130,31 @@ impl Replay {
 
     /// Answers the next use of a marker: false if the run has passed this place without the change.
     pub fn changed(&mut self, name: &str) -> bool {
-        let uses = self.marker_uses.entry(name.to_owned()).or_default();
-        let this_use = *uses;
-        *uses += 1;
+        let state = self.markers.entry(name.to_owned()).or_default();
+        let this_use = state.uses;
+        state.uses += 1;
 
         let mut stored_markers = self.stored.iter().flat_map(|step| &step.markers);
         let was_true =
             stored_markers.any(|marker| marker.name == name && marker.uses.contains(&this_use));
         if !was_true {
             if self.ahead().next().is_some() {
+                self.false_markers.insert(name.to_owned());
                 return false;
             }
             self.record_marker(name, this_use);
         }
 
-        if this_use > 0 {
-            self.forget_steps_added_to_past_turns();
+        let state = self.markers.entry(name.to_owned()).or_default();
+        for index in std::mem::take(&mut state.skipped) {
+            self.mark_asked(index);
         }
         true
     }
 
     /// How many different markers the handler has asked for.
     pub fn marker_count(&self) -> usize {
-        self.marker_uses.len()
+        self.markers.len()
     }
 
     /// How many stored steps have the kind and name of this one.
@@ -147,10 +167,18 @@ impl Replay {
             return Err(self.mismatch(Fault::RepeatedName, next));
         }
 
-        // Names such as "fee 1" and "fee 2" differ, but the steps after them show the loop.
-        let is_other_turn = |place: usize| {
-            let after_added = self.stored.get(place);
-            place != next && after_added.is_some_and(|it| it.is_named_like(&self.stored[next]))
+        let mut stored_markers = self.stored[next].markers.iter();
+        let has_lost_marker = stored_markers.any(|it| !self.markers.contains_key(&it.name));
+        if has_lost_marker || !self.false_markers.is_empty() {
+            return Err(self.mismatch(Fault::OtherBranch, next));
+        }
+
+        // Names such as "fee 1" and "fee 2" differ, but the sleeps or waits after them show the loop.
+        let is_other_turn = |place| match (self.pause_after(place), self.pause_after(next)) {
+            (Some(one), Some(other)) => {
+                one != other && self.stored[one].is_named_like(&self.stored[other])
+            }
+            _ => false,
         };
         let mut places_of_added = self.stored.iter().filter_map(|step| step.added_before);
         if places_of_added.any(is_other_turn) {
@@ -165,11 +193,38 @@ impl Replay {
         }
     }
 
-    /// The stored step in whose place this name has run already. A name with today's date does that, and would run twice today.
+    /// The stored step in whose place this name has run already, although the module was the same. A name with today's date
+    /// does that, and would run twice today.
     fn replaced_by_earlier_use(&self, step: &Step) -> Option<usize> {
-        self.earlier_uses(step)
-            .filter_map(|earlier| earlier.added_before)
-            .find(|place| self.unasked.contains(place))
+        self.earlier_uses(step).find_map(|earlier| {
+            let place = earlier.added_before?;
+            let is_replaced = self.unasked.contains(&place);
+            (is_replaced && self.stored[place].handler == earlier.handler).then_some(place)
+        })
+    }
+
+    fn mark_asked(&mut self, index: usize) {
+        if let Ok(position) = self.unasked.binary_search(&index) {
+            self.unasked.remove(position);
+        }
+    }
+
+    fn move_cursor_past(&mut self, index: usize) {
+        let passed = self.cursor..=index;
+        let is_passed = |other: &usize| {
+            let place = self.stored[*other].added_before.unwrap_or(*other);
+            passed.contains(&place)
+        };
+
+        for name in std::mem::take(&mut self.false_markers) {
+            let skipped = self.unasked.iter().copied().filter(is_passed);
+            self.markers
+                .entry(name)
+                .or_default()
+                .skipped
+                .extend(skipped);
+        }
+        self.cursor = index + 1;
     }
 
     fn record_marker(&mut self, name: &str, this_use: u32) {
@@ -184,12 +239,10 @@ impl Replay {
         }
     }
 
-    /// A step may have run for a past turn before its author put it under a marker. It must not stand in for this turn's step.
-    fn forget_steps_added_to_past_turns(&mut self) {
-        self.unasked.retain(|index| {
-            let place = self.stored[*index].added_before;
-            place.is_none_or(|place| place + 1 >= self.cursor)
-        });
+    /// The index of the first sleep or wait from this place on.
+    fn pause_after(&self, place: usize) -> Option<usize> {
+        (place..self.stored.len())
+            .find(|index| matches!(self.stored[*index].kind, StepKind::Sleep | StepKind::Wait))
     }
 
     fn earlier_uses<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Step> {

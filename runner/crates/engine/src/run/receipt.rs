@@ -109,8 +109,10 @@ pub(crate) struct Written {
     pub(crate) taken_ms: u64,
     pub(crate) result: Bytes,
     pub(crate) children: Vec<NewJob>,
-    /// In place of a result: the attempt's step, after its [`RunSteps::last_wait`].
-    pub(crate) steps: Vec<Step>,
+    /// In place of a result: the attempt's step.
+    pub(crate) step: Option<Box<Step>>,
+    /// The attempt's [`RunSteps::last_wait`].
+    pub(crate) last_wait: Option<Box<Step>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -121,8 +123,12 @@ struct Stored {
     result: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     jobs: Vec<StoredJob>,
+    /// The last wait, if any, and then the step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     steps: Vec<Step>,
+    /// The last wait before a completion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_wait: Option<Box<Step>>,
 }
 
 /// What the handler chose of a new job. The rest follows from its parent.
@@ -167,21 +173,28 @@ impl Written {
             STANDARD.encode(&self.result),
             self.children.iter().map(stored).collect(),
         );
-        let (format, steps) = (format(&self.steps), self.steps.clone());
+        let mut last_wait = self.last_wait.clone();
+        let mut steps = Vec::new();
+        if let Some(step) = &self.step {
+            steps.extend(last_wait.take().map(|wait| *wait));
+            steps.push(Step::clone(step));
+        }
+
         // Serializing strings and numbers to JSON can't fail.
         serde_json::to_vec(&Stored {
-            format,
+            format: format(&steps),
             taken_ms: self.taken_ms,
             result,
             jobs,
             steps,
+            last_wait,
         })
         .unwrap_or_default()
     }
 
     /// Reads the column. Whoever may write to the database may have written it.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let stored = serde_json::from_slice::<Stored>(bytes)
+        let mut stored = serde_json::from_slice::<Stored>(bytes)
             .ok()
             .filter(|it| it.format == format(&it.steps))?;
         let child = |job: StoredJob| {
@@ -205,7 +218,8 @@ impl Written {
             taken_ms: stored.taken_ms,
             result: STANDARD.decode(stored.result).ok()?.into(),
             children,
-            steps: stored.steps,
+            step: stored.steps.pop().map(Box::new),
+            last_wait: stored.steps.pop().map(Box::new).or(stored.last_wait),
         })
     }
 

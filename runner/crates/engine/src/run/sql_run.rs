@@ -252,12 +252,8 @@ impl SqlRun {
             let written = Written {
                 taken_ms: job.taken_ms,
                 result: result.filter(|_| report.step.is_none()).unwrap_or_default(),
-                steps: report
-                    .step
-                    .iter()
-                    .flat_map(|new| after.into_iter().chain([&new.step]))
-                    .cloned()
-                    .collect(),
+                step: report.step.as_ref().map(|new| Box::new(new.step.clone())),
+                last_wait: after.cloned().map(Box::new),
                 children: report
                     .effects
                     .take()
@@ -317,7 +313,10 @@ impl SqlRun {
             );
             return dead(Reason::Permanent, why, report);
         };
-        if let Some(step) = written.steps.pop() {
+        if let Some(wait) = written.last_wait.take() {
+            job.wait_of_receipt.get_or_init(|| wait);
+        }
+        if let Some(step) = written.step.take() {
             if !handler.steps {
                 let why = format!(
                     "it has written its {step}: deploy a version with steps, and retry the job"
@@ -325,9 +324,8 @@ impl SqlRun {
                 return dead(Reason::Permanent, why, report);
             }
             report.step = Some(Box::new(NewStep {
-                step,
+                step: *step,
                 catches: false,
-                after: written.steps.pop(),
             }));
         }
         let children = std::mem::take(&mut written.children);

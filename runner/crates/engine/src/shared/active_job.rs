@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hourhand_core::clock::StoreClock;
 use hourhand_core::effects::{Progress, StateFound};
 use hourhand_core::names::Name;
-use hourhand_core::steps::log_heading;
+use hourhand_core::steps::{Step, log_heading};
 use hourhand_sandbox::{HostServices, JobLog, RunSteps, StopSignal, Trace};
 use hourhand_store::{ClaimedJob, HandlerState, JournalWrite, Lease, LogWrite};
 use parking_lot::Mutex;
@@ -37,6 +37,8 @@ pub(crate) struct ActiveJob {
     pub(crate) trace: OnceLock<Arc<Trace>>,
     /// Set before a handler with steps starts.
     pub(crate) steps: OnceLock<RunSteps>,
+    /// Set if a run goes on from a receipt: the [`RunSteps::last_wait`] of the attempt that wrote it.
+    pub(crate) wait_of_receipt: OnceLock<Box<Step>>,
 }
 
 /// Reads state for running jobs.
@@ -69,6 +71,7 @@ impl ActiveJob {
             journal: Mutex::default(),
             trace: OnceLock::new(),
             steps: OnceLock::new(),
+            wait_of_receipt: OnceLock::new(),
         }
     }
 

@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::operate::steps::is_retried_since_last_step;
+use hourhand_admin::json::step_out::event_word;
 use hourhand_core::clock::{boot_time, monotonic};
 use hourhand_core::effects::Effects;
 use hourhand_core::hex;
-use hourhand_core::job::NewJob;
 use hourhand_core::job::facts::has_life;
+use hourhand_core::job::{Job, NewJob};
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
-use hourhand_core::steps::stored::STEPS_ROOM_BYTES;
-use hourhand_core::steps::{StepKind, TIMED_OUT, check_size, stored_bytes};
+use hourhand_core::steps::stored::{RunKey, STEPS_ROOM_BYTES};
+use hourhand_core::steps::{Step, StepKind, TIMED_OUT, check_size, stored_bytes};
 use hourhand_handlers::Handler;
 use hourhand_sandbox::{NewStep, RunSteps};
 use hourhand_store::run::Run;
@@ -90,6 +90,8 @@ impl Turn {
     async fn read(self) -> Result<Run, StoreError> {
         let job = &self.job.job;
         let mut run = Run::of(self.store(), job).await?;
+        self.check_not_handed_over(&run).await?;
+
         if job.has_stepped() && run.steps.is_empty() {
             self.job
                 .log
@@ -102,13 +104,42 @@ impl Turn {
 
     /// Whether an operator has retried the run since its last step.
     async fn is_retried(&self) -> Result<bool, StoreError> {
-        if !has_life(&self.job.job.meta) {
-            return Ok(false);
-        }
+        Ok(has_life(&self.job.job.meta) && self.has_since_last_step(&["requeued"]).await?)
+    }
 
+    /// Whether the open step may have run before, also without using an attempt.
+    async fn has_run_step_before(&self) -> Result<bool, StoreError> {
+        let events = ["released", "snoozed", "requeued"];
+        Ok(self.job.attempt > 1 || self.has_since_last_step(&events).await?)
+    }
+
+    /// Whether the job's history has one of these events after its last stored step.
+    async fn has_since_last_step(&self, events: &[&str]) -> Result<bool, StoreError> {
         let views = views_of(&self.executor, &self.job).await;
         let views = views.map_err(StoreError::NotReady)?;
-        Ok(views.iter().any(is_retried_since_last_step))
+
+        let latest_first = views.iter().flat_map(|view| view.history.iter().rev());
+        let mut since_last_step = latest_first
+            .map(event_word)
+            .take_while(|word| *word != "step");
+        Ok(since_last_step.any(|word| events.contains(&word)))
+    }
+
+    /// Refuses the retry of a completed run that has handed over. It would take the events of the present run.
+    async fn check_not_handed_over(&self, run: &Run) -> Result<(), StoreError> {
+        let job = &self.job.job;
+        if job.facts().completed_us().unwrap_or(0) == 0 {
+            return Ok(());
+        }
+
+        let holder = self.store().find(Some(&job.queue), &job.id).await?.pop();
+        let is_later_run =
+            |other: &Job| RunKey::of(other) != run.key && RunKey::of_inbox(other) == run.inbox_key;
+        if holder.is_some_and(|view| is_later_run(&view.job)) {
+            let why = "this run has handed over, and a later one has its events: enqueue its payload with another id";
+            return Err(StoreError::Invalid(why.to_owned()));
+        }
+        Ok(())
     }
 
     /// Parks the run again, or stores the end of its wait or call. Those ends can depend on the moment, so no code sees them before
@@ -170,6 +201,10 @@ impl Turn {
             }
         }
 
+        if let Some(earlier) = self.job.wait_of_receipt.get() {
+            run.restore_last(Step::clone(earlier));
+        }
+
         let Some(mut new) = new else {
             if matches!(settlement.outcome, Outcome::Completed { .. }) {
                 complete(&self.job, run, &mut settlement);
@@ -179,7 +214,7 @@ impl Turn {
         match &mut settlement.outcome {
             Outcome::Completed { .. } => {}
             Outcome::Dead { reason, message } if new.catches => {
-                let is_only_attempt = self.job.attempt == 1 && !is_retried && !run.repeats_step();
+                let is_only_attempt = !run.repeats_step() && !self.has_run_step_before().await?;
                 new.step.catch(*reason, message.clone(), is_only_attempt);
 
                 let caught = NewStep::clone(&new);
@@ -200,24 +235,18 @@ impl Turn {
         }
 
         let jobs = settlement.effects.unwrap_or_default().children;
-        self.store_step(run, *new, jobs, facts).await
+        self.store_step(run, new.step, jobs, facts).await
     }
 
     async fn store_step(
         &self,
         mut run: Run,
-        NewStep {
-            mut step, after, ..
-        }: NewStep,
+        mut step: Step,
         mut jobs: Vec<NewJob>,
         facts: RunFacts,
     ) -> Result<Settlement, StoreError> {
-        let mut delay_ms = None;
-        if let Some(earlier) = after {
-            run.restore_last(earlier);
-            // The restored wait may have given back the event of this step.
-            delay_ms = Some(0);
-        }
+        // A restored wait may have given back the event of this step.
+        let delay_ms = self.job.wait_of_receipt.get().map(|_| 0);
 
         let kind = step.kind;
         if kind == StepKind::Step {

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use hourhand_core::job::DELAY_MS_MAX;
-use hourhand_core::job::facts::{META_AFTER_BATCH, META_BATCH, META_EVENT, value};
+use hourhand_core::job::facts::{Facts, META_AFTER_BATCH, META_BATCH, META_EVENT, value};
+use hourhand_core::job::{DELAY_MS_MAX, IdUntil};
 use hourhand_core::outcome::Reason;
 use hourhand_core::steps::event::check_event_name;
 use hourhand_core::steps::replay::Replay;
@@ -55,8 +55,6 @@ pub struct NewStep {
     pub step: Step,
     /// Whether the run goes on if the step fails for good.
     pub catches: bool,
-    /// For a step from a receipt: the [`RunSteps::last_wait`] of the attempt that wrote it.
-    pub after: Option<Step>,
 }
 
 /// How far an attempt has come.
@@ -64,6 +62,7 @@ pub(super) struct Position {
     run: RunSteps,
     queue: String,
     id: String,
+    id_until: Option<IdUntil>,
     replay: Replay,
     /// The index of the stored step that the handler has got last.
     last_found: Option<usize>,
@@ -229,6 +228,11 @@ pub(super) fn admit_enqueue(guest: &mut GuestState, job: &NewJob) -> Result<Opti
     if position.run.has_expired {
         return Err(refused("the run has expired"));
     }
+    if position.id_until == Some(IdUntil::Started) {
+        return Err(refused(
+            "a run with id_until \"started\" has freed its id, and can't hand it over: enqueue another id in a step",
+        ));
+    }
 
     position.replay.admit_hand_over().map_err(refused)?;
     position.has_handed_over = true;
@@ -293,6 +297,7 @@ impl Position {
             run: run.clone(),
             queue: job.queue.clone(),
             id: job.id.clone(),
+            id_until: Facts::of(&job.meta).id_until(),
             replay: Replay::new(Arc::clone(&run.done)),
             last_found: None,
             new: None,
@@ -324,7 +329,6 @@ impl Position {
         self.new = Some(Box::new(NewStep {
             step,
             catches: false,
-            after: None,
         }));
         admitted?;
         self.check_size().map(|()| None)
@@ -340,7 +344,7 @@ impl Position {
             )));
         }
 
-        self.replay.admit(step).map_err(refused)?;
+        self.replay.place(step).map_err(refused)?;
         check_count(self.run.done.len(), self.run.is_retried).map_err(refused)
     }
 

@@ -8,15 +8,17 @@ enum Line {
 }
 
 fn line(kind: StepKind, name: &str, row: &str) -> Line {
+    let mut names = name.split('|').map(str::to_owned);
     let step = Step {
         kind,
-        name: name.to_owned(),
+        name: names.next().unwrap(),
+        other_names: names.collect(),
         ..Step::default()
     };
     Line::Step(Box::new(step), row.to_owned())
 }
 
-/// `NAME` and `NAME=ROW` are steps, `~NAME` is a sleep, and `?NAME` a wait. `+` puts a word under a marker, and `-` into the
+/// `NAME` and `NAME=ROW` are steps, `~NAME` is a sleep, and `?NAME|NAME` a wait. `+` puts a word under a marker, and `-` into the
 /// marker's other branch.
 fn code(text: &str) -> Vec<Line> {
     let parse = |word: &str| match word.split_at(1) {
@@ -42,6 +44,7 @@ fn turns(count: usize, body: &str) -> Vec<Line> {
 struct Run {
     steps: Vec<Step>,
     rows: Vec<String>,
+    deploys: u32,
 }
 
 impl Run {
@@ -72,7 +75,8 @@ impl Run {
                 Line::Step(step, _) if replay.ask(step).is_some() => {}
                 Line::Step(step, row) => {
                     let mut step = Step::clone(step);
-                    replay.admit(&mut step)?;
+                    replay.place(&mut step)?;
+                    step.handler = self.deploys.to_string();
                     self.steps.push(step);
                     self.rows.extend((!row.is_empty()).then(|| row.clone()));
                     return Ok(true);
@@ -82,8 +86,9 @@ impl Run {
         Ok(false)
     }
 
-    /// Goes on to its end. Returns the new rows, and the fault that has stopped it.
+    /// Goes on to its end with a new module. Returns the new rows, and the fault that has stopped it.
     fn finish(&mut self, code: &[Line]) -> (String, Option<Fault>) {
+        self.deploys += 1;
         let old_rows = self.rows.len();
         let fault = loop {
             match self.attempt(code) {
@@ -108,6 +113,8 @@ fn a_change_of_straight_code_follows_the_guides_table() {
         ("a b ?settled c", "c", None),
         ("a b -?paid c c", "c c", None),
         ("+x a b ?paid +y c", "y c", None),
+        ("a mail=1 ?paid mail=2", "1 2", None),
+        ("a b ?cancelled|paid c c", "c c", None),
         ("a a b ?paid c", "", Some(Fault::RepeatedName)),
         ("x x a b ?paid c", "x", Some(Fault::RepeatedName)),
         ("a ?approved b ?paid c", "", Some(Fault::WaitBeforeWork)),
@@ -125,6 +132,7 @@ fn a_change_of_a_loop_acts_for_one_past_turn_at_most() {
         ("charge=c# +fee=f# ~month", "c4 f4", None),
         ("charge=c# fee=f# ~month", "f1", Some(Fault::RepeatedName)),
         ("charge=c# fee# ~month", "fee1", Some(Fault::SecondTurn)),
+        ("fee# charge=c# ~month", "fee1", Some(Fault::SecondTurn)),
         ("bill=c# mail ~month", "c1", Some(Fault::RepeatedName)),
     ] {
         let mut run = Run::parked(&turns(4, "charge=c# mail ~month"), 9);
@@ -155,6 +163,22 @@ fn a_marker_skips_the_turns_of_a_rollback() {
 }
 
 #[test]
+fn a_marker_that_comes_after_its_change_skips_no_turn() {
+    let mut run = Run::parked(&turns(4, "charge=c# fee=f# ~month"), 6);
+    let end = run.finish(&turns(4, "charge=c# +fee=f# ~month"));
+    assert_eq!(end, ("c3 f3 c4 f4".to_owned(), None));
+}
+
+#[test]
+fn no_run_takes_both_branches_of_a_marker() {
+    let marked = "+bill -charge ~pause";
+    for (old, new) in [("bill ~pause", marked), (marked, "charge ~pause")] {
+        let end = Run::parked(&code(old), 2).finish(&code(new));
+        assert_eq!(end, (String::new(), Some(Fault::OtherBranch)), "{new}");
+    }
+}
+
+#[test]
 fn a_further_use_of_a_helper_names_the_stored_step() {
     let mut run = Run::parked(&code("book=debit book=credit ?go"), 3);
     let mismatch = run.attempt(&code("book=fee book=debit book=credit ?go"));
@@ -166,8 +190,12 @@ fn a_further_use_of_a_helper_names_the_stored_step() {
 #[test]
 fn a_name_with_todays_date_runs_once_a_day() {
     let mut run = Run::parked(&turns(4, "monday ~day"), 2);
-    let end = run.finish(&turns(4, "tuesday ~day"));
-    assert_eq!(end, ("tuesday".to_owned(), Some(Fault::RepeatedName)));
+    let next_day = turns(4, "tuesday ~day");
+    assert_eq!(run.attempt(&next_day), Ok(true));
+    assert_eq!(
+        run.attempt(&next_day).unwrap_err().fault,
+        Fault::RepeatedName
+    );
 }
 
 #[test]
@@ -222,27 +250,33 @@ fn unrolled(workflow: &Workflow) -> Vec<Line> {
     workflow.iter().flat_map(unroll).collect()
 }
 
-/// Adds, removes or moves a step. Returns whether the run must get to its end. The guide says that a renamed step runs again.
+/// Adds, removes, replaces or moves a step. Returns whether the run must get to its end.
+///
+/// It leaves out what the guide names: a rename without a marker, and the removal of one use of a helper.
 fn change(workflow: &mut Workflow, random: &mut Random) -> bool {
     let block = random.below(workflow.len());
     let body = &mut workflow[block].1;
     let place = random.below(body.len() - 1);
     let added = ["new=new#", "new#", "helper=new#"][random.below(3)];
 
-    match random.below(4) {
+    match random.below(5) {
         0 => {
             body.insert(place, added.to_owned());
             return false;
         }
         1 => body.insert(place, format!("+{added}")),
-        2 => drop(body.remove(place)),
+        2 if !body[place].starts_with("helper") => drop(body.remove(place)),
+        2 | 3 => {
+            body[place].insert(0, '-');
+            body.insert(place, format!("+{added}"));
+        }
         _ => body.swap(0, place),
     }
     true
 }
 
 #[test]
-fn a_random_change_of_a_parked_run_repeats_no_write() {
+fn a_random_change_of_a_parked_run_repeats_and_skips_no_write() {
     let mut stopped_runs = 0;
 
     for seed in 0..3_000 {
@@ -265,6 +299,12 @@ fn a_random_change_of_a_parked_run_repeats_no_write() {
 
         let added = run.steps.iter().filter(|step| step.added_before.is_some());
         assert!(added.count() <= usize::from(!must_finish), "{case}");
+        for line in unrolled(&workflow).iter().filter(|_| must_finish) {
+            if let Line::Step(_, row) = line {
+                assert!(row.is_empty() || run.rows.contains(row), "{row} of {case}");
+            }
+        }
+
         run.rows.sort();
         assert!(run.rows.windows(2).all(|two| two[0] != two[1]), "{case}");
     }
