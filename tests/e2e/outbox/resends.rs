@@ -234,18 +234,3 @@ fn a_new_batch_gets_its_last_job_beside_a_lost_one(store: StoreKind) {
     let results = shop.db.rows("select result from hourhand_outbox");
     assert_eq!(results.concat(), ["created"; 4]);
 }
-
-#[test]
-fn a_lost_job_that_may_have_written_keeps_its_id_past_its_deadline() {
-    let shop = Shop::with_outbox(StoreKind::Sqlite, Sqlite.start());
-    let row = || enqueue(with(shop.writing("write", "invoice"), "deadline", "1h"));
-    lose_between(&shop, &[row()], &[row()]);
-    // The receipt's key has no deadline, so this is as if the hour had passed.
-    shop.db
-        .sql(r#"update hourhand_outbox set job = replace(job, '"1h"', '"1ms"') where seq = 1"#);
-
-    let _runner = shop.runner();
-    shop.drained();
-    shop.ended();
-    assert_eq!(written(&shop), ["invoice"]);
-}

@@ -62,14 +62,11 @@ pub(super) fn by_id(requests: &[Request]) -> HashMap<&JobId, Vec<&Request>> {
 }
 
 pub(super) fn plan<'a>(requests: &'a [Request], known: &Known<'_>) -> Plan<'a> {
-    let by_id = by_id(requests);
-    let rows_of_new_ids = by_id.values().filter(|rows| rows[0].is_new()).flatten();
-    let joined_batches = rows_of_new_ids
-        .filter_map(|row| row.job()?.batch())
-        .collect();
+    let new_rows = requests.iter().filter(|request| request.is_new());
+    let joined_batches = new_rows.filter_map(|row| row.job()?.batch()).collect();
 
     let mut plan = Plan::default();
-    for (id, rows) in by_id {
+    for (id, rows) in by_id(requests) {
         let holders = known.holders.get(id).map_or(&[][..], Vec::as_slice);
         let mut of_id = PlanOfId::new(&rows, holders, known, &joined_batches);
         for request in &rows {
@@ -168,7 +165,13 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
 
         // A row that the store has lost does what it did at first.
         let is_running = holder.is_some_and(|view| view.state == State::Running);
+        let is_done_by_later_job = holder.is_some_and(|view| {
+            let is_from_elsewhere = view.job.facts().outbox_row().is_none();
+            let is_later = view.job.enqueued_ms >= request.due_ms(Due::NOW);
+            is_from_elsewhere && is_later && view.state.is_finished()
+        });
         let id_rule = match request.send_state.first_result() {
+            Some(RowResult::Created) if is_done_by_later_job => IdRule::Usual,
             Some(RowResult::Created) => self.lost_jobs.rule_for_resend(request, job),
             Some(RowResult::Replaced) if is_running => IdRule::Take,
             Some(RowResult::Replaced) => IdRule::Usual,

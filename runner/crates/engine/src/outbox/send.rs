@@ -165,9 +165,7 @@ impl Sender<'_> {
             (RowReply::Busy, _) => return None,
             (RowReply::Result(result), _) => return Some(Ok(result)),
             // The job into which the row had merged has started since.
-            (RowReply::Conflict(..), PlannedAction::Enqueue(_, IdRule::Merge))
-                if !request.is_new() =>
-            {
+            (RowReply::Conflict(..), PlannedAction::Enqueue(_, IdRule::Merge)) => {
                 return Some(Ok(RowResult::Superseded));
             }
             (RowReply::Conflict(state, due_ms), PlannedAction::Enqueue(job, _)) => {

@@ -5,7 +5,6 @@
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::facts::Facts;
 use hourhand_core::job::{Due, IdUntil, JobView, NewJob, OnConflict, State};
 use hourhand_core::names::Name;
 use hourhand_core::outbox::{RowId, RowResult};
@@ -44,7 +43,6 @@ struct LostJob {
     enqueued_ms: u64,
     due_ms: u64,
     id_until: Option<IdUntil>,
-    can_expire: bool,
 }
 
 impl<'a> LostJobs<'a> {
@@ -69,7 +67,7 @@ impl<'a> LostJobs<'a> {
         }
     }
 
-    /// The rule for a row without a first result. It treats a lost job that was due as one that has run.
+    /// The rule for a row without a first result. In doubt, the row gets a job of its own, so that no work is lost.
     pub(super) fn rule_for_new_row(&self, request: &Request, job: &NewJob) -> IdRule {
         let Some(lost) = self.due_job(request, &job.queue) else {
             return IdRule::Usual;
@@ -87,8 +85,6 @@ impl<'a> LostJobs<'a> {
             OnConflict::Replace => IdRule::Usual,
             OnConflict::Reschedule => IdRule::Take,
             OnConflict::Keep | OnConflict::Reject if had_freed_id || ends_new_batch => IdRule::Take,
-            // The store would free the id, as for a job that has expired before its start.
-            OnConflict::Keep | OnConflict::Reject if lost.can_expire => IdRule::Merge,
             OnConflict::Keep | OnConflict::Reject => IdRule::Usual,
         }
     }
@@ -173,7 +169,6 @@ impl LostJob {
                 view.due_ms
             },
             id_until: view.job.facts().id_until(),
-            can_expire: can_expire(view.job.facts()),
         }
     }
 
@@ -188,11 +183,6 @@ impl LostJob {
             enqueued_ms,
             due_ms: request.due_ms(job.due).min(latest_ms),
             id_until: job.facts().id_until(),
-            can_expire: can_expire(job.facts()),
         }
     }
-}
-
-fn can_expire(facts: Facts<'_>) -> bool {
-    facts.deadline().is_some() || facts.expires_in_ms().is_some()
 }
