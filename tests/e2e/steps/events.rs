@@ -60,6 +60,10 @@ fn a_dropped_repeat_is_a_warning_on_the_run(store: StoreKind) {
         event("run", "status", "failed"),
         event("run", "status", "paid"),
     ]);
+    // The second event has taken the id of the first.
+    let report = sagas.here.run(&["doctor", "--json"]).stdout;
+    assert!(!String::from_utf8_lossy(&report).contains("double-id"));
+
     let _runner = sagas.here.runner(&[]);
     sagas.parked("run", 2);
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::facts::{META_DEADLINE, META_EXPIRES};
+use hourhand_core::job::facts::{META_DEADLINE, META_EVENT, META_EXPIRES};
 use hourhand_core::job::{IdUntil, JobView, NewJob, State, awaited, facts, id_until};
 use hourhand_core::steps::event::Delivery;
 use hourhand_store::checks::{is_lasting_name_of, unique_id};
@@ -55,7 +55,7 @@ fn yields_early(meta: &[(String, String)]) -> bool {
     id_until(meta) == Some(IdUntil::Started)
         || meta
             .iter()
-            .any(|(key, _)| key == META_DEADLINE || key == META_EXPIRES)
+            .any(|(key, _)| [META_DEADLINE, META_EXPIRES, META_EVENT].contains(&key.as_str()))
 }
 
 impl Followed {

@@ -356,6 +356,8 @@ mod tests {
         ("hourhand:job/steps.fail", "ends the attempt"),
         ("hourhand:job/steps.sleep", "one name is kept"),
         ("hourhand:job/steps.wait", "one name is kept"),
+        ("hourhand:job/steps.wait-any", "20 names are kept"),
+        ("hourhand:job/steps.changed", "1,000 names are kept"),
         ("wasi:io/poll.poll", "the list has a bound of its own"),
         (
             "wasi:sockets/ip-name-lookup.resolve-addresses",

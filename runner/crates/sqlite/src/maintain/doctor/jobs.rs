@@ -417,10 +417,12 @@ fn may_have_lost_id(job: &JobRow) -> bool {
 }
 
 /// Whether the job can free its id before its end: it can expire, its `id_until` is `started`, or it is the follow-up job of a batch.
+/// A resent outbox row can take an id too, and an event can take one with `@`.
 fn may_free_id_early(tx: &Tx<'_>, job: &JobRow) -> Result<bool, StoreError> {
     let said = r#"SELECT 1 FROM jobs WHERE record = ?1
         AND (instr(meta, '"hourhand.id_until","started"') > 0 OR instr(meta, '"hourhand.after_batch"') > 0
-          OR instr(meta, '"hourhand.deadline"') > 0 OR instr(meta, '"hourhand.expires_in"') > 0)"#;
+          OR instr(meta, '"hourhand.deadline"') > 0 OR instr(meta, '"hourhand.expires_in"') > 0
+          OR instr(meta, '"hourhand.outbox_row"') > 0 OR instr(id, '@') > 0)"#;
     Ok(tx.row(said, [job.record], |_| Ok(()))?.is_some())
 }
 
