@@ -116,6 +116,7 @@ fn an_operator_ends_a_sleep_and_a_wait(store: StoreKind) {
     }
     assert_eq!(sagas.result("run"), json!(["1", null, null, "1"]));
     assert_eq!(written(&db, "run"), "a b");
+    assert!(sagas.here.ok(&["events"]).contains("in queue saga woken"));
     assert_eq!(
         sagas.here.run(&["job", "wake", "run"]).status.code(),
         Some(4)

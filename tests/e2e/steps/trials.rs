@@ -376,6 +376,6 @@ fn a_case_gives_a_list_of_events_in_order() {
 
     here.ok(&["handler", "test", MODULE, "--bless"]);
     let blessed = fs::read_to_string(&case).unwrap();
-    let values = r#"[{"name":"b","payload":1},3,2]"#;
+    let values = r#"result = [{ name = "b", payload = 1 }, 3, 2]"#;
     assert!(blessed.contains(values), "{blessed}");
 }

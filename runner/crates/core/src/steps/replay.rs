@@ -20,8 +20,8 @@ pub struct Replay {
     /// The index after the step that the handler has asked for last. Added steps are stored out of order, and don't move it.
     cursor: usize,
     markers: BTreeMap<String, MarkerState>,
-    /// The markers that have been false since the cursor last moved.
-    false_markers: BTreeSet<String>,
+    /// Whether a marker has been false since the cursor last moved.
+    is_after_false_marker: bool,
     /// The uses of markers that are true, and that no stored step has yet.
     new_markers: Vec<Marker>,
 }
@@ -30,9 +30,10 @@ pub struct Replay {
 struct MarkerState {
     /// How often the handler has asked for it.
     uses: u32,
-    /// The indexes of the stored steps that the handler has passed over where the marker was false. They ran before their
+    last_answer: bool,
+    /// The indexes of the stored steps that the handler has passed over while the marker was false. They ran before their
     /// author added the marker, and must not stand in for the steps of a later turn.
-    skipped: Vec<usize>,
+    skipped: BTreeSet<usize>,
 }
 
 /// Why the handler may not go on in the run's past.
@@ -57,7 +58,9 @@ pub enum Fault {
     RepeatedName,
     #[error("it would run for each past turn of a loop: another step was added in an earlier turn")]
     SecondTurn,
-    #[error("it could repeat finished work: the run has taken the other branch of a marker")]
+    #[error(
+        "it could repeat finished work: it is in or beside a marker whose other branch the run has taken"
+    )]
     OtherBranch,
     #[error("it would decide about finished work: the wait is new")]
     WaitBeforeWork,
@@ -76,22 +79,17 @@ impl Replay {
             unasked,
             cursor: 0,
             markers: BTreeMap::new(),
-            false_markers: BTreeSet::new(),
+            is_after_false_marker: false,
             new_markers: Vec::new(),
         }
     }
 
     /// The index of the next stored step with the kind and name of this one. `None` if the step is new.
     pub fn ask(&mut self, step: &Step) -> Option<usize> {
-        // A wait may have got further names, also before its first one.
-        let is_same_wait = |index: &usize| {
-            let stored = &self.stored[*index];
-            stored.kind == StepKind::Wait && step.is_wait_for(&stored.name)
-        };
         let has_same_name = |index: &usize| self.stored[*index].is_named_like(step);
+        let by_name = self.unasked.iter().copied().find(has_same_name);
 
-        let same_wait = self.ahead().next().filter(is_same_wait);
-        let index = same_wait.or_else(|| self.unasked.iter().copied().find(has_same_name))?;
+        let index = self.wait_with_changed_names(step, by_name).or(by_name)?;
         self.mark_asked(index);
 
         if self.stored[index].added_before.is_none() {
@@ -133,19 +131,21 @@ impl Replay {
         let state = self.markers.entry(name.to_owned()).or_default();
         let this_use = state.uses;
         state.uses += 1;
+        state.last_answer = false;
 
         let mut stored_markers = self.stored.iter().flat_map(|step| &step.markers);
         let was_true =
             stored_markers.any(|marker| marker.name == name && marker.uses.contains(&this_use));
         if !was_true {
             if self.ahead().next().is_some() {
-                self.false_markers.insert(name.to_owned());
+                self.is_after_false_marker = true;
                 return false;
             }
             self.record_marker(name, this_use);
         }
 
         let state = self.markers.entry(name.to_owned()).or_default();
+        state.last_answer = true;
         for index in std::mem::take(&mut state.skipped) {
             self.mark_asked(index);
         }
@@ -162,6 +162,24 @@ impl Replay {
         self.earlier_uses(step).count()
     }
 
+    /// The next stored step, if it is this wait with more or fewer names.
+    fn wait_with_changed_names(&self, wait: &Step, by_name: Option<usize>) -> Option<usize> {
+        let next = self.ahead().next()?;
+        let stored = &self.stored[next];
+        if wait.kind != StepKind::Wait || stored.kind != StepKind::Wait {
+            return None;
+        }
+
+        // If one module has made both, they are two waits, and the code has removed the first.
+        if by_name.is_some_and(|index| self.stored[index].handler == stored.handler) {
+            return None;
+        }
+
+        let covers =
+            |one: &Step, other: &Step| other.event_names().all(|name| one.is_wait_for(name));
+        (covers(wait, stored) || covers(stored, wait)).then_some(next)
+    }
+
     fn check_added(&self, step: &Step, next: usize) -> Result<(), Mismatch> {
         if self.uses_of(step) > 0 {
             return Err(self.mismatch(Fault::RepeatedName, next));
@@ -169,7 +187,7 @@ impl Replay {
 
         let mut stored_markers = self.stored[next].markers.iter();
         let has_lost_marker = stored_markers.any(|it| !self.markers.contains_key(&it.name));
-        if has_lost_marker || !self.false_markers.is_empty() {
+        if has_lost_marker || self.is_after_false_marker {
             return Err(self.mismatch(Fault::OtherBranch, next));
         }
 
@@ -216,14 +234,11 @@ impl Replay {
             passed.contains(&place)
         };
 
-        for name in std::mem::take(&mut self.false_markers) {
+        for marker in self.markers.values_mut().filter(|it| !it.last_answer) {
             let skipped = self.unasked.iter().copied().filter(is_passed);
-            self.markers
-                .entry(name)
-                .or_default()
-                .skipped
-                .extend(skipped);
+            marker.skipped.extend(skipped);
         }
+        self.is_after_false_marker = false;
         self.cursor = index + 1;
     }
 

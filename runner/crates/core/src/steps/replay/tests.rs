@@ -170,6 +170,35 @@ fn a_marker_that_comes_after_its_change_skips_no_turn() {
 }
 
 #[test]
+fn a_late_marker_before_an_unchanged_step_skips_no_turn() {
+    let mut run = Run::parked(&turns(3, "charge=c# ~month"), 4);
+    run.finish(&turns(3, "charge=c# fee=f# ~month"));
+
+    let turn = |number| {
+        let old = code(&format!("charge=c{number} ~month"));
+        let new = code(&format!("charge=c{number} fee=f{number} ~month"));
+        Line::Changed("fee", new, old)
+    };
+    assert_eq!(run.finish(&[1, 2, 3].map(turn)).0, "c3 f3");
+}
+
+#[test]
+fn a_wait_with_more_or_fewer_names_gets_its_own_step() {
+    for (old, new, index) in [
+        ("?paid", "?cancelled|paid", Some(0)),
+        ("?cancelled|paid", "?paid", Some(0)),
+        ("?cancelled ?paid|cancelled", "?paid|cancelled", Some(1)),
+        ("?paid|cancelled", "?approved|cancelled", None),
+    ] {
+        let run = Run::parked(&code(old), code(old).len());
+        let Line::Step(wait, _) = &code(new)[0] else {
+            panic!("{new} is no wait")
+        };
+        assert_eq!(Replay::new(run.steps.into()).ask(wait), index, "{old}");
+    }
+}
+
+#[test]
 fn no_run_takes_both_branches_of_a_marker() {
     let marked = "+bill -charge ~pause";
     for (old, new) in [("bill ~pause", marked), (marked, "charge ~pause")] {
