@@ -264,7 +264,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
     ))
 }
 
-/// Checks whether a run with so many steps may take another. `is_retried` if an operator has retried it since its last step.
+/// Checks whether a run with `count` steps may take another. `is_retried` if an operator has retried it since its last step.
 ///
 /// # Errors
 /// A message with the numbers and the remedy.

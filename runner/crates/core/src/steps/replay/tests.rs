@@ -48,7 +48,7 @@ struct Run {
 }
 
 impl Run {
-    /// A run that has stored so many steps.
+    /// A run that has stored the first `steps` steps of this code.
     fn parked(code: &[Line], steps: usize) -> Self {
         let mut run = Self::default();
         for _ in 0..steps {
