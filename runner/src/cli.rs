@@ -6,15 +6,15 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
-use hourhand_admin::config::{self, LogFormat, LogSettings};
-use hourhand_admin::observe::telemetry;
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::binary::compile_in_processes;
 use hourhand_commands::context::Context;
 use hourhand_commands::jobs::job::JobCommand;
 use hourhand_commands::print::output::{complain, explain};
+use hourhand_config::{LogFormat, LogSettings};
 use hourhand_sandbox as sandbox;
+use hourhand_telemetry::logging;
 use hourhand_tools::dev;
 
 use self::commands::{Command, run_command};
@@ -93,23 +93,23 @@ pub fn main() -> std::process::ExitCode {
 }
 
 /// Runs the command. The command's own error takes precedence over an error in writing its output.
-fn answer(cli: &Cli) -> Result<ExitCode, CliError> {
+fn answer(cli: &Cli) -> Result<ExitCode, ActionError> {
     let common = &cli.common;
     let mut context = Context::new(cli.settings.clone(), common.config.as_deref(), common.json)?;
     let (level, format) = cli.log_defaults();
     let log = LogSettings::resolve(&context.layers, level, format)
-        .map_err(|_| config::all_problems(&context.layers, &context.machine))?;
+        .map_err(|_| hourhand_config::all_problems(&context.layers, &context.machine))?;
     match cli.command {
         Command::Run { .. }
         | Command::Watch
         | Command::Dashboard
         | Command::Dev(_)
         | Command::Bench(_)
-        | Command::Plan(_) => telemetry::start_nonblocking(&log),
-        _ => telemetry::start(&log),
+        | Command::Plan(_) => logging::start_nonblocking(&log),
+        _ => logging::start(&log),
     }
     let done = run_recorded(cli, &mut context);
-    telemetry::flush();
+    logging::flush();
     let written = context.out.finish();
     let code = done?;
     written.map(|()| code)
@@ -119,7 +119,7 @@ fn answer(cli: &Cli) -> Result<ExitCode, CliError> {
 const OUTBOX_EVENT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs the command, and records its changes as events.
-fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
+fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, ActionError> {
     let (done, reported) = actions::collect(|| run_command(cli, context));
     let is_of_applications = matches!(
         cli.command,
@@ -142,18 +142,20 @@ fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> 
 }
 
 /// Runs an async command to its end.
-fn finish(command: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCode, CliError> {
+fn finish(
+    command: impl Future<Output = Result<ExitCode, ActionError>>,
+) -> Result<ExitCode, ActionError> {
     finish_pinned(pin!(command))
 }
 
 /// Not generic, so that Tokio's scheduler is compiled once, and not for each command.
 fn finish_pinned(
-    command: Pin<&mut dyn Future<Output = Result<ExitCode, CliError>>>,
-) -> Result<ExitCode, CliError> {
+    command: Pin<&mut dyn Future<Output = Result<ExitCode, ActionError>>>,
+) -> Result<ExitCode, ActionError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|e| CliError::failed(format!("cannot start: {e}")))?;
+        .map_err(|e| ActionError::failed(format!("cannot start: {e}")))?;
     let done = runtime.block_on(command);
     // Does not wait for a thread that still reads stdin.
     runtime.shutdown_background();
@@ -205,8 +207,9 @@ impl Cli {
 
 #[cfg(test)]
 mod tests {
+    use hourhand_config::settings;
+
     use super::*;
-    use hourhand_admin::config::settings;
 
     #[test]
     fn the_definition_is_sound() {

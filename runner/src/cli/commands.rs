@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::jobs::batch::{self, BatchCommand};
 use hourhand_commands::jobs::cron::{self, CronCommand};
@@ -178,7 +178,7 @@ pub(super) enum Command {
     },
 }
 
-pub(super) fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, CliError> {
+pub(super) fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, ActionError> {
     match &cli.command {
         // These commands create their own tokio runtimes.
         Command::Run { observe: true, .. } => finish(observe::run(context)),
@@ -220,7 +220,7 @@ pub(super) fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, 
         Command::ManPages { dir } => clap_mangen::generate_to(definition(), dir)
             .map(|()| ExitCode::Done)
             .map_err(|error| {
-                CliError::failed(format!(
+                ActionError::failed(format!(
                     "cannot write man pages into {}: {error}",
                     dir.display()
                 ))

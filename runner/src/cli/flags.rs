@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Arg, ArgMatches, Command};
-
-use hourhand_admin::config::settings::{self, EVERY, Section, Setting};
+use hourhand_config::settings::{self, EVERY, Section, Setting};
 
 /// Adds the flags to the command with this path, such as `handler list`, and to its subcommands.
 pub(crate) fn add(command: Command, path: &str) -> Command {

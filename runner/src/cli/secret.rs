@@ -6,11 +6,10 @@
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 
-use hourhand_sql::Address;
-
-use hourhand_admin::config::StoreUrl;
 use hourhand_commands::local::databases::DATABASES_VARIABLE;
 use hourhand_commands::stores::copy::{COPY_FROM, COPY_TO};
+use hourhand_config::StoreUrl;
+use hourhand_sql::Address;
 use hourhand_tools::dev::STORE_VARIABLE;
 
 /// Replaces this process if its arguments hold a password. Returns if they hold none, or if that fails.

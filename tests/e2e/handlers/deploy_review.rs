@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 
-use hourhand_admin::observe::events::{self, Event, Sort};
+use hourhand_fleet::events::{self, Event, Sort};
 use hourhand_handlers::release::{FileHash, files};
 use hourhand_handlers::sha256_of;
 use serde_json::{Value, json};

@@ -136,7 +136,7 @@ fn spooled_jobs_of_a_key_run_by_their_due_times() {
         .to_string();
         NewJob {
             age_ms: 3_600_000,
-            ..hourhand_admin::json::job_in::parse(job.as_bytes(), 0, "test").unwrap()
+            ..hourhand_input::job_in::parse(job.as_bytes(), 0, "test").unwrap()
         }
     };
     let jobs = [

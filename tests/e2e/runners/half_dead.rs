@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use hourhand_admin::config::machine::Machine;
-use hourhand_admin::config::{Layers, LogFormat, LogSettings, RunSettings};
+use hourhand_config::machine::Machine;
+use hourhand_config::{Layers, LogFormat, LogSettings, RunSettings};
 use hourhand_engine::Runner;
 use hourhand_util::loop_monitor::Fault;
 
@@ -52,7 +52,7 @@ fn a_runner_that_is_made_to_fail() {
     let layers =
         Layers::new([("grace", "1s".to_owned())].into(), std::env::vars_os()).expect("settings");
     let log = LogSettings::resolve(&layers, "info", LogFormat::Text).expect("how to log");
-    hourhand_admin::observe::telemetry::start(&log);
+    hourhand_telemetry::logging::start(&log);
     let settings = RunSettings::resolve(&layers, &Machine::read(), false).expect("settings");
     let mut runner = Runner::new(settings).start().expect("a runner");
     let parts = runner.wait_ready().expect("it serves");

@@ -74,21 +74,35 @@ fn each_crate_uses_only_the_crates_below_it() {
         ("sandbox", "core sandbox sql util"),
         ("handlers", "core handlers sandbox sql store util"),
         ("client", "client core sqlite store"),
+        ("input", "core input store util"),
+        ("fleet", "core fleet handlers sandbox sql store util"),
         (
-            "admin",
-            "admin client core handlers redis sandbox sql sqlite store util",
+            "config",
+            "client config core handlers redis sandbox sql sqlite store util",
+        ),
+        (
+            "telemetry",
+            "client config core fleet handlers redis sandbox sql sqlite store telemetry util",
         ),
         (
             "engine",
-            "admin client core engine handlers redis sandbox sql sqlite store util",
+            "client config core engine fleet handlers input redis sandbox sql sqlite store telemetry util",
+        ),
+        (
+            "admin",
+            "admin client config core fleet handlers input redis sandbox sql sqlite store util",
+        ),
+        (
+            "monitor",
+            "admin client config core fleet handlers input monitor redis sandbox sql sqlite store telemetry util",
         ),
         (
             "web",
-            "admin client core handlers redis sandbox sql sqlite store util web",
+            "admin client config core fleet handlers input monitor redis sandbox sql sqlite store telemetry util web",
         ),
         (
             "commands",
-            "admin client commands core engine handlers redis sandbox sql sqlite store util web",
+            "admin client commands config core engine fleet handlers input monitor redis sandbox sql sqlite store telemetry util web",
         ),
     ] {
         let all = tree(&format!("--package hourhand-{name} --edges no-dev"));
@@ -146,13 +160,7 @@ fn the_library_is_built_with_the_dependencies_that_programs_get() {
 
 #[test]
 fn only_the_set_up_and_commands_choose_a_store() {
-    let choosers = [
-        "queue.rs",
-        "admin/setup.rs",
-        "admin/config",
-        "commands/",
-        "tools/",
-    ];
+    let choosers = ["queue.rs", "config/", "commands/", "tools/"];
     only_in("hourhand_redis", &choosers);
     only_in("SqliteStore", &[&choosers[..], &["sqlite/"]].concat());
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hourhand_admin::config::settings;
+use hourhand_config::settings;
 
 use super::pages::anchor;
 use hourhand_harness::output::text;

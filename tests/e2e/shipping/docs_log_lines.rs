@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use hourhand_admin::fleet::delay::Delay;
 use hourhand_core::troubles::Trouble;
+use hourhand_fleet::delay::Delay;
 
 /// Calls with a text for the log, and the files in which they count. The notes about manifests are logged as they are.
 const CALLS: [(&str, &str); 7] = [

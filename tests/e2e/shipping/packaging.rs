@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use hourhand_admin::config::settings;
+use hourhand_config::settings;
 use hourhand_util::units::duration_ms;
 use serde_json::Value;
 use tempfile::TempDir;

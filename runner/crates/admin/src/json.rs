@@ -7,13 +7,11 @@
 pub mod batch_out;
 pub mod deploy_bodies;
 pub mod event_out;
-pub mod fields;
 pub mod grants_out;
 pub mod handler_out;
-pub mod job_in;
 pub mod job_line;
 pub mod job_out;
 pub mod schedule_out;
-pub mod schema;
 pub mod stats_out;
 pub mod step_out;
+pub mod waits_out;

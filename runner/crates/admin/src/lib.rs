@@ -1,10 +1,4 @@
-//! What the engine, the web server and the commands share: settings, actions on jobs, monitoring, and the JSON of answers.
+//! The actions of operators, and the JSON of their answers. Commands, the API and the dashboard share them.
 
-pub mod config;
-pub mod fleet;
 pub mod json;
-pub mod observe;
 pub mod operate;
-#[cfg(any(test, feature = "samples"))]
-pub mod samples;
-pub mod setup;

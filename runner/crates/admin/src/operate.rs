@@ -10,7 +10,6 @@ pub mod dead;
 pub mod enqueue;
 pub mod exit;
 pub mod find;
-pub mod fleet;
 pub mod follow;
 pub mod open_runs;
 pub mod queues;

@@ -2,7 +2,13 @@
 
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::{JobView, NewJob, OnConflict, State};
-use hourhand_store::Enqueued;
+use hourhand_store::{Enqueued, FindJobs};
+
+/// Reads the job that holds the id, and returns the [`text`] of the conflict.
+pub async fn explain(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> String {
+    let found = store.find(Some(&job.queue), &answer.id).await;
+    text(job, answer, found.unwrap_or_default().first())
+}
 
 /// The cause and its remedy, unless `on_conflict` and the holder's state explain the conflict.
 pub fn cause(job: &NewJob, holder: Option<&JobView>) -> Option<&'static str> {

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use hourhand_admin::config::layers::FILE_DEFAULT;
-use hourhand_admin::config::machine::Machine;
-use hourhand_admin::config::{Layers, NAMESPACE_DEFAULT, SpoolSettings, StoreSettings};
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::setup;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_client::Client;
+use hourhand_config::layers::FILE_DEFAULT;
+use hourhand_config::machine::Machine;
+use hourhand_config::{Layers, NAMESPACE_DEFAULT, SpoolSettings, StoreSettings, setup};
 use hourhand_store::{Store, StoreError};
 
 use super::print::output::{Out, note};
@@ -33,11 +32,9 @@ impl Context {
         flags: BTreeMap<&'static str, String>,
         config: Option<&str>,
         json: bool,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, ActionError> {
         let layers = Layers::new(flags, std::env::vars_os())?.with_file(config, Path::new(""))?;
-        hourhand_util::own_dir::set_private_volumes(hourhand_admin::config::private_volumes(
-            &layers,
-        )?);
+        hourhand_util::own_dir::set_private_volumes(hourhand_config::private_volumes(&layers)?);
         if let Some(error) = layers.cannot_look() {
             note(&format!(
                 "warning: a {FILE_DEFAULT} in the working directory would not count, because this user may not look into \
@@ -56,10 +53,10 @@ impl Context {
     ///
     /// # Errors
     /// When the settings are wrong, or the store cannot be opened.
-    pub fn store(&self) -> Result<Arc<dyn Store>, CliError> {
+    pub fn store(&self) -> Result<Arc<dyn Store>, ActionError> {
         let settings = StoreSettings::resolve(&self.layers)?;
         if let Some(file) = settings.missing_file() {
-            return Err(CliError::from(StoreError::Unreachable(format!(
+            return Err(ActionError::from(StoreError::Unreachable(format!(
                 "{}: no such file: --store names another store, and `hourhand run` or the first job creates this one",
                 file.display()
             ))));
@@ -71,7 +68,7 @@ impl Context {
     ///
     /// # Errors
     /// When the settings are wrong, or the store cannot be opened.
-    pub fn store_or_new(&self) -> Result<Arc<dyn Store>, CliError> {
+    pub fn store_or_new(&self) -> Result<Arc<dyn Store>, ActionError> {
         open_or_create(&StoreSettings::resolve(&self.layers)?)
     }
 }
@@ -80,7 +77,7 @@ impl Context {
 ///
 /// # Errors
 /// When the store cannot be opened.
-pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>, CliError> {
+pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>, ActionError> {
     let missing = settings.missing_file();
     let store = setup::open_store(settings)?;
     if let Some(file) = missing {
@@ -120,7 +117,7 @@ fn for_shell(word: String) -> String {
 ///
 /// # Errors
 /// When the settings are wrong.
-pub(super) fn client(context: &Context, store: &Arc<dyn Store>) -> Result<Client, CliError> {
+pub(super) fn client(context: &Context, store: &Arc<dyn Store>) -> Result<Client, ActionError> {
     let settings = SpoolSettings::resolve(&context.layers, &context.machine)?;
     let client = Client::new(Arc::clone(store));
     client.set_spool(settings.on.then(|| setup::spool(&settings)));

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
+use hourhand_config::RunSettings;
 use hourhand_core::names::Name;
 use hourhand_engine::{Runner, RunnerEvents, RunnerHandle};
 use hourhand_handlers::{Registry, Status};
@@ -28,13 +28,13 @@ impl OwnRunner {
         settings: RunSettings,
         kind: Option<&Name>,
         events: Option<Arc<dyn RunnerEvents>>,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, ActionError> {
         let runner = Runner::new(settings)
             .with_events(events)
             .without_warnings()
             .start();
         let runner = runner.map_err(|error| {
-            CliError::failed(format!("cannot make a runner for {what}: {error:#}"))
+            ActionError::failed(format!("cannot make a runner for {what}: {error:#}"))
         })?;
         Ok(Self {
             what,
@@ -47,18 +47,18 @@ impl OwnRunner {
     ///
     /// # Errors
     /// When the runner ends first, or its handler does not load.
-    pub async fn ready(&mut self) -> Result<Registry, CliError> {
+    pub async fn ready(&mut self) -> Result<Registry, ActionError> {
         let what = self.what;
         let Some(parts) = self.runner.ready().await else {
             // `end` returns the reason why it ended.
-            return Err(CliError::failed(format!(
+            return Err(ActionError::failed(format!(
                 "the runner for {what} ended before it served"
             )));
         };
         if let Some(kind) = &self.kind {
             let served = serves(&parts.registry, kind).await;
             served.map_err(|problem| {
-                CliError::failed(format!("the handler of {what} does not load: {problem}"))
+                ActionError::failed(format!("the handler of {what} does not load: {problem}"))
             })?;
         }
         Ok(parts.registry)
@@ -68,14 +68,17 @@ impl OwnRunner {
     ///
     /// # Errors
     /// When the runner failed.
-    pub async fn end(self) -> Result<(), CliError> {
+    pub async fn end(self) -> Result<(), ActionError> {
         let Self {
             what, mut runner, ..
         } = self;
         runner.stop();
         let ended = tokio::task::spawn_blocking(move || runner.wait()).await;
-        code_of(ended.map_err(|error| CliError::failed(format!("the runner for {what}: {error}")))?)
-            .map(drop)
+        code_of(
+            ended
+                .map_err(|error| ActionError::failed(format!("the runner for {what}: {error}")))?,
+        )
+        .map(drop)
     }
 }
 

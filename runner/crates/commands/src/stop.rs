@@ -1,6 +1,6 @@
 //! Signals that ask a long command to stop, so that it can clean up.
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// SIGINT (Ctrl-C), SIGTERM, and SIGHUP unless `nohup` has started the command.
@@ -15,10 +15,10 @@ impl Stop {
     ///
     /// # Errors
     /// When a signal handler cannot be installed.
-    pub fn new() -> Result<Self, CliError> {
+    pub fn new() -> Result<Self, ActionError> {
         let of = |kind| {
             signal(kind)
-                .map_err(|error| CliError::failed(format!("cannot listen to signals: {error}")))
+                .map_err(|error| ActionError::failed(format!("cannot listen to signals: {error}")))
         };
         let hang_up = (!ignores_hang_up())
             .then(|| of(SignalKind::hangup()))

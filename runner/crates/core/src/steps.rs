@@ -2,6 +2,7 @@
 
 pub mod answers;
 pub mod event;
+pub mod history;
 pub mod inbox;
 pub mod replay;
 pub mod stored;

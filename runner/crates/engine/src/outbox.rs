@@ -26,16 +26,16 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::fleet::outbox_report::Culprit;
-use hourhand_admin::observe::metrics::OutboxWatch;
+use hourhand_config::RunSettings;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outbox::RowId;
+use hourhand_fleet::outbox_report::Culprit;
 use hourhand_sql::Settings;
 use hourhand_sql::outbox::{Drain, Outbox, State, Table};
 use hourhand_store::StoreError;
 use hourhand_store::records::own::{self, OutboxTerms};
+use hourhand_telemetry::metrics::OutboxWatch;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
 

@@ -6,11 +6,11 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Context;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_admin::observe::traces::Tracer;
 use hourhand_client::Spool;
+use hourhand_config::RunSettings;
 use hourhand_store::Store;
+use hourhand_telemetry::status::RunnerStatus;
+use hourhand_telemetry::traces::Tracer;
 use hourhand_util::loop_monitor::LoopMonitor;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;

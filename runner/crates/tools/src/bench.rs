@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::note;
 use hourhand_commands::stop::Stop;
@@ -53,7 +53,7 @@ pub fn run(
     context: &mut Context,
     args: &BenchArgs,
     config: Option<&str>,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let Done {
         plan,
         facts,
@@ -77,13 +77,13 @@ pub(crate) fn cost(
     sizes: Sizes,
     per_second: f64,
     config: Option<&str>,
-) -> Result<Measurement, CliError> {
+) -> Result<Measurement, ActionError> {
     let done = measure(context, config, async |_| Plan::of_cost(sizes, per_second))?;
     done.ended?;
     done.measured
         .into_iter()
         .next()
-        .ok_or_else(|| CliError::failed("nothing was measured"))
+        .ok_or_else(|| ActionError::failed("nothing was measured"))
 }
 
 /// The result of a run of the benchmark.
@@ -93,19 +93,19 @@ struct Done {
     concurrency: u32,
     /// The parts that finished before the run ended.
     measured: Vec<Measurement>,
-    ended: Result<(), CliError>,
+    ended: Result<(), ActionError>,
 }
 
 fn measure(
     context: &Context,
     config: Option<&str>,
-    plan: impl AsyncFnOnce(&Context) -> Result<Plan, CliError>,
-) -> Result<Done, CliError> {
+    plan: impl AsyncFnOnce(&Context) -> Result<Plan, ActionError>,
+) -> Result<Done, ActionError> {
     // One thread, like a typical program that enqueues. If another thread sent the calls, each call would wait for it to wake up.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| CliError::failed(format!("cannot start: {error}")))?;
+        .map_err(|error| ActionError::failed(format!("cannot start: {error}")))?;
     let done = runtime.block_on(async {
         let mut stop = Stop::new()?;
         let plan = plan(context).await?;
@@ -167,8 +167,8 @@ fn code(measured: &[Measurement]) -> ExitCode {
     ExitCode::Done
 }
 
-fn interrupted() -> CliError {
-    CliError::failed("interrupted")
+fn interrupted() -> ActionError {
+    ActionError::failed("interrupted")
 }
 
 /// A progress bar, which is visible on a terminal only.
@@ -181,7 +181,7 @@ fn progress(plan: &Plan) -> ProgressBar {
 }
 
 impl Bench {
-    async fn all(&self, measured: &mut Vec<Measurement>) -> Result<(), CliError> {
+    async fn all(&self, measured: &mut Vec<Measurement>) -> Result<(), ActionError> {
         for (at, part) in self.plan.parts.iter().copied().enumerate() {
             self.bar
                 .set_position(at as u64 * u64::from(self.plan.rounds));

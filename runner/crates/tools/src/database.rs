@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
-use hourhand_admin::config;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::note;
 use hourhand_core::names::Name;
@@ -53,9 +52,12 @@ pub enum Table {
 }
 
 /// Runs `database`.
-pub async fn run(context: &mut Context, command: &DatabaseCommand) -> Result<ExitCode, CliError> {
+pub async fn run(
+    context: &mut Context,
+    command: &DatabaseCommand,
+) -> Result<ExitCode, ActionError> {
     let DatabaseCommand::Schema { name, table } = command;
-    config::all_problems(&context.layers, &context.machine).or(())?;
+    hourhand_config::all_problems(&context.layers, &context.machine).or(())?;
     let dialect = dialect(context, name)?;
     let settings = context
         .layers
@@ -93,13 +95,13 @@ pub async fn run(context: &mut Context, command: &DatabaseCommand) -> Result<Exi
 }
 
 /// The dialect of the database with this name, or else the dialect with this name.
-fn dialect(context: &Context, name: &str) -> Result<Dialect, CliError> {
+fn dialect(context: &Context, name: &str) -> Result<Dialect, ActionError> {
     const OR_DIALECT: &str = "a dialect (postgres, mysql, mariadb, sqlite)";
     let databases = &context.layers.operator().databases;
     let valid = Name::new(name).ok();
     if let Some(settings) = valid.as_ref().and_then(|name| databases.get(name)) {
         let wrong = |why| {
-            CliError::usage(format!(
+            ActionError::usage(format!(
                 "databases.{name}.url: {why}; correct that, or name {OR_DIALECT}"
             ))
         };
@@ -125,7 +127,7 @@ fn dialect(context: &Context, name: &str) -> Result<Dialect, CliError> {
             } else {
                 "another text"
             };
-            CliError::usage(format!(
+            ActionError::usage(format!(
                 "expected a database of the settings file ({there}) or {OR_DIALECT}, got {got}"
             ))
         })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::releases::Begin;
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::note;
@@ -116,14 +116,14 @@ fn within_ms(text: &str) -> Result<u64, String> {
 }
 
 /// Runs `deploy`.
-pub async fn run(context: &mut Context, args: &DeployArgs) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, args: &DeployArgs) -> Result<ExitCode, ActionError> {
     match (&args.command, &args.set.dir) {
         (None, Some(dir)) => deploy(context, dir, &args.set).await?,
         (Some(command), _) if args.set == SetArgs::default() => {
             run_command(context, command).await?
         }
         _ => {
-            return Err(CliError::usage(
+            return Err(ActionError::usage(
                 "expected list, promote, abort, rollback or key before its options: for a directory with such a name, write ./NAME",
             ));
         }
@@ -131,7 +131,7 @@ pub async fn run(context: &mut Context, args: &DeployArgs) -> Result<ExitCode, C
     Ok(ExitCode::Done)
 }
 
-async fn run_command(context: &mut Context, command: &DeployCommand) -> Result<(), CliError> {
+async fn run_command(context: &mut Context, command: &DeployCommand) -> Result<(), ActionError> {
     match command {
         DeployCommand::List(target) => {
             let listing = Steps::new(context, target.url.as_deref(), false)?
@@ -160,7 +160,7 @@ async fn run_command(context: &mut Context, command: &DeployCommand) -> Result<(
     Ok(())
 }
 
-async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(), CliError> {
+async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(), ActionError> {
     let is_trial = args.candidate || args.canary.is_some();
     let key = args.sign.as_deref().map(key::read).transpose()?;
     let upload = Upload::read(dir)?;
@@ -171,7 +171,7 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
         .retain(|it| !(is_trial && it.format == Format::Sql && it.manifest.is_none()));
     let problems = release::check(&alone);
     if !problems.is_empty() {
-        return Err(CliError::usage(problems.join("\n")));
+        return Err(ActionError::usage(problems.join("\n")));
     }
     let (index, signature) = (upload.index.clone(), key.map(|key| key.sign(&upload.id)));
     let change = if is_trial {
@@ -219,12 +219,12 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
 ///
 /// # Errors
 /// Why not every live runner serves it.
-pub(crate) async fn on_store(context: &Context, change: Change) -> Result<Made, CliError> {
+pub(crate) async fn on_store(context: &Context, change: Change) -> Result<Made, ActionError> {
     Switch::default().make(context, change).await
 }
 
 impl Switch {
-    async fn make(&self, context: &Context, change: Change) -> Result<Made, CliError> {
+    async fn make(&self, context: &Context, change: Change) -> Result<Made, ActionError> {
         let steps = Steps::new(context, self.target.url.as_deref(), false)?;
         drive(context, &steps, self.order(Begin::new(change)?)).await
     }

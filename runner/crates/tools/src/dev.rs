@@ -18,24 +18,24 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use builder::Said;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::{Context, store_flags};
 use hourhand_commands::local::project::{BuildStop, Project, WHAT_IS_ONE};
 use hourhand_commands::print::output::note;
 use hourhand_commands::runners::dashboard::ANY_PORT;
 use hourhand_commands::runners::run::{beside, code_of};
+use hourhand_config::RunSettings;
 use hourhand_engine::{Runner, RunnerEnd, RunnerEvents, RunnerHandle};
 use hourhand_handlers::{Snapshot, Status, is_webhook};
 use hourhand_sandbox::JobLog;
 use hourhand_store::{ClaimedJob, Settlement};
 use hourhand_web::api::Certificate;
-use install::{HandlersFolder, own_folder};
-use screen::{Begun, News, Screen, Served};
 
 use super::dev::args::DevArgs;
 use crate::init::{MANIFEST, VARIABLES};
+use builder::Said;
+use install::{HandlersFolder, own_folder};
+use screen::{Begun, News, Screen, Served};
 
 /// The directory for all files of `dev`, below the working directory.
 const FOLDER: &str = ".hourhand";
@@ -62,12 +62,13 @@ pub fn store(flag: Option<&String>) -> String {
 }
 
 /// Runs `dev` until SIGTERM or SIGINT.
-pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> {
+pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, ActionError> {
     let folder = Path::new(FOLDER);
     let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
     let projects = projects(&args.dirs, &settings.handlers)?;
-    let (handlers, lock) = make_folder(folder)
-        .map_err(|error| CliError::failed(format!("cannot make {}: {error}", folder.display())))?;
+    let (handlers, lock) = make_folder(folder).map_err(|error| {
+        ActionError::failed(format!("cannot make {}: {error}", folder.display()))
+    })?;
     settings.use_directory(
         if projects.is_empty() {
             &settings.handlers
@@ -92,7 +93,7 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
         .as_ref()
         .map(Certificate::load)
         .transpose()
-        .map_err(CliError::usage)?;
+        .map_err(ActionError::usage)?;
 
     let (news, heard) = mpsc::channel();
     let (stop, said) = (BuildStop::default(), Said::default());
@@ -107,7 +108,7 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
     let status = runner.status();
     let _beside = beside(status, settings, certificate, true)?;
     let runner = runner.start();
-    let runner = runner.map_err(|error| CliError::failed(format!("{error:#}")))?;
+    let runner = runner.map_err(|error| ActionError::failed(format!("{error:#}")))?;
     let runner = spawn("dev-runner", {
         let (news, source) = (news.clone(), context.machine.source());
         move || {
@@ -141,23 +142,23 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, CliError> 
     }
     let end = runner
         .join()
-        .map_err(|_| CliError::failed("the runner panicked"))?;
-    joined.map_err(|_| CliError::failed("the thread that builds panicked"))?;
+        .map_err(|_| ActionError::failed("the runner panicked"))?;
+    joined.map_err(|_| ActionError::failed("the thread that builds panicked"))?;
     code_of(end)
 }
 
 fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
-) -> Result<std::thread::JoinHandle<T>, CliError> {
+) -> Result<std::thread::JoinHandle<T>, ActionError> {
     let thread = std::thread::Builder::new()
         .name(name.to_owned())
         .spawn(body);
-    thread.map_err(|error| CliError::failed(format!("cannot start a thread: {error}")))
+    thread.map_err(|error| ActionError::failed(format!("cannot start a thread: {error}")))
 }
 
 /// None in an application, whose `handlers` directory serves as it is. The application's own build makes no handler.
-fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, CliError> {
+fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, ActionError> {
     let here = [PathBuf::from(".")];
     let is_application = Path::new(VARIABLES).exists()
         || is_webhook(Path::new(MANIFEST))
@@ -169,7 +170,7 @@ fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, CliError>
     let mut projects: Vec<Project> = Vec::new();
     for dir in dirs {
         let Some(project) = Project::find(dir) else {
-            return Err(CliError::usage(format!(
+            return Err(ActionError::usage(format!(
                 "{}: expected {WHAT_IS_ONE}: hourhand handler new makes one",
                 dir.display()
             )));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_core::names::Name;
 
@@ -75,7 +75,7 @@ pub enum HandlerCommand {
 }
 
 /// Runs `handler`.
-pub async fn run(context: &mut Context, command: &HandlerCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &HandlerCommand) -> Result<ExitCode, ActionError> {
     if let Some(code) = from_store::run(context, command).await? {
         return Ok(code);
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::note;
 use hourhand_handlers::{is_webhook, patterns};
@@ -40,7 +40,7 @@ pub struct InitArgs {
 }
 
 /// Runs `init` in the working directory.
-pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError> {
+pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, ActionError> {
     let mut files = if args.client_only {
         Vec::new()
     } else {
@@ -61,7 +61,7 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, CliError>
             .iter()
             .find(|(path, _)| fs::symlink_metadata(path).is_ok())
         {
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "{path} exists, so nothing was written: move it away, or refresh only the package with --client-only"
             )));
         }
@@ -109,13 +109,13 @@ fn is_fresh_clone() -> bool {
 }
 
 /// The paths and texts of all files but the package's.
-fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, CliError> {
+fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, ActionError> {
     for kind in &args.kinds {
-        patterns::parse(kind, true).map_err(|why| CliError::usage(format!("--kinds: {why}")))?;
+        patterns::parse(kind, true).map_err(|why| ActionError::usage(format!("--kinds: {why}")))?;
     }
     let mut key = [0; 32];
     getrandom::fill(&mut key)
-        .map_err(|error| CliError::failed(format!("cannot make a secret: {error}")))?;
+        .map_err(|error| ActionError::failed(format!("cannot make a secret: {error}")))?;
     let mut variables = format!(
         "export HOURHAND_WEBHOOK_SECRET=whsec_{}\n",
         BASE64_STANDARD.encode(key)
@@ -124,7 +124,7 @@ fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, CliError> {
     variables += "export HOURHAND_HARD_LIMIT=10m\n";
     let mut settings = include_str!("../templates/init/hourhand.toml.txt").to_owned();
     if let Some(url) = args.database.as_deref().map(str::trim) {
-        Address::parse(url).map_err(|why| CliError::usage(format!("--database: {why}")))?;
+        Address::parse(url).map_err(|why| ActionError::usage(format!("--database: {why}")))?;
         variables += &format!(
             "export HOURHAND_DATABASE_URL='{}'\n",
             url.replace('\'', r"'\''")
@@ -143,7 +143,7 @@ fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, CliError> {
 }
 
 /// Swaps the whole directory, so that no module of an older version stays.
-fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), CliError> {
+fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), ActionError> {
     let mark = if lang == Lang::Python {
         "pyproject.toml"
     } else {
@@ -152,7 +152,7 @@ fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), CliErro
     if !fs::read_to_string(Path::new(DIRECTORY).join(mark))
         .is_ok_and(|text| text.contains("\"hourhand\""))
     {
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "{DIRECTORY}: expected the package hourhand with its {mark}, got other files: check --lang, or move them away"
         )));
     }

@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 
 /// Files and directories that were just created. Dropping it removes them.
 pub(crate) struct NewFiles(Vec<PathBuf>);
 
 impl NewFiles {
     /// Writes paths and texts below `dir`. An existing file is an error.
-    pub(crate) fn write(dir: &Path, files: &[(String, String)]) -> Result<Self, CliError> {
+    pub(crate) fn write(dir: &Path, files: &[(String, String)]) -> Result<Self, ActionError> {
         let mut new = Self(Vec::new());
         for (path, text) in files {
             let path = dir.join(path);
@@ -71,8 +71,8 @@ impl Drop for NewFiles {
     }
 }
 
-pub(crate) fn cannot_write(path: impl AsRef<Path>, error: &io::Error) -> CliError {
-    CliError::failed(format!(
+pub(crate) fn cannot_write(path: impl AsRef<Path>, error: &io::Error) -> ActionError {
+    ActionError::failed(format!(
         "cannot write {}: {error}: nothing was written",
         path.as_ref().display()
     ))

@@ -1,10 +1,10 @@
 //! `plan`: measures the cost of a job on this machine, and estimates the store and runner capacity that a load needs.
 
 use clap::Args;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::table::Table;
+use hourhand_config::RunSettings;
 use hourhand_store::Retention;
 use hourhand_util::units;
 use serde::Serialize;
@@ -77,7 +77,7 @@ pub fn run(
     context: &mut Context,
     args: &PlanArgs,
     config: Option<&str>,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
     let (finished, dead) = (settings.retention.finished, settings.retention.dead);
     let is_forever = |kept: Retention| kept.age_ms.or(kept.count).or(kept.bytes).is_none();

@@ -8,13 +8,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config::{DeploySettings, HttpSettings, RetentionSettings};
-use hourhand_admin::observe::metrics::MetricsPage;
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_admin::observe::verdict::Verdicts;
 use hourhand_client::{Client, Spool};
+use hourhand_config::{DeploySettings, HttpSettings, RetentionSettings};
+use hourhand_monitor::metrics_page::MetricsPage;
+use hourhand_monitor::verdict::Verdicts;
 use hourhand_store::Store;
 use hourhand_store::store_view::StoreView;
+use hourhand_telemetry::status::RunnerStatus;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 

@@ -3,7 +3,7 @@
 //! It uses the parts of the definition, because the text of `--help` depends on the terminal and the environment.
 
 use clap::{Arg, Command};
-use hourhand_admin::config::settings::SECTIONS;
+use hourhand_config::settings::SECTIONS;
 
 use super::markdown::{codes, paragraph, prose, sentence, table};
 use super::settings;

@@ -1,6 +1,6 @@
 //! docs/reference/metrics.md, from the code that answers `GET /metrics`.
 
-use hourhand_admin::observe::metrics::MetricsPage;
+use hourhand_monitor::metrics_page::MetricsPage;
 
 use super::markdown::{codes, paragraph, sentence, table};
 

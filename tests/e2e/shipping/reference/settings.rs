@@ -1,6 +1,6 @@
 //! docs/reference/settings.md, from the rows of the settings.
 
-use hourhand_admin::config::settings::{EVERY, SECTIONS, Section, Setting};
+use hourhand_config::settings::{EVERY, SECTIONS, Section, Setting};
 
 use super::markdown::{codes, paragraph, prose, sentence, table};
 

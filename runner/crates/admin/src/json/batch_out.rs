@@ -1,11 +1,10 @@
 //! The JSON of batches in answers.
 
 use hourhand_store::{BatchSeen, BatchState};
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use super::schema;
 
 /// The counts of a batch. Its last jobs are those that wait for its end.
 #[derive(Debug, Serialize, JsonSchema)]

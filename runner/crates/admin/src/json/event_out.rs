@@ -1,11 +1,10 @@
 //! The JSON of events.
 
+use hourhand_fleet::events::Event;
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use super::schema;
-use crate::observe::events::Event;
 
 /// Something that has happened in the fleet, once or repeatedly.
 #[derive(Debug, Serialize, JsonSchema)]

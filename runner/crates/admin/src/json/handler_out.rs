@@ -2,12 +2,12 @@
 
 use hourhand_handlers::which_serves::Source;
 use hourhand_handlers::{HandlerStatus, Status};
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::grants_out::{GrantsOut, LimitsOut};
-use super::schema;
 
 /// One version of the handler of a kind.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -117,9 +117,9 @@ fn one_line_of_json(payload: &[u8]) -> Option<&RawValue> {
 #[cfg(test)]
 mod tests {
     use hourhand_core::job::facts::{META_COMPLETED, META_STEPPED};
+    use hourhand_fleet::samples::sample;
 
     use super::*;
-    use crate::samples::sample;
 
     #[test]
     fn an_exported_line_lacks_the_metadata_that_only_hourhand_sets() {

@@ -12,15 +12,16 @@ use hourhand_core::effects::ProgressSeen;
 use hourhand_core::job::facts::is_hidden;
 use hourhand_core::job::{JobView, Priority, State};
 use hourhand_core::outcome::{Failure, HistoryEvent, Reason};
+use hourhand_core::steps::history::event_word;
 use hourhand_store::{AttemptLog, Disposition, Enqueued};
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
-use crate::fleet::waits_out::WaitOut;
-use crate::json::schema;
-use crate::json::step_out::{StepOut, event_word, of_log};
+use crate::json::step_out::{StepOut, of_log};
+use crate::json::waits_out::WaitOut;
 
 /// A list, or a page of one.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -414,9 +415,9 @@ fn pairs<S: Serializer>(pairs: &&[(String, String)], serializer: S) -> Result<S:
 mod tests {
     use bytes::Bytes;
     use hourhand_core::names::JobId;
+    use hourhand_fleet::samples::sample;
 
     use super::*;
-    use crate::samples::sample;
 
     #[test]
     fn the_json_of_a_job_has_every_field_in_its_order() {

@@ -1,19 +1,19 @@
 //! The JSON of schedules: in answers, and in requests that add one.
 
 use hourhand_core::names::Name;
+use hourhand_fleet::differences::runners;
 use hourhand_handlers::schedule::{
     JobSettings, LastRun, Missed, Origin, Overlap, Record, SCHEDULES_FILE, Spent, Wanted,
 };
+use hourhand_input::fields::cause;
+use hourhand_input::job_in;
 use hourhand_util::document::units_of_ms;
 use hourhand_util::problems::cut_short;
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-
-use super::fields::cause;
-use super::{job_in, schema};
-use crate::fleet::differences::runners;
 
 /// How many of its next times an answer about one schedule has.
 const NEXT: usize = 5;

@@ -1,28 +1,23 @@
 //! The JSON of counts and runners.
 //!
 //! `overdue` counts jobs that have been due for a second and have not started. A queue is `served` if a live runner
-//! serves one of its kinds and takes jobs from it. A runner is live if its last heartbeat is less than [`FRESH_MS`] old.
-//! Leases do not depend on that.
+//! serves one of its kinds and takes jobs from it.
 
 use std::collections::BTreeMap;
 
 use hourhand_core::names::Name;
-use hourhand_handlers::patterns::covers;
+use hourhand_fleet::database_wait::DatabaseWait;
+use hourhand_fleet::differences::{Difference, differences};
+use hourhand_fleet::liveness::{is_live, is_queue_served};
+use hourhand_fleet::origin_wait::OriginWait;
+use hourhand_fleet::report::{Refused, Report, Serving, live};
+use hourhand_fleet::work::Work;
 use hourhand_store::operate::counts::OVERDUE_MS;
-use hourhand_store::{BrokenModule, Counts, QueueCounts, Reports, RunnerInfo, SessionSeen};
+use hourhand_store::{BrokenModule, Counts, QueueCounts, Reports, SessionSeen};
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::fleet::database_wait::DatabaseWait;
-use crate::fleet::differences::{Difference, differences};
-use crate::fleet::origin_wait::OriginWait;
-use crate::fleet::report::{Refused, Report, Serving, live};
-use crate::fleet::work::Work;
-use crate::json::schema;
-
-/// Age of a heartbeat from which a runner is not live, in milliseconds.
-pub const FRESH_MS: u64 = 10_000;
 
 /// All counts.
 #[derive(Debug, Serialize)]
@@ -271,51 +266,12 @@ fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<
     }
 }
 
-/// Whether the last heartbeat is recent. `now_ms` is the store's clock.
-pub fn is_live(seen: &SessionSeen, now_ms: u64) -> bool {
-    seen.beat_ms > 0 && now_ms.saturating_sub(seen.beat_ms) < FRESH_MS
-}
-
-/// Whether a live runner that is not stopping serves `kind`, in some queue.
-pub fn is_served(kind: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
-    serving(sessions, now_ms).any(|info| info.kinds.iter().any(|it| covers(it, kind.as_str())))
-}
-
-/// Whether such a runner takes jobs of `kind` from a queue.
-pub fn is_lane_served(kind: &Name, queue: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
-    serving(sessions, now_ms).any(|info| {
-        info.kinds
-            .iter()
-            .any(|it| covers(it, kind.as_str()) && serves(info, it, queue))
-    })
-}
-
-/// Whether such a runner takes jobs from a queue.
-pub(crate) fn is_queue_served(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> bool {
-    serving(sessions, now_ms).any(|info| {
-        queue
-            .kinds
-            .iter()
-            .any(|kind| serves(info, kind, &queue.queue))
-    })
-}
-
-/// Live runners that are not stopping.
-pub fn serving(sessions: &[SessionSeen], now_ms: u64) -> impl Iterator<Item = &RunnerInfo> {
-    let live = sessions.iter().filter(move |seen| is_live(seen, now_ms));
-    live.filter_map(|seen| seen.info.as_ref())
-        .filter(|info| !info.stopping)
-}
-
-/// Whether a runner takes jobs of a kind from a queue.
-pub(crate) fn serves(info: &RunnerInfo, kind: &Name, queue: &Name) -> bool {
-    info.kinds.contains(kind) && (info.queues.is_empty() || info.queues.contains(queue))
-}
-
 #[cfg(test)]
 mod tests {
+    use hourhand_fleet::liveness::{FRESH_MS, is_served};
+    use hourhand_fleet::samples::{NOW, counts, name, session};
+
     use super::*;
-    use crate::samples::{NOW, counts, name, session};
 
     #[test]
     fn the_json_of_stats() {

@@ -1,13 +1,11 @@
 //! The steps of a run, as commands, the API and the dashboard show them.
 
 use hourhand_core::names::{JobId, Name};
-use hourhand_core::outcome::HistoryEvent;
 use hourhand_core::steps::{Step, StepKind, split_log};
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
-
-use super::schema;
 
 /// A step of a run.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -88,13 +86,6 @@ pub fn of_log<'a>(
 ) -> Option<(usize, Option<&'a StepOut>, &'a str)> {
     let (number, text) = split_log(text).filter(|_| !steps.is_empty())?;
     Some((number, steps.get(number.checked_sub(1)?), text))
-}
-
-/// The word for an event of the history. The stores write a step as a snooze with a note.
-pub fn event_word(event: &HistoryEvent) -> &str {
-    let is_step =
-        event.event == "snoozed" && event.message.as_deref().and_then(Step::named_in).is_some();
-    if is_step { "step" } else { &event.event }
 }
 
 fn time<S: Serializer>(ms: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {

@@ -12,19 +12,19 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::{
     Amendment, BATCH_MAX, Change, ChangeJobs, JobIds, JobRef, Operate, StoreError, Verdict,
 };
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::actions;
 use super::bulk::removal::{self, Ties, removes};
-use super::exit::{CliError, ExitCode};
+use super::exit::{ActionError, ExitCode};
 use super::find::{
     locate, not_found, removed_job, removed_jobs, removed_text, state_word, still_follows,
     superseded,
 };
 use super::follow::find_same;
-use crate::json::schema;
 
 mod deadline;
 mod reschedule;
@@ -76,7 +76,7 @@ pub async fn act<'a>(
     by: &str,
     ids: &'a [JobId],
     queue: Option<&Name>,
-) -> (Vec<Answer<'a>>, Result<(), CliError>) {
+) -> (Vec<Answer<'a>>, Result<(), ActionError>) {
     let untried = |id| {
         Answer::new(
             id,
@@ -103,7 +103,7 @@ async fn steps(
     change: Change,
     ids: &[JobId],
     queue: Option<&Name>,
-) -> Result<Vec<Vec<usize>>, CliError> {
+) -> Result<Vec<Vec<usize>>, ActionError> {
     if ids.len() <= BATCH_MAX || !removes(change) {
         return Ok(Vec::from_iter(0..ids.len())
             .chunks(BATCH_MAX)
@@ -137,14 +137,14 @@ async fn chunk<'a>(
     ids: Vec<(usize, &'a JobId)>,
     queue: Option<&Name>,
     answers: &mut [Answer<'a>],
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let mut places = Vec::new();
     for (n, id) in ids {
         match locate(store, queue, id).await {
             Ok(place) if requeues(change) => {
                 match deadline::check(store, &place, Some(change), None).await {
                     Ok(_) => places.push((n, id, place)),
-                    Err(CliError {
+                    Err(ActionError {
                         code: code @ ExitCode::Conflict,
                         message,
                     }) => answers[n] = Answer::new(id, "conflict", code, message),
@@ -152,11 +152,11 @@ async fn chunk<'a>(
                 }
             }
             Ok(place) => places.push((n, id, place)),
-            Err(CliError {
+            Err(ActionError {
                 code: ExitCode::NotFound,
                 ..
             }) => answers[n] = absent(store, change, queue, id).await?,
-            Err(CliError {
+            Err(ActionError {
                 code: code @ ExitCode::Conflict,
                 message,
             }) => answers[n] = Answer::new(id, "ambiguous", code, message),
@@ -300,7 +300,7 @@ pub async fn edit<'a>(
     mut edit: Amendment,
     deadline: Option<Due>,
     by: &str,
-) -> Result<Answer<'a>, CliError> {
+) -> Result<Answer<'a>, ActionError> {
     let JobRef { queue, id } = place;
     let deadline_ms = deadline::check(
         store,
@@ -319,20 +319,20 @@ pub async fn edit<'a>(
         match store
             .amend(place, &edit, by)
             .await
-            .map_err(|error| CliError::unsure(error, id.as_str(), "edited"))?
+            .map_err(|error| ActionError::unsure(error, id.as_str(), "edited"))?
         {
             Verdict::Done => break,
             Verdict::Asked if clock::monotonic().duration_since(began) < GIVE_BACK_MAX => {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
             Verdict::Asked => {
-                return Err(CliError::conflict(format!(
+                return Err(ActionError::conflict(format!(
                     "{id}: its runner did not release it"
                 )));
             }
             Verdict::NotFound => return Err(not_found(store, Some(queue), id).await?),
             Verdict::Conflict(state) => {
-                return Err(CliError::conflict(format!(
+                return Err(ActionError::conflict(format!(
                     "{id} is {state}: cannot be edited. Wait for its end, or cancel it"
                 )));
             }
@@ -481,8 +481,8 @@ impl<'a> Answer<'a> {
     }
 
     /// The error of an answer that is none.
-    pub fn into_error(self) -> CliError {
-        CliError {
+    pub fn into_error(self) -> ActionError {
+        ActionError {
             code: self.code,
             message: self.message,
         }
@@ -496,7 +496,7 @@ impl<'a> Answer<'a> {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn free_id(&mut self, store: &dyn JobIds, id: &JobId) -> Result<(), CliError> {
+    pub async fn free_id(&mut self, store: &dyn JobIds, id: &JobId) -> Result<(), ActionError> {
         if let (Some(queue), Some(_)) = (&self.queue, &self.id_taken_until) {
             store
                 .free_ids(&[JobRef {

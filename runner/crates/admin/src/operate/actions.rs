@@ -8,9 +8,11 @@
 use std::cell::RefCell;
 
 use futures_util::future::join_all;
+use hourhand_fleet::events::{self, Event, Sort};
 use hourhand_store::{JobRef, Store};
+use hourhand_util::problems::cut_short;
 
-use crate::observe::events::{self, Event, Sort};
+use super::exit::ActionError;
 
 tokio::task_local! {
     static REPORTED: RefCell<Vec<Event>>;
@@ -79,4 +81,13 @@ pub async fn record(store: &dyn Store, by: &str, reported: Vec<Event>) {
             .map(|event| events::note(store, event.by(by))),
     )
     .await;
+}
+
+/// Marks an event as seen, which ends its problem. Safe to repeat.
+pub async fn acknowledge(store: &dyn Store, id: &str, by: &str) -> Result<Event, ActionError> {
+    events::acknowledge(store, id, by).await?.ok_or_else(|| {
+        ActionError::not_found(cut_short(format!(
+            "there is no event {id:?}, or it has happened again: list the events for its id"
+        )))
+    })
 }

@@ -5,7 +5,7 @@ use hourhand_core::job::BatchScope;
 use hourhand_store::{BatchDeleted, BatchQuery, BatchSeen, Operate, Page};
 use hourhand_util::problems::cut_short;
 
-use super::exit::CliError;
+use super::exit::ActionError;
 use super::search::SEARCH_FOR;
 
 /// The batches that a caller reaches: all by their stored names, or those of a scope by their plain names.
@@ -31,7 +31,7 @@ impl<'a> Reach<'a> {
         &self,
         limit: usize,
         cursor: Option<String>,
-    ) -> Result<Page<BatchSeen>, CliError> {
+    ) -> Result<Page<BatchSeen>, ActionError> {
         self.step("", limit, cursor).await
     }
 
@@ -45,7 +45,7 @@ impl<'a> Reach<'a> {
         prefix: &str,
         limit: usize,
         cursor: Option<String>,
-    ) -> Result<Page<BatchSeen>, CliError> {
+    ) -> Result<Page<BatchSeen>, ActionError> {
         let (began, mut found) = (
             monotonic(),
             Page {
@@ -72,7 +72,7 @@ impl<'a> Reach<'a> {
         prefix: &str,
         limit: usize,
         cursor: Option<String>,
-    ) -> Result<Page<BatchSeen>, CliError> {
+    ) -> Result<Page<BatchSeen>, ActionError> {
         let query = BatchQuery {
             prefix: prefix.to_owned(),
             suffix: self.suffix.clone(),
@@ -88,13 +88,13 @@ impl<'a> Reach<'a> {
 
     /// # Errors
     /// When there is no such batch, or the store fails.
-    pub async fn find(&self, name: &str) -> Result<BatchSeen, CliError> {
+    pub async fn find(&self, name: &str) -> Result<BatchSeen, ActionError> {
         self.look(name).await?.ok_or_else(|| unknown(name))
     }
 
     /// # Errors
     /// When the store fails.
-    pub async fn look(&self, name: &str) -> Result<Option<BatchSeen>, CliError> {
+    pub async fn look(&self, name: &str) -> Result<Option<BatchSeen>, ActionError> {
         Ok(self
             .store
             .batch(&self.stored(name))
@@ -106,9 +106,9 @@ impl<'a> Reach<'a> {
     ///
     /// # Errors
     /// When there is no such batch, it is in use, or the store fails.
-    pub async fn delete(&self, name: &str) -> Result<(), CliError> {
+    pub async fn delete(&self, name: &str) -> Result<(), ActionError> {
         let unsure =
-            |error| CliError::unsure(error, &cut_short(format!("batch {name}")), "deleted");
+            |error| ActionError::unsure(error, &cut_short(format!("batch {name}")), "deleted");
         let why = match self
             .store
             .delete_batch(&self.stored(name))
@@ -124,7 +124,7 @@ impl<'a> Reach<'a> {
                 format!("{open} of its jobs have not ended: wait for them, or cancel them")
             }
         };
-        Err(CliError::conflict(format!(
+        Err(ActionError::conflict(format!(
             "batch {name} is in use, because {why}"
         )))
     }
@@ -151,6 +151,6 @@ pub fn sort(batches: &mut Vec<BatchSeen>) {
     batches.dedup_by(|a, b| a.name == b.name);
 }
 
-fn unknown(name: &str) -> CliError {
-    CliError::not_found(cut_short(format!("there is no batch {name}")))
+fn unknown(name: &str) -> ActionError {
+    ActionError::not_found(cut_short(format!("there is no batch {name}")))
 }

@@ -17,7 +17,7 @@ use hourhand_store::{
 use self::order::{Listed, change_step, drop_expired, drop_outdated, steps, sure};
 use super::act::requeues;
 use super::actions;
-use super::exit::CliError;
+use super::exit::ActionError;
 use super::search::Wanted;
 
 pub mod order;
@@ -224,7 +224,7 @@ pub async fn change_all(
     (query, wanted): (ListQuery, &Wanted),
     keeps: impl Fn(&mut JobView) -> bool,
     goes_on: impl Fn(Counts) -> bool,
-) -> (Counts, Result<(), CliError>) {
+) -> (Counts, Result<(), ActionError>) {
     let mut pages = Pages {
         store,
         change,
@@ -260,7 +260,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     }
 
     /// A cancel or delete keeps the waiting jobs that may block others until it has listed all waiting jobs: see [`removal`].
-    async fn as_listed(&mut self) -> Result<(), CliError> {
+    async fn as_listed(&mut self) -> Result<(), ActionError> {
         let (mut cursor, mut blocking) = (None, Vec::new());
         loop {
             let mut page = self.read(cursor).await?;
@@ -286,7 +286,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     /// Stores list finished jobs with the newest first. So this walks to the end, keeps only the cursors, and reads the pages again on its
     /// way back. It keeps the first page itself: that has no cursor, and jobs that end meanwhile would shift it. It also keeps the
     /// jobs that [held their keys](Listed::held_key), whose turn may be on an older page.
-    async fn oldest_first(&mut self) -> Result<(), CliError> {
+    async fn oldest_first(&mut self) -> Result<(), ActionError> {
         let Page {
             items,
             cursor: mut next,
@@ -304,7 +304,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
             cursors.extend((!page.items.is_empty()).then_some(cursor));
             holders.extend(page.items.into_iter().filter(|job| job.held_key));
             if holders.len() > HOLDERS_MAX {
-                return Err(CliError::conflict(format!(
+                return Err(ActionError::conflict(format!(
                     "expected at most {HOLDERS_MAX} jobs that were cancelled while they held an ordering key, got more: \
                      none of them was retried. Retry one queue at a time, or narrow the filter"
                 )));
@@ -367,7 +367,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
     }
 
     /// Changes jobs. Stale ones were listed some pages ago, and are read again first.
-    async fn apply(&mut self, jobs: &[Listed], is_stale: bool) -> Result<(), CliError> {
+    async fn apply(&mut self, jobs: &[Listed], is_stale: bool) -> Result<(), ActionError> {
         let change = self.change;
         for jobs in steps(jobs, change) {
             let mut jobs = if is_stale {
@@ -381,7 +381,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
             self.counts.outdated += drop_outdated(&mut jobs, change);
             self.counts.expired += drop_expired(self.store, &mut jobs, change).await?;
             let unsure = |error| {
-                CliError::unsure(error, &format!("up to {} more", jobs.len()), change.done())
+                ActionError::unsure(error, &format!("up to {} more", jobs.len()), change.done())
             };
             let verdicts = change_step(self.store, &jobs, change, self.by)
                 .await

@@ -1,15 +1,15 @@
 //! What operators decide about canaries.
 
 use hourhand_core::names::Name;
+use hourhand_fleet::release_event::note_switch;
+use hourhand_fleet::report::LiveRunner;
 use hourhand_handlers::Trial;
 use hourhand_handlers::canary::{Canaries, Canary, Promotion, Ramp, State, Versions, What};
 use hourhand_handlers::which_serves::Source;
 use hourhand_store::{Counted, Store};
 
-use crate::fleet::report::LiveRunner;
-use crate::operate::exit::CliError;
-use crate::operate::releases::note_switch;
-use crate::operate::{actions, fleet};
+use crate::operate::actions;
+use crate::operate::exit::ActionError;
 
 mod runners;
 mod show;
@@ -72,7 +72,7 @@ pub async fn decide(
     decision: &Decision,
     (by, may_wait): (&str, bool),
     seen: Option<&str>,
-) -> Result<Option<Decided>, CliError> {
+) -> Result<Option<Decided>, ActionError> {
     let (state, percent) = match decision {
         Decision::Share(percent) => (Some(State::Running), *percent),
         Decision::Shadow => (Some(State::Shadow), 0),
@@ -84,7 +84,7 @@ pub async fn decide(
         let stored = store.canaries().await?;
         let mut canaries = Canaries::read(&stored.record)?;
         let (live, now_ms) = (
-            fleet::live(store).await?,
+            hourhand_fleet::runners::live(store).await?,
             store.counts_of(Counted::None).await?.now_ms,
         );
         let waits = may_wait && !matches!(decision, Decision::Abort | Decision::Restart);
@@ -101,7 +101,7 @@ pub async fn decide(
             return Ok(None);
         };
         if seen.is_some_and(|seen| !seen.versions.matches(&versions)) {
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "the runners have other versions of {name} by now, {} beside {}: nothing was done",
                 versions.candidate_name(),
                 versions.stable_name()
@@ -153,7 +153,7 @@ pub async fn decide(
             }));
         }
     }
-    Err(CliError::conflict(
+    Err(ActionError::conflict(
         "the canaries keep changing: try again".to_owned(),
     ))
 }
@@ -258,22 +258,22 @@ impl<'a> Module<'a> {
     }
 
     /// Its canary, if that still has this mark.
-    fn marked(&self, mark: &str) -> Result<&Canary, CliError> {
+    fn marked(&self, mark: &str) -> Result<&Canary, ActionError> {
         let name = self.name;
         let canary = self
             .canary
             .as_ref()
-            .ok_or_else(|| CliError::not_found(format!("{name} has no canary")))?;
+            .ok_or_else(|| ActionError::not_found(format!("{name} has no canary")))?;
         match mark_of(canary) {
             now if now == mark => Ok(canary),
-            now => Err(CliError::conflict(format!(
+            now => Err(ActionError::conflict(format!(
                 "the canary of {name} has changed from {mark} to {now}: nothing was done. Look at it again"
             ))),
         }
     }
 
     /// The versions that a decision is about; `None` if there is nothing to restart.
-    fn subject(&self, decision: &Decision, may_wait: bool) -> Result<Option<Trial>, CliError> {
+    fn subject(&self, decision: &Decision, may_wait: bool) -> Result<Option<Trial>, ActionError> {
         let recorded = self.canary.as_ref().map(|canary| Trial {
             module: canary.module.clone().unwrap_or_default(),
             kinds: self.kinds.clone(),
@@ -317,7 +317,7 @@ impl<'a> Module<'a> {
             (_, Decision::Abort, _, Some(promoted))
                 if !can_withdraw(self.live, &self.kinds, promoted) =>
             {
-                return Err(CliError::conflict(format!(
+                return Err(ActionError::conflict(format!(
                     "{} was promoted, and no live runner can go back from it by an abort: it is their stable version by now, or \
                      has been replaced. To go back to the version before, run: hourhand handler rollback {}",
                     promoted.versions.candidate_name(),
@@ -338,7 +338,7 @@ impl<'a> Module<'a> {
     }
 
     /// Refuses to start again what was decided: most probably the runners have not loaded the next candidate yet.
-    fn check_open(&self, versions: &Versions, decision: &Decision) -> Result<(), CliError> {
+    fn check_open(&self, versions: &Versions, decision: &Decision) -> Result<(), ActionError> {
         let is_over = |canary: &&Canary| match decision {
             Decision::Share(_) | Decision::Shadow => {
                 canary.state == State::Promoted || canary.is_given_up()
@@ -353,7 +353,7 @@ impl<'a> Module<'a> {
         let Some(canary) = same.filter(is_over) else {
             return Ok(());
         };
-        Err(CliError::conflict(format!(
+        Err(ActionError::conflict(format!(
             "{} was {}. If you have just replaced it, try again in 10 s. To decide about the same version again, first run: \
              hourhand handler canary {} restart",
             canary.versions.candidate_name(),
@@ -362,7 +362,7 @@ impl<'a> Module<'a> {
         )))
     }
 
-    fn has_no_candidate(&self) -> CliError {
+    fn has_no_candidate(&self) -> ActionError {
         let name = self.name;
         let module = self
             .canary
@@ -376,13 +376,13 @@ impl<'a> Module<'a> {
                  {module}.next.toml"
             ),
         };
-        CliError::not_found(format!(
+        ActionError::not_found(format!(
             "no live runner has a candidate for {name}: {advice}, and try again in a moment. If it is there already, \
              `hourhand handler list` shows its errors. A copy of the stable version is no candidate, and a pinned module has none"
         ))
     }
 
-    fn differs(&self, trials: &[Trial]) -> CliError {
+    fn differs(&self, trials: &[Trial]) -> ActionError {
         let both = |it: &Trial| {
             format!(
                 "{} beside {}",
@@ -390,7 +390,7 @@ impl<'a> Module<'a> {
                 it.versions.stable_name()
             )
         };
-        CliError::conflict(format!(
+        ActionError::conflict(format!(
             "the runners have different versions of {}, expected the same on all: {}. Put the version that is to be \
              stable, and the candidate, into every handlers directory",
             self.name,

@@ -5,16 +5,16 @@ use hourhand_core::job::{Due, IdUntil, NewJob, OnConflict};
 use hourhand_core::names::JobId;
 use hourhand_store::{Enqueued, FindJobs, IdMemory};
 
-use super::exit::CliError;
+use super::exit::ActionError;
 
 /// The error of a failed call, with what it means for the job.
-pub fn unsure(error: EnqueueError, job: &NewJob) -> CliError {
+pub fn unsure(error: EnqueueError, job: &NewJob) -> ActionError {
     let what = job.id.as_ref().map_or("the job", JobId::as_str);
     unsure_of_all(error, what, std::slice::from_ref(job))
 }
 
 /// The same for all jobs of a call, which `what` names.
-pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> CliError {
+pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> ActionError {
     if !error.is_unsure() {
         return error.into();
     }
@@ -24,7 +24,7 @@ pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> CliErr
         "repeat the same call. A job then writes twice only if the store loses it after its start; in a Redis failover, \
          wait_replicas on the runners prevents that"
     };
-    CliError::from(error).and(&format!(
+    ActionError::from(error).and(&format!(
         "{what} may or may not have been enqueued: {advice}"
     ))
 }
@@ -44,12 +44,8 @@ pub fn frees_its_id(job: &NewJob) -> bool {
 }
 
 /// The error for a job whose id another one has.
-pub async fn conflict(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> CliError {
-    let found = store
-        .find(Some(&job.queue), &answer.id)
-        .await
-        .unwrap_or_default();
-    CliError::conflict(hourhand_client::conflict::text(job, answer, found.first()))
+pub async fn conflict(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> ActionError {
+    ActionError::conflict(hourhand_client::conflict::explain(store, job, answer).await)
 }
 
 #[cfg(test)]

@@ -3,9 +3,8 @@
 use std::fmt;
 
 use hourhand_client::{EnqueueError, SpoolError};
+use hourhand_config::Problems;
 use hourhand_store::StoreError;
-
-use crate::config::Problems;
 
 /// Exit codes of every command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,14 +31,14 @@ impl From<ExitCode> for std::process::ExitCode {
 
 /// Why a command failed. The message goes to stderr.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CliError {
+pub struct ActionError {
     /// The exit code.
     pub code: ExitCode,
     /// The problems, one a line.
     pub message: String,
 }
 
-impl CliError {
+impl ActionError {
     /// It failed.
     pub fn failed(message: impl Into<String>) -> Self {
         Self {
@@ -94,36 +93,36 @@ impl CliError {
 
 /// Why a job was not changed.
 pub struct Refusal {
-    pub error: CliError,
+    pub error: ActionError,
     /// The state of the job, if that is the cause.
     pub state: Option<hourhand_core::job::State>,
 }
 
-impl From<CliError> for Refusal {
-    fn from(error: CliError) -> Self {
+impl From<ActionError> for Refusal {
+    fn from(error: ActionError) -> Self {
         Self { error, state: None }
     }
 }
 
-impl From<Refusal> for CliError {
+impl From<Refusal> for ActionError {
     fn from(refusal: Refusal) -> Self {
         refusal.error
     }
 }
 
-impl fmt::Display for CliError {
+impl fmt::Display for ActionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl From<Problems> for CliError {
+impl From<Problems> for ActionError {
     fn from(problems: Problems) -> Self {
         Self::usage(problems.to_string())
     }
 }
 
-impl From<SpoolError> for CliError {
+impl From<SpoolError> for ActionError {
     fn from(error: SpoolError) -> Self {
         let code = match &error {
             SpoolError::Full(_) | SpoolError::Busy(_) => ExitCode::Unavailable,
@@ -136,7 +135,7 @@ impl From<SpoolError> for CliError {
     }
 }
 
-impl From<EnqueueError> for CliError {
+impl From<EnqueueError> for ActionError {
     fn from(error: EnqueueError) -> Self {
         let message = error.to_string();
         let error = match error {
@@ -147,7 +146,7 @@ impl From<EnqueueError> for CliError {
     }
 }
 
-impl From<StoreError> for CliError {
+impl From<StoreError> for ActionError {
     fn from(error: StoreError) -> Self {
         let code = match &error {
             StoreError::Invalid(_) => ExitCode::Usage,
@@ -167,8 +166,8 @@ impl From<StoreError> for CliError {
 }
 
 /// The error of a flag with a wrong value.
-pub fn flag(flag: &str, message: &str) -> CliError {
-    CliError::usage(format!("{flag}: {message}"))
+pub fn flag(flag: &str, message: &str) -> ActionError {
+    ActionError::usage(format!("{flag}: {message}"))
 }
 
 #[cfg(test)]
@@ -182,10 +181,10 @@ mod tests {
             StoreError::Refused,
             "h wants a password",
         );
-        assert_eq!(CliError::from(login).code, ExitCode::Unavailable);
+        assert_eq!(ActionError::from(login).code, ExitCode::Unavailable);
         let foreign = StoreError::Refused(
             "h: key q:password_reset is not ours: it holds a string".to_owned(),
         );
-        assert_eq!(CliError::from(foreign).code, ExitCode::Failed);
+        assert_eq!(ActionError::from(foreign).code, ExitCode::Failed);
     }
 }

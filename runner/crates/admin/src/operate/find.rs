@@ -2,17 +2,17 @@
 
 use hourhand_core::job::{JobView, Key, State};
 use hourhand_core::names::{JobId, Name};
+use hourhand_fleet::delay::Delay;
+use hourhand_fleet::report::live;
+use hourhand_fleet::work::{LATELY, Runs};
 use hourhand_store::checks::{is_lasting_name_of, lasting_name};
 use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, Lane, Operate, Store, StoreError};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use super::exit::CliError;
+use super::exit::ActionError;
 use super::steps::{awaited, steps_of};
-use crate::fleet::delay::Delay;
-use crate::fleet::report::live;
-use crate::fleet::waits_out::{WaitOut, doing, waits_for};
-use crate::fleet::work::{LATELY, Runs};
+use crate::json::waits_out::{WaitOut, doing, waits_for};
 
 /// What is known of a job whose record was removed, while its id is taken.
 #[derive(Debug, Serialize)]
@@ -56,9 +56,9 @@ pub async fn removed_job(
 }
 
 /// The error for an id that is in several queues.
-pub fn ambiguous<'a>(id: &JobId, queues: impl Iterator<Item = &'a Name>) -> CliError {
+pub fn ambiguous<'a>(id: &JobId, queues: impl Iterator<Item = &'a Name>) -> ActionError {
     let queues: Vec<&str> = queues.map(Name::as_str).collect();
-    CliError::conflict(format!(
+    ActionError::conflict(format!(
         "{id} is in several queues: name the queue, one of {}",
         queues.join(", ")
     ))
@@ -81,7 +81,7 @@ pub async fn locate(
     store: &dyn Operate,
     queue: Option<&Name>,
     id: &JobId,
-) -> Result<JobRef, CliError> {
+) -> Result<JobRef, ActionError> {
     let queue = match queue {
         Some(queue) => queue.clone(),
         None => find(store, None, id).await?.job.queue,
@@ -100,7 +100,7 @@ pub async fn find(
     store: &dyn Operate,
     queue: Option<&Name>,
     id: &JobId,
-) -> Result<JobView, CliError> {
+) -> Result<JobView, ActionError> {
     let mut views = store.find(queue, id).await?;
     match views.len() {
         0 => Err(not_found(store, queue, id).await?),
@@ -109,8 +109,8 @@ pub async fn find(
     }
 }
 
-pub fn no_job(id: &JobId, queue: &Name) -> CliError {
-    CliError::not_found(format!("there is no job {id} in queue {queue}"))
+pub fn no_job(id: &JobId, queue: &Name) -> ActionError {
+    ActionError::not_found(format!("there is no job {id} in queue {queue}"))
 }
 
 /// The error for an id without a job. The id may belong to a job whose record was removed.
@@ -118,12 +118,12 @@ pub async fn not_found(
     store: &dyn JobIds,
     queue: Option<&Name>,
     id: &JobId,
-) -> Result<CliError, StoreError> {
+) -> Result<ActionError, StoreError> {
     let gone = removed_jobs(store, queue, id).await?;
     Ok(match (&gone[..], queue) {
         ([], Some(queue)) => no_job(id, queue),
-        ([], None) => CliError::not_found(format!("there is no job {id}")),
-        ([kept], _) => CliError::not_found(removed_text(id, kept)),
+        ([], None) => ActionError::not_found(format!("there is no job {id}")),
+        ([kept], _) => ActionError::not_found(removed_text(id, kept)),
         (several, _) => ambiguous(id, several.iter().map(|kept| &kept.queue)),
     })
 }

@@ -6,14 +6,18 @@ use hourhand_core::job::State;
 use hourhand_core::names::Name;
 use hourhand_store::{FindJobs, ListQuery};
 
-use super::exit::CliError;
+use super::exit::ActionError;
 
 /// Checks a change. `before` and `after` are the kinds with steps. Dead and cancelled runs don't count: they may stay for
 /// weeks, and after a retry they wait for a version with steps.
 ///
 /// # Errors
 /// With the number of open runs, or when the store is unavailable.
-pub async fn check(store: &dyn FindJobs, before: &[Name], after: &[Name]) -> Result<(), CliError> {
+pub async fn check(
+    store: &dyn FindJobs,
+    before: &[Name],
+    after: &[Name],
+) -> Result<(), ActionError> {
     for kind in before.iter().filter(|kind| !after.contains(kind)) {
         let (states, mut open) = (
             vec![State::Scheduled, State::Ready, State::Running],
@@ -39,7 +43,7 @@ pub async fn check(store: &dyn FindJobs, before: &[Name], after: &[Name]) -> Res
         }
         if let count @ 1.. = open.len() {
             let runs = if count == 1 { "run" } else { "runs" };
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "nothing was changed: {kind} has {count} open {runs}, and would have no version with steps. Wait for \
                  their end, cancel them, or use a new kind. `hourhand job list --kind {kind}` lists them"
             )));

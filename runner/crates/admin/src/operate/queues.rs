@@ -2,12 +2,12 @@
 
 use hourhand_core::names::Name;
 use hourhand_store::{CountJobs, Counted, Counts, Operate, QueueCounts, Registered, SessionSeen};
+use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::actions;
-use super::exit::CliError;
-use crate::json::schema;
+use super::exit::ActionError;
 use crate::json::stats_out::{QueueOut, by_attention};
 
 /// The counts of a queue.
@@ -36,7 +36,7 @@ pub struct PausedOut<'a> {
 pub async fn look(
     store: &dyn Operate,
     queues: Counted<'_>,
-) -> Result<(Counts, Registered), CliError> {
+) -> Result<(Counts, Registered), ActionError> {
     let runners = store.registered().await?;
     let mut counts = store.counts_of(queues).await?;
     by_attention(&mut counts, &runners.sessions);
@@ -47,9 +47,9 @@ pub async fn look(
 ///
 /// # Errors
 /// When the store fails.
-pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, CliError> {
+pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, ActionError> {
     let was_paused = is_paused(store, queue).await?;
-    let unsure = |error| CliError::unsure(error, &format!("queue {queue}"), "paused");
+    let unsure = |error| ActionError::unsure(error, &format!("queue {queue}"), "paused");
     store.pause(queue).await.map_err(unsure)?;
     if was_paused != Some(true) {
         actions::report(format!("queue {queue} paused"));
@@ -61,11 +61,11 @@ pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, CliError> 
 ///
 /// # Errors
 /// When there is no such queue, or the store fails.
-pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), CliError> {
+pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), ActionError> {
     let was_paused = is_paused(store, queue)
         .await?
         .ok_or_else(|| unknown(queue))?;
-    let unsure = |error| CliError::unsure(error, &format!("queue {queue}"), "resumed");
+    let unsure = |error| ActionError::unsure(error, &format!("queue {queue}"), "resumed");
     store.resume(queue).await.map_err(unsure)?;
     if was_paused {
         actions::report(format!("queue {queue} resumed"));
@@ -74,7 +74,7 @@ pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), CliError> {
 }
 
 /// `None` if there is no such queue.
-async fn is_paused(store: &dyn CountJobs, queue: &Name) -> Result<Option<bool>, CliError> {
+async fn is_paused(store: &dyn CountJobs, queue: &Name) -> Result<Option<bool>, ActionError> {
     Ok(store
         .counts_of(Counted::One(queue))
         .await?
@@ -83,8 +83,8 @@ async fn is_paused(store: &dyn CountJobs, queue: &Name) -> Result<Option<bool>, 
         .map(|counts| counts.paused))
 }
 
-pub fn unknown(queue: &Name) -> CliError {
-    CliError::not_found(format!("there is no queue {queue}"))
+pub fn unknown(queue: &Name) -> ActionError {
+    ActionError::not_found(format!("there is no queue {queue}"))
 }
 
 /// The JSON of a queue.

@@ -4,6 +4,9 @@
 //! The steps keep no state outside the store, so that the HTTP API offers the same. Each is short, and safe to repeat after
 //! a lost reply. Each renews the slot's lease, so the command must make one every few seconds.
 
+use hourhand_config::DeploySettings;
+use hourhand_fleet::differences::elsewhere;
+use hourhand_fleet::runners;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{
     Change, Changes, FileHash, Pending, Refused, Release, Releases, SLOT_LEASE_MS, Set, Sets,
@@ -15,16 +18,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::advance::{MissingFile, Progress, RunnerProgress, RunnerState, Stage, advance};
-pub use self::event::note_switch;
 pub use self::roll_back::roll_back;
 pub use self::verify::RESTORED_WITHIN;
-use super::exit::CliError;
-use super::fleet;
-use crate::config::DeploySettings;
-use crate::fleet::differences::elsewhere;
+use super::exit::ActionError;
 
 mod advance;
-mod event;
 pub mod list;
 mod roll_back;
 mod verify;
@@ -104,7 +102,7 @@ impl Holder {
     }
 }
 
-impl From<Refused> for CliError {
+impl From<Refused> for ActionError {
     fn from(refused: Refused) -> Self {
         match refused {
             Refused::NotFound(why) => Self::not_found(why),
@@ -118,9 +116,9 @@ impl Begin {
     ///
     /// # Errors
     /// When the system has no random numbers.
-    pub fn new(change: Change) -> Result<Self, CliError> {
+    pub fn new(change: Change) -> Result<Self, ActionError> {
         let random = getrandom::u64()
-            .map_err(|error| CliError::failed(format!("no random numbers: {error}")))?;
+            .map_err(|error| ActionError::failed(format!("no random numbers: {error}")))?;
         let id = IDS.start + random % (IDS.end - IDS.start);
         Ok(Self {
             id,
@@ -142,7 +140,7 @@ pub async fn begin(
     request: &Begin,
     by: &str,
     settings: &DeploySettings,
-) -> Result<Begun, CliError> {
+) -> Result<Begun, ActionError> {
     let &Begin {
         id,
         ref change,
@@ -150,15 +148,18 @@ pub async fn begin(
         ..
     } = request;
     if !IDS.contains(&id) {
-        return Err(CliError::usage(format!(
+        return Err(ActionError::usage(format!(
             "id: expected a random number from 2^32 to 2^53 - 1, got {id}"
         )));
     }
     let mut uploaded = Sets::new();
     if let Some((index, signature)) = change.upload() {
         let set = FileHash::of(index.as_bytes());
-        check_signature(&settings.keys, &set, signature).map_err(CliError::usage)?;
-        uploaded.insert(set, Set::parse(index.as_bytes()).map_err(CliError::usage)?);
+        check_signature(&settings.keys, &set, signature).map_err(ActionError::usage)?;
+        uploaded.insert(
+            set,
+            Set::parse(index.as_bytes()).map_err(ActionError::usage)?,
+        );
     }
     let mut has_asked = false;
     for _ in 0..TRIES {
@@ -257,7 +258,7 @@ fn other_holder(
     releases: &Releases,
     request: &Begin,
     now_ms: u64,
-) -> Result<Option<Holder>, CliError> {
+) -> Result<Option<Holder>, ActionError> {
     use Change::{Abort, ModuleRollback, Pin, Rollback};
     let goes_back = matches!(
         request.change,
@@ -277,14 +278,14 @@ fn other_holder(
         .iter()
         .find(|release| release.id == waited_for.id)
     {
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "the {} by {} came first, and is release {}: to replace it, run the command again",
             won.what, won.by, won.number
         )));
     }
     match holder {
         Some(Holder { what, by, .. }) if holder.as_ref() != Some(waited_for) => {
-            Err(CliError::conflict(format!(
+            Err(ActionError::conflict(format!(
                 "the {what} by {by} is under way: run the command again when it has ended"
             )))
         }
@@ -296,8 +297,8 @@ async fn check_directories(
     store: &dyn Store,
     release: &Release,
     sets: &Sets,
-) -> Result<(), CliError> {
-    let mut live = fleet::live(store).await?;
+) -> Result<(), ActionError> {
+    let mut live = runners::live(store).await?;
     live.retain(|runner| {
         runner
             .report
@@ -314,7 +315,7 @@ async fn check_directories(
     if lines.is_empty() {
         return Ok(());
     }
-    Err(CliError::conflict(format!(
+    Err(ActionError::conflict(format!(
         "{}\nthese runners take their handlers from a directory, so a deploy doesn't reach them: set handlers_from = \
          \"store\" there, or add --beside-directories",
         lines.join("\n")
@@ -322,7 +323,7 @@ async fn check_directories(
 }
 
 /// Drops old releases until the files of the others and of the pending one fit.
-fn make_room(releases: &mut Releases, sets: &Sets, bytes_max: u64) -> Result<(), CliError> {
+fn make_room(releases: &mut Releases, sets: &Sets, bytes_max: u64) -> Result<(), ActionError> {
     if releases.drop_until(sets, |releases| {
         bytes_of(&releases.files(sets)) <= bytes_max
     }) {
@@ -341,7 +342,7 @@ fn make_room(releases: &mut Releases, sets: &Sets, bytes_max: u64) -> Result<(),
             kept.join(" and ")
         ),
     };
-    Err(CliError::usage(format!(
+    Err(ActionError::usage(format!(
         "the set needs {} bytes{beside}, and deploy_bytes is {}: raise that setting, or deploy smaller modules",
         bytes_of(&releases.files(sets)),
         units_of_bytes(bytes_max)
@@ -358,13 +359,13 @@ pub async fn put(
     file: &FileHash,
     offset: u64,
     part: &[u8],
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     renew(store, id, |_| ()).await?;
     files::put(store, file, offset, part)
         .await
         .map_err(|error| match error {
             // Another try would take the room that new jobs need.
-            StoreError::Full(_) => CliError::failed(error.to_string())
+            StoreError::Full(_) => ActionError::failed(error.to_string())
                 .and("the set doesn't fit: make room in the store"),
             _ => error.into(),
         })
@@ -375,7 +376,7 @@ pub async fn put(
 ///
 /// # Errors
 /// When the store is unavailable. Then the lease ends by itself.
-pub async fn give_up(store: &dyn Store, id: u64) -> Result<Option<u64>, CliError> {
+pub async fn give_up(store: &dyn Store, id: u64) -> Result<Option<u64>, ActionError> {
     // If this fails, the next change removes them.
     let _ = verify::remove_upload(store, id).await;
     update(store, |Record { canaries, .. }| {
@@ -402,7 +403,7 @@ struct Record {
 
 impl Record {
     /// Fails for a record that this version can't read, so that it is never overwritten.
-    async fn read(store: &dyn Store) -> Result<Self, CliError> {
+    async fn read(store: &dyn Store) -> Result<Self, ActionError> {
         let (stored, counts) = tokio::try_join!(store.canaries(), store.counts_of(Counted::None))?;
         Ok(Self {
             version: stored.version,
@@ -412,7 +413,7 @@ impl Record {
     }
 
     /// False if another writer came first.
-    async fn write(&self, store: &dyn Store) -> Result<bool, CliError> {
+    async fn write(&self, store: &dyn Store) -> Result<bool, ActionError> {
         Ok(store
             .change_canaries(self.version, &self.canaries.record())
             .await?
@@ -423,8 +424,8 @@ impl Record {
 /// Changes the record by compare-and-set. `change` runs again after a conflict.
 async fn update<T>(
     store: &dyn Store,
-    change: impl Fn(&mut Record) -> Result<T, CliError>,
-) -> Result<T, CliError> {
+    change: impl Fn(&mut Record) -> Result<T, ActionError>,
+) -> Result<T, ActionError> {
     for _ in 0..TRIES {
         let mut record = Record::read(store).await?;
         let before = record.canaries.clone();
@@ -441,7 +442,7 @@ async fn renew(
     store: &dyn Store,
     id: u64,
     change: impl Fn(&mut Pending),
-) -> Result<Releases, CliError> {
+) -> Result<Releases, ActionError> {
     update(
         store,
         |&mut Record {
@@ -466,20 +467,20 @@ async fn renew(
 }
 
 /// The slot, if this change has it. A lease that has ended still counts until another command takes the slot.
-fn slot(releases: &mut Releases, id: u64) -> Result<&mut Pending, CliError> {
+fn slot(releases: &mut Releases, id: u64) -> Result<&mut Pending, ActionError> {
     match releases.pending.as_mut() {
         Some(pending) if pending.release.id == id => Ok(pending),
-        Some(Pending { release, .. }) => Err(CliError::conflict(format!(
+        Some(Pending { release, .. }) => Err(ActionError::conflict(format!(
             "the {} by {} has replaced this change: check `hourhand deploy list` before you run the command again",
             release.what, release.by
         ))),
-        None => Err(CliError::conflict(
+        None => Err(ActionError::conflict(
             "the store no longer has this change: another one has replaced it, or the store has lost data. \
              Check `hourhand deploy list` before you run the command again",
         )),
     }
 }
 
-fn keeps_changing() -> CliError {
-    CliError::conflict("the record of releases and canaries keeps changing: try again")
+fn keeps_changing() -> ActionError {
+    ActionError::conflict("the record of releases and canaries keeps changing: try again")
 }

@@ -7,6 +7,7 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::facts::META_OVERLAP;
 use hourhand_core::job::{NewJob, State};
 use hourhand_core::names::Name;
+use hourhand_fleet::schedules::slot_jobs::{WAIT, follow, holder_of, job_of, jobs_of};
 use hourhand_handlers::schedule::{
     Declared, Origin, Overlap, Record, SCHEDULES_FILE, Schedule, Slot, SlotJob, Spent, slot_id,
 };
@@ -14,17 +15,14 @@ use hourhand_store::{
     Change, Counted, Enqueued, JobRef, ListQuery, Page, Records, Retention, ScheduleChange,
     ScheduleChanged, SessionSeen, Store, StoreError, StoredSchedule,
 };
+use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::slot_jobs::{WAIT, follow, holder_of, job_of, jobs_of};
 use super::actions;
-use super::exit::CliError;
-use crate::json::schema;
+use super::exit::ActionError;
 
 pub mod listed;
-pub mod skipping;
-pub mod slot_jobs;
 
 /// How long a runner may take to release a prefetched job of a schedule that changes.
 const GIVE_BACK_MAX: Duration = Duration::from_secs(2);
@@ -34,7 +32,7 @@ const AGAIN_AFTER: Duration = Duration::from_millis(20);
 const SCHEDULED_PAGES: usize = 10;
 
 /// Refuses a change of a schedule. It sees the schedule as the change finds it, so no other writer can come between.
-pub(crate) type Guard<'a> = &'a (dyn Fn(&Record) -> Result<(), CliError> + Sync);
+pub(crate) type Guard<'a> = &'a (dyn Fn(&Record) -> Result<(), ActionError> + Sync);
 
 /// The guard that allows every change.
 pub const ANY: Guard<'static> = &|_| Ok(());
@@ -75,7 +73,7 @@ pub async fn all(
 ///
 /// # Errors
 /// When there is none of this name, or the store fails.
-pub async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), CliError> {
+pub async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), ActionError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
     let stored = store
         .schedules_named(std::slice::from_ref(name))
@@ -92,8 +90,8 @@ pub async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), CliEr
     ))
 }
 
-pub fn unknown(name: &Name) -> CliError {
-    CliError::not_found(format!("there is no schedule {name}"))
+pub fn unknown(name: &Name) -> ActionError {
+    ActionError::not_found(format!("there is no schedule {name}"))
 }
 
 /// What [`add`] did.
@@ -117,8 +115,8 @@ pub async fn add(
     schedule: &Schedule,
     by: &str,
     guard: Guard<'_>,
-) -> Result<Added, CliError> {
-    let times = schedule.times().map_err(CliError::failed)?;
+) -> Result<Added, ActionError> {
+    let times = schedule.times().map_err(ActionError::failed)?;
     let origin = || Origin::Added { by: by.to_owned() };
     let done = |result, record: &Record| Added {
         result,
@@ -127,7 +125,9 @@ pub async fn add(
         spent: record.spent.clone(),
     };
     let added = change(store, name, guard, &[], |known, now_ms| {
-        schedule.first_ms(&times, now_ms).map_err(CliError::usage)?;
+        schedule
+            .first_ms(&times, now_ms)
+            .map_err(ActionError::usage)?;
         let fresh = || Record::new(schedule.clone(), origin(), now_ms);
         let Ok((stored, record)) = existing(known, name) else {
             let new = fresh().after(known.map(|(_, removed)| removed));
@@ -150,7 +150,7 @@ pub async fn add(
             } else {
                 format!("to change it, add a table [{name}] to {SCHEDULES_FILE} beside it")
             };
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "schedule {name} is in {file} of a runner: {how}"
             )));
         }
@@ -184,7 +184,7 @@ pub async fn remove(
     by: &str,
     retention: Retention,
     guard: Guard<'_>,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let live = store.sessions().await?;
     let is_live = |session: &str| {
         live.iter()
@@ -203,7 +203,7 @@ pub async fn remove(
                 actions::report(format!("schedule {name} removed"));
                 Ok(())
             }
-            _ => Err(CliError::conflict(format!(
+            _ => Err(ActionError::conflict(format!(
                 "schedule {name} has just changed: try again"
             ))),
         };
@@ -213,7 +213,7 @@ pub async fn remove(
         if let Origin::Declared(declared) = &record.origin
             && declared.upheld.iter().any(|by| is_live(&by.session))
         {
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "schedule {name} is in {} of a runner: remove it there, or pause it here",
                 declared.file
             )));
@@ -305,7 +305,7 @@ pub async fn pause(
     name: &Name,
     paused: bool,
     guard: Guard<'_>,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let was_paused = change(store, name, guard, &[], |known, now_ms| {
         let (stored, record) = existing(known, name)?;
         if record.paused == paused {
@@ -328,7 +328,7 @@ pub async fn pause(
 }
 
 /// Enqueues the cancelled and deleted jobs of a schedule's coming times again.
-pub async fn restore(store: &dyn Store, name: &Name) -> Result<(), CliError> {
+pub async fn restore(store: &dyn Store, name: &Name) -> Result<(), ActionError> {
     change(store, name, ANY, &[], |known, now_ms| {
         let (stored, record) = existing(known, name)?;
         Ok((
@@ -351,17 +351,17 @@ pub async fn trigger(
     force: bool,
     by: &str,
     guard: Guard<'_>,
-) -> Result<Enqueued, CliError> {
+) -> Result<Enqueued, ActionError> {
     let (record, now_ms) = find(store, name).await?;
     guard(&record)?;
-    let times = record.schedule.times().map_err(CliError::failed)?;
+    let times = record.schedule.times().map_err(ActionError::failed)?;
     let mut job = NewJob {
         source: by.to_owned(),
         ..record.schedule.job_now(name, &times, now_ms)
     };
     if record.schedule.overlap == Overlap::Skip {
         if !force && let Some(holder) = holder_of(store, name, &record, now_ms).await? {
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "schedule {name} skips overlaps, and its job {} has not ended. To run another one beside it, use \
                  `hourhand cron trigger {name} --force`, or `force=true` in the HTTP API",
                 holder.id
@@ -373,18 +373,18 @@ pub async fn trigger(
     let mut answers = store
         .enqueue(&[job])
         .await
-        .map_err(|error| CliError::unsure(error, "a job", "enqueued"))?;
+        .map_err(|error| ActionError::unsure(error, "a job", "enqueued"))?;
     actions::report(format!("schedule {name} triggered"));
     answers
         .pop()
-        .ok_or_else(|| CliError::failed("the store returned no answer for the job"))
+        .ok_or_else(|| ActionError::failed("the store returned no answer for the job"))
 }
 
 /// The jobs of the coming slots of some schedules.
 type NextJobs = Vec<(Name, Vec<(u64, SlotJob)>)>;
 
 /// Reads the next jobs of a queue's schedules, before a purge.
-pub async fn next_jobs(store: &dyn Store, queue: &Name) -> Result<NextJobs, CliError> {
+pub async fn next_jobs(store: &dyn Store, queue: &Name) -> Result<NextJobs, ActionError> {
     let ((all, _, now_ms), mut jobs) = (self::all(store).await?, Vec::new());
     for (name, record) in all
         .iter()
@@ -399,7 +399,7 @@ pub async fn next_jobs(store: &dyn Store, queue: &Name) -> Result<NextJobs, CliE
 }
 
 /// Enqueues the [`next_jobs`] again that a purge has deleted. Returns how many schedules there are.
-pub async fn renew(store: &dyn Store, purged: &NextJobs) -> Result<usize, CliError> {
+pub async fn renew(store: &dyn Store, purged: &NextJobs) -> Result<usize, ActionError> {
     for (name, jobs) in purged {
         change(store, name, ANY, jobs, |known, now_ms| {
             let Ok((stored, record)) = existing(known, name) else {
@@ -420,7 +420,7 @@ type Known<'a> = Option<(&'a StoredSchedule, &'a Record)>;
 fn existing<'a>(
     known: Known<'a>,
     name: &Name,
-) -> Result<(&'a StoredSchedule, &'a Record), CliError> {
+) -> Result<(&'a StoredSchedule, &'a Record), ActionError> {
     known
         .filter(|(_, record)| !record.is_removed())
         .ok_or_else(|| unknown(name))
@@ -432,8 +432,8 @@ async fn change<T>(
     name: &Name,
     guard: Guard<'_>,
     purged: &[(u64, SlotJob)],
-    decide: impl Fn(Known<'_>, u64) -> Result<(T, Option<ScheduleChange>), CliError>,
-) -> Result<T, CliError> {
+    decide: impl Fn(Known<'_>, u64) -> Result<(T, Option<ScheduleChange>), ActionError>,
+) -> Result<T, ActionError> {
     let began = monotonic();
     // After a lost reply, the store may have taken a change and say that it is stale.
     let mut tried = None;
@@ -466,7 +466,7 @@ async fn change<T>(
             (Ok((answer, None)), None) => return Ok(answer),
             (Err(error), None) => return Err(error),
         };
-        let unsure = |error| CliError::unsure(error, &format!("schedule {name}"), "changed");
+        let unsure = |error| ActionError::unsure(error, &format!("schedule {name}"), "changed");
         let changed = store.change_schedules(&[change]).await.map_err(unsure)?;
         let why = match changed.first() {
             Some(ScheduleChanged::Done) => return Ok(answer),
@@ -479,7 +479,7 @@ async fn change<T>(
             }
         };
         if monotonic().duration_since(began) > GIVE_BACK_MAX {
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "schedule {name} was not changed: {why}. Try again"
             )));
         }

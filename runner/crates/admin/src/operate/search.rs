@@ -314,8 +314,9 @@ pub async fn search_each(
 
 #[cfg(test)]
 mod tests {
+    use hourhand_fleet::samples::sample;
+
     use super::*;
-    use crate::samples::sample;
 
     #[test]
     fn a_text_is_found_in_id_metadata_and_payload() {

@@ -1,6 +1,7 @@
 //! Reads the steps of a job for an operator.
 
 use hourhand_core::job::{Job, JobView, State};
+use hourhand_core::steps::history::event_word;
 use hourhand_core::steps::inbox::Inbox;
 use hourhand_core::steps::{Step, StepKind};
 use hourhand_store::run::Run;
@@ -9,7 +10,7 @@ use hourhand_util::units::{counted, rfc3339};
 
 use super::search::is_retrying;
 use crate::json::job_out::finished_us;
-use crate::json::step_out::{StepOut, event_word};
+use crate::json::step_out::StepOut;
 
 /// The stored steps of a job, then the one that is running, retrying or dead. Empty until the job has stored a step.
 pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>, StoreError> {

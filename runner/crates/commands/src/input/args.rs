@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use clap::Args;
-use hourhand_admin::operate::exit::{CliError, flag};
+use hourhand_admin::operate::exit::{ActionError, flag};
 use hourhand_admin::operate::since::Since;
 use hourhand_core::clock;
 use hourhand_core::job::Due;
@@ -28,7 +28,7 @@ pub struct PageArgs {
 ///
 /// # Errors
 /// When the text has another form.
-pub(crate) fn since(text: Option<&str>) -> Result<Since, CliError> {
+pub(crate) fn since(text: Option<&str>) -> Result<Since, ActionError> {
     Since::read(text).map_err(|error| flag("--since", &error))
 }
 
@@ -52,7 +52,7 @@ pub fn meta(text: &str) -> Result<(String, String), String> {
 ///
 /// # Errors
 /// When the text has another form.
-pub(crate) fn due(delay: Option<&str>, at: Option<&str>) -> Result<Due, CliError> {
+pub(crate) fn due(delay: Option<&str>, at: Option<&str>) -> Result<Due, ActionError> {
     let now_ms = clock::wall_ms();
     match (delay, at) {
         (Some(text), _) => units::delay_ms(text, now_ms)

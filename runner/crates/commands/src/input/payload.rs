@@ -7,14 +7,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::job::PAYLOAD_BYTES_MAX;
 
 /// Reads the payload from `PAYLOAD` (text, `@FILE` or `-`) or from `--payload-file`. Without either it is empty.
 ///
 /// # Errors
 /// When the source cannot be read, or holds more than a payload may have. The rest is not read.
-pub fn read(payload: Option<&OsStr>, file: Option<&Path>) -> Result<Bytes, CliError> {
+pub fn read(payload: Option<&OsStr>, file: Option<&Path>) -> Result<Bytes, ActionError> {
     if let Some(path) = file {
         return from_file(path);
     }
@@ -28,10 +28,10 @@ pub fn read(payload: Option<&OsStr>, file: Option<&Path>) -> Result<Bytes, CliEr
     }
 }
 
-fn from_file(path: &Path) -> Result<Bytes, CliError> {
+fn from_file(path: &Path) -> Result<Bytes, ActionError> {
     let shown = path.display().to_string();
     let unreadable = |error: io::Error| {
-        CliError::usage(format!("cannot read the payload from {shown}: {error}"))
+        ActionError::usage(format!("cannot read the payload from {shown}: {error}"))
     };
     let file = File::open(path).map_err(unreadable)?;
     let facts = file.metadata().map_err(unreadable)?;
@@ -44,13 +44,13 @@ fn from_file(path: &Path) -> Result<Bytes, CliError> {
     bounded(file, &shown)
 }
 
-fn bounded(source: impl Read, shown: &str) -> Result<Bytes, CliError> {
+fn bounded(source: impl Read, shown: &str) -> Result<Bytes, ActionError> {
     let mut bytes = Vec::new();
     source
         .take(PAYLOAD_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)
         .map_err(|error| {
-            CliError::usage(format!("cannot read the payload from {shown}: {error}"))
+            ActionError::usage(format!("cannot read the payload from {shown}: {error}"))
         })?;
     if bytes.len() > PAYLOAD_BYTES_MAX {
         return Err(too_large(
@@ -61,8 +61,8 @@ fn bounded(source: impl Read, shown: &str) -> Result<Bytes, CliError> {
     Ok(bytes.into())
 }
 
-fn too_large(shown: &str, got: &str) -> CliError {
-    CliError::usage(format!(
+fn too_large(shown: &str, got: &str) -> ActionError {
+    ActionError::usage(format!(
         "payload from {shown}: expected at most {PAYLOAD_BYTES_MAX} bytes (1 MiB), got {got}"
     ))
 }

@@ -1,10 +1,9 @@
 //! Commands that cancel, retry or delete jobs by id. The exit code is the highest one among the jobs.
 
-use hourhand_admin::config::SpoolSettings;
 use hourhand_admin::operate::act::{Answer, act};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::spooled::check_sent;
-use hourhand_admin::setup;
+use hourhand_config::{SpoolSettings, setup};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{Change, Store};
 
@@ -19,7 +18,7 @@ pub(crate) async fn run(
     ids: &[JobId],
     queue: Option<&Name>,
     frees_ids: bool,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     check_spool(context, &*store, ids, queue).await?;
     let (mut answers, mut ended) =
@@ -44,13 +43,13 @@ pub(super) async fn check_spool(
     store: &dyn Store,
     ids: &[JobId],
     queue: Option<&Name>,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let spool = SpoolSettings::resolve(&context.layers, &context.machine)
         .ok()
         .as_ref()
         .map(setup::spool);
     let sent = check_sent(store, spool, (ids, queue), |_| true).await?;
-    sent.map_err(|message| CliError {
+    sent.map_err(|message| ActionError {
         code: ExitCode::Unavailable,
         message,
     })

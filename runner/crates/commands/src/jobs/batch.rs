@@ -4,7 +4,7 @@ use clap::Subcommand;
 use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
 use hourhand_admin::json::job_out::List;
 use hourhand_admin::operate::batches::{Reach, sort};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 
 use super::listing::PAGE_MAX;
 use crate::context::Context;
@@ -38,7 +38,7 @@ pub enum BatchCommand {
 }
 
 /// Runs `batch`.
-pub async fn run(context: &mut Context, command: &BatchCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &BatchCommand) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let batches = Reach::new(&*store, None);
     match command {
@@ -61,7 +61,7 @@ async fn list(
     batches: &Reach<'_>,
     limit: u64,
     mut cursor: Option<String>,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let mut all = Vec::new();
     loop {
         let page = batches
@@ -117,7 +117,7 @@ async fn list(
     Ok(())
 }
 
-async fn show(context: &mut Context, batches: &Reach<'_>, name: &str) -> Result<(), CliError> {
+async fn show(context: &mut Context, batches: &Reach<'_>, name: &str) -> Result<(), ActionError> {
     let batch = batches.find(name).await?;
     let out = BatchOut::from(&batch);
     if context.out.json() {

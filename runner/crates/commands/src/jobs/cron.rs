@@ -1,15 +1,14 @@
 //! `cron`: lists, adds, changes and removes schedules, and prints when they fire.
 
 use clap::{Args, Subcommand};
-use hourhand_admin::config;
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_admin::json::schedule_out::{ScheduleDetails, ScheduleOut, SchedulesOut, slots};
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
 use hourhand_admin::operate::schedules::listed::Listed;
-use hourhand_admin::operate::schedules::slot_jobs::{follow_next, piling_up};
 use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
+use hourhand_fleet::schedules::slot_jobs::{follow_next, piling_up};
 use hourhand_handlers::schedule::{Record, Schedule, Spent, Times, Wanted};
 use hourhand_store::Store;
 use serde::Serialize;
@@ -153,7 +152,7 @@ pub struct NextArgs {
 }
 
 /// Runs `cron`.
-pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCode, ActionError> {
     match command {
         CronCommand::List => list(context).await?,
         CronCommand::Show { name } => show(context, name).await?,
@@ -163,7 +162,7 @@ pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCod
         CronCommand::Remove { name } => {
             let (by, retention) = (
                 context.machine.source(),
-                config::retention(&context.layers)?.finished,
+                hourhand_config::retention(&context.layers)?.finished,
             );
             schedules::remove(&*context.store()?, name, &by, retention, schedules::ANY).await?;
             say(context, name, "removed");
@@ -201,7 +200,7 @@ fn say(context: &mut Context, name: &Name, result: &'static str) {
     context.out.answer(&answer, &format!("{name} {result}"));
 }
 
-async fn list(context: &mut Context) -> Result<(), CliError> {
+async fn list(context: &mut Context) -> Result<(), ActionError> {
     let store = context.store()?;
     let Listed {
         schedules,
@@ -234,7 +233,7 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn show(context: &mut Context, name: &Name) -> Result<(), CliError> {
+async fn show(context: &mut Context, name: &Name) -> Result<(), ActionError> {
     let store = context.store()?;
     let listed = Listed::named(&*store, name).await?;
     let mut details = ScheduleDetails::new(name, listed.record(name)?, listed.now_ms);
@@ -274,9 +273,9 @@ async fn warn_of_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
     }
 }
 
-async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
+async fn add(context: &mut Context, args: &AddArgs) -> Result<(), ActionError> {
     if !args.refused.is_empty() {
-        return Err(CliError::usage(Wanted::WHY_REFUSED));
+        return Err(ActionError::usage(Wanted::WHY_REFUSED));
     }
     let mut wanted = Wanted::of([
         ("cron", Some(args.cron.clone())),
@@ -297,8 +296,8 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     wanted.meta.clone_from(&args.meta);
     let read = |wanted: &Wanted| {
         wanted.read(&args.name).map_err(|wrong| match wrong.key {
-            "cron" => CliError::usage(format!("EXPRESSION: {}", wrong.message)),
-            "payload" => CliError::usage(format!("PAYLOAD: {}", wrong.message)),
+            "cron" => ActionError::usage(format!("EXPRESSION: {}", wrong.message)),
+            "payload" => ActionError::usage(format!("PAYLOAD: {}", wrong.message)),
             key => flag(&format!("--{}", key.replace('_', "-")), &wrong.message),
         })
     };
@@ -307,7 +306,7 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     // Last, so that wrong flags are reported before stdin is read.
     let payload = payload::read(args.payload.as_deref(), None)?;
     let text = String::from_utf8(payload.to_vec()).map_err(|_| {
-        CliError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload")
+        ActionError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload")
     })?;
     wanted.parts.insert("payload", text);
     let schedule = read(&wanted)?;
@@ -351,8 +350,8 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-fn times_of(schedule: &Schedule) -> Result<Times, CliError> {
-    schedule.times().map_err(CliError::failed)
+fn times_of(schedule: &Schedule) -> Result<Times, ActionError> {
+    schedule.times().map_err(ActionError::failed)
 }
 
 fn note_translation(written: &str, times: &Times) {
@@ -371,7 +370,7 @@ fn note_paused(name: &Name) {
     ));
 }
 
-async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
+async fn next(context: &mut Context, args: &NextArgs) -> Result<(), ActionError> {
     #[derive(Serialize)]
     struct Next<'a> {
         cron: &'a str,
@@ -415,7 +414,7 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), CliError> {
             let times =
                 Times::parse(&args.what, args.tz.as_deref()).map_err(|(key, error)| match key {
                     "tz" => flag("--tz", &error),
-                    _ => CliError::usage(error),
+                    _ => ActionError::usage(error),
                 })?;
             note_translation(&args.what, &times);
             (args.what.clone(), times, None, Spent::default())

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand, ValueEnum};
 use hourhand_admin::operate::bulk::{Counts, change_all, cutoff_ms};
 use hourhand_admin::operate::dead::{Group, OTHER, coarse_group, error_group};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::Wanted;
 use hourhand_core::job::{JobView, State};
 use hourhand_core::names::{JobId, Name};
@@ -99,7 +99,7 @@ pub struct DeadSelection {
 const GROUPS_MAX: usize = 10_000;
 
 /// Runs `dead`.
-pub async fn run(context: &mut Context, command: &DeadCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &DeadCommand) -> Result<ExitCode, ActionError> {
     match command {
         DeadCommand::List { by, filter, page } => list(context, *by, filter, page).await,
         DeadCommand::Retry(selection) => change(context, Change::RequeueDead, selection).await,
@@ -124,7 +124,7 @@ async fn list(
     by: Option<By>,
     filter: &DeadFilter,
     page: &PageArgs,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let from = since(page.since.as_deref())?;
     let store = context.store()?;
     let mut query = query(filter, from.ms(&*store).await?);
@@ -244,7 +244,7 @@ async fn change(
     context: &mut Context,
     to: fn(u64) -> Change,
     selection: &DeadSelection,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     if !selection.id.is_empty() {
         return action::run(
             context,
@@ -261,7 +261,7 @@ async fn change(
         && filter.error.is_none()
         && selection.since.is_none()
     {
-        return Err(CliError::usage(
+        return Err(ActionError::usage(
             "expected ids, --kind, --error, --since or --all: nothing selects the dead letters",
         ));
     }
@@ -325,7 +325,7 @@ async fn change(
 
 #[cfg(test)]
 mod tests {
-    use hourhand_admin::samples::sample;
+    use hourhand_fleet::samples::sample;
 
     use super::*;
 

@@ -5,11 +5,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
-use hourhand_admin::json::job_in::{id_until, when};
 use hourhand_admin::json::job_out::{EnqueuedOut, JobOut};
-use hourhand_admin::observe::traces::TraceContext;
 use hourhand_admin::operate::enqueue::{conflict, unsure};
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
 use hourhand_admin::operate::find::{removed_job, state_word};
 use hourhand_admin::operate::follow::{Followed, make_awaited};
 use hourhand_client::{Accepted, Spooled};
@@ -17,7 +15,9 @@ use hourhand_core::clock;
 use hourhand_core::job::{IdUntil, JobView, Key, NewJob, OnConflict, Priority, State, facts};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::steps::event;
+use hourhand_input::job_in::{id_until, when};
 use hourhand_store::{Disposition, Enqueued, FindJobs, Operate};
+use hourhand_telemetry::traces::TraceContext;
 use hourhand_util::units;
 use serde::Serialize;
 
@@ -174,7 +174,7 @@ const SINGLE: [&str; 18] = [
 ];
 
 /// Runs `enqueue`.
-pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, ActionError> {
     let of_batch = InBatch {
         name: args.batch.as_deref(),
         then: args.then.as_ref(),
@@ -192,7 +192,7 @@ pub(super) async fn submit(
     mut job: NewJob,
     of_batch: InBatch<'_>,
     is_awaited: bool,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     if is_awaited {
         make_awaited(&mut job)?;
     }
@@ -219,7 +219,11 @@ pub(super) async fn submit(
     let answer = match &answers[..] {
         [Accepted::Stored(answer), ..] => answer,
         [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, then, is_awaited),
-        _ => return Err(CliError::failed("the store returned no answer for the job")),
+        _ => {
+            return Err(ActionError::failed(
+                "the store returned no answer for the job",
+            ));
+        }
     };
     check_conflicts(&*store, &jobs, &answers).await?;
     let waits = is_awaited && context.out.json();
@@ -258,7 +262,7 @@ async fn check_conflicts(
     store: &dyn FindJobs,
     jobs: &[NewJob],
     answers: &[Accepted],
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     for (job, answer) in jobs.iter().zip(answers) {
         if let Accepted::Stored(
             answer @ Enqueued {
@@ -279,7 +283,7 @@ fn say_spooled(
     spooled: &Spooled,
     then: Option<EnqueuedOut<'_>>,
     wait: bool,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     context.out.answer(
         &WithLast {
             answer: EnqueuedOut::from(spooled),
@@ -296,7 +300,7 @@ fn say_spooled(
         plain(why)
     ));
     if wait {
-        return Err(CliError {
+        return Err(ActionError {
             code: ExitCode::Unavailable,
             message: format!(
                 "{id} is not lost: it waits in the spool, and runs after the spool is drained. --wait cannot wait for that"
@@ -306,12 +310,12 @@ fn say_spooled(
     Ok(ExitCode::Done)
 }
 
-fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
+fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionError> {
     // clap requires a kind without --ndjson.
     let kind = args
         .kind
         .clone()
-        .ok_or_else(|| CliError::usage("expected a KIND"))?;
+        .ok_or_else(|| ActionError::usage("expected a KIND"))?;
     let timeout = args.timeout.as_deref().map(units::rounded_ms).transpose();
     let mut keys = HashSet::new();
     if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
@@ -355,7 +359,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
     }
     let ordering = args.ordering_key.as_deref().map(Key::Ordering);
     if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
-        job = job.with_only_key(key).map_err(CliError::usage)?;
+        job = job.with_only_key(key).map_err(ActionError::usage)?;
     }
     if let Some(batch) = &args.batch {
         other_batch(&job, batch)
@@ -363,10 +367,10 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, CliError> {
             .for_each(|warning| note(warning));
         job = job.in_batch(batch);
     }
-    job.validate().map_err(CliError::usage)?;
+    job.validate().map_err(ActionError::usage)?;
     // Last, so that wrong flags are reported before stdin is read.
     job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
-    event::from_meta(job).map_err(CliError::usage)
+    event::from_meta(job).map_err(ActionError::usage)
 }
 
 /// Waits until the job has finished, and prints its outcome.
@@ -375,7 +379,7 @@ async fn wait(
     store: &dyn Operate,
     job: &NewJob,
     answer: &Enqueued,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let view = finished(store, job, answer).await;
     if view.is_err() && context.out.json() {
         // The caller needs the id even if the store has failed.
@@ -429,7 +433,7 @@ async fn finished(
     store: &dyn FindJobs,
     job: &NewJob,
     answer: &Enqueued,
-) -> Result<Option<JobView>, CliError> {
+) -> Result<Option<JobView>, ActionError> {
     let (mut job, mut outage) = (Followed::enqueued(job, answer), Outage::default());
     loop {
         if let Some(view) = outage.bridge(job.read(store).await)?

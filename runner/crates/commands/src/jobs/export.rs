@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use hourhand_admin::json::job_line::{JobLine, LeftOut};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::Wanted;
 use hourhand_core::job::JobView;
 use hourhand_store::checks::lasting_record;
@@ -26,7 +26,7 @@ pub(super) async fn jobs(
     store: &dyn Store,
     mut query: ListQuery,
     wanted: &Wanted,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let mut export = Export {
         store,
         now_ms: store.counts_of(Counted::None).await?.now_ms,
@@ -144,7 +144,7 @@ impl Export<'_> {
     }
 
     /// Fails if a job is missing that would have run.
-    fn report(self) -> Result<ExitCode, CliError> {
+    fn report(self) -> Result<ExitCode, ActionError> {
         let mut missing = 0;
         for (difference, (count, first)) in &self.differences {
             let text = match difference {
@@ -177,7 +177,7 @@ impl Export<'_> {
         }
 
         if missing > 0 {
-            return Err(CliError::failed(format!(
+            return Err(ActionError::failed(format!(
                 "the lines lack {missing} of the jobs that are still to run: enqueue those yourself, or use `hourhand store copy`"
             )));
         }

@@ -6,17 +6,16 @@ use std::slice;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use hourhand_admin::config;
-use hourhand_admin::json::job_in::when;
 use hourhand_admin::json::job_out::JobOut;
 use hourhand_admin::operate::act;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::{RemovedOut, find, locate, removed_jobs, what_waits};
 use hourhand_admin::operate::search::Wanted;
 use hourhand_admin::operate::steps::{advice, steps_of};
 use hourhand_core::clock::wall_ms;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
+use hourhand_input::job_in::when;
 use hourhand_store::{Amendment, Change, ListQuery, Store};
 
 use super::{action, listing};
@@ -174,7 +173,7 @@ impl FromStr for StateWord {
 }
 
 /// Runs `job`.
-pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode, ActionError> {
     match command {
         JobCommand::List(args) => list(context, args).await,
         JobCommand::Show(job) => {
@@ -198,7 +197,7 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
         }
         JobCommand::Replay(args) => replay::run(context, args).await,
         JobCommand::Cancel(jobs) => {
-            let retention = config::retention(&context.layers)?.finished;
+            let retention = hourhand_config::retention(&context.layers)?.finished;
             action::run(
                 context,
                 Change::Cancel(retention),
@@ -241,7 +240,7 @@ async fn show(
     context: &mut Context,
     store: &dyn Store,
     view: &JobView,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let (waits, now_ms) = what_waits(store, view).await?;
     let steps = steps_of(store, view).await?;
     if context.out.json() {
@@ -254,7 +253,7 @@ async fn show(
     Ok(ExitCode::Done)
 }
 
-async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliError> {
+async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, ActionError> {
     let from = since(args.page.since.as_deref())?;
     let store = context.store()?;
     let query = ListQuery {
@@ -266,7 +265,7 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
     };
     let query = query
         .in_states(args.state.iter().map(|word| &*word.0))
-        .map_err(CliError::usage)?;
+        .map_err(ActionError::usage)?;
     let wanted = Wanted {
         retrying: args.retrying,
         ..Wanted::default()
@@ -277,7 +276,7 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, CliErr
     listing::jobs(context, &*store, query, &wanted, args.page.limit).await
 }
 
-async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, CliError> {
+async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, ActionError> {
     let (text, file) = (args.payload.as_deref(), args.payload_file.as_deref());
     let payload = (text.is_some() || file.is_some())
         .then(|| payload::read(text, file))
@@ -287,7 +286,7 @@ async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, CliErr
         .as_deref()
         .map(|text| when(text, wall_ms()))
         .transpose();
-    let deadline = deadline.map_err(|error| CliError::usage(format!("--deadline: {error}")))?;
+    let deadline = deadline.map_err(|error| ActionError::usage(format!("--deadline: {error}")))?;
     let store = context.store()?;
     action::check_spool(
         context,
@@ -310,7 +309,7 @@ async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, CliErr
     Ok(ExitCode::Done)
 }
 
-async fn wake(context: &mut Context, job: &OneJob) -> Result<ExitCode, CliError> {
+async fn wake(context: &mut Context, job: &OneJob) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let view = find(&*store, job.queue.as_ref(), &job.id).await?;
     let step = act::wake(&*store, &view, &context.machine.source()).await?;
@@ -333,7 +332,7 @@ async fn reschedule(
     job: &OneJob,
     delay: Option<&str>,
     at: Option<&str>,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let due = due(delay, at)?;
     let store = context.store()?;
     action::check_spool(

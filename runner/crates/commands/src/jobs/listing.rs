@@ -4,7 +4,7 @@
 //! continues from there.
 
 use hourhand_admin::json::job_out::{JobOut, List};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::search::Wanted;
 use hourhand_store::{FindJobs, ListQuery};
 use serde::Serialize;
@@ -22,7 +22,7 @@ pub async fn jobs(
     query: ListQuery,
     wanted: &Wanted,
     limit: u64,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     if context.out.json() {
         jobs_json(context, store, query, wanted, limit).await
     } else {
@@ -36,7 +36,7 @@ async fn jobs_json(
     mut query: ListQuery,
     wanted: &Wanted,
     limit: u64,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let mut left = limit;
     let mut separator = "";
     let mut ended = Ok(ExitCode::Done);
@@ -58,7 +58,7 @@ async fn jobs_json(
         }
         for view in &page.items {
             let text = serde_json::to_string(&JobOut::from(view))
-                .map_err(|e| CliError::failed(e.to_string()))?;
+                .map_err(|e| ActionError::failed(e.to_string()))?;
             context.out.bytes(format!("{separator}\n{text}").as_bytes());
             separator = ",";
         }
@@ -69,7 +69,7 @@ async fn jobs_json(
         }
     }
     let cursor =
-        serde_json::to_string(&query.cursor).map_err(|e| CliError::failed(e.to_string()))?;
+        serde_json::to_string(&query.cursor).map_err(|e| ActionError::failed(e.to_string()))?;
     let newline = if separator.is_empty() { "" } else { "\n" };
     context
         .out
@@ -83,7 +83,7 @@ async fn jobs_table(
     mut query: ListQuery,
     wanted: &Wanted,
     limit: u64,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let mut left = limit;
     let mut table = job_table();
     loop {

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use clap::{Args, Subcommand, ValueEnum};
-use hourhand_admin::config;
 use hourhand_admin::json::job_out::List;
-use hourhand_admin::observe::verdict::words::{listed, span};
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::names::Name;
 use hourhand_sql::Error;
 use hourhand_sql::outbox::{self, Row, State};
+use hourhand_util::phrases::{listed, span};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 use serde_json::json;
@@ -122,8 +121,8 @@ impl<'a> From<&'a Row> for RowOut<'a> {
 }
 
 /// Runs `outbox`.
-pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitCode, CliError> {
-    config::all_problems(&context.layers, &context.machine).or(())?;
+pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitCode, ActionError> {
+    hourhand_config::all_problems(&context.layers, &context.machine).or(())?;
     let (database, words) = match command {
         OutboxCommand::List { database, .. } => (database.as_deref(), &[][..]),
         OutboxCommand::Retry(selection) | OutboxCommand::Delete(selection) => {
@@ -164,7 +163,7 @@ pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitC
 }
 
 /// The table of the database with this name, or else the only one.
-fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, CliError> {
+fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, ActionError> {
     let all = || {
         context
             .layers
@@ -180,7 +179,7 @@ fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, CliE
         return Ok(outbox::Table::new(Arc::clone(settings)));
     }
     if all().next().is_none() {
-        return Err(CliError::usage(
+        return Err(ActionError::usage(
             "expected a database with the setting `outbox`, and the settings have none: name the runners' settings file \
              with --config",
         ));
@@ -194,13 +193,13 @@ fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, CliE
         }
     });
     let known = listed(all().map(|settings| &settings.name));
-    Err(CliError::usage(format!(
+    Err(ActionError::usage(format!(
         "expected the name of a database with an outbox ({known}), got {got}"
     )))
 }
 
 /// The error of a call. The table's check has the better message for a missing table, column or right.
-async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result<T, CliError> {
+async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result<T, ActionError> {
     let (code, error) = match result {
         Ok(value) => return Ok(value),
         Err(error @ (Error::Unavailable(_) | Error::Broken(_) | Error::Conflict(_))) => {
@@ -208,7 +207,7 @@ async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result
         }
         Err(error) => (ExitCode::Failed, table.check().await.err().unwrap_or(error)),
     };
-    Err(CliError {
+    Err(ActionError {
         code,
         message: format!("database {}: {error}", table.settings().name),
     })
@@ -220,7 +219,7 @@ async fn list(
     listed: Listed,
     limit: usize,
     after: Option<i64>,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let (rows, empty) = match listed {
         Listed::Refused => (
             table.list(State::Refused, after, limit + 1).await,
@@ -271,15 +270,15 @@ async fn change(
     selection: (&[String], bool),
     done: &str,
     apply: impl AsyncFn(&outbox::Table, &[i64]) -> Result<u64, Error>,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let rows = match selection {
         ([], false) => {
-            return Err(CliError::usage(
+            return Err(ActionError::usage(
                 "expected numbers of rows or --all: nothing selects the rows",
             ));
         }
         ([_, ..], true) => {
-            return Err(CliError::usage(
+            return Err(ActionError::usage(
                 "expected numbers of rows or --all, got both",
             ));
         }
@@ -288,7 +287,7 @@ async fn change(
     };
     let mut changed = 0;
     for page in rows.chunks(PAGE_MAX as usize) {
-        let so_far = |error: CliError| {
+        let so_far = |error: ActionError| {
             error.and(&format!(
                 "at least {changed} of {} rows were {done}: `hourhand outbox list` shows the rest",
                 rows.len()
@@ -329,10 +328,14 @@ async fn all_refused(table: &outbox::Table) -> Result<Vec<i64>, Error> {
 }
 
 /// The rows with these numbers, in order, if all are refused.
-async fn named(table: &outbox::Table, words: &[String], done: &str) -> Result<Vec<i64>, CliError> {
+async fn named(
+    table: &outbox::Table,
+    words: &[String],
+    done: &str,
+) -> Result<Vec<i64>, ActionError> {
     let number = |(place, word): (usize, &String)| {
         let wrong = |_| {
-            CliError::usage(format!(
+            ActionError::usage(format!(
                 "expected numbers of rows, got another text in place {}",
                 place + 1
             ))
@@ -353,7 +356,7 @@ async fn named(table: &outbox::Table, words: &[String], done: &str) -> Result<Ve
         )
         .await?;
         if found.first().is_none_or(|row| row.seq != seq) {
-            return Err(CliError::not_found(format!(
+            return Err(ActionError::not_found(format!(
                 "database {} has no refused row {seq}, so nothing was {done}: `hourhand outbox list` has the numbers",
                 table.settings().name
             )));

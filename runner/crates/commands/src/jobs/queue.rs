@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use hourhand_admin::json::stats_out::{QueueOut, StatsOut};
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::queues::{
     PausedOut, QueueDetails, details, look, pause, resume, unknown,
 };
@@ -52,7 +52,7 @@ pub enum QueueCommand {
 }
 
 /// Runs `queue`.
-pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCode, ActionError> {
     // A pause may be the first write, so it creates a missing store.
     let pauses = matches!(command, QueueCommand::Pause { .. });
     let store = if pauses {
@@ -121,7 +121,7 @@ async fn purge(
     store: &dyn Store,
     queue: &Name,
     yes: bool,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     #[derive(Serialize)]
     struct Purged<'a> {
         queue: &'a str,
@@ -154,7 +154,7 @@ async fn purge(
             if deleted > 0 {
                 note(&format!("jobs deleted before the store failed: {deleted}"));
             }
-            CliError::unsure(error, "more jobs", "deleted")
+            ActionError::unsure(error, "more jobs", "deleted")
         })?;
         deleted += step.jobs;
         actions::report_many(step.jobs, format!("jobs in queue {queue} purged"));
@@ -263,7 +263,7 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_admin::samples::{NOW, counts};
+    use hourhand_fleet::samples::{NOW, counts};
     use hourhand_util::units::rfc3339;
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
 
@@ -40,7 +40,7 @@ pub struct SendArgs {
 }
 
 /// Runs `send`.
-pub async fn run(context: &mut Context, args: &SendArgs) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, args: &SendArgs) -> Result<ExitCode, ActionError> {
     let mut job = NewJob {
         queue: args.queue.as_ref().unwrap_or(&args.kind).clone(),
         payload: payload::read(args.payload.as_deref(), None)?,
@@ -53,6 +53,6 @@ pub async fn run(context: &mut Context, args: &SendArgs) -> Result<ExitCode, Cli
 
     let event = job
         .into_event(&args.id, &args.event)
-        .map_err(CliError::usage)?;
+        .map_err(ActionError::usage)?;
     submit(context, event, InBatch::default(), args.wait).await
 }

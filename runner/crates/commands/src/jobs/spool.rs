@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Subcommand;
-use hourhand_admin::config::{SpoolSettings, StoreSettings};
 use hourhand_admin::json::job_out::List;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::{Client, DrainError, Drained, Spool, SpoolDeleted, SpoolEntry, SpoolRest};
+use hourhand_config::{SpoolSettings, StoreSettings, setup};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::StoreError;
 use hourhand_util::units::rfc3339;
@@ -58,7 +57,7 @@ pub enum SpoolCommand {
 }
 
 /// Runs `spool`.
-pub async fn run(context: &mut Context, command: &SpoolCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &SpoolCommand) -> Result<ExitCode, ActionError> {
     let settings = SpoolSettings::resolve(&context.layers, &context.machine)?;
     let spool = setup::spool(&settings);
     match command {
@@ -110,11 +109,11 @@ fn list(
     spool: &Spool,
     limit: u64,
     cursor: Option<&str>,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let after = match cursor {
         None => 0,
         Some(text) => place_in(text).ok_or_else(|| {
-            CliError::usage(format!(
+            ActionError::usage(format!(
                 "--cursor: expected the cursor of an earlier list, got {text:?}"
             ))
         })?,
@@ -153,8 +152,8 @@ fn place_in(cursor: &str) -> Option<u64> {
 }
 
 /// The error for a drain that a store error has interrupted, with the counts so far.
-fn cut_short(error: StoreError, sent: u64, waiting: u64) -> CliError {
-    let mut error = CliError::from(error);
+fn cut_short(error: StoreError, sent: u64, waiting: u64) -> ActionError {
+    let mut error = ActionError::from(error);
     error.message = format!(
         "{}\n{sent} drained; {waiting} still wait in the spool, and none is lost",
         plain(&error.message)
@@ -162,7 +161,7 @@ fn cut_short(error: StoreError, sent: u64, waiting: u64) -> CliError {
     error
 }
 
-async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCode, CliError> {
+async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCode, ActionError> {
     #[derive(Serialize)]
     struct DrainedOut {
         drained: u64,
@@ -249,7 +248,7 @@ fn delete(
     ids: &[JobId],
     queue: Option<&Name>,
     waiting: bool,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let mut answers = Vec::with_capacity(ids.len());
     let mut worst = ExitCode::Done;
     for id in ids {

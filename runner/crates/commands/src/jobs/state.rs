@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::effects::{BucketSeen, RESERVED_PREFIX, StateEntry, StateValue, is_reserved};
 use hourhand_core::names::Name;
 use hourhand_store::records::own::Bucket;
@@ -96,7 +96,7 @@ impl<'a> EntryOut<'a> {
 }
 
 /// Runs `state`.
-pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, ActionError> {
     // A handler of 0.3 may have filled a bucket with a reserved name. That one can still be read.
     let writes = matches!(
         command,
@@ -111,7 +111,7 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
         && (Bucket::named(bucket).is_some() || writes && is_reserved(bucket))
     {
         let purpose = Bucket::named(bucket).map_or("Hourhand's own records", Bucket::purpose);
-        return Err(CliError::usage(format!(
+        return Err(ActionError::usage(format!(
             "expected a bucket of handlers, got {bucket}, which is reserved for {purpose}: only Hourhand uses buckets that begin with `{RESERVED_PREFIX}`"
         )));
     }
@@ -130,7 +130,7 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
         StateCommand::Get { bucket, key } => get(context, &*store, bucket, key).await?,
         StateCommand::Set { bucket, key, value } => {
             let value = payload::read(Some(value), None)?;
-            let unsure = |error| CliError::unsure(error, &entry_named(bucket, key), "set");
+            let unsure = |error| ActionError::unsure(error, &entry_named(bucket, key), "set");
             let version = store.set_state(bucket, key, &value).await.map_err(unsure)?;
             actions::report(format!("state in bucket {bucket} set"));
             context.out.answer(
@@ -143,7 +143,7 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
             key: Some(key),
             ..
         } => {
-            let unsure = |error| CliError::unsure(error, &entry_named(bucket, key), "deleted");
+            let unsure = |error| ActionError::unsure(error, &entry_named(bucket, key), "deleted");
             if !store.delete_state(bucket, key).await.map_err(unsure)? {
                 return Err(missing(bucket, key));
             }
@@ -165,11 +165,11 @@ fn entry_named(bucket: &Name, key: &str) -> String {
     format!("{key:?} in bucket {bucket}")
 }
 
-fn missing(bucket: &Name, key: &str) -> CliError {
-    CliError::not_found(format!("there is no {}", entry_named(bucket, key)))
+fn missing(bucket: &Name, key: &str) -> ActionError {
+    ActionError::not_found(format!("there is no {}", entry_named(bucket, key)))
 }
 
-async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result<(), CliError> {
+async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result<(), ActionError> {
     #[derive(Serialize)]
     struct BucketOut {
         bucket: Name,
@@ -207,7 +207,7 @@ async fn list_entries(
     context: &mut Context,
     store: &dyn HandlerState,
     bucket: &Name,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     // Two pages may have the same entry.
     let entries = Page::all(|cursor| store.state_page(bucket, cursor)).await?;
     let entries: BTreeMap<String, StateValue> = entries
@@ -237,8 +237,8 @@ async fn list_entries(
     Ok(())
 }
 
-fn no_bucket(bucket: &Name) -> CliError {
-    CliError::not_found(format!("bucket {bucket} is empty"))
+fn no_bucket(bucket: &Name) -> ActionError {
+    ActionError::not_found(format!("bucket {bucket} is empty"))
 }
 
 /// Prints a value byte for byte, or as text on a terminal.
@@ -247,7 +247,7 @@ async fn get(
     store: &dyn HandlerState,
     bucket: &Name,
     key: &str,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let mut found = store.read_state(bucket, &[key.to_owned()]).await?;
     let Some(found) = found.values.pop().flatten() else {
         return Err(missing(bucket, key));
@@ -268,7 +268,7 @@ async fn empty(
     store: &dyn HandlerState,
     bucket: &Name,
     yes: bool,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let held = store.read_state(bucket, &[]).await?;
     if held.entries == 0 {
         return Err(no_bucket(bucket));
@@ -281,7 +281,7 @@ async fn empty(
         confirm("state delete", async || Ok(question)).await?;
         let entries = store.read_state(bucket, &[]).await?.entries;
         if entries > held.entries {
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "bucket {bucket} has {entries} entries now: nothing was deleted. Run the command again"
             )));
         }
@@ -294,7 +294,7 @@ async fn empty(
                     "entries deleted before the store failed: {deleted}"
                 ));
             }
-            CliError::unsure(error, "more entries", "deleted")
+            ActionError::unsure(error, "more entries", "deleted")
         })?;
         deleted += count;
         actions::report_many(count, format!("state in bucket {bucket} deleted"));

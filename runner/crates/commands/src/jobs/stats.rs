@@ -1,8 +1,8 @@
 //! `stats`: counts of all queues, the runners, and the problems.
 
 use hourhand_admin::json::stats_out::{StatsOut, by_attention};
-use hourhand_admin::observe::verdict::{Problem, Verdicts};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_monitor::verdict::{Problem, Verdicts};
 use serde::Serialize;
 
 use super::queue::queue_table;
@@ -20,7 +20,7 @@ struct Answer<'a> {
 }
 
 /// Runs `stats`.
-pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     let (verdict, seen) = Verdicts::once(context.store()?).await?;
     let mut counts = seen.counts.clone();
     by_attention(&mut counts, &seen.sessions);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::Args;
-use hourhand_admin::operate::exit::{CliError, flag};
+use hourhand_admin::operate::exit::{ActionError, flag};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Reason, RunEnd, capped};
 use hourhand_sandbox::JobLog;
@@ -51,7 +51,7 @@ impl DatabaseArgs {
     ///
     /// # Errors
     /// When a name or a URL is wrong.
-    pub fn read(&self, context: &Context, path: &Path) -> Result<RealDatabases, CliError> {
+    pub fn read(&self, context: &Context, path: &Path) -> Result<RealDatabases, ActionError> {
         if !self.database.is_empty() && path.to_string_lossy().contains("://") {
             return Err(flag(FLAG, "expected NAME=URL, got a space before the URL"));
         }
@@ -110,7 +110,7 @@ impl RealDatabases {
     ///
     /// # Errors
     /// When one of them does not.
-    pub async fn check(&self, loaded: &LoadedHandlers) -> Result<(), CliError> {
+    pub async fn check(&self, loaded: &LoadedHandlers) -> Result<(), ActionError> {
         for (name, settings) in &self.settings {
             let grants = loaded.handlers().flat_map(|handler| &handler.grants.sql);
             let Some(access) = grants
@@ -126,7 +126,7 @@ impl RealDatabases {
                 ));
             };
             let unavailable =
-                |why| CliError::failed(format!("database {name} is unavailable: {why}"));
+                |why| ActionError::failed(format!("database {name} is unavailable: {why}"));
             self.pools
                 .get(settings)
                 .check(access)

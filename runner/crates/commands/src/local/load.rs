@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::{config, setup};
+use hourhand_admin::operate::exit::ActionError;
+use hourhand_config::setup;
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};
 use hourhand_handlers::{
@@ -65,7 +65,7 @@ impl LoadedHandlers {
     ///
     /// # Errors
     /// When one of them does not load, with the reason for each.
-    pub async fn load(context: &Context, artifacts: &[Artifact]) -> Result<Self, CliError> {
+    pub async fn load(context: &Context, artifacts: &[Artifact]) -> Result<Self, ActionError> {
         let operator = setup::operator_for_tests(context.layers.operator())?;
         let loaded = Self::load_with(context, operator, artifacts).await?;
         for text in BTreeSet::from_iter(loaded.snapshot.files.iter().flat_map(|file| &file.notes)) {
@@ -81,9 +81,9 @@ impl LoadedHandlers {
     pub(crate) async fn load_for_replay(
         context: &Context,
         artifact: &Artifact,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, ActionError> {
         let mut operator = setup::operator_for_replays(context.layers.operator());
-        if config::DeploySettings::resolve(&context.layers)?.is_from_store() {
+        if hourhand_config::DeploySettings::resolve(&context.layers)?.is_from_store() {
             operator = operator.for_releases();
         }
         Self::load_with(context, operator, std::slice::from_ref(artifact)).await
@@ -93,10 +93,10 @@ impl LoadedHandlers {
         context: &Context,
         operator: Operator,
         artifacts: &[Artifact],
-    ) -> Result<Self, CliError> {
-        let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+    ) -> Result<Self, ActionError> {
+        let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
         let dir = tempfile::tempdir()
-            .map_err(|e| CliError::failed(format!("cannot create a directory: {e}")))?;
+            .map_err(|e| ActionError::failed(format!("cannot create a directory: {e}")))?;
         let mut sources = BTreeMap::new();
         for artifact in artifacts {
             // A candidate that is named alone takes the place of its stable version.
@@ -113,7 +113,7 @@ impl LoadedHandlers {
         let proxy = if operator.stands_in {
             None
         } else {
-            config::proxy::resolve(&context.layers)?
+            hourhand_config::proxy::resolve(&context.layers)?
         };
         let config = RegistryConfig {
             operator: Arc::new(operator),
@@ -145,7 +145,7 @@ impl LoadedHandlers {
         if !problems.is_empty() {
             // Removes the path of the temporary directory from the messages: it means nothing to the user.
             let place = format!("{}/", dir.path().display());
-            return Err(CliError::usage(problems.join("\n").replace(&place, "")));
+            return Err(ActionError::usage(problems.join("\n").replace(&place, "")));
         }
         Ok(Self {
             sandbox,
@@ -202,10 +202,10 @@ pub async fn load(
     cache_dir: Option<PathBuf>,
     settings: &OperatorSettings,
     proxy: Option<Proxy>,
-) -> Result<(Registry, Arc<Sandbox>), CliError> {
+) -> Result<(Registry, Arc<Sandbox>), ActionError> {
     let sandbox = sandbox(cache_dir, settings, proxy)?;
     let registry = Registry::start(config, Arc::clone(&sandbox));
-    let registry = registry.map_err(|error| CliError::failed(error.to_string()))?;
+    let registry = registry.map_err(|error| ActionError::failed(error.to_string()))?;
     registry.settled().await;
     Ok((registry, sandbox))
 }
@@ -218,7 +218,7 @@ pub fn sandbox(
     cache_dir: Option<PathBuf>,
     settings: &OperatorSettings,
     proxy: Option<Proxy>,
-) -> Result<Arc<Sandbox>, CliError> {
+) -> Result<Arc<Sandbox>, ActionError> {
     let memory_bytes_max = setup::memory_bytes_max(settings);
     // A replay may use only a fraction of the total memory, so the total must be a multiple of the limit for one job.
     let memory_bytes_total = SandboxConfig::default()
@@ -232,12 +232,12 @@ pub fn sandbox(
         proxy,
         ..SandboxConfig::default()
     };
-    Sandbox::new(sandbox).map_err(|error| CliError::failed(error.to_string()))
+    Sandbox::new(sandbox).map_err(|error| ActionError::failed(error.to_string()))
 }
 
 /// Copies the module and its manifest into the directory. An old mtime makes the registry load them at once: it waits
 /// before it loads a recent file, which may be incomplete. Returns the module's copy.
-fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, CliError> {
+fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, ActionError> {
     let format = check_module(&artifact.module)?;
     let files = [
         (Some(&artifact.module), format.extension()),
@@ -251,7 +251,7 @@ fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, CliErro
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(86_400))
         });
         placed.map_err(|error| {
-            CliError::usage(format!("cannot read {}: {error}", source.display()))
+            ActionError::usage(format!("cannot read {}: {error}", source.display()))
         })?;
     }
     Ok(dir.join(format.file_name(stem)))
@@ -261,15 +261,17 @@ fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, CliErro
 ///
 /// # Errors
 /// When it is not a file, or has another name than a module.
-pub fn check_module(file: &Path) -> Result<Format, CliError> {
+pub fn check_module(file: &Path) -> Result<Format, ActionError> {
     let shown = file.display();
     let facts = fs::metadata(file)
-        .map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
+        .map_err(|error| ActionError::usage(format!("cannot read {shown}: {error}")))?;
     if !facts.is_file() {
-        return Err(CliError::usage(format!("cannot read {shown}: not a file")));
+        return Err(ActionError::usage(format!(
+            "cannot read {shown}: not a file"
+        )));
     }
     Format::of_file(file).filter(|format| *format != Format::Webhook || is_webhook(file)).ok_or_else(|| {
-        CliError::usage(format!(
+        ActionError::usage(format!(
             "{shown}: runners load only *.wasm, *.sql and *.toml with [webhook], and no file whose name starts with a dot"
         ))
     })

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use hourhand_admin::config::DeploySettings;
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::releases::list;
+use hourhand_config::DeploySettings;
 use hourhand_handlers::Registry;
 use hourhand_handlers::patterns::covers;
 use hourhand_handlers::release::{
@@ -23,10 +23,10 @@ fn fetcher<'a>(store: &'a dyn Store, settings: &'a DeploySettings) -> Fetcher<'a
     }
 }
 
-fn failed(release: &Release, error: FetchError) -> CliError {
+fn failed(release: &Release, error: FetchError) -> ActionError {
     match error {
         FetchError::Store(error) => error.into(),
-        error => CliError::failed(format!("release {}: {error}", release.number)),
+        error => ActionError::failed(format!("release {}: {error}", release.number)),
     }
 }
 
@@ -53,7 +53,7 @@ pub async fn serve(
     store: &dyn Store,
     settings: &DeploySettings,
     release: Option<&Release>,
-) -> Result<bool, CliError> {
+) -> Result<bool, ActionError> {
     let (mut contents, mut unread, mut is_read) = (Contents::default(), Vec::new(), true);
     if let Some(release) = release {
         let fetched = fetcher(store, settings)
@@ -83,7 +83,7 @@ pub async fn serve(
     });
     served
         .await
-        .map_err(|error| CliError::failed(format!("cannot load the release: {error}")))
+        .map_err(|error| ActionError::failed(format!("cannot load the release: {error}")))
 }
 
 /// The version with the module `sha256` that served `kind` at `at_ms`, or else at the nearest time.
@@ -95,7 +95,7 @@ pub(crate) async fn version_at(
     settings: &DeploySettings,
     (kind, sha256): (&str, &str),
     at_ms: u64,
-) -> Result<Option<ModuleFiles>, CliError> {
+) -> Result<Option<ModuleFiles>, ActionError> {
     let (canaries, sets) = list::read(store).await?;
     let mut releases = canaries.releases.list;
     releases.sort_by_key(|release| (release.at_ms > at_ms, release.at_ms.abs_diff(at_ms)));
@@ -128,7 +128,7 @@ pub(crate) async fn version_at(
 ///
 /// # Errors
 /// When the store is unavailable.
-pub(crate) async fn manifests(store: &dyn Store) -> Result<Vec<(String, Vec<u8>)>, CliError> {
+pub(crate) async fn manifests(store: &dyn Store) -> Result<Vec<(String, Vec<u8>)>, ActionError> {
     let (canaries, sets) = list::read(store).await?;
     let Some(release) = canaries.releases.current() else {
         return Ok(Vec::new());

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, IsTerminal, Write};
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 
 /// Asks on the terminal. Without a terminal the command needs `--yes`.
 ///
@@ -10,17 +10,17 @@ use hourhand_admin::operate::exit::CliError;
 /// When the answer is no, or there is no terminal.
 pub(crate) async fn confirm(
     command: &str,
-    question: impl AsyncFnOnce() -> Result<String, CliError>,
-) -> Result<(), CliError> {
+    question: impl AsyncFnOnce() -> Result<String, ActionError>,
+) -> Result<(), ActionError> {
     if !std::io::stdin().is_terminal() {
-        return Err(CliError::usage(format!(
+        return Err(ActionError::usage(format!(
             "{command}: expected --yes, as there is no terminal to ask"
         )));
     }
     if agrees(&question().await?) {
         Ok(())
     } else {
-        Err(CliError::failed("nothing was deleted"))
+        Err(ActionError::failed("nothing was deleted"))
     }
 }
 

@@ -10,9 +10,9 @@ use std::ffi::OsString;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsRawFd;
 
-use hourhand_admin::config::store::redacted;
-use hourhand_admin::observe::telemetry;
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
+use hourhand_config::store::redacted;
+use hourhand_telemetry::logging;
 use hourhand_util::terminal::{escaped, escaped_json};
 use serde::Serialize;
 
@@ -132,10 +132,10 @@ impl Out {
     ///
     /// # Errors
     /// When the answer could not be written. A broken pipe is no error.
-    pub fn finish(&mut self) -> Result<(), CliError> {
+    pub fn finish(&mut self) -> Result<(), ActionError> {
         self.flush();
         match self.broken.take() {
-            Some(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(CliError::failed(
+            Some(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(ActionError::failed(
                 format!("cannot write the answer: {error}"),
             )),
             _ => Ok(()),
@@ -181,14 +181,14 @@ pub fn explain(message: &clap::Error, args: &[OsString]) {
 }
 
 /// Prints an error to stderr, with `error:` before each line.
-pub fn complain(error: &CliError) {
+pub fn complain(error: &ActionError) {
     let text: String = error
         .message
         .lines()
         .map(|line| format!("error: {line}\n"))
         .collect();
     let text = escaped(&text);
-    if !telemetry::write_last(&text) {
+    if !logging::write_last(&text) {
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
 }

@@ -1,6 +1,6 @@
 //! The list of problems, as `stats` and the doctor show it.
 
-use hourhand_admin::observe::verdict::{Problem, Retrying, Verdict};
+use hourhand_monitor::verdict::{Problem, Retrying, Verdict};
 use serde::Serialize;
 
 use super::output::{Out, plain};

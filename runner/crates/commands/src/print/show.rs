@@ -1,11 +1,12 @@
 //! Jobs as text: a row of a list, all details, or the outcome in one line.
 
-use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_admin::json::job_out::{duration_us, finished_us, ms_of_us};
-use hourhand_admin::json::step_out::{StepOut, event_word};
+use hourhand_admin::json::step_out::StepOut;
+use hourhand_admin::json::waits_out::WaitOut;
 use hourhand_admin::operate::steps::advice;
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{JobView, Key, State};
+use hourhand_core::steps::history::event_word;
 use hourhand_util::units::rfc3339;
 
 use super::output::{Out, plain};
@@ -266,8 +267,8 @@ pub(crate) fn relative(ms: u64, now_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use hourhand_admin::samples::sample;
     use hourhand_core::effects::ProgressSeen;
+    use hourhand_fleet::samples::sample;
 
     use super::*;
     use crate::print::output::tests::captured;
@@ -285,7 +286,7 @@ mod tests {
             at_us: 1_796_115_601_002_000,
         });
         let waits = [WaitOut {
-            reason: hourhand_admin::fleet::delay::Delay::NoRunner,
+            reason: hourhand_fleet::delay::Delay::NoRunner,
             message: "a runner: none is live".to_owned(),
         }];
         job(&mut out, &view, &waits, &[], view.due_ms + 60_000);

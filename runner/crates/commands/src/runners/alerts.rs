@@ -1,9 +1,9 @@
 //! `alerts test`: sends one message to the webhook, as a runner would. It needs no store.
 
 use clap::Subcommand;
-use hourhand_admin::config::AlertSettings;
-use hourhand_admin::observe::alerts::{self, Answer};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_config::AlertSettings;
+use hourhand_monitor::alerts::{self, Answer};
 use serde_json::json;
 
 use crate::context::Context;
@@ -22,7 +22,7 @@ pub enum AlertsCommand {
 pub async fn run(
     context: &mut Context,
     AlertsCommand::Test: &AlertsCommand,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let AlertSettings {
         name,
         after,
@@ -30,7 +30,7 @@ pub async fn run(
         proxy,
     } = AlertSettings::resolve(&context.layers, &context.machine)?;
     let Some(webhook) = webhooks.first() else {
-        return Err(CliError::usage(
+        return Err(ActionError::usage(
             "alert_webhook is not set: give this command the runner's variables and settings file, or --alert-webhook",
         ));
     };
@@ -59,7 +59,7 @@ pub async fn run(
     let Some(error) = error else {
         return Ok(ExitCode::Done);
     };
-    let error = CliError::failed(format!(
+    let error = ActionError::failed(format!(
         "the test of the webhook failed, in the format {format}: {error}"
     ));
     Err(match status {

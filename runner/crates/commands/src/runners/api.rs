@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use hourhand_admin::config::http::HttpAddress;
-use hourhand_admin::config::{self, HttpSettings};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_config::HttpSettings;
+use hourhand_config::http::HttpAddress;
 use hourhand_web::api::{LocalToken, pinned, reached_here};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, StatusCode};
@@ -53,8 +53,8 @@ pub struct ApiArgs {
 }
 
 /// Runs `api`.
-pub async fn run(context: &mut Context, args: &ApiArgs) -> Result<ExitCode, CliError> {
-    let (settings, state_dir) = config::http(&context.layers, &context.machine)?;
+pub async fn run(context: &mut Context, args: &ApiArgs) -> Result<ExitCode, ActionError> {
+    let (settings, state_dir) = hourhand_config::http(&context.layers, &context.machine)?;
     let token = token(&settings, &state_dir)?;
     let request = request(args, token.as_deref())?;
     let (status, body) = timeout(ANSWER_WITHIN, send(&settings, request))
@@ -116,7 +116,7 @@ pub fn given_token() -> Option<String> {
 
 /// The token in `HOURHAND_TOKEN`, or else the local token of the runner's user.
 /// The local token is not sent to a port on which another user's process listens.
-fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, CliError> {
+fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, ActionError> {
     if let Some(token) = given_token() {
         return Ok(Some(token));
     }
@@ -134,7 +134,7 @@ fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, Cl
     if let Some(HttpAddress::Tcp(address)) = &settings.address
         && let Some(other) = listener::user_of(address.port()).filter(|user| *user != owner)
     {
-        return Err(CliError::failed(format!(
+        return Err(ActionError::failed(format!(
             "a program of user {other} has port {}, and the token belongs to user {owner}: it is not sent",
             address.port()
         )));
@@ -142,7 +142,7 @@ fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, Cl
     Ok(Some(token))
 }
 
-fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, CliError> {
+fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, ActionError> {
     let method = args.method.clone().unwrap_or(if args.data.is_some() {
         Method::POST
     } else {
@@ -159,7 +159,7 @@ fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, 
         request = request.header(CONTENT_TYPE, "application/json");
     }
     let wrong = |error| {
-        CliError::usage(format!(
+        ActionError::usage(format!(
             "expected a path such as /v1/jobs, got {:?}: {error}",
             args.path
         ))
@@ -174,9 +174,9 @@ fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, 
 async fn send(
     settings: &HttpSettings,
     request: Request<Full<Bytes>>,
-) -> Result<(StatusCode, Bytes), CliError> {
+) -> Result<(StatusCode, Bytes), ActionError> {
     let Some(address) = &settings.address else {
-        return Err(CliError::usage(
+        return Err(ActionError::usage(
             "the HTTP API is off: --http says where it is",
         ));
     };
@@ -194,7 +194,7 @@ async fn send(
             let Some(files) = &settings.tls else {
                 return exchange(stream, request).await;
             };
-            let tls = pinned::connector(files).map_err(CliError::usage)?;
+            let tls = pinned::connector(files).map_err(ActionError::usage)?;
             let shaken = tls
                 .connect(ServerName::from(to.ip()), stream)
                 .await
@@ -211,7 +211,7 @@ async fn send(
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Full<Bytes>>,
-) -> Result<(StatusCode, Bytes), CliError> {
+) -> Result<(StatusCode, Bytes), ActionError> {
     let failed =
         |error: hyper::Error| unavailable(&format!("the HTTP API does not answer: {error}"));
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
@@ -231,8 +231,8 @@ async fn exchange(
     ))
 }
 
-fn unavailable(message: &str) -> CliError {
-    CliError {
+fn unavailable(message: &str) -> ActionError {
+    ActionError {
         code: ExitCode::Unavailable,
         message: message.to_owned(),
     }

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::thread;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -23,10 +23,11 @@ impl Beside {
     pub fn start<F: Future<Output = ()>>(
         name: &str,
         tasks: impl FnOnce(oneshot::Receiver<()>) -> F + Send + 'static,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, ActionError> {
         let (stop, stopped) = oneshot::channel::<()>();
-        let failed =
-            |error| CliError::failed(format!("cannot start what runs beside the runner: {error}"));
+        let failed = |error| {
+            ActionError::failed(format!("cannot start what runs beside the runner: {error}"))
+        };
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

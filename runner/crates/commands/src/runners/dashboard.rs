@@ -4,12 +4,12 @@ use std::io::{self, IsTerminal};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use hourhand_admin::config::http::HttpAddress;
-use hourhand_admin::config::{self, HttpSettings, StoreSettings};
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::Client;
+use hourhand_config::http::HttpAddress;
+use hourhand_config::{HttpSettings, StoreSettings};
 use hourhand_store::store_view::StoreView;
+use hourhand_telemetry::status::RunnerStatus;
 use hourhand_web::api::access::sign_in::mark_of;
 use hourhand_web::api::{Api, Certificate, LocalToken, reached_here};
 use hourhand_web::dashboard;
@@ -25,9 +25,9 @@ pub const ANY_PORT: HttpAddress =
     HttpAddress::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
 
 /// Runs `dashboard`.
-pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
-    let (settings, state_dir) = config::http(&context.layers, &context.machine)?;
-    let retention = config::retention(&context.layers)?;
+pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
+    let (settings, state_dir) = hourhand_config::http(&context.layers, &context.machine)?;
+    let retention = hourhand_config::retention(&context.layers)?;
     let store = context.store()?;
     let mark = mark_of(&*store);
     if let Some(link) = sign_in_link(&settings, &state_dir)
@@ -47,7 +47,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
         .as_ref()
         .map(Certificate::load)
         .transpose()
-        .map_err(CliError::usage)?;
+        .map_err(ActionError::usage)?;
     note(&format!(
         "no runner of this user serves {}: this command does, and runs no jobs",
         store.describe()
@@ -65,16 +65,16 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
     if let HttpAddress::Tcp(at) = &address
         && let Err(error) = TcpListener::bind(at)
     {
-        return Err(CliError::failed(format!(
+        return Err(ActionError::failed(format!(
             "cannot listen on {at}: {error}. Without --http, a free port is used"
         )));
     }
     let local = LocalToken::new(&state_dir);
     let failed =
-        |error| CliError::failed(format!("cannot make {}: {error}", local.path().display()));
+        |error| ActionError::failed(format!("cannot make {}: {error}", local.path().display()));
     local.make().map_err(failed)?;
     let status = RunnerStatus::without_runner();
-    let deploy = config::DeploySettings::resolve(&context.layers)?;
+    let deploy = hourhand_config::DeploySettings::resolve(&context.layers)?;
     let api = Arc::new(Api::new(
         &settings,
         status,

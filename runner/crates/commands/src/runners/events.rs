@@ -2,8 +2,9 @@
 
 use clap::{Args, Subcommand};
 use hourhand_admin::json::event_out::EventOut;
-use hourhand_admin::observe::events::{self, Event, Sort};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::actions;
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_fleet::events::{self, Event, Sort};
 use hourhand_util::units::rfc3339;
 
 use crate::context::Context;
@@ -30,15 +31,15 @@ enum EventsCommand {
 }
 
 /// Runs `events`.
-pub async fn run(context: &mut Context, args: &EventsArgs) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, args: &EventsArgs) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     if let Some(EventsCommand::Ack { id }) = &args.command {
         if !args.only.is_empty() {
-            return Err(CliError::usage(
+            return Err(ActionError::usage(
                 "--only filters the list of events: leave it out for `events ack`",
             ));
         }
-        let event = events::acknowledge(&*store, id, &context.machine.operator()).await?;
+        let event = actions::acknowledge(&*store, id, &context.machine.operator()).await?;
         let text = described(&event);
         context.out.answer(&EventOut::from(event), &text);
         return Ok(ExitCode::Done);

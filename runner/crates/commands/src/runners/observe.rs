@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::json::stats_out::is_served;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_config::{RunSettings, setup};
 use hourhand_core::names::Name;
+use hourhand_fleet::liveness::is_served;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::{Registry, RegistryConfig};
 use hourhand_store::store_view::StoreView;
@@ -26,14 +25,14 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 const KINDS_MAX: usize = 100;
 
 /// Observes until a signal.
-pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
     settings
         .directory()
         .map_or(Ok(()), setup::check_handlers_dir)
-        .map_err(|e| CliError::usage(format!("{e:#}")))?;
+        .map_err(|e| ActionError::usage(format!("{e:#}")))?;
     if settings.queues.is_some() {
-        return Err(CliError::usage(
+        return Err(ActionError::usage(
             "`run --observe` compares by kind and cannot look at single queues: leave out --queues, or `queues` in the \
              configuration"
                 .to_owned(),
@@ -148,7 +147,7 @@ impl Observer {
     }
 
     /// Loads the versions that the store's record names: promotions, or the current release.
-    async fn follow(&mut self) -> Result<(), CliError> {
+    async fn follow(&mut self) -> Result<(), ActionError> {
         let store = self.view.store();
         let canaries = Arc::new(Canaries::read(&store.canaries().await?.record)?);
         self.registry.follow(Arc::clone(&canaries));

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::config::{Problems, RunSettings, SpoolSettings};
-use hourhand_admin::observe::alerts;
-use hourhand_admin::observe::status::RunnerStatus;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::Client;
+use hourhand_config::{Problems, RunSettings, SpoolSettings, setup};
 use hourhand_core::troubles::Trouble;
 use hourhand_engine::{Reread, Runner, RunnerEnd, RunnerHandle};
+use hourhand_monitor::alerts;
 use hourhand_store::store_view::StoreView;
 use hourhand_store::{Store, StoreError};
+use hourhand_telemetry::status::RunnerStatus;
 use hourhand_web::api::{Api, Certificate, LocalToken};
 use hourhand_web::dashboard;
 
@@ -20,12 +19,12 @@ use super::dashboard::announce;
 use crate::context::{Context, store_flags};
 
 /// Runs a runner until it ends.
-pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, CliError> {
+pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, ActionError> {
     let settings = RunSettings::resolve(&context.layers, &context.machine, until_idle)?;
     settings
         .directory()
         .map_or(Ok(()), setup::check_handlers_dir)
-        .map_err(|e| CliError::usage(format!("{e:#}")))?;
+        .map_err(|e| ActionError::usage(format!("{e:#}")))?;
     let reread = Reread::new(&context.layers, &context.machine);
     let certificate = settings
         .http
@@ -33,7 +32,7 @@ pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, CliError
         .as_ref()
         .map(Certificate::load)
         .transpose()
-        .map_err(CliError::usage)?;
+        .map_err(ActionError::usage)?;
     let runner = Runner::new(settings.clone())
         .rereading(reread)
         .draining_outboxes(true)
@@ -57,7 +56,7 @@ pub fn beside(
     settings: RunSettings,
     certificate: Option<Certificate>,
     shows_link: bool,
-) -> Result<(Beside, Option<Beside>), CliError> {
+) -> Result<(Beside, Option<Beside>), ActionError> {
     let local = LocalToken::new(&settings.state_dir);
     let RunSettings {
         http,
@@ -152,7 +151,7 @@ async fn store_beside(status: &RunnerStatus, settings: &RunSettings) -> Arc<dyn 
 }
 
 /// Maps the end of a runner to the command's exit code or error.
-pub fn code_of(end: anyhow::Result<RunnerEnd>) -> Result<ExitCode, CliError> {
+pub fn code_of(end: anyhow::Result<RunnerEnd>) -> Result<ExitCode, ActionError> {
     match end {
         Ok(RunnerEnd::Clean) => Ok(ExitCode::Done),
         Ok(RunnerEnd::Unsettled) => Ok(ExitCode::Unavailable),
@@ -160,7 +159,7 @@ pub fn code_of(end: anyhow::Result<RunnerEnd>) -> Result<ExitCode, CliError> {
             Ok(error) => Err(error.into()),
             Err(error) => match error.downcast::<Problems>() {
                 Ok(problems) => Err(problems.into()),
-                Err(error) => Err(CliError::failed(format!("{error:#}"))),
+                Err(error) => Err(ActionError::failed(format!("{error:#}"))),
             },
         },
     }

@@ -1,11 +1,11 @@
 //! `runner`: lists runners.
 
 use clap::Subcommand;
-use hourhand_admin::fleet::differences::Difference;
 use hourhand_admin::json::stats_out::{RunnerOut, runners};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::queues::look;
 use hourhand_core::names::Name;
+use hourhand_fleet::differences::Difference;
 use hourhand_store::Counted;
 
 use crate::context::Context;
@@ -20,7 +20,7 @@ pub enum RunnerCommand {
 }
 
 /// Runs `runner`.
-pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitCode, ActionError> {
     let RunnerCommand::List = command;
     let store = context.store()?;
     let (counts, all) = look(&*store, Counted::None).await?;
@@ -102,7 +102,7 @@ fn print_unavailable(out: &mut Out, runners: &[RunnerOut<'_>]) {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_admin::samples::{NOW, session};
+    use hourhand_fleet::samples::{NOW, session};
 
     use super::*;
     use crate::print::output::tests::captured;

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_store::StoredToken;
@@ -55,7 +55,7 @@ struct TokenOut<'a> {
 }
 
 /// Runs `token`.
-pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCode, ActionError> {
     match command {
         TokenCommand::Add {
             name,
@@ -64,10 +64,10 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
             queues,
             payloads,
         } => {
-            check_name(name).map_err(CliError::usage)?;
+            check_name(name).map_err(ActionError::usage)?;
             let queues = if queues.is_empty() { kinds } else { queues }.clone();
             if role.contains(&Role::Deploy) && !queues.is_empty() {
-                return Err(CliError::usage(
+                return Err(ActionError::usage(
                     "a token with the role deploy replaces the handlers of all kinds and queues: leave out --kinds and --queues",
                 ));
             }
@@ -80,11 +80,11 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
             let record =
                 StoredRecord::new(rights.clone(), clock::wall_ms(), context.machine.source());
             let token = NewToken::new(name.clone(), record)
-                .map_err(|error| CliError::failed(format!("cannot make a token: {error}")))?;
+                .map_err(|error| ActionError::failed(format!("cannot make a token: {error}")))?;
             let store = context.store()?;
             let others = store.tokens().await?;
             if !store.add_token(&token.stored).await? {
-                return Err(CliError::conflict(format!(
+                return Err(ActionError::conflict(format!(
                     "there is a token {name}: revoke it first, or choose another name"
                 )));
             }
@@ -108,7 +108,7 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
         TokenCommand::List => list(context).await?,
         TokenCommand::Revoke { name } => {
             if !context.store()?.revoke_token(name).await? {
-                return Err(CliError::not_found(format!("there is no token {name}")));
+                return Err(ActionError::not_found(format!("there is no token {name}")));
             }
             actions::report(format!("token {name} revoked"));
             #[derive(Serialize)]
@@ -150,7 +150,7 @@ fn weak_bounds(new: &Rights, others: &[StoredToken]) -> Option<String> {
     })
 }
 
-async fn list(context: &mut Context) -> Result<(), CliError> {
+async fn list(context: &mut Context) -> Result<(), ActionError> {
     let tokens = context.store()?.tokens().await?;
     let mut items = Vec::with_capacity(tokens.len());
     for token in &tokens {

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::config::AlertSettings;
-use hourhand_admin::observe::alerts;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_config::AlertSettings;
+use hourhand_monitor::alerts;
 use hourhand_store::store_view::StoreView;
 
 use crate::context::Context;
 use crate::stop::Stop;
 
 /// Watches until a signal.
-pub async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     let settings = AlertSettings::resolve(&context.layers, &context.machine)?;
     if settings.after.is_none() {
-        return Err(CliError::usage(
+        return Err(ActionError::usage(
             "alert_after is off: there is nothing to watch for",
         ));
     }

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use hourhand_admin::config::StoreSettings;
-use hourhand_admin::observe::alerts;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_config::{StoreSettings, setup};
 use hourhand_core::clock::monotonic;
+use hourhand_monitor::alerts;
 use hourhand_store::maintain::copy::{
     self, CANARY, Past, Plan, SCHEDULE, Survey, TOKEN, Terms, Transfer,
 };
@@ -73,7 +72,7 @@ pub const COPY_FROM: &str = "HOURHAND_COPY_FROM";
 pub const COPY_TO: &str = "HOURHAND_COPY_TO";
 
 /// Runs `store`.
-pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCode, ActionError> {
     let StoreCommand::Copy(args) = command;
     let stores = open(context, args).await?;
     let (from, to) = (&*stores.from, &*stores.to);
@@ -117,7 +116,7 @@ pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCo
         } else {
             way
         };
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "{conflicts}\nnothing is copied{way}"
         )));
     }
@@ -145,15 +144,15 @@ pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCo
     let is = if args.dry_run { "would be" } else { "is" };
     match report.left_out.len() {
         0 => Ok(ExitCode::Done),
-        count => Err(CliError::failed(format!(
+        count => Err(ActionError::failed(format!(
             "{}\nfor these {count}, the version of one store is left out; the rest {is} copied",
             lines(&report.left_out)
         ))),
     }
 }
 
-fn same_store() -> CliError {
-    CliError::usage("--from and --to name the same store")
+fn same_store() -> ActionError {
+    ActionError::usage("--from and --to name the same store")
 }
 
 fn lines(named: &[Named]) -> String {
@@ -169,7 +168,7 @@ struct Decided {
 }
 
 /// Reads both stores, and decides. Changes nothing.
-async fn decide(stores: &Stores, args: &CopyArgs, in_use: bool) -> Result<Decided, CliError> {
+async fn decide(stores: &Stores, args: &CopyArgs, in_use: bool) -> Result<Decided, ActionError> {
     let to = &*stores.to;
     let parts = Vec::from_iter(stores.parts.iter().map(|part| &**part as &dyn Maintain));
     let now_ms = to.counts_of(Counted::None).await?.now_ms;
@@ -233,7 +232,7 @@ async fn write(
     past: Past,
     has_read_all: bool,
     args: &CopyArgs,
-) -> Result<u64, CliError> {
+) -> Result<u64, ActionError> {
     let (to, parts) = (
         &*stores.to,
         Vec::from_iter(stores.parts.iter().map(|part| &**part)),
@@ -284,7 +283,7 @@ async fn write(
             .values()
             .filter(|step| step.is_done && step.source_job().is_some())
             .count();
-        CliError::from(error).and(&format!(
+        ActionError::from(error).and(&format!(
             "jobs copied before that: {copied}; run the same command again for the rest"
         ))
     })?;
@@ -307,7 +306,7 @@ struct Stores {
     _folder: Option<tempfile::TempDir>,
 }
 
-async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
+async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, ActionError> {
     let (mut from, mut to) = StoreSettings::pair(&context.layers, &args.from, &args.to)?;
     if let Some(file) = from.missing_file() {
         return Err(StoreError::Unreachable(format!("{}: no such file", file.display())).into());
@@ -321,7 +320,7 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
         }
 
         let made = tempfile::tempdir().map_err(|error| {
-            CliError::failed(format!("cannot make a temporary directory: {error}"))
+            ActionError::failed(format!("cannot make a temporary directory: {error}"))
         })?;
         let from_url = url_for_dry_run(&from, &args.from, &made.path().join("source.db"))?;
         let to_url = url_for_dry_run(&to, &args.to, &made.path().join("target.db"))?;
@@ -342,7 +341,7 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, CliError> {
         && parts.len() == 1
         && is_empty(&*source).await?
     {
-        return Err(CliError::not_found(format!(
+        return Err(ActionError::not_found(format!(
             "there is nothing to copy in {}: --namespace names another namespace",
             source.address()
         )));

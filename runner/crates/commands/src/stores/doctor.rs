@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::observe::verdict::{Problem, State, Verdicts};
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
 use hourhand_core::names::Name;
+use hourhand_fleet::delay::Delay;
+use hourhand_monitor::verdict::{Problem, State, Verdicts};
 use hourhand_store::maintain::examination::{Facts, Value};
 use hourhand_store::{
     Counted, Examination, Finding, Maintain, SetAside, Severity, Store, StoreError,
@@ -72,7 +72,7 @@ struct DoctorOut {
 }
 
 /// Runs `doctor`.
-pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, ActionError> {
     let within = args.within.as_deref().map(units::duration_ms).transpose();
     let within_ms = within
         .map_err(|error| flag("--within", &error))?
@@ -210,7 +210,7 @@ fn answer(context: &mut Context, out: &DoctorOut, as_text: fn(&mut Out, &DoctorO
 }
 
 /// Checks the server and the data. A command that the server refuses may explain why the data cannot be read.
-async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Finding>), CliError> {
+async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Finding>), ActionError> {
     let (mut server, refused) = match store.examine().await {
         Ok(examination) => (examination, None),
         // The check of the data may show why the server refused, and whether that can be repaired.
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn strict_fails_for_late_and_failing_jobs_but_not_for_a_burst_or_an_update() {
-        let any = hourhand_admin::observe::verdict::unknown(&StoreError::Refused(String::new()));
+        let any = hourhand_monitor::verdict::unknown(&StoreError::Refused(String::new()));
         for (state, cause, seconds, fails) in [
             (State::Late, Delay::FullRunners, 42, true),
             (State::Late, Delay::FullRunners, 2, false),

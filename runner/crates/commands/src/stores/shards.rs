@@ -1,10 +1,9 @@
 //! `shards`: spreads a namespace over the nodes of a Redis Cluster.
 
 use clap::Subcommand;
-use hourhand_admin::config::StoreSettings;
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::setup;
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_config::{StoreSettings, setup};
 use hourhand_core::names::Name;
 
 use crate::context::Context;
@@ -30,9 +29,9 @@ pub enum ShardsCommand {
 }
 
 /// Runs `shards`.
-pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitCode, CliError> {
+pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitCode, ActionError> {
     let store = setup::open_cluster(&StoreSettings::resolve(&context.layers)?)?.ok_or_else(|| {
-        CliError::usage(
+        ActionError::usage(
             "this store can't have shards: expected a Redis Cluster (--store redis+cluster://host:port)",
         )
     })?;

@@ -1,16 +1,16 @@
 //! Tracks the store's canaries, starts the ramps that manifests declare, judges running canaries, and settles [`Orphans`].
 //!
-//! Every runner tracks them. One runner that has a candidate judges for the fleet ([`Reporter`](hourhand_admin::observe::status::Reporter)).
+//! Every runner tracks them. One runner that has a candidate judges for the fleet ([`Reporter`](hourhand_fleet::reporter::Reporter)).
 //! Changes are compare-and-swap, so two judges do no harm.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::observe::status::Reporter;
-use hourhand_admin::operate::fleet;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
+use hourhand_fleet::reporter::Reporter;
+use hourhand_fleet::runners;
 use hourhand_handlers::Trial;
 use hourhand_handlers::canary::{Canaries, Canary, State};
 use hourhand_store::StoreError;
@@ -219,7 +219,7 @@ impl CanaryKeeper {
         if !orphans.lacks_any() {
             return Ok(());
         }
-        let live = fleet::live(&*self.link.store).await?;
+        let live = runners::live(&*self.link.store).await?;
         for orphan in orphans.look(&known.canaries, &snapshot, &live, monotonic()) {
             self.change(|canaries, now_ms, version| orphan.settle(canaries, now_ms, version))
                 .await?;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use hourhand_admin::operate::releases::note_switch;
 use hourhand_core::names::Name;
 use hourhand_core::troubles::Trouble;
+use hourhand_fleet::release_event::note_switch;
 use hourhand_handlers::canary::{Canaries, Event, What};
 use hourhand_store::{StoreError, StoredCanaries};
 use tokio::sync::{Mutex, watch};

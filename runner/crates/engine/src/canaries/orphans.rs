@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hourhand_admin::fleet::report::LiveRunner;
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
+use hourhand_fleet::report::LiveRunner;
 use hourhand_handlers::canary::{Canaries, Canary, State, Versions};
 use hourhand_handlers::{Snapshot, Trial};
 

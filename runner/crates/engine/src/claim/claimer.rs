@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::observe::status::ClaimHealth;
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::throttled::Throttled;
@@ -12,6 +11,7 @@ use hourhand_core::troubles::Trouble;
 use hourhand_store::{
     BATCH_MAX, CLAIM_LANES_MAX, ClaimRequest, Claimed, ClaimedJob, Lane, LaneClaim, StoreError,
 };
+use hourhand_telemetry::status::ClaimHealth;
 use hourhand_util::loop_monitor::MonitoredLoop;
 
 use super::claims::{Claims, NoClaim};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::json::stats_out::serving;
 use hourhand_core::names::Name;
+use hourhand_fleet::liveness::serving;
 use hourhand_store::{ClaimedJob, KindMinute, RunnerInfo, SessionId, SessionSeen};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
@@ -162,7 +162,7 @@ pub(crate) async fn follow_fleet(
 
 #[cfg(test)]
 mod tests {
-    use hourhand_admin::samples::{NOW, name, session};
+    use hourhand_fleet::samples::{NOW, name, session};
 
     use super::*;
 

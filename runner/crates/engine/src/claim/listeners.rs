@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::observe::metrics::{Loads, Metrics};
 use hourhand_store::Wake;
+use hourhand_telemetry::metrics::{Loads, Metrics};
 use hourhand_util::loop_monitor::MonitoredLoop;
 
 use crate::liveness::heartbeat::Heartbeat;

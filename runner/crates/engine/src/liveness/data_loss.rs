@@ -4,8 +4,8 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::observe::events::{self, Event, Sort};
+use hourhand_config::RunSettings;
+use hourhand_fleet::events::{self, Event, Sort};
 use hourhand_handlers::sha256_of;
 use hourhand_store::{Counted, Store};
 use hourhand_util::own_dir;

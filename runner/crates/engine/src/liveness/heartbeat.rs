@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::fleet::report::{Report, with_runnable_kinds};
-use hourhand_admin::json::stats_out::is_live;
-use hourhand_admin::observe::status::Reporter;
+use hourhand_config::RunSettings;
 use hourhand_core::clock::monotonic;
+use hourhand_fleet::liveness::is_live;
+use hourhand_fleet::report::{Report, with_runnable_kinds};
+use hourhand_fleet::reporter::Reporter;
 use hourhand_store::records::own::{self, OutboxTerms};
 use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
 use hourhand_store::{Away, Pulse, RunnerInfo, SessionId, StoreError};

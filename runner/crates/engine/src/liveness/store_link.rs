@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::observe::metrics::Metrics;
-use hourhand_admin::observe::status::{Ends, RunnerStatus};
 use hourhand_core::clock::{ClockTracker, Monotonic, StoreClock, monotonic};
 use hourhand_store::Store;
+use hourhand_telemetry::metrics::Metrics;
+use hourhand_telemetry::status::{Ends, RunnerStatus};
 use parking_lot::Mutex;
 
 use super::store_health::StoreHealth;

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
 
-use hourhand_admin::json::job_in;
 use hourhand_core::job::Due;
+use hourhand_input::job_in;
 use hourhand_sql::Error;
 use hourhand_sql::outbox::{Drain, Row};
 

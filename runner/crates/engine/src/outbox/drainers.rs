@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use hourhand_admin::config::RunSettings;
+use hourhand_config::RunSettings;
 use hourhand_core::names::Name;
 use hourhand_sql::Settings;
 use hourhand_util::loop_monitor::LoopMonitor;

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
-use hourhand_admin::fleet::outbox_report::{Hold, OutboxReport};
-use hourhand_admin::json::stats_out::is_live;
 use hourhand_core::names::Name;
+use hourhand_fleet::liveness::is_live;
+use hourhand_fleet::outbox_report::{Hold, OutboxReport};
 use hourhand_sql::outbox::Outbox;
 use hourhand_store::records::own::{self, OutboxTerms};
 use hourhand_store::{HandlerState, Pulse, Reports, StoreError};

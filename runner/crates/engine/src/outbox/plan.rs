@@ -10,10 +10,10 @@ mod target;
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_admin::json::job_in::Target;
 use hourhand_core::job::{DELAY_MS_MAX, Due, JobView, NewJob, State};
 use hourhand_core::names::JobId;
 use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_input::job_in::Target;
 use hourhand_sql::outbox::Outbox;
 use hourhand_store::work::outbox_rows::IdRule;
 

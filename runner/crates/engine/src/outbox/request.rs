@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use hourhand_admin::json::job_in::{self, Target};
 use hourhand_core::clock::{self, Monotonic, monotonic};
 use hourhand_core::hex;
 use hourhand_core::job::facts::{self, META_DEADLINE, META_EXPIRES, META_OUTBOX_ROW};
 use hourhand_core::job::{AGE_MS_MAX, Due, Key, NewJob, OnConflict};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outbox::{RowId, RowResult};
+use hourhand_input::job_in::{self, Target};
 use hourhand_sandbox::grants::kind_covers;
 use hourhand_sql::outbox::{Outbox, Row};
 use hourhand_store::work::outbox_rows::source_of;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand_admin::operate::enqueue::conflict;
+use hourhand_client::conflict;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outbox::{RowId, RowResult};
@@ -175,7 +175,7 @@ impl Sender<'_> {
                     state,
                     due_ms,
                 };
-                conflict(self.store, job, &enqueued).await.message
+                conflict::explain(self.store, job, &enqueued).await
             }
             (RowReply::PastDeadline(deadline_ms), PlannedAction::Reschedule { due, .. }) => {
                 let deadline = rfc3339(deadline_ms);

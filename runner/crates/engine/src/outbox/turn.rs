@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use hourhand_admin::observe::metrics::RowCounts;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outbox::RowResult;
@@ -10,6 +9,7 @@ use hourhand_core::throttled::Throttled;
 use hourhand_core::troubles::Trouble;
 use hourhand_sql::outbox::{Drain, Outbox, Row};
 use hourhand_store::{OutboxRows, Retention};
+use hourhand_telemetry::metrics::RowCounts;
 
 use super::Stop;
 use super::batch::Batches;

@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::config::machine::Machine;
-use hourhand_admin::config::{
-    self, Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings,
-};
-use hourhand_admin::observe::status::RunnerStatus;
 use hourhand_client::Spool;
+use hourhand_config::machine::Machine;
+use hourhand_config::{Layers, LogFormat, LogSettings, Problems, RunSettings, SpoolSettings};
 use hourhand_core::troubles::Trouble;
+use hourhand_telemetry::status::RunnerStatus;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
@@ -39,7 +37,7 @@ impl Reread {
         let now = self.layers.reread()?;
         let log = LogSettings::resolve(&now, "", LogFormat::Text);
         let (Ok(settings), Ok(_)) = (RunSettings::resolve(&now, &self.machine, false), log) else {
-            return Err(config::all_problems(&now, &self.machine));
+            return Err(hourhand_config::all_problems(&now, &self.machine));
         };
         Ok((settings, self.layers.differences(&now)))
     }
@@ -49,7 +47,7 @@ impl Reread {
 pub(crate) fn drained(settings: &SpoolSettings) -> Option<Spool> {
     settings
         .drained
-        .then(|| hourhand_admin::setup::spool(settings))
+        .then(|| hourhand_config::setup::spool(settings))
 }
 
 /// The parts of a runner that change while it runs.

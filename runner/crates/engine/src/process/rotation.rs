@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config::{RunSettings, StoreSettings, StoreUrl};
-use hourhand_admin::setup;
+use hourhand_config::{RunSettings, StoreSettings, StoreUrl, setup};
 use hourhand_core::names::Name;
 use hourhand_core::troubles::Trouble;
 use hourhand_handlers::manifest::{Operator, OperatorSettings};

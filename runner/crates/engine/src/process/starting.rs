@@ -4,16 +4,15 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::observe::events;
-use hourhand_admin::observe::metrics::Metrics;
-use hourhand_admin::observe::status::{ClaimHealth, RunnerStatus};
-use hourhand_admin::setup;
+use hourhand_config::{RunSettings, setup};
 use hourhand_core::hex;
+use hourhand_fleet::events;
 use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::{FOLLOW, Registry, RegistryConfig, Versions};
 use hourhand_sandbox::{Sandbox, SandboxConfig};
 use hourhand_store::{ExamineStore, Retention, SessionId, Store, StoreError};
+use hourhand_telemetry::metrics::Metrics;
+use hourhand_telemetry::status::{ClaimHealth, RunnerStatus};
 use hourhand_util::loop_monitor::LoopMonitor;
 
 use super::systemd::ServiceManager;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config::DeploySettings;
-use hourhand_admin::fleet::report::{Progress, ReleaseReport};
+use hourhand_config::DeploySettings;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_fleet::report::{Progress, ReleaseReport};
 use hourhand_handlers::Status;
 use hourhand_handlers::release::{self, Contents, FetchError, Fetched, Fetcher, Prepared, Release};
 use hourhand_handlers::versions::candidate::stable_stem;

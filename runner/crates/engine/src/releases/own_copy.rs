@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
-use hourhand_admin::config::RunSettings;
+use hourhand_config::RunSettings;
 use hourhand_core::troubles::Trouble;
 use hourhand_handlers::release::{File, FileHash, Release, Releases, Set, Sets};
 use hourhand_handlers::sha256_of;

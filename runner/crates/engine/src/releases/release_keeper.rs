@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config::RunSettings;
+use hourhand_config::RunSettings;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::troubles::Trouble;
 use hourhand_handlers::canary::Canaries;

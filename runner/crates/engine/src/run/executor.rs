@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::observe::traces::Tracer;
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_sandbox::{Limits, Sandbox};
 use hourhand_store::{ClaimedJob, Settled, Settlement};
+use hourhand_telemetry::traces::Tracer;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::Mutex;
 use tokio::sync::watch;

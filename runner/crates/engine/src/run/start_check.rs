@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::operate::schedules::slot_jobs::{holder_of, is_job_of, job_of};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_fleet::schedules::slot_jobs::{holder_of, is_job_of, job_of};
 use hourhand_handlers::schedule::{Holder, Overlap, Record, Slot, SlotJob, slot_text};
 use hourhand_store::{JobRef, ScheduleChanged, Store, StoreError, StoredSchedule};
 use tokio::runtime::Handle;

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use hourhand_admin::operate::schedules::slot_jobs::follow;
 use hourhand_core::clock::{Monotonic, monotonic, wall_ms};
 use hourhand_core::names::Name;
+use hourhand_fleet::schedules::slot_jobs::follow;
 use hourhand_handlers::Status;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::schedule::{Declared, Origin, Record, SCHEDULES_FILE, Schedule, Upheld};

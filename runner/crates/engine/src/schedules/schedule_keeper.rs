@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use hourhand_admin::observe::events;
-use hourhand_admin::operate::schedules::listed::why;
-use hourhand_admin::operate::schedules::skipping::Skipping;
-use hourhand_admin::operate::schedules::slot_jobs::{jobs_of, piling_up};
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::troubles::Trouble;
+use hourhand_fleet::events;
+use hourhand_fleet::schedules::skipping::Skipping;
+use hourhand_fleet::schedules::slot_jobs::{jobs_of, piling_up};
+use hourhand_fleet::schedules::why;
 use hourhand_handlers::schedule::{CLOCK_MS, Record, SlotJob, slot_id, source_of, unseen};
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::{

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hourhand_admin::fleet::database_wait::{DatabaseState, DatabaseWait, MESSAGE_BYTES_MAX};
-use hourhand_admin::observe::metrics::DatabaseSample;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
+use hourhand_fleet::database_wait::{DatabaseState, DatabaseWait, MESSAGE_BYTES_MAX};
 use hourhand_sql::Usage;
+use hourhand_telemetry::metrics::DatabaseSample;
 
 use super::served::Served;
 

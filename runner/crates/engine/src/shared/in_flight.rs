@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
-use hourhand_admin::fleet::work::SlotUse;
-use hourhand_admin::observe::metrics::Slots;
 use hourhand_core::names::Name;
+use hourhand_fleet::work::SlotUse;
 use hourhand_sandbox::Stop;
 use hourhand_store::{ClaimedJob, Settlement};
+use hourhand_telemetry::metrics::Slots;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

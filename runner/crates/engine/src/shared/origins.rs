@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use hourhand_admin::fleet::database_wait::{DatabaseState as State, MESSAGE_BYTES_MAX};
-use hourhand_admin::fleet::origin_wait::OriginWait;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
+use hourhand_fleet::database_wait::{DatabaseState as State, MESSAGE_BYTES_MAX};
+use hourhand_fleet::origin_wait::OriginWait;
 use hourhand_handlers::{Handler, Snapshot};
 use hourhand_sandbox::Probe;
 use hourhand_sandbox::grants::Origin;

@@ -1,7 +1,7 @@
 //! How long the store keeps jobs that finish on this runner: the runner's settings, overridden by the handler's manifest.
 
 use bytes::Bytes;
-use hourhand_admin::config::RunSettings;
+use hourhand_config::RunSettings;
 use hourhand_core::clock;
 use hourhand_core::job::Job;
 use hourhand_core::job::facts::set_made_ids;

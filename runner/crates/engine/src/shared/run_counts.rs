@@ -8,11 +8,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use hourhand_admin::fleet::work::{EXPIRED_LATELY, LATELY, Runs, SlotUse, Work};
-use hourhand_admin::observe::run_history;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_fleet::run_history;
+use hourhand_fleet::work::{EXPIRED_LATELY, LATELY, Runs, SlotUse, Work};
 use hourhand_store::records::minutes::{CanaryCount, MINUTES_KEPT, OTHERS};
 use hourhand_store::{KindMinute, MinuteCounts, SessionId, Settled, Settlement};
 use hourhand_util::loop_monitor::MonitoredLoop;

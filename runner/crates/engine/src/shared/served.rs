@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use hourhand_admin::config::RunSettings;
+use hourhand_config::RunSettings;
 use hourhand_core::names::Name;
 use hourhand_handlers::{Handler, Registry};
 use hourhand_sql::Databases;

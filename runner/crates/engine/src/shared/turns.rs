@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use hourhand_admin::json::stats_out::is_live;
 use hourhand_core::names::Name;
+use hourhand_fleet::liveness::is_live;
 use hourhand_store::{Lane, RunnerInfo, SessionId, SessionSeen, WakeSignals};
 
 /// Claims are not staggered if at most this many other runners serve the kind.
@@ -107,7 +107,7 @@ mod tests {
     use std::sync::atomic::AtomicBool;
     use std::sync::atomic::Ordering::Relaxed;
 
-    use hourhand_admin::samples::{NOW, name, session};
+    use hourhand_fleet::samples::{NOW, name, session};
     use hourhand_store::Wake;
     use tokio::sync::mpsc;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::fleet::report::{LiveRunner, live};
-use hourhand_admin::json::stats_out::is_live;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
 use hourhand_core::troubles::{self, Trouble};
+use hourhand_fleet::liveness::is_live;
+use hourhand_fleet::report::{LiveRunner, live};
 use hourhand_handlers::route::Wait;
 use hourhand_store::{Pulse, Reports, SessionId};
 use parking_lot::Mutex;

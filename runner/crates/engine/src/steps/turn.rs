@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::json::step_out::event_word;
 use hourhand_core::clock::{boot_time, monotonic};
 use hourhand_core::effects::Effects;
 use hourhand_core::hex;
 use hourhand_core::job::facts::has_life;
 use hourhand_core::job::{Job, NewJob};
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, Reason, capped};
+use hourhand_core::steps::history::event_word;
 use hourhand_core::steps::stored::{RunKey, STEPS_ROOM_BYTES};
 use hourhand_core::steps::{Step, StepKind, TIMED_OUT, check_size, stored_bytes};
 use hourhand_handlers::Handler;

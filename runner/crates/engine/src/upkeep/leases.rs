@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 
-use hourhand_admin::observe::events::{Event, Sort};
-use hourhand_admin::observe::metrics::Metrics;
+use hourhand_fleet::events::{Event, Sort};
 use hourhand_store::{
     BATCH_MAX, Counted, LeaseSeen, Page, ReclaimJobs, Retention, SessionId, SessionSeen,
     SettleJobs, Settlement, Store, StoreError,
 };
+use hourhand_telemetry::metrics::Metrics;
 
 use crate::settle::dead_letters::log_lost;
 use crate::shared::record_policy::RecordPolicy;

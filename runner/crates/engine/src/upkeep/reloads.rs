@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hourhand_admin::observe::events::{self, Event, Sort};
 use hourhand_core::names::Name;
+use hourhand_fleet::events::{self, Event, Sort};
 use hourhand_handlers::{Registry, Snapshot};
 use hourhand_store::Store;
 

@@ -6,8 +6,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use hourhand_admin::observe::events;
 use hourhand_core::clock::{BootTime, boot_time, monotonic};
+use hourhand_fleet::events;
 use hourhand_sandbox::Stop;
 use hourhand_store::{LeaseSeen, Pulse, Recall, RecallAction, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 
 use super::Bench;
 use super::plan::Measured;
@@ -25,10 +25,10 @@ impl ChildRunner {
         world: &World,
         handler: &Measured,
         concurrency: u32,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, ActionError> {
         let settings = bench.site.runner_settings(world, Some(handler))?;
         let failed =
-            |error: std::io::Error| CliError::failed(format!("cannot start a runner: {error}"));
+            |error: std::io::Error| ActionError::failed(format!("cannot start a runner: {error}"));
         let log = settings.handlers.with_file_name("runner.log");
         let file = File::create(&log).map_err(failed)?;
         let mut command = Command::new(hourhand_commands::binary::this_binary());
@@ -85,7 +85,7 @@ impl ChildRunner {
                 if let Some(status) = runner.0.try_wait().map_err(failed)? {
                     let said = fs::read_to_string(&log).unwrap_or_default();
                     let last = said.lines().last().unwrap_or("it said nothing");
-                    return Err(CliError::failed(format!(
+                    return Err(ActionError::failed(format!(
                         "a runner ended ({status}) before it served: {last}"
                     )));
                 }
@@ -102,25 +102,25 @@ impl ChildRunner {
     }
 
     /// Its resident memory.
-    pub(super) fn resident_bytes(&self) -> Result<u64, CliError> {
+    pub(super) fn resident_bytes(&self) -> Result<u64, ActionError> {
         super::machine::resident_bytes(self.0.id()).ok_or_else(|| {
-            CliError::failed("the system does not tell how much memory a runner has")
+            ActionError::failed("the system does not tell how much memory a runner has")
         })
     }
 
     /// The CPU time that it has used, in milliseconds.
-    pub(super) fn cpu_ms(&self) -> Result<f64, CliError> {
+    pub(super) fn cpu_ms(&self) -> Result<f64, ActionError> {
         super::machine::cpu_ms(self.0.id()).ok_or_else(|| {
-            CliError::failed("the system does not tell how much CPU time a runner has used")
+            ActionError::failed("the system does not tell how much CPU time a runner has used")
         })
     }
 
     /// Kills it with SIGKILL to simulate a crash, and waits until it has exited.
-    pub(super) fn kill(mut self) -> Result<(), CliError> {
+    pub(super) fn kill(mut self) -> Result<(), ActionError> {
         let killed = self.0.kill().and_then(|()| self.0.wait());
         killed
             .map(drop)
-            .map_err(|error| CliError::failed(format!("cannot kill a runner: {error}")))
+            .map_err(|error| ActionError::failed(format!("cannot kill a runner: {error}")))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use hourhand_admin::operate::exit::{CliError, flag};
+use hourhand_admin::operate::exit::{ActionError, flag};
 use hourhand_commands::context::Context;
 use hourhand_commands::input::payload;
 use hourhand_commands::local::load::{Artifact, LoadedHandlers, check_module};
@@ -81,7 +81,7 @@ impl Plan {
     ///
     /// # Errors
     /// When an argument is invalid, or the handler does not load.
-    pub(super) async fn new(context: &Context, args: &BenchArgs) -> Result<Self, CliError> {
+    pub(super) async fn new(context: &Context, args: &BenchArgs) -> Result<Self, ActionError> {
         let is_wanted = |part: &Part| {
             args.parts.is_empty() || args.parts.contains(part) || args.parts.contains(&Part::All)
         };
@@ -117,7 +117,7 @@ impl Plan {
     ///
     /// # Errors
     /// When the system provides no random bytes.
-    pub(super) fn of_cost(sizes: Sizes, per_second: f64) -> Result<Self, CliError> {
+    pub(super) fn of_cost(sizes: Sizes, per_second: f64) -> Result<Self, ActionError> {
         let Sizes {
             payload,
             log,
@@ -151,13 +151,13 @@ impl Measured {
         context: &Context,
         file: Option<&Path>,
         kind: Option<&Name>,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, ActionError> {
         let Some(file) = file else {
             return Self::built_in(NO_OP.to_vec());
         };
         if check_module(file)? != hourhand_sandbox::Format::Wasm {
             let shown = file.display();
-            return Err(CliError::usage(format!(
+            return Err(ActionError::usage(format!(
                 "{shown}: expected a .wasm file: the benchmark has no database and no application"
             )));
         }
@@ -170,7 +170,7 @@ impl Measured {
         let read = |path: &Path| {
             let read = std::fs::read(path);
             read.map_err(|error| {
-                CliError::usage(format!("cannot read {}: {error}", path.display()))
+                ActionError::usage(format!("cannot read {}: {error}", path.display()))
             })
         };
         Ok(Self {
@@ -184,8 +184,8 @@ impl Measured {
     }
 
     /// Wraps a built-in module.
-    pub(super) fn built_in(module: Vec<u8>) -> Result<Self, CliError> {
-        let kind = Name::new(KIND).map_err(|error| CliError::failed(error.to_string()))?;
+    pub(super) fn built_in(module: Vec<u8>) -> Result<Self, ActionError> {
+        let kind = Name::new(KIND).map_err(|error| ActionError::failed(error.to_string()))?;
         let hash = hourhand_handlers::sha256_of(&module)
             .chars()
             .take(12)
@@ -202,10 +202,10 @@ impl Measured {
 }
 
 /// A random seed. It has only 32 bits, so that it is easy to retype.
-fn drawn() -> Result<u64, CliError> {
+fn drawn() -> Result<u64, ActionError> {
     let mut bytes = [0; 4];
     getrandom::fill(&mut bytes)
-        .map_err(|error| CliError::failed(format!("no randomness from the system: {error}")))?;
+        .map_err(|error| ActionError::failed(format!("no randomness from the system: {error}")))?;
     Ok(u32::from_le_bytes(bytes).into())
 }
 

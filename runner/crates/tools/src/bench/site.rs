@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config::{RunSettings, StoreSettings, StoreUrl};
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::setup;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::context::Context;
 use hourhand_commands::own_runner::OwnRunner;
 use hourhand_commands::print::output::note;
+use hourhand_config::{RunSettings, StoreSettings, StoreUrl, setup};
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
 use hourhand_engine::RunnerEvents;
@@ -58,7 +57,7 @@ pub(super) struct World {
 
 impl Site {
     /// Prints which namespaces or directory it will use, and checks that the store is available.
-    pub(super) async fn new(context: &Context, plan: &Plan) -> Result<Self, CliError> {
+    pub(super) async fn new(context: &Context, plan: &Plan) -> Result<Self, ActionError> {
         let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
         settings.name = format!("{} (bench)", context.machine.runner_name());
         settings.kinds = None;
@@ -104,7 +103,7 @@ impl Site {
         Ok(site)
     }
 
-    async fn look(&self) -> Result<Facts, CliError> {
+    async fn look(&self) -> Result<Facts, ActionError> {
         let world = self.world()?;
         // Nothing was written to a store that does not answer, so there is nothing to clean up.
         if let Err(error) = world.store.counts().await {
@@ -117,15 +116,16 @@ impl Site {
     }
 
     /// Creates an empty store.
-    pub(super) fn world(&self) -> Result<World, CliError> {
+    pub(super) fn world(&self) -> Result<World, ActionError> {
         let number = self.worlds.get() + 1;
         self.worlds.set(number);
-        let failed =
-            |error: std::io::Error| CliError::failed(format!("cannot make a directory: {error}"));
+        let failed = |error: std::io::Error| {
+            ActionError::failed(format!("cannot make a directory: {error}"))
+        };
         let dir = self.folder.path().join(number.to_string());
         fs::create_dir(&dir).map_err(failed)?;
         let namespace = Name::new(&format!("{}-{number}", self.prefix)).map_err(|error| {
-            CliError::usage(format!(
+            ActionError::usage(format!(
                 "namespace {}: it is too long to measure in: {error}",
                 self.prefix
             ))
@@ -136,7 +136,7 @@ impl Site {
         };
         let redis = if settings.url.file().is_some() {
             settings.url = StoreUrl::new(&format!("sqlite://{}", dir.join("bench.db").display()))
-                .map_err(CliError::failed)?;
+                .map_err(ActionError::failed)?;
             None
         } else {
             let options = RedisOptions {
@@ -168,7 +168,7 @@ impl Site {
     }
 
     /// Deletes a world. Its runners must have ended.
-    pub(super) async fn end(&self, world: World) -> Result<(), CliError> {
+    pub(super) async fn end(&self, world: World) -> Result<(), ActionError> {
         let World {
             store,
             settings,
@@ -183,12 +183,13 @@ impl Site {
                 .borrow_mut()
                 .retain(|(name, _)| *name != settings.namespace);
         }
-        fs::remove_dir_all(&dir)
-            .map_err(|error| CliError::failed(format!("cannot delete {}: {error}", dir.display())))
+        fs::remove_dir_all(&dir).map_err(|error| {
+            ActionError::failed(format!("cannot delete {}: {error}", dir.display()))
+        })
     }
 
     /// Deletes all remaining namespaces and the directory. All runners must have ended.
-    pub(super) async fn clear(self) -> Result<(), CliError> {
+    pub(super) async fn clear(self) -> Result<(), ActionError> {
         let mut left = Vec::new();
         for (name, redis) in self.made.take() {
             if let Err(fault) = erase(&name, &redis).await {
@@ -203,12 +204,12 @@ impl Site {
         if left.is_empty() {
             Ok(())
         } else {
-            Err(CliError::failed(left.join("\n")))
+            Err(ActionError::failed(left.join("\n")))
         }
     }
 
     /// Rejects a load that would take more than half of the store's free space, as other programs may use the store.
-    pub(super) fn check_room(&self, jobs: usize, payload_bytes: usize) -> Result<(), CliError> {
+    pub(super) fn check_room(&self, jobs: usize, payload_bytes: usize) -> Result<(), ActionError> {
         let needed = jobs as u64 * (payload_bytes as u64 + JOB_BYTES);
         let free = ["free_memory_bytes", "disk_free_bytes"]
             .into_iter()
@@ -219,7 +220,7 @@ impl Site {
                 Some(*bytes)
             });
         match free {
-            Some(free) if needed > free / 2 => Err(CliError::usage(format!(
+            Some(free) if needed > free / 2 => Err(ActionError::usage(format!(
                 "{jobs} jobs take about {} MiB, which is more than half of the {} MiB that the store has free: \
                  choose fewer jobs, or smaller payloads",
                 needed >> 20,
@@ -234,7 +235,7 @@ impl Site {
         &self,
         world: &World,
         handler: Option<&Measured>,
-    ) -> Result<RunSettings, CliError> {
+    ) -> Result<RunSettings, ActionError> {
         let number = world.runners.get() + 1;
         world.runners.set(number);
         let dir = world.dir.join(format!("runner-{number}"));
@@ -246,7 +247,7 @@ impl Site {
         };
         settings.use_directory(dir.join("handlers"));
         fs::create_dir_all(&settings.handlers)
-            .map_err(|error| CliError::failed(format!("cannot make a directory: {error}")))?;
+            .map_err(|error| ActionError::failed(format!("cannot make a directory: {error}")))?;
         if let Some(handler) = handler {
             place(handler, &settings.handlers)?;
         }
@@ -259,7 +260,7 @@ impl Site {
         world: &World,
         handler: &Measured,
         onlooker: Option<Arc<dyn RunnerEvents>>,
-    ) -> Result<OwnRunner, CliError> {
+    ) -> Result<OwnRunner, ActionError> {
         let settings = self.runner_settings(world, Some(handler))?;
         let mut runner =
             OwnRunner::start("the measurement", settings, Some(&handler.kind), onlooker)?;
@@ -283,7 +284,7 @@ impl Site {
 
 impl World {
     /// The memory or disk space that the store uses, in bytes.
-    pub(super) async fn used_bytes(&self) -> Result<u64, CliError> {
+    pub(super) async fn used_bytes(&self) -> Result<u64, ActionError> {
         if let Some(redis) = &self.redis {
             redis.forget_answers().await?;
         }
@@ -293,26 +294,26 @@ impl World {
                 return Ok(*bytes);
             }
         }
-        Err(CliError::failed(
+        Err(ActionError::failed(
             "the store does not tell how much memory it uses (INFO is not allowed)",
         ))
     }
 
     /// The CPU time of the server's main thread, in milliseconds; 0 for an embedded store, which is a part of the processes that
     /// use it.
-    pub(super) async fn cpu_ms(&self) -> Result<f64, CliError> {
+    pub(super) async fn cpu_ms(&self) -> Result<f64, ActionError> {
         let Some(redis) = &self.redis else {
             return Ok(0.0);
         };
         redis.cpu_ms().await?.ok_or_else(|| {
-            CliError::failed(
+            ActionError::failed(
                 "the store does not tell how much CPU time it uses (INFO is not allowed)",
             )
         })
     }
 
     /// Waits until the server is idle and the disk is synced, so that earlier writes don't affect the next measurement.
-    pub(super) async fn rest(&self) -> Result<(), CliError> {
+    pub(super) async fn rest(&self) -> Result<(), ActionError> {
         let until = monotonic() + REST_WITHIN;
         if let Some(redis) = &self.redis {
             while !redis.is_at_rest().await? && monotonic() < until {
@@ -326,7 +327,7 @@ impl World {
 }
 
 /// Installs a handler in a handlers directory. Each file appears atomically, by a rename.
-pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), CliError> {
+pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), ActionError> {
     let files = [
         (Some(&handler.module), "wasm"),
         (handler.manifest.as_ref(), "toml"),
@@ -338,14 +339,14 @@ pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), CliError> {
         let target = folder.join(format!("{}.{extension}", handler.stem));
         let placed = fs::write(&staged, content).and_then(|()| fs::rename(&staged, &target));
         placed.map_err(|error| {
-            CliError::failed(format!("cannot write {}: {error}", target.display()))
+            ActionError::failed(format!("cannot write {}: {error}", target.display()))
         })?;
     }
     Ok(())
 }
 
 /// Creates the temporary directory. For an embedded store it is beside the store's file, so that the same disk is measured.
-fn folder(url: &StoreUrl) -> Result<TempDir, CliError> {
+fn folder(url: &StoreUrl) -> Result<TempDir, ActionError> {
     let mut builder = tempfile::Builder::new();
     let folder = match url.file() {
         None => builder.prefix("hourhand-bench-").tempdir(),
@@ -356,13 +357,13 @@ fn folder(url: &StoreUrl) -> Result<TempDir, CliError> {
         }),
     };
     folder.map_err(|error| {
-        CliError::failed(format!(
+        ActionError::failed(format!(
             "cannot make a directory for the measurement: {error}; --store names another store, in whose directory it is made"
         ))
     })
 }
 
-async fn erase(name: &Name, redis: &RedisStore) -> Result<(), CliError> {
+async fn erase(name: &Name, redis: &RedisStore) -> Result<(), ActionError> {
     let until = monotonic() + ERASE_WITHIN;
     loop {
         match redis.erase().await {
@@ -375,8 +376,8 @@ async fn erase(name: &Name, redis: &RedisStore) -> Result<(), CliError> {
     }
 }
 
-fn left_behind(name: &Name, error: &StoreError) -> CliError {
-    CliError::failed(format!(
+fn left_behind(name: &Name, error: &StoreError) -> ActionError {
+    ActionError::failed(format!(
         "namespace {name} could not be deleted: {error}; when the server is back: redis-cli --scan --pattern \
          '{name}:*' | xargs -r redis-cli unlink"
     ))

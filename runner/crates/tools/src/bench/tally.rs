@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::State;
 use hourhand_core::names::Name;
@@ -135,7 +135,7 @@ impl Counter {
         before: usize,
         jobs: usize,
         until: Option<Monotonic>,
-    ) -> Result<usize, CliError> {
+    ) -> Result<usize, ActionError> {
         let (mut last, mut moved) = (0, monotonic());
         loop {
             let done = self.completed.load(Relaxed);
@@ -154,7 +154,10 @@ impl Counter {
 }
 
 /// Counts of the queue; all 0 before its first job.
-pub(super) async fn counts(store: &dyn CountJobs, queue: &Name) -> Result<QueueCounts, CliError> {
+pub(super) async fn counts(
+    store: &dyn CountJobs,
+    queue: &Name,
+) -> Result<QueueCounts, ActionError> {
     let counts = store.counts().await?;
     let found = counts
         .queues
@@ -172,7 +175,7 @@ pub(super) async fn completed(
     queue: &Name,
     jobs: usize,
     until: Option<Monotonic>,
-) -> Result<usize, CliError> {
+) -> Result<usize, ActionError> {
     let (mut before, mut moved) = (0, monotonic());
     loop {
         let now = counts(store, queue).await?;
@@ -187,7 +190,7 @@ pub(super) async fn completed(
         if step > 0 {
             (before, moved) = (done, monotonic());
         } else if moved.elapsed() > STANDSTILL {
-            return Err(CliError::failed(format!(
+            return Err(ActionError::failed(format!(
                 "{done} of {jobs} jobs have completed, and none in the last {} s: a handler that snoozes, or takes \
                  so long, cannot be measured",
                 STANDSTILL.as_secs()
@@ -200,7 +203,7 @@ pub(super) async fn completed(
 }
 
 /// Why a job of the queue has failed.
-async fn failure(store: &dyn FindJobs, queue: &Name) -> CliError {
+async fn failure(store: &dyn FindJobs, queue: &Name) -> ActionError {
     let why = first_error(store, queue)
         .await
         .map_or_else(String::new, |error| {
@@ -210,7 +213,7 @@ async fn failure(store: &dyn FindJobs, queue: &Name) -> CliError {
                 error.reason.as_str()
             )
         });
-    CliError::failed(format!(
+    ActionError::failed(format!(
         "a job of kind {queue} failed, and only handlers that complete are measured{why}"
     ))
 }
@@ -240,12 +243,12 @@ async fn first_error(store: &dyn FindJobs, queue: &Name) -> Option<Failure> {
 pub(super) async fn until(
     what: &str,
     within: Duration,
-    mut so: impl AsyncFnMut() -> Result<bool, CliError>,
-) -> Result<(), CliError> {
+    mut so: impl AsyncFnMut() -> Result<bool, ActionError>,
+) -> Result<(), ActionError> {
     let end = monotonic() + within;
     while !so().await? {
         if monotonic() >= end {
-            return Err(CliError::failed(format!(
+            return Err(ActionError::failed(format!(
                 "{what}: not within {} s",
                 within.as_secs()
             )));

@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hourhand_admin::config;
 use hourhand_admin::json::deploy_bodies::Advance;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::releases::{
     Begin, Begun, MissingFile, Progress, RESTORED_WITHIN, RunnerProgress, RunnerState, Stage,
 };
@@ -62,7 +61,7 @@ pub(super) async fn drive(
     context: &Context,
     steps: &Steps,
     order: Order<'_>,
-) -> Result<Made, CliError> {
+) -> Result<Made, ActionError> {
     let Order {
         request,
         from,
@@ -96,7 +95,7 @@ pub(super) async fn drive(
     };
     let ended = tokio::select! {
         ended = timeout(Duration::from_millis(within_ms), driver.run(request.clone(), terms)) => ended.ok(),
-        () = stop.requested() => Some(Err(CliError::failed("interrupted"))),
+        () = stop.requested() => Some(Err(ActionError::failed("interrupted"))),
     };
     let error = match ended {
         Some(Ok(made)) => return Ok(made),
@@ -113,7 +112,7 @@ pub(super) async fn drive(
             driver
                 .unavailable
                 .take()
-                .map_or_else(|| CliError::failed(&late), |error| error.and(&late))
+                .map_or_else(|| ActionError::failed(&late), |error| error.and(&late))
         }
     };
     Err(driver.give_up(error, &request.change).await)
@@ -144,7 +143,7 @@ struct Driver<'a> {
     started: Monotonic,
     has_answered: bool,
     /// The error of the step that is being tried again.
-    unavailable: Option<CliError>,
+    unavailable: Option<ActionError>,
     /// The end of the last step that took longer than [`RECOVERY`].
     recovered: Option<Monotonic>,
     reached: Reached,
@@ -152,7 +151,7 @@ struct Driver<'a> {
 
 impl Driver<'_> {
     /// Takes the slot, once any removals are confirmed.
-    async fn begin(&mut self, mut request: Begin) -> Result<Changes, CliError> {
+    async fn begin(&mut self, mut request: Begin) -> Result<Changes, ActionError> {
         let (steps, mut confirmed) = (self.steps, None);
         let asks = self.upload.is_some() && self.review.asks();
         // An outdated rollback must not take the slot from a deploy.
@@ -199,12 +198,12 @@ impl Driver<'_> {
     }
 
     /// Fails if `--from` names another release than the current one.
-    async fn check_current(&mut self) -> Result<(), CliError> {
+    async fn check_current(&mut self) -> Result<(), ActionError> {
         let Some(from) = self.from else { return Ok(()) };
         let steps = self.steps;
         let listing = self.retried(async || steps.list().await).await?;
         match listing.releases.first() {
-            Some(current) if current.number != from => Err(CliError::conflict(plain(&format!(
+            Some(current) if current.number != from => Err(ActionError::conflict(plain(&format!(
                 "the current release is {} ({}), not {from}: nothing was done",
                 current.number, current.what
             )))),
@@ -213,7 +212,7 @@ impl Driver<'_> {
     }
 
     /// Makes one step, and collects its warnings.
-    async fn advance(&mut self, terms: &Advance) -> Result<Progress, CliError> {
+    async fn advance(&mut self, terms: &Advance) -> Result<Progress, ActionError> {
         let (steps, id) = (self.steps, self.id);
         let progress = self
             .retried(async || steps.advance(id, terms).await)
@@ -256,7 +255,7 @@ impl Driver<'_> {
         }
     }
 
-    async fn run(&mut self, request: Begin, mut terms: Advance) -> Result<Made, CliError> {
+    async fn run(&mut self, request: Begin, mut terms: Advance) -> Result<Made, ActionError> {
         let changes = self.begin(request).await?;
         // Other changes go back to modules that were checked when they were deployed.
         let (mut unchecked, mut compiling) = (self.upload.filter(|_| !changes.unchanged), None);
@@ -276,7 +275,7 @@ impl Driver<'_> {
                     }
                     let until = *restored_by.get_or_insert(monotonic() + RESTORED_WITHIN);
                     if runners.is_empty() || monotonic() > until {
-                        return Err(CliError::not_found(format!(
+                        return Err(ActionError::not_found(format!(
                             "{} is missing or damaged in the store, and no runner has restored it: deploy a directory \
                              that has it. Or do without it: `hourhand deploy rollback --to N` goes to another release, \
                              and `hourhand handler unpin KIND` ends a pin",
@@ -296,7 +295,7 @@ impl Driver<'_> {
                     .screen
                     .show("switching on", &lagging(runners, RunnerState::Serving)),
                 Stage::Ready if self.review.strict && !self.warnings.is_empty() => {
-                    let error = CliError::failed("--strict allows no warnings:");
+                    let error = ActionError::failed("--strict allows no warnings:");
                     return Err(self
                         .warnings
                         .iter()
@@ -322,7 +321,7 @@ impl Driver<'_> {
                         let Ok(done) = timeout(PAUSE, task).await else {
                             continue;
                         };
-                        done.map_err(|error| CliError::failed(error.to_string()))??;
+                        done.map_err(|error| ActionError::failed(error.to_string()))??;
                     }
                     (compiling, terms.checked) = (None, true);
                     continue;
@@ -336,7 +335,7 @@ impl Driver<'_> {
     }
 
     /// Returns the names of the files that the command doesn't have.
-    async fn put_all(&mut self, missing: &[MissingFile]) -> Result<Vec<String>, CliError> {
+    async fn put_all(&mut self, missing: &[MissingFile]) -> Result<Vec<String>, ActionError> {
         let (steps, id, upload) = (self.steps, self.id, self.upload);
         let (total, mut sent) = (HumanBytes(missing.iter().map(|file| file.bytes).sum()), 0);
         let mut lacking = Vec::new();
@@ -353,7 +352,7 @@ impl Driver<'_> {
                 == UPLOADS_MAX
             {
                 let name = &file.name;
-                return Err(CliError::failed(format!(
+                return Err(ActionError::failed(format!(
                     "the store keeps losing {name}: run `hourhand doctor`"
                 )));
             }
@@ -377,14 +376,14 @@ impl Driver<'_> {
     /// Makes a step, and repeats it during a short outage.
     async fn retried<T>(
         &mut self,
-        step: impl AsyncFn() -> Result<T, CliError>,
-    ) -> Result<T, CliError> {
+        step: impl AsyncFn() -> Result<T, ActionError>,
+    ) -> Result<T, ActionError> {
         let began = monotonic();
         loop {
             let answer = step().await;
             let (now, has_answered) = (monotonic(), self.has_answered);
             let may_wait = has_answered || now.duration_since(self.started) < FIRST_ANSWER_WITHIN;
-            let is_passing = |error: &CliError| may_wait && error.code == ExitCode::Unavailable;
+            let is_passing = |error: &ActionError| may_wait && error.code == ExitCode::Unavailable;
             self.unavailable = answer.as_ref().err().cloned();
             if let Some(answer) = self
                 .screen
@@ -403,7 +402,7 @@ impl Driver<'_> {
     }
 
     /// Frees the slot, and adds to `error` what serves now.
-    async fn give_up(self, error: CliError, change: &Change) -> CliError {
+    async fn give_up(self, error: ActionError, change: &Change) -> ActionError {
         let (steps, id, reached) = (self.steps, self.id, self.reached);
         let is_refusal = matches!(
             error.code,
@@ -445,8 +444,8 @@ impl Driver<'_> {
 fn compile(
     context: &Context,
     upload: &Upload,
-) -> Result<JoinHandle<Result<(), CliError>>, CliError> {
-    let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+) -> Result<JoinHandle<Result<(), ActionError>>, ActionError> {
+    let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
     let (sandbox, modules) = (
         load::sandbox(cache_dir, context.layers.operator(), None)?,
         upload.contents().modules,
@@ -461,7 +460,7 @@ fn compile(
         if problems.is_empty() {
             Ok(())
         } else {
-            Err(CliError::usage(problems.join("\n")))
+            Err(ActionError::usage(problems.join("\n")))
         }
     }))
 }
@@ -482,8 +481,8 @@ fn lagging(runners: &[RunnerProgress], goal: RunnerState) -> String {
     )
 }
 
-fn failures(runners: &[RunnerProgress]) -> CliError {
-    CliError::failed(
+fn failures(runners: &[RunnerProgress]) -> ActionError {
+    ActionError::failed(
         by_text(
             runners,
             |runner| runner.reason.as_slice(),

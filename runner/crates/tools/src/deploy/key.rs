@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use hourhand_admin::operate::exit::{CliError, flag};
+use hourhand_admin::operate::exit::{ActionError, flag};
 use hourhand_commands::print::output::{Out, note};
 use hourhand_handlers::release::PrivateKey;
 use serde_json::json;
@@ -14,18 +14,18 @@ use serde_json::json;
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Runs `deploy key`: writes a new private key, and prints the public one.
-pub(super) fn create(out: &mut Out, path: &Path) -> Result<(), CliError> {
-    let pem = PrivateKey::generate().map_err(CliError::failed)?;
+pub(super) fn create(out: &mut Out, path: &Path) -> Result<(), ActionError> {
+    let pem = PrivateKey::generate().map_err(ActionError::failed)?;
     let public = PrivateKey::from_pem(&pem)
-        .map_err(CliError::failed)?
+        .map_err(ActionError::failed)?
         .public()
         .to_string();
     let shown = path.display().to_string();
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            CliError::conflict(format!("{shown} exists: name a new file"))
+            ActionError::conflict(format!("{shown} exists: name a new file"))
         }
-        _ => CliError::failed(format!("cannot write {shown}: {error}")),
+        _ => ActionError::failed(format!("cannot write {shown}: {error}")),
     };
     let mut file = OpenOptions::new()
         .write(true)
@@ -48,7 +48,7 @@ pub(super) fn create(out: &mut Out, path: &Path) -> Result<(), CliError> {
 }
 
 /// Reads the key of `--sign`. No error has the path: a script may have put the key itself there.
-pub(super) fn read(path: &Path) -> Result<PrivateKey, CliError> {
+pub(super) fn read(path: &Path) -> Result<PrivateKey, ActionError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| {

@@ -3,10 +3,10 @@
 use std::io::{IsTerminal, stderr, stdin};
 
 use clap::Args;
-use hourhand_admin::operate::exit::CliError;
-use hourhand_admin::setup;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::context::Context;
 use hourhand_commands::print::confirm::agrees;
+use hourhand_config::setup;
 use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::release::{Changes, Upload};
 
@@ -54,14 +54,14 @@ pub(super) fn removals(changes: &Changes) -> Option<String> {
 }
 
 /// Asks whether these removals are intended.
-pub(super) async fn confirm(removals: &str) -> Result<(), CliError> {
+pub(super) async fn confirm(removals: &str) -> Result<(), ActionError> {
     let question = format!("the directory lacks {removals}. Remove from all runners? [y/N] ");
     let (sender, answer) = tokio::sync::oneshot::channel();
     // After Ctrl-C, the runtime would wait for a blocking task.
     std::thread::spawn(move || sender.send(agrees(&question)));
     match answer.await {
         Ok(true) => Ok(()),
-        _ => Err(CliError::failed(
+        _ => Err(ActionError::failed(
             "nothing was removed: deploy all files, or try some with --canary",
         )),
     }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hourhand_admin::config::DeploySettings;
 use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::releases::list::{self, Listing};
 use hourhand_admin::operate::releases::{self, Begin, Begun, Progress};
 use hourhand_commands::context::Context;
 use hourhand_commands::runners::api::given_token;
 use hourhand_commands::runners::api::remote::Remote;
+use hourhand_config::DeploySettings;
 use hourhand_handlers::release::FileHash;
 use hourhand_store::Store;
 use http::Method;
@@ -32,7 +32,7 @@ impl Steps {
         context: &Context,
         url: Option<&str>,
         may_create: bool,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, ActionError> {
         if let Some(url) = url {
             return Remote::new(context, url).map(Self::Http);
         }
@@ -55,14 +55,14 @@ impl Steps {
         })
     }
 
-    pub(super) async fn list(&self) -> Result<Listing, CliError> {
+    pub(super) async fn list(&self) -> Result<Listing, ActionError> {
         match self {
             Self::Store { store, .. } => list::all(&**store).await,
             Self::Http(api) => api.ask(Method::GET, "/v1/releases").await,
         }
     }
 
-    pub(super) async fn begin(&self, request: &Begin) -> Result<Begun, CliError> {
+    pub(super) async fn begin(&self, request: &Begin) -> Result<Begun, ActionError> {
         match self {
             Self::Store {
                 store,
@@ -79,7 +79,7 @@ impl Steps {
         hash: &FileHash,
         offset: u64,
         part: &[u8],
-    ) -> Result<(), CliError> {
+    ) -> Result<(), ActionError> {
         match self {
             Self::Store { store, .. } => releases::put(&**store, id, hash, offset, part).await,
             Self::Http(api) => {
@@ -95,7 +95,7 @@ impl Steps {
         }
     }
 
-    pub(super) async fn advance(&self, id: u64, terms: &Advance) -> Result<Progress, CliError> {
+    pub(super) async fn advance(&self, id: u64, terms: &Advance) -> Result<Progress, ActionError> {
         match self {
             Self::Store { store, .. } => releases::advance(&**store, id, terms).await,
             Self::Http(api) => api.post(&format!("/v1/deploys/{id}/advance"), terms).await,
@@ -103,7 +103,7 @@ impl Steps {
     }
 
     /// Returns the number of the release, if the switch came first.
-    pub(super) async fn give_up(&self, id: u64) -> Result<Option<u64>, CliError> {
+    pub(super) async fn give_up(&self, id: u64) -> Result<Option<u64>, ActionError> {
         match self {
             Self::Store { store, .. } => releases::give_up(&**store, id).await,
             Self::Http(api) => Ok(api

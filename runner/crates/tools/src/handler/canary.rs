@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use hourhand_admin::operate::canaries::{self, CanaryOut, Decided, Decision};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
-use hourhand_admin::operate::fleet;
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::{Out, note, plain};
 use hourhand_commands::print::table::Table;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
+use hourhand_fleet::runners;
 use hourhand_store::Store;
 
 /// How long to wait until a runner has loaded the candidate.
@@ -50,7 +50,7 @@ enum Action {
 }
 
 /// Runs `handler canary`.
-pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<ExitCode, CliError> {
+pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let decision = match (args.action, args.percent) {
         (Some(Action::Promote), _) => Some(Decision::Promote),
@@ -68,7 +68,7 @@ pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<Exit
         }
     }
     if decision == Some(Decision::Restart) {
-        let live = fleet::live(&*store).await?;
+        let live = runners::live(&*store).await?;
         let mut trials = live
             .iter()
             .flat_map(|runner| &runner.report)
@@ -98,7 +98,7 @@ async fn decide(
     kind: &Name,
     decision: &Decision,
     by: &str,
-) -> Result<Option<Decided>, CliError> {
+) -> Result<Option<Decided>, ActionError> {
     let until = monotonic() + LOADED_WITHIN;
     let mut waits = false;
     loop {

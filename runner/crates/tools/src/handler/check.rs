@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use hourhand_admin::config;
 use hourhand_admin::json::grants_out::{GrantsOut, LimitsOut, in_short};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::{Out, note, plain};
 use hourhand_core::names::Name;
@@ -200,14 +199,14 @@ impl<'a> From<&'a HandlerMetadata> for DeclaredOut<'a> {
 }
 
 /// Checks a module. If a runner would refuse it, the exit code is that of invalid input.
-pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliError> {
+pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, ActionError> {
     let bytes = read(file)?;
     let settings = context.layers.operator();
     // Settings without any database are most likely not those of a runner.
     let mut operator = Operator {
         is_offline: settings.databases.is_empty(),
-        is_of_releases: config::DeploySettings::resolve(&context.layers)?.is_from_store(),
-        ..hourhand_admin::setup::operator_without_secrets(settings)
+        is_of_releases: hourhand_config::DeploySettings::resolve(&context.layers)?.is_from_store(),
+        ..hourhand_config::setup::operator_without_secrets(settings)
     };
     let is_webhook =
         Format::of_file(file) == Some(Format::Webhook) && hourhand_handlers::is_webhook(file);
@@ -228,7 +227,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
             }
         }
     }
-    let cache_dir = config::handlers(&context.layers, &context.machine)
+    let cache_dir = hourhand_config::handlers(&context.layers, &context.machine)
         .ok()
         .and_then(|(_, dir)| dir);
     let FileCheck {
@@ -241,7 +240,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
         file,
         &bytes,
         &operator,
-        hourhand_admin::setup::memory_bytes_max(settings),
+        hourhand_config::setup::memory_bytes_max(settings),
         cache_dir.as_deref(),
     );
     let mut notes = in_its_way(context, file, &kinds);
@@ -294,7 +293,7 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, CliErr
 
 /// Finds what keeps a module in the handlers directory from serving its kinds: a pin, or another module.
 fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
-    let Ok((dir, cache_dir)) = config::handlers(&context.layers, &context.machine) else {
+    let Ok((dir, cache_dir)) = hourhand_config::handlers(&context.layers, &context.machine) else {
         return Vec::new();
     };
     let real = |dir: &Path| {
@@ -356,13 +355,15 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
     notes
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, CliError> {
+fn read(file: &Path) -> Result<Vec<u8>, ActionError> {
     let shown = file.display();
     let unreadable =
-        |error: std::io::Error| CliError::usage(format!("cannot read {shown}: {error}"));
+        |error: std::io::Error| ActionError::usage(format!("cannot read {shown}: {error}"));
     let facts = std::fs::metadata(file).map_err(unreadable)?;
     if !facts.is_file() {
-        return Err(CliError::usage(format!("cannot read {shown}: not a file")));
+        return Err(ActionError::usage(format!(
+            "cannot read {shown}: not a file"
+        )));
     }
     let bytes_max = RegistryConfig::new(Default::default()).module_bytes_max;
     if facts.len() > bytes_max {
@@ -371,7 +372,7 @@ fn read(file: &Path) -> Result<Vec<u8>, CliError> {
             "{shown}: expected at most {bytes_max} bytes ({mib} MiB), got {}",
             facts.len()
         );
-        return Err(CliError::usage(message));
+        return Err(ActionError::usage(message));
     }
     std::fs::read(file).map_err(unreadable)
 }

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config::StoreSettings;
-use hourhand_admin::fleet::differences::elsewhere;
-use hourhand_admin::fleet::report::LiveRunner;
-use hourhand_admin::operate::fleet::live;
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::{note, plain};
+use hourhand_config::StoreSettings;
 use hourhand_core::clock::monotonic;
 use hourhand_core::names::Name;
+use hourhand_fleet::differences::elsewhere;
+use hourhand_fleet::report::LiveRunner;
+use hourhand_fleet::runners::live;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::which_serves::Source;
 use hourhand_store::{Store, StoreError};

@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use hourhand_admin::config::{self, DeploySettings};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::releases::list;
-use hourhand_admin::setup;
 use hourhand_commands::context::Context;
 use hourhand_commands::local::{load, released};
 use hourhand_commands::print::output::{note, plain};
+use hourhand_config::{DeploySettings, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::Operator;
 use hourhand_handlers::release::{Change, Module, Place, Release, Releases, Sets};
@@ -31,7 +30,7 @@ const PLACE: &str = "deploy";
 pub(super) async fn run(
     context: &mut Context,
     command: &HandlerCommand,
-) -> Result<Option<ExitCode>, CliError> {
+) -> Result<Option<ExitCode>, ActionError> {
     use HandlerCommand::{List, Pin, Rollback, Unpin, Versions};
     let kind = match command {
         List => None,
@@ -109,11 +108,11 @@ fn has_flag(context: &Context, key: &'static str) -> bool {
 ///
 /// # Errors
 /// When a change may be meant for either.
-async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, CliError> {
+async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, ActionError> {
     if has_flag(context, "handlers_from") {
         return Ok(false);
     }
-    let (dir, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+    let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
     let may_have_served =
         cache_dir.is_none_or(|cache| Versions::of_folder(&cache, &dir).dir().exists());
     // A runner's directory may need a quick rollback. Elsewhere, a slow store must not pass for one without releases.
@@ -145,7 +144,7 @@ async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, Cli
     let is_meant = may_have_served || context.layers.find("handlers").is_some();
     let uses_directory = only_reads || may_serve && is_meant;
     if !uses_directory {
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "nothing was changed: {doubt}: {choice}"
         )));
     }
@@ -156,11 +155,14 @@ async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, Cli
 }
 
 /// Loads the current release and lists its handlers.
-async fn handlers(context: &mut Context, settings: &DeploySettings) -> Result<ExitCode, CliError> {
+async fn handlers(
+    context: &mut Context,
+    settings: &DeploySettings,
+) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let (canaries, sets) = list::read(&*store).await?;
     let ((dir, cache_dir), operator) = (
-        config::handlers(&context.layers, &context.machine)?,
+        hourhand_config::handlers(&context.layers, &context.machine)?,
         context.layers.operator(),
     );
     // A machine without a runner's settings lacks the runners' secrets and databases.
@@ -249,7 +251,7 @@ struct Known<'a> {
 
 impl<'a> Subject<'a> {
     /// Finds the module that serves a kind, or else the one that served it last.
-    async fn find(context: &Context, kind: &'a Name) -> Result<Self, CliError> {
+    async fn find(context: &Context, kind: &'a Name) -> Result<Self, ActionError> {
         let (canaries, sets) = list::read(&*context.store()?).await?;
         let releases = canaries.releases;
         let modules = |release: &Release| release.modules(&sets).unwrap_or_default();
@@ -272,7 +274,7 @@ impl<'a> Subject<'a> {
             });
         }
         let Some(current) = releases.current() else {
-            return Err(CliError::not_found(
+            return Err(ActionError::not_found(
                 "there is no release yet: run `hourhand deploy DIR`",
             ));
         };
@@ -282,7 +284,7 @@ impl<'a> Subject<'a> {
                 .flat_map(|it| it.kinds)
                 .map(|it| it.to_string()),
         );
-        Err(CliError::not_found(format!(
+        Err(ActionError::not_found(format!(
             "no release serves {kind}; served kinds: {}",
             kinds.join(", ")
         )))
@@ -373,7 +375,7 @@ impl<'a> Subject<'a> {
     }
 
     /// The number of a release in which the version with this name served. See [`versions::matching`].
-    fn named(&self, name: &str, hold: bool) -> Result<u64, CliError> {
+    fn named(&self, name: &str, hold: bool) -> Result<u64, ActionError> {
         let known = self.known();
         let all = Vec::from_iter(known.iter().map(|known| known.module.version()));
         let found = versions::matching(name, all.clone(), self.serving().as_ref(), hold)?;
@@ -387,12 +389,12 @@ impl<'a> Subject<'a> {
             .ok_or_else(|| match found.is_empty() {
                 true => {
                     let all = Vec::from_iter(all.iter().map(VersionKey::full_name)).join(", ");
-                    CliError::not_found(format!(
+                    ActionError::not_found(format!(
                         "no release has a version {name} of {}; there are: {all}",
                         self.name
                     ))
                 }
-                false => CliError::conflict(format!(
+                false => ActionError::conflict(format!(
                     "version {name} has never served: `hourhand handler unpin {}` lets it serve",
                     self.kind
                 )),
@@ -400,7 +402,7 @@ impl<'a> Subject<'a> {
     }
 
     /// Refuses to pin a version without the kind.
-    fn check_serves(&self, change: &Change) -> Result<(), CliError> {
+    fn check_serves(&self, change: &Change) -> Result<(), ActionError> {
         let from = match change {
             Change::Pin { release, .. } => {
                 self.releases.list.iter().find(|it| it.number == *release)
@@ -420,7 +422,7 @@ impl<'a> Subject<'a> {
             module.version().full_name(),
             Vec::from_iter(module.kinds.iter().map(Name::as_str)),
         );
-        Err(CliError::conflict(format!(
+        Err(ActionError::conflict(format!(
             "version {name} does not serve {}, but {}",
             self.kind,
             kinds.join(", ")

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::config;
 use hourhand_admin::json::grants_out::in_short;
 use hourhand_admin::json::handler_out::HandlerOut;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::jobs::listing;
 use hourhand_commands::local::load::load;
@@ -20,15 +19,17 @@ use hourhand_util::units::rfc3339;
 use super::fleet::Fleet;
 
 /// Loads the handlers directory and lists its handlers.
-pub(super) async fn run(context: &mut Context) -> Result<ExitCode, CliError> {
-    let (dir, cache_dir) = config::handlers(&context.layers, &context.machine)?;
-    hourhand_admin::setup::check_handlers_dir(&dir)
-        .map_err(|e| CliError::usage(format!("{e:#}")))?;
+pub(super) async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
+    let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+    hourhand_config::setup::check_handlers_dir(&dir)
+        .map_err(|e| ActionError::usage(format!("{e:#}")))?;
     let versions = cache_dir
         .as_deref()
         .map(|cache| Versions::of_folder(cache, &dir).read_only());
     let settings = context.layers.operator();
-    let operator = Arc::new(hourhand_admin::setup::operator_with_known_secrets(settings));
+    let operator = Arc::new(hourhand_config::setup::operator_with_known_secrets(
+        settings,
+    ));
     let config = RegistryConfig {
         operator,
         versions,

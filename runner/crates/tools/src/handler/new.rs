@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use clap::Args;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::note;
 use hourhand_core::names::Name;
@@ -37,11 +37,11 @@ pub struct NewArgs {
 }
 
 /// Runs `handler new`.
-pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, CliError> {
-    let names = Names::of(&args.name).map_err(CliError::usage)?;
+pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, ActionError> {
+    let names = Names::of(&args.name).map_err(ActionError::usage)?;
     if ["hourhand", "Cargo"].contains(&args.name.as_str()) {
         let file = format!("{}.toml", args.name);
-        return Err(CliError::usage(format!(
+        return Err(ActionError::usage(format!(
             "invalid name: its manifest would be {file}, which has another meaning: choose another name"
         )));
     }
@@ -49,8 +49,9 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Cli
         .dir
         .clone()
         .unwrap_or_else(|| PathBuf::from(args.name.as_str()));
-    let taken =
-        |what: &str| CliError::conflict(format!("{}: {what}: nothing was written", dir.display()));
+    let taken = |what: &str| {
+        ActionError::conflict(format!("{}: {what}: nothing was written", dir.display()))
+    };
     match fs::read_dir(&dir).map(|mut entries| entries.next().is_some()) {
         Ok(true) => return Err(taken("the directory is not empty")),
         Ok(false) => {}
@@ -62,7 +63,7 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Cli
         (Lang::Rust, Some(path)) => Some(Sdk::at(path)?),
         (_, None) => None,
         (_, Some(_)) => {
-            return Err(CliError::usage(
+            return Err(ActionError::usage(
                 "--sdk: only a handler in Rust (--lang rust) uses the SDK",
             ));
         }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use hourhand_admin::operate::actions;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::{note, plain};
 use hourhand_core::names::Name;
@@ -40,7 +40,7 @@ pub(super) async fn rollback(
     context: &mut Context,
     kind: &Name,
     to: Option<&str>,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let subject = ModuleVersions::find(context, kind).await?;
     let (version, on_takeover) = match to {
         Some(name) => (subject.named(name, false)?, OnTakeover::Allow),
@@ -80,7 +80,7 @@ pub(super) async fn pin(
     context: &mut Context,
     kind: &Name,
     name: Option<&str>,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let subject = ModuleVersions::find(context, kind).await?;
     if name.is_none() {
         subject.check_promoted_is_known().await?;
@@ -90,13 +90,13 @@ pub(super) async fn pin(
         (Some(name), _) => subject.named(name, true)?,
         (None, Some((_, promoted))) => promoted.clone(),
         (None, None) if is_kept_out && subject.name().pin.is_none() => {
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "nothing was changed: the version in the directory was rolled back; name one of `hourhand handler versions {kind}`"
             )));
         }
         (None, None) => subject.survey.in_folder(subject.stem()).map_err(|error| {
             let file = subject.file();
-            CliError::not_found(format!(
+            ActionError::not_found(format!(
                 "cannot read {}: {error}; name a version",
                 file.display()
             ))
@@ -115,7 +115,7 @@ pub(super) async fn pin(
 }
 
 /// Removes the pin, and lets rolled-back versions serve again.
-pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode, CliError> {
+pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode, ActionError> {
     let subject = ModuleVersions::find_without_versions(context, kind).await?;
     let after = subject.survey.decide_with(subject.place, None);
     let serves = after.sources[subject.place].and_then(|source| subject.name().of(source));
@@ -127,11 +127,11 @@ pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode
     if was_rolled_back {
         subject
             .set_rolled_back(&RolledBack::default())
-            .map_err(CliError::failed)?;
+            .map_err(ActionError::failed)?;
     }
     let removed = pins::remove(dir, stem).map_err(|error| {
         let pin = pins::pin_file(Path::new(""), stem);
-        CliError::failed(format!(
+        ActionError::failed(format!(
             "cannot write into {}: {error}; a pin is a file beside the module: remove {} as a user who may write there",
             dir.display(),
             pin.display()
@@ -269,21 +269,21 @@ impl ModuleVersions<'_> {
         context: &Context,
         version: &StoredVersion,
         on_takeover: OnTakeover,
-    ) -> Result<FoundVersion, CliError> {
+    ) -> Result<FoundVersion, ActionError> {
         let found: FoundVersion = self.survey.found(self.stem(), version);
         let name = self.call(&found.version);
         self.check_loads(context, version, &found)?;
         let kinds = found
             .kinds
             .as_ref()
-            .map_err(|why| CliError::usage(format!("version {name} cannot serve: {why}")))?;
+            .map_err(|why| ActionError::usage(format!("version {name} cannot serve: {why}")))?;
         if !kinds.contains(self.kind) {
             let served = kinds
                 .iter()
                 .map(Name::as_str)
                 .collect::<Vec<_>>()
                 .join(", ");
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "version {name} does not serve {}, but {served}",
                 self.kind
             )));
@@ -302,7 +302,7 @@ impl ModuleVersions<'_> {
                 .and_then(Path::file_name)
                 .unwrap_or_default()
                 .to_string_lossy();
-            return Err(CliError::conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "nothing was changed: version {name} would take {} from {from}. To allow that, use `hourhand handler pin {} {name}`",
                 taken.kind, self.kind
             )));
@@ -310,7 +310,7 @@ impl ModuleVersions<'_> {
         self.check_steps(Some(&found)).await?;
         let serves_already = self.survey.decide().sources[self.place] == Some(Source::Last);
         pins::write(self.survey.dir(), self.stem(), version).map_err(|error| {
-            CliError::failed(format!(
+            ActionError::failed(format!(
                 "cannot write into {}: {error}; a pin is a file beside the module: write {} into {} as a user who may write there",
                 self.survey.dir().display(),
                 found.version.sha256,
@@ -337,7 +337,7 @@ impl ModuleVersions<'_> {
     }
 
     /// Refuses to take the steps from a kind with open runs, if the store answers.
-    async fn check_steps(&self, next: Option<&FoundVersion>) -> Result<(), CliError> {
+    async fn check_steps(&self, next: Option<&FoundVersion>) -> Result<(), ActionError> {
         let serves =
             self.survey.decide().sources[self.place].and_then(|source| self.name().of(source));
         let Some((store, serves)) = self.fleet.store.as_deref().zip(serves) else {
@@ -357,7 +357,7 @@ impl ModuleVersions<'_> {
         context: &Context,
         version: &StoredVersion,
         found: &FoundVersion,
-    ) -> Result<(), CliError> {
+    ) -> Result<(), ActionError> {
         if self
             .kept
             .iter()
@@ -365,8 +365,8 @@ impl ModuleVersions<'_> {
         {
             return Ok(());
         }
-        let memory_bytes_max = hourhand_admin::setup::memory_bytes_max(context.layers.operator());
-        let (_, cache_dir) = hourhand_admin::config::handlers(&context.layers, &context.machine)?;
+        let memory_bytes_max = hourhand_config::setup::memory_bytes_max(context.layers.operator());
+        let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
         match inspect(
             found.format,
             self.stem(),
@@ -379,7 +379,7 @@ impl ModuleVersions<'_> {
             None => Ok(()),
             Some(refusal) => {
                 let name = self.call(&found.version);
-                Err(CliError::usage(format!(
+                Err(ActionError::usage(format!(
                     "version {name} does not load: {refusal}"
                 )))
             }

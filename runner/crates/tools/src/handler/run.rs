@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
 use hourhand_commands::context::Context;
 use hourhand_commands::input::args::meta;
 use hourhand_commands::input::payload;
@@ -80,20 +80,20 @@ pub struct TryArgs {
 }
 
 /// Runs `handler run`.
-pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCode, CliError> {
+pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCode, ActionError> {
     let databases = args.databases.read(context, &args.file)?;
     let mut job = job(args)?;
     let loaded = LoadedHandlers::load(context, &[artifact(args)?]).await?;
     let handler = &loaded
         .handler(args.kind.as_ref())
         .map_err(|message| flag("--kind", &message))?;
-    job.validate(&handler.kind).map_err(CliError::usage)?;
+    job.validate(&handler.kind).map_err(ActionError::usage)?;
     databases.check(&loaded).await?;
     // Last, so that stdin is read only if the module loads.
     job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
     let trial = trial::run(&loaded.sandbox, handler, job, &databases)
         .await
-        .map_err(CliError::usage)?;
+        .map_err(ActionError::usage)?;
     if context.out.json() {
         context.out.value(&report::value(&trial));
     } else {
@@ -106,7 +106,7 @@ pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCod
     })
 }
 
-fn artifact(args: &TryArgs) -> Result<Artifact, CliError> {
+fn artifact(args: &TryArgs) -> Result<Artifact, ActionError> {
     check_module(&args.file)?;
     let folder = args.file.parent().unwrap_or(Path::new(""));
     let mut artifact = Artifact::with_manifest_in(args.file.clone(), folder);
@@ -125,7 +125,7 @@ fn artifact(args: &TryArgs) -> Result<Artifact, CliError> {
     Ok(artifact)
 }
 
-fn job(args: &TryArgs) -> Result<TrialJob, CliError> {
+fn job(args: &TryArgs) -> Result<TrialJob, ActionError> {
     let timeout_ms = args.timeout.as_deref().map(units::duration_ms).transpose();
     let due_ms = args.due.as_deref().map(units::instant_ms).transpose();
     Ok(TrialJob {
@@ -160,7 +160,7 @@ fn job(args: &TryArgs) -> Result<TrialJob, CliError> {
 fn parsed<T: DeserializeOwned>(
     of: &str,
     all: &[(String, String)],
-) -> Result<Vec<(String, T)>, CliError> {
+) -> Result<Vec<(String, T)>, ActionError> {
     let parse = |(name, json): &(String, String)| match serde_json::from_str(json) {
         Ok(value) => Ok((name.clone(), value)),
         Err(error) => Err(flag(of, &format!("JSON of {name:?}: {error}"))),
@@ -171,7 +171,7 @@ fn parsed<T: DeserializeOwned>(
 fn by_name<T: DeserializeOwned>(
     of: &str,
     all: &[(String, String)],
-) -> Result<BTreeMap<String, T>, CliError> {
+) -> Result<BTreeMap<String, T>, ActionError> {
     let mut values = BTreeMap::new();
     for (name, value) in parsed(of, all)? {
         if values.insert(name.clone(), value).is_some() {
@@ -187,7 +187,7 @@ fn by_name<T: DeserializeOwned>(
 /// Largest file of state, in bytes.
 const STATE_FILE_BYTES_MAX: u64 = 64 << 20;
 
-fn read_state(path: &Path) -> Result<Entries, CliError> {
+fn read_state(path: &Path) -> Result<Entries, ActionError> {
     let wrong = |message: String| flag("--state", &format!("{}: {message}", path.display()));
     let facts = std::fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
     if !facts.is_file() || facts.len() > STATE_FILE_BYTES_MAX {

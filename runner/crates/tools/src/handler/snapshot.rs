@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use hourhand_admin::config;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::local::load;
 use hourhand_commands::print::output::note;
@@ -34,16 +33,16 @@ pub struct SnapshotArgs {
 }
 
 /// Runs `handler snapshot`.
-pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode, CliError> {
+pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode, ActionError> {
     let shown = args.engine.display();
     let engine = fs::read(&args.engine)
-        .map_err(|error| CliError::usage(format!("cannot read {shown}: {error}")))?;
-    let (_, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+        .map_err(|error| ActionError::usage(format!("cannot read {shown}: {error}")))?;
+    let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
     let sandbox = load::sandbox(cache_dir.clone(), context.layers.operator(), None)?;
     let program = program(sandbox.memory_bytes_max())?;
     let failed = |error| match error {
-        SnapshotError::Engine(error) => CliError::usage(format!("{shown}: {error}")),
-        SnapshotError::Program(text) => CliError::failed(text),
+        SnapshotError::Engine(error) => ActionError::usage(format!("{shown}: {error}")),
+        SnapshotError::Program(text) => ActionError::failed(text),
     };
     if !sandbox.has_code(&engine, &sha256_of(&engine)) {
         note(&format!(
@@ -69,12 +68,13 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
         RegistryConfig::new(PathBuf::new()).module_bytes_max,
     );
     if bytes > most {
-        return Err(CliError::failed(format!(
+        return Err(ActionError::failed(format!(
             "the module would have {bytes} bytes, and runners load at most {most}: use fewer packages or files"
         )));
     }
-    own_dir::write_whole(output, &module, |_| Ok(()))
-        .map_err(|error| CliError::failed(format!("cannot write {}: {error}", output.display())))?;
+    own_dir::write_whole(output, &module, |_| Ok(())).map_err(|error| {
+        ActionError::failed(format!("cannot write {}: {error}", output.display()))
+    })?;
     if context.out.json() {
         context
             .out
@@ -94,15 +94,17 @@ fn how_often(cache_dir: Option<&Path>) -> String {
 }
 
 /// Reads the program, which must fit into the engine's memory.
-fn program(bytes_max: u64) -> Result<Vec<u8>, CliError> {
+fn program(bytes_max: u64) -> Result<Vec<u8>, ActionError> {
     let mut program = Vec::new();
     let read = io::stdin()
         .lock()
         .take(bytes_max + 1)
         .read_to_end(&mut program);
-    read.map_err(|error| CliError::usage(format!("cannot read the program from stdin: {error}")))?;
+    read.map_err(|error| {
+        ActionError::usage(format!("cannot read the program from stdin: {error}"))
+    })?;
     if program.len() as u64 > bytes_max {
-        return Err(CliError::usage(format!(
+        return Err(ActionError::usage(format!(
             "the program has more than the {bytes_max} bytes of a handler's memory: use fewer packages or files"
         )));
     }

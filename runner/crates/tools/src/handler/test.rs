@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use case::Case;
 use clap::Args;
 use compare::{Difference, differences};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::local::databases::{DatabaseArgs, RealDatabases};
 use hourhand_commands::local::load::{Artifact, LoadedHandlers};
@@ -53,7 +53,7 @@ struct Ran {
 }
 
 /// Runs `handler test`.
-pub(super) async fn run(context: &mut Context, args: &TestArgs) -> Result<ExitCode, CliError> {
+pub(super) async fn run(context: &mut Context, args: &TestArgs) -> Result<ExitCode, ActionError> {
     let path = args.path.clone().unwrap_or_else(|| PathBuf::from("."));
     let databases = args.databases.read(context, &path)?;
     // Reads the cases first, as a build may take minutes.
@@ -94,10 +94,10 @@ fn fixtures(path: &Path, args: &TestArgs) -> PathBuf {
 }
 
 /// Reads all cases in the directory, by name, and reports all their problems together.
-fn read_cases(folder: &Path, only: Option<&str>) -> Result<Vec<Case>, CliError> {
+fn read_cases(folder: &Path, only: Option<&str>) -> Result<Vec<Case>, ActionError> {
     let shown = folder.display();
     let entries = std::fs::read_dir(folder).map_err(|error| {
-        CliError::usage(format!(
+        ActionError::usage(format!(
             "cannot read the cases in {shown}: {error}: --fixtures names another directory"
         ))
     })?;
@@ -128,7 +128,7 @@ fn read_cases(folder: &Path, only: Option<&str>) -> Result<Vec<Case>, CliError> 
         let which = only
             .map(|part| format!(" whose name contains {part:?}"))
             .unwrap_or_default();
-        return Err(CliError::usage(format!(
+        return Err(ActionError::usage(format!(
             "no case (*.toml){which} in {shown}"
         )));
     }
@@ -138,19 +138,19 @@ fn read_cases(folder: &Path, only: Option<&str>) -> Result<Vec<Case>, CliError> 
         .partition(Result::is_ok);
     let problems: Vec<String> = problems.into_iter().filter_map(Result::err).collect();
     if !problems.is_empty() {
-        return Err(CliError::usage(problems.join("\n")));
+        return Err(ActionError::usage(problems.join("\n")));
     }
     Ok(cases.into_iter().filter_map(Result::ok).collect())
 }
 
 /// The modules to test: the file itself, or the modules of a project after its build.
-fn artifacts(path: &Path) -> Result<Vec<Artifact>, CliError> {
+fn artifacts(path: &Path) -> Result<Vec<Artifact>, ActionError> {
     if path.is_file() {
         let folder = path.parent().unwrap_or(Path::new(""));
         return Ok(vec![Artifact::with_manifest_in(path.to_owned(), folder)]);
     }
     let Some(project) = Project::find(path) else {
-        return Err(CliError::usage(format!(
+        return Err(ActionError::usage(format!(
             "{}: expected a module, or {WHAT_IS_ONE}",
             path.display()
         )));
@@ -159,10 +159,10 @@ fn artifacts(path: &Path) -> Result<Vec<Artifact>, CliError> {
         .build(&BuildStop::default())
         .map_err(|error| match error {
             BuildError::NoTool { .. } | BuildError::NoModule(_) => {
-                CliError::usage(error.to_string())
+                ActionError::usage(error.to_string())
             }
             BuildError::Failed { .. } | BuildError::NotInstalled(_) | BuildError::Stopped => {
-                CliError::failed(error.to_string())
+                ActionError::failed(error.to_string())
             }
         })
 }
@@ -172,8 +172,8 @@ async fn run_case(
     databases: &RealDatabases,
     case: Case,
     bless: bool,
-) -> Result<Ran, CliError> {
-    let wrong = |message: String| CliError::usage(format!("{}: {message}", case.file.display()));
+) -> Result<Ran, ActionError> {
+    let wrong = |message: String| ActionError::usage(format!("{}: {message}", case.file.display()));
     let handler = &loaded
         .handler(case.kind.as_ref())
         .map_err(|message| wrong(format!("kind: {message}")))?;

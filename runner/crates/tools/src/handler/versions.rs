@@ -4,8 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hourhand_admin::config;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::jobs::listing;
 use hourhand_commands::print::output::{note, plain};
@@ -59,7 +58,7 @@ pub(super) struct VersionOut {
 }
 
 /// Runs `handler versions`.
-pub(super) async fn run(context: &mut Context, kind: &Name) -> Result<ExitCode, CliError> {
+pub(super) async fn run(context: &mut Context, kind: &Name) -> Result<ExitCode, ActionError> {
     let subject = ModuleVersions::find(context, kind).await?;
     let serving = subject
         .serving()
@@ -114,7 +113,7 @@ pub(super) fn show(context: &mut Context, versions: Vec<VersionOut>, place: &str
 }
 
 impl<'a> ModuleVersions<'a> {
-    pub(super) async fn find(context: &Context, kind: &'a Name) -> Result<Self, CliError> {
+    pub(super) async fn find(context: &Context, kind: &'a Name) -> Result<Self, ActionError> {
         let mut subject = Self::find_without_versions(context, kind).await?;
         let kept = subject.survey.kept(subject.name());
         (subject.kept, subject.history) = kept.map_err(|error| subject.unreadable(&error))?;
@@ -126,14 +125,15 @@ impl<'a> ModuleVersions<'a> {
     pub(super) async fn find_without_versions(
         context: &Context,
         kind: &'a Name,
-    ) -> Result<Self, CliError> {
-        let (dir, cache_dir) = config::handlers(&context.layers, &context.machine)?;
-        hourhand_admin::setup::check_handlers_dir(&dir)
-            .map_err(|e| CliError::usage(format!("{e:#}")))?;
+    ) -> Result<Self, ActionError> {
+        let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+        hourhand_config::setup::check_handlers_dir(&dir)
+            .map_err(|e| ActionError::usage(format!("{e:#}")))?;
         let versions = cache_dir.map(|cache| Versions::of_folder(&cache, &dir).read_only());
         let fleet = Fleet::ask(context).await;
-        let survey = Survey::of(&dir, versions, fleet.canaries.as_deref())
-            .map_err(|error| CliError::usage(format!("cannot read {}: {error}", dir.display())))?;
+        let survey = Survey::of(&dir, versions, fleet.canaries.as_deref()).map_err(|error| {
+            ActionError::usage(format!("cannot read {}: {error}", dir.display()))
+        })?;
         let decision = survey.decide();
         // A module with the name of the kind comes first.
         let mut places: Vec<usize> = (0..survey.names.len()).collect();
@@ -319,7 +319,7 @@ impl<'a> ModuleVersions<'a> {
 
     /// Refuses to choose a version while a runner serves a promoted one that this machine has no trace of. The choice would be
     /// one version too early.
-    pub(super) async fn check_promoted_is_known(&self) -> Result<(), CliError> {
+    pub(super) async fn check_promoted_is_known(&self) -> Result<(), ActionError> {
         let known: Vec<String> = self.versions().iter().map(VersionKey::full_name).collect();
         let promoted = self.fleet.promoted(self.kind).await;
         let Some((version, runner)) = promoted
@@ -328,14 +328,14 @@ impl<'a> ModuleVersions<'a> {
         else {
             return Ok(());
         };
-        Err(CliError::conflict(format!(
+        Err(ActionError::conflict(format!(
             "nothing was changed: runner {runner} serves the promoted version {version}, which is neither in the directory nor \
              in this cache_dir. Use the runner's cache_dir, or name a version; {}",
             self.existing()
         )))
     }
 
-    pub(super) fn version_before(&self) -> Result<StoredVersion, CliError> {
+    pub(super) fn version_before(&self) -> Result<StoredVersion, ActionError> {
         let Some(before) = self.before() else {
             let kept = match self.survey.versions() {
                 None => "no versions are kept, as cache_dir is off".to_owned(),
@@ -346,7 +346,7 @@ impl<'a> ModuleVersions<'a> {
             } else {
                 ""
             };
-            return Err(CliError::not_found(format!(
+            return Err(ActionError::not_found(format!(
                 "no earlier version of {} has served from {}; {} ({kept}){how}",
                 self.kind,
                 self.file().display(),
@@ -355,7 +355,7 @@ impl<'a> ModuleVersions<'a> {
         };
         self.stored(before)?.ok_or_else(|| {
             let name = self.call(before);
-            CliError::not_found(format!(
+            ActionError::not_found(format!(
                 "version {name} served before, but is no longer kept; {}",
                 self.existing()
             ))
@@ -363,7 +363,7 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// Finds a version by its name: see [`matching`].
-    pub(super) fn named(&self, name: &str, hold: bool) -> Result<StoredVersion, CliError> {
+    pub(super) fn named(&self, name: &str, hold: bool) -> Result<StoredVersion, ActionError> {
         let serving = self
             .pinned()
             .or(self.promoted())
@@ -378,14 +378,14 @@ impl<'a> ModuleVersions<'a> {
         let chosen = found.iter().find(has_served).or(found.first());
         let Some(version) = chosen else {
             let file = self.file();
-            return Err(CliError::not_found(format!(
+            return Err(ActionError::not_found(format!(
                 "{} has no version {name}; {}",
                 file.display(),
                 self.existing()
             )));
         };
         let gone = || {
-            CliError::failed(format!(
+            ActionError::failed(format!(
                 "version {} is damaged or gone; {}",
                 self.call(version),
                 self.existing()
@@ -395,7 +395,7 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// Reads a version from the directory, the cache or the pin.
-    fn stored(&self, version: &VersionKey) -> Result<Option<StoredVersion>, CliError> {
+    fn stored(&self, version: &VersionKey) -> Result<Option<StoredVersion>, ActionError> {
         if let Some((_, stored)) = self
             .name()
             .promoted()
@@ -449,13 +449,13 @@ impl<'a> ModuleVersions<'a> {
         }
     }
 
-    fn unreadable(&self, error: &io::Error) -> CliError {
+    fn unreadable(&self, error: &io::Error) -> ActionError {
         let dir = self
             .survey
             .versions()
             .map(|versions| versions.dir().display().to_string())
             .unwrap_or_default();
-        CliError::failed(format!(
+        ActionError::failed(format!(
             "cannot read the versions in {dir}: {error}; run this as the runner's user, and with its cache_dir"
         ))
     }
@@ -468,24 +468,24 @@ pub(super) fn matching(
     mut found: Vec<VersionKey>,
     serving: Option<&VersionKey>,
     hold: bool,
-) -> Result<Vec<VersionKey>, CliError> {
+) -> Result<Vec<VersionKey>, ActionError> {
     let (module, manifest) = name
         .split_once('+')
         .map_or((name, None), |(module, rest)| (module, Some(rest)));
-    let wanted = pins::wanted(module).map_err(CliError::usage)?;
+    let wanted = pins::wanted(module).map_err(ActionError::usage)?;
     found.retain(|version| version.sha256.starts_with(&wanted));
     if let Some(first) = found.first()
         && let Some(other) = found.iter().find(|version| version.sha256 != first.sha256)
     {
         let both = format!("{} and of {}", first.sha256, other.sha256);
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "{module} is the start of {both}"
         )));
     }
     match manifest {
         Some(NO_MANIFEST) => found.retain(|version| version.manifest.hash().is_none()),
         Some(manifest) => {
-            let manifest = pins::wanted(manifest).map_err(CliError::usage)?;
+            let manifest = pins::wanted(manifest).map_err(ActionError::usage)?;
             found.retain(|version| {
                 version
                     .manifest
@@ -500,7 +500,7 @@ pub(super) fn matching(
         Some(serving) if hold => Ok(vec![serving.clone()]),
         Some(_) => {
             let all = Vec::from_iter(found.iter().map(VersionKey::full_name)).join(", ");
-            Err(CliError::conflict(format!(
+            Err(ActionError::conflict(format!(
                 "{module} serves already, and has had several manifests: name one of {all}"
             )))
         }
@@ -520,14 +520,14 @@ fn short(sha256: &str) -> &str {
     sha256.get(..12).unwrap_or(sha256)
 }
 
-fn unknown(kind: &Name, dir: &Path, decision: &Decision) -> CliError {
+fn unknown(kind: &Name, dir: &Path, decision: &Decision) -> ActionError {
     let kinds: Vec<&str> = decision.by_kind.keys().map(Name::as_str).collect();
     let there = if kinds.is_empty() {
         "none".to_owned()
     } else {
         kinds.join(", ")
     };
-    CliError::not_found(format!(
+    ActionError::not_found(format!(
         "no module in {} serves {kind}; served kinds: {there}",
         dir.display()
     ))

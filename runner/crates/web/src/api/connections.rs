@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use hourhand_admin::config::http::HttpAddress;
+use hourhand_config::http::HttpAddress;
 use hourhand_core::troubles::Trouble;
 use http::Request;
 use http_body_util::BodyExt;

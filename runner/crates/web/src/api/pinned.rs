@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::config::http::TlsFiles;
+use hourhand_config::http::TlsFiles;
 use hourhand_core::tls::Policy;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

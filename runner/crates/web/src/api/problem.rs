@@ -1,10 +1,10 @@
 //! Errors of the API: `application/problem+json` (RFC 9457).
 
 use axum::body::Body;
-use hourhand_admin::json::schema;
-use hourhand_admin::operate::exit::{CliError, ExitCode, Refusal};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, Refusal};
 use hourhand_client::EnqueueError;
 use hourhand_store::StoreError;
+use hourhand_util::schema;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, Response, StatusCode};
 use schemars::JsonSchema;
@@ -136,8 +136,8 @@ impl Problem {
     }
 }
 
-impl From<CliError> for Problem {
-    fn from(error: CliError) -> Self {
+impl From<ActionError> for Problem {
+    fn from(error: ActionError) -> Self {
         let status = match error.code {
             ExitCode::Usage => StatusCode::BAD_REQUEST,
             ExitCode::NotFound => StatusCode::NOT_FOUND,
@@ -166,12 +166,12 @@ impl From<Refusal> for Problem {
 
 impl From<StoreError> for Problem {
     fn from(error: StoreError) -> Self {
-        CliError::from(error).into()
+        ActionError::from(error).into()
     }
 }
 
 impl From<EnqueueError> for Problem {
     fn from(error: EnqueueError) -> Self {
-        CliError::from(error).into()
+        ActionError::from(error).into()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::observe::events::{self, Event, Sort};
+use hourhand_fleet::events::{self, Event, Sort};
 use http::StatusCode;
 use parking_lot::Mutex;
 

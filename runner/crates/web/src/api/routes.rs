@@ -12,7 +12,6 @@ use hourhand_admin::json::batch_out::{BatchOut, DeletedOut};
 use hourhand_admin::json::deploy_bodies::{Advance, GivenUp, Part, PartWritten};
 use hourhand_admin::json::event_out::EventOut;
 use hourhand_admin::json::handler_out::HandlerOut;
-use hourhand_admin::json::job_in::keys::Edit;
 use hourhand_admin::json::job_out::{EnqueuedOut, JobOut, LogOut};
 use hourhand_admin::json::schedule_out::{ScheduleDetails, ScheduleIn, SchedulesOut};
 use hourhand_admin::json::stats_out::RunnersOut;
@@ -22,6 +21,7 @@ use hourhand_admin::operate::queues::{PausedOut, QueueDetails};
 use hourhand_admin::operate::releases::list::Listing;
 use hourhand_admin::operate::releases::{Begin, Begun, Progress};
 use hourhand_admin::operate::schedules::ScheduleAnswer;
+use hourhand_input::job_in::keys::Edit;
 use http::{Method, StatusCode};
 
 use super::access::sign_in;

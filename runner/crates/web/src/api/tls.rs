@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use hourhand_admin::config::http::TlsFiles;
+use hourhand_config::http::TlsFiles;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::troubles::Trouble;
 use parking_lot::Mutex;

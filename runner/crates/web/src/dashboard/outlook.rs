@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::json::stats_out::{attention, serving};
-use hourhand_admin::observe::verdict::Verdict;
+use hourhand_admin::json::stats_out::attention;
 use hourhand_core::clock::{Monotonic, monotonic};
+use hourhand_fleet::liveness::serving;
+use hourhand_monitor::verdict::Verdict;
 use hourhand_store::QueueCounts;
 use hourhand_store::store_view::Seen;
 use parking_lot::Mutex;

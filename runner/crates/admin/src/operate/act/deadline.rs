@@ -4,7 +4,7 @@ use hourhand_core::job::{Due, State};
 use hourhand_store::{Change, Counted, JobRef, Operate};
 use hourhand_util::units::rfc3339;
 
-use crate::operate::exit::CliError;
+use crate::operate::exit::ActionError;
 
 /// Checks that the job can start by its deadline after a reschedule, a requeue or an edit. `deadline` is a new one.
 /// Returns the deadline, in milliseconds since 1970.
@@ -13,7 +13,7 @@ pub(super) async fn check(
     JobRef { queue, id }: &JobRef,
     change: Option<Change>,
     deadline: Option<Due>,
-) -> Result<Option<u64>, CliError> {
+) -> Result<Option<u64>, ActionError> {
     let Some(view) = store.find(Some(queue), id).await?.pop() else {
         return Ok(None);
     };
@@ -35,7 +35,7 @@ pub(super) async fn check(
     if due_ms.max(now_ms) < deadline_ms {
         return Ok(Some(deadline_ms));
     }
-    Err(CliError::conflict(format!(
+    Err(ActionError::conflict(format!(
         "{id} would expire: expected a start before the deadline {}, got {}. Set a later one: hourhand job edit {id} --deadline WHEN",
         rfc3339(deadline_ms),
         rfc3339(due_ms.max(now_ms))

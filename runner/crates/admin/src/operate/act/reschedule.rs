@@ -5,7 +5,7 @@ use hourhand_store::{Change, JobRef, Operate, Verdict};
 
 use super::{change_released, deadline};
 use crate::operate::actions;
-use crate::operate::exit::{CliError, Refusal};
+use crate::operate::exit::{ActionError, Refusal};
 use crate::operate::find::not_found;
 
 /// Changes the due time of a waiting job. Returns the job; `None` if it has ended since, and its record is gone.
@@ -20,23 +20,25 @@ pub async fn reschedule(
 ) -> Result<Option<JobView>, Refusal> {
     let JobRef { queue, id } = place;
     deadline::check(store, place, Some(Change::Reschedule(due)), None).await?;
-    let unsure = |error| CliError::unsure(error, id.as_str(), "rescheduled");
+    let unsure = |error| ActionError::unsure(error, id.as_str(), "rescheduled");
     match change_released(store, place, Change::Reschedule(due), by)
         .await
         .map_err(unsure)?
     {
         Verdict::Done => actions::report_job(place, "rescheduled"),
         Verdict::Asked => {
-            return Err(CliError::conflict(format!("{id}: its runner did not release it")).into());
+            return Err(
+                ActionError::conflict(format!("{id}: its runner did not release it")).into(),
+            );
         }
         Verdict::NotFound => {
             return Err(not_found(store, Some(queue), id)
                 .await
-                .unwrap_or_else(CliError::from)
+                .unwrap_or_else(ActionError::from)
                 .into());
         }
         Verdict::Conflict(state) => {
-            let error = CliError::conflict(format!(
+            let error = ActionError::conflict(format!(
                 "{id} is {state}: only a waiting job has a due time"
             ));
             return Err(Refusal {
@@ -46,7 +48,7 @@ pub async fn reschedule(
         }
     }
     let found = store.find(Some(queue), id).await;
-    let views =
-        found.map_err(|error| CliError::from(error).and(&format!("{id} has been rescheduled")))?;
+    let views = found
+        .map_err(|error| ActionError::from(error).and(&format!("{id} has been rescheduled")))?;
     Ok(views.into_iter().next())
 }

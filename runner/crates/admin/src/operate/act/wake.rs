@@ -6,20 +6,20 @@ use hourhand_store::{Change, Counted, JobRef, Store};
 
 use super::change_released;
 use crate::operate::actions;
-use crate::operate::exit::CliError;
+use crate::operate::exit::ActionError;
 use crate::operate::steps::run_of;
 
 /// Lets the sleep of a run end now, or its wait or call time out. Returns that step. A dead or cancelled run also needs a retry.
 ///
 /// # Errors
 /// When the run is not parked, or the store fails.
-pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, CliError> {
+pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, ActionError> {
     let place = JobRef {
         queue: view.job.queue.clone(),
         id: view.job.id.clone(),
     };
     let not_parked = || {
-        CliError::conflict(format!(
+        ActionError::conflict(format!(
             "{} is not parked: expected a run in a sleep, a wait or a call",
             place.id
         ))
@@ -33,7 +33,7 @@ pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, C
     step.wait_ms = Some(now_ms.saturating_sub(step.started_ms));
     let step = step.clone();
     if !store.change_state(&run.into_effects()).await? {
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "{} has changed meanwhile: look at it again",
             place.id
         )));
@@ -42,7 +42,7 @@ pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, C
     // A run that is running conflicts with this change, and reads it then.
     change_released(store, &place, Change::Reschedule(Due::NOW), by)
         .await
-        .map_err(|error| CliError::from(error).and("`hourhand job retry` makes the run due"))?;
+        .map_err(|error| ActionError::from(error).and("`hourhand job retry` makes the run due"))?;
     actions::report_job(&place, "woken");
     Ok(step)
 }

@@ -3,76 +3,19 @@
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::names::Name;
-use hourhand_handlers::Trial;
-use hourhand_handlers::canary::{State, Versions};
+use hourhand_fleet::differences::some;
+use hourhand_fleet::report::{LiveRunner, Serving};
+use hourhand_fleet::runners;
+use hourhand_handlers::canary::State;
 use hourhand_store::{Store, StoreError};
 
 use super::Decided;
-use crate::fleet::differences::some;
-use crate::fleet::report::{LiveRunner, Serving};
-use crate::operate::fleet;
 
 /// How long to wait until the runners follow a decision. A killed runner counts as live for 10 s.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(15);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const SHADOW_OF_SQL: &str = "a shadow sends no statement to the database, so every job with a changed statement will count \
                              as different: try a .sql handler with --percent";
-
-impl LiveRunner {
-    /// Its candidate for the module with these kinds. A runner of 0.2 reports neither manifests nor the module's name.
-    pub fn trial(&self, kinds: &[Name]) -> Option<Trial> {
-        if let Some(report) = &self.report {
-            return report
-                .trials
-                .iter()
-                .find(|it| it.kinds.iter().any(|kind| kinds.contains(kind)))
-                .cloned();
-        }
-        let seen = self
-            .info
-            .candidates
-            .iter()
-            .find(|seen| kinds.contains(&seen.kind))?
-            .clone();
-        let versions = Versions::of_modules(seen.stable, seen.candidate);
-        Some(Trial {
-            module: String::new(),
-            kinds: kinds.to_vec(),
-            versions,
-            changes_sql: false,
-            drops_steps: Vec::new(),
-        })
-    }
-
-    /// Its stable version of the module with these kinds, if it reports one.
-    pub fn serving(&self, kinds: &[Name]) -> Option<&Serving> {
-        kinds
-            .iter()
-            .find_map(|kind| self.report.as_ref()?.versions.get(kind))
-    }
-
-    /// Whether it has both of these recorded versions.
-    pub(super) fn has_trial(&self, kinds: &[Name], versions: &Versions) -> bool {
-        self.trial(kinds)
-            .is_some_and(|trial| versions.matches(&trial.versions))
-    }
-
-    /// Whether it has taken all promotions that it will, up to this version of the record. If it still has a promoted version as
-    /// a candidate, its directory has ended that promotion.
-    pub(super) fn has_taken_promotions(&self, record: u64) -> bool {
-        self.report
-            .as_ref()
-            .is_some_and(|report| report.release.is_none() && report.follows >= record)
-    }
-
-    /// Whether it takes its handlers from the store.
-    pub fn has_releases(&self) -> bool {
-        self.report
-            .as_ref()
-            .is_some_and(|report| report.release.is_some())
-    }
-}
 
 /// Waits until the live runners follow a decision. Returns warnings: about runners that don't, or that it cannot reach,
 /// and about a shadow that can only differ.
@@ -97,10 +40,10 @@ pub async fn followed(store: &dyn Store, decided: &Decided) -> Result<Vec<String
             && (is_behind || is_promoted && runner.has_trial(kinds, versions))
     };
     let until = monotonic() + FOLLOWED_WITHIN;
-    let mut live = fleet::live(store).await?;
+    let mut live = runners::live(store).await?;
     while live.iter().any(|runner| is_late(&runner)) && monotonic() < until {
         tokio::time::sleep(LOOK_EVERY).await;
-        live = fleet::live(store).await?;
+        live = runners::live(store).await?;
     }
     let is_unreached = |runner: &LiveRunner, serving: &Serving| match state {
         Some(State::Promoted) => !versions.is_candidate(&serving.version),

@@ -1,18 +1,18 @@
 //! What operators see of canaries.
 
 use hourhand_core::names::Name;
+use hourhand_fleet::report::LiveRunner;
+use hourhand_fleet::runners;
 use hourhand_handlers::Trial;
 use hourhand_handlers::canary::{Canaries, Canary, Example, Ground, Shadow, State, Versions};
 use hourhand_store::{Counted, KindMinute, Store, StoreError};
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{can_withdraw, known, mark_of};
-use crate::fleet::report::LiveRunner;
-use crate::json::schema;
-use crate::operate::exit::CliError;
-use crate::operate::fleet;
+use crate::operate::exit::ActionError;
 
 /// The trial of a candidate beside the stable version.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -110,7 +110,7 @@ pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
     let Some(since) = canaries.kinds.values().map(Canary::counts_since).min() else {
         return Ok(Vec::new());
     };
-    let (minutes, live) = (store.runs_since(since).await?, fleet::live(store).await?);
+    let (minutes, live) = (store.runs_since(since).await?, runners::live(store).await?);
     let is_latest = |(key, canary): &(&Name, &Canary)| {
         canaries
             .latest(&canary.kinds)
@@ -130,17 +130,17 @@ pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
 ///
 /// # Errors
 /// When there is none, or the store is unavailable.
-pub async fn show(store: &dyn Store, name: &Name) -> Result<CanaryOut, CliError> {
+pub async fn show(store: &dyn Store, name: &Name) -> Result<CanaryOut, ActionError> {
     let canaries = Canaries::read(&store.canaries().await?.record)?;
     let none = || {
-        CliError::not_found(format!(
+        ActionError::not_found(format!(
             "{name} has had no canary: `--percent 10` begins one"
         ))
     };
     let (key, canary) = known(&canaries, name).ok_or_else(none)?;
     let (minutes, live) = (
         store.runs_since(canary.counts_since()).await?,
-        fleet::live(store).await?,
+        runners::live(store).await?,
     );
     let kind = if canary.kinds.contains(name) {
         name

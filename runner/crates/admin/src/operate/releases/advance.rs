@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use hourhand_fleet::liveness::FRESH_MS;
+use hourhand_fleet::release_event::note_switch;
+use hourhand_fleet::report::{self, ReleaseReport};
 use hourhand_handlers::canary::{Canary, Ramp};
 use hourhand_handlers::release::{FileHash, Release, What, files};
 use hourhand_store::{Counted, Store};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Record, note_switch, renew, slot, update, verify, warnings};
-use crate::fleet::report::{self, ReleaseReport};
+use super::{Record, renew, slot, update, verify, warnings};
 use crate::json::deploy_bodies::Advance;
-use crate::json::stats_out::FRESH_MS;
-use crate::operate::exit::CliError;
+use crate::operate::exit::ActionError;
 
 const UNCHECKED: &str =
     "this version of Hourhand checks no statements or grants before a switch: upgrade it";
@@ -97,13 +98,13 @@ pub enum RunnerState {
 ///
 /// # Errors
 /// When the change has lost the slot, or another release has come meanwhile.
-pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Progress, CliError> {
+pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Progress, ActionError> {
     if let Some(percent) = terms
         .canaries
         .values()
         .find(|percent| !(1..=100).contains(*percent))
     {
-        return Err(CliError::usage(format!(
+        return Err(ActionError::usage(format!(
             "canaries: expected a percentage from 1 to 100, got {percent}"
         )));
     }
@@ -224,7 +225,7 @@ async fn after_switch(
     store: &dyn Store,
     own: &Release,
     current: &Release,
-) -> Result<Progress, CliError> {
+) -> Result<Progress, ActionError> {
     let of = |reported: &Reported| runner(reported, &own.what, current.id, Some(current.number));
     let runners = Vec::from_iter(reports(store, None).await?.iter().map(of));
     let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
@@ -242,7 +243,7 @@ type Reported = (String, ReleaseReport, Vec<String>);
 
 /// The reports of the live runners that take their handlers from the store. Silence before `since_ms` doesn't count
 /// against a runner, because the store may have been unavailable.
-async fn reports(store: &dyn Store, since_ms: Option<u64>) -> Result<Vec<Reported>, CliError> {
+async fn reports(store: &dyn Store, since_ms: Option<u64>) -> Result<Vec<Reported>, ActionError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
     let mut all = store.registered().await?;
     if since_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) < FRESH_MS) {

@@ -1,19 +1,19 @@
 //! What operators see of the releases.
 
 use hourhand_core::names::Name;
+use hourhand_fleet::runners;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{
     Change, Changes, Module, PublicKey, Release, Sets, What, bytes_of, check_signature, files,
 };
 use hourhand_store::Store;
+use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Holder, Record};
-use crate::json::schema;
-use crate::operate::exit::CliError;
-use crate::operate::fleet;
+use crate::operate::exit::ActionError;
 
 /// All releases, the current one first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -79,7 +79,7 @@ pub struct ModuleOut {
 ///
 /// # Errors
 /// When the store is unavailable, or this version can't read them.
-pub async fn read(store: &dyn Store) -> Result<(Canaries, Sets), CliError> {
+pub async fn read(store: &dyn Store) -> Result<(Canaries, Sets), ActionError> {
     let canaries = Canaries::read(&store.canaries().await?.record)?;
     let sets = files::read_sets(store, &Vec::from_iter(canaries.releases.all())).await?;
     Ok((canaries, sets))
@@ -89,7 +89,7 @@ pub async fn read(store: &dyn Store) -> Result<(Canaries, Sets), CliError> {
 ///
 /// # Errors
 /// As [`read`].
-pub async fn all(store: &dyn Store) -> Result<Listing, CliError> {
+pub async fn all(store: &dyn Store) -> Result<Listing, ActionError> {
     let Record {
         mut canaries,
         now_ms,
@@ -102,7 +102,7 @@ pub async fn all(store: &dyn Store) -> Result<Listing, CliError> {
         .and_then(|pending| Holder::of(&pending, now_ms));
     let (releases, list) = (&canaries.releases, &canaries.releases.list);
     let sets = files::read_sets(store, &Vec::from_iter(list)).await?;
-    let reports = fleet::live(store)
+    let reports = runners::live(store)
         .await?
         .into_iter()
         .filter_map(|runner| runner.report?.release);

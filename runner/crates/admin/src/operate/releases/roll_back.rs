@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use hourhand_config::DeploySettings;
 use hourhand_core::clock::monotonic;
 use hourhand_handlers::release::Change;
 use hourhand_store::Store;
 
 use super::{Begin, Begun, Holder, Progress, Record, RunnerState, Stage, advance, begin, give_up};
-use crate::config::DeploySettings;
 use crate::json::deploy_bodies::Advance;
-use crate::operate::exit::CliError;
+use crate::operate::exit::ActionError;
 
 /// Less than a request may take.
 const WITHIN: Duration = Duration::from_secs(20);
@@ -25,12 +25,12 @@ pub async fn roll_back(
     from: u64,
     by: &str,
     settings: &DeploySettings,
-) -> Result<Vec<String>, CliError> {
+) -> Result<Vec<String>, ActionError> {
     // A request from an outdated page must not end a deploy.
     check_current(store, from).await?;
     let request = Begin::new(Change::Rollback { to: None })?;
     if let Begun::Busy(Holder { what, by, .. }) = begin(store, &request, by, settings).await? {
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "the {what} by {by} is under way: nothing was done"
         )));
     }
@@ -41,20 +41,20 @@ pub async fn roll_back(
     switched
 }
 
-async fn check_current(store: &dyn Store, from: u64) -> Result<(), CliError> {
+async fn check_current(store: &dyn Store, from: u64) -> Result<(), ActionError> {
     let releases = Record::read(store).await?.canaries.releases;
     if releases
         .current()
         .is_none_or(|current| current.number != from)
     {
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "release {from} is no longer the current one: nothing was done"
         )));
     }
     Ok(())
 }
 
-async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, CliError> {
+async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, ActionError> {
     // A release that comes after this check makes the switch fail.
     check_current(store, from).await?;
     let until = monotonic() + WITHIN;
@@ -87,7 +87,7 @@ async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, Cl
         lines.push(format!(
             "release {from} goes on serving. To wait longer, run: hourhand deploy rollback --from {from}"
         ));
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "the runners have not loaded the rollback: {}",
             lines.join("; ")
         )));

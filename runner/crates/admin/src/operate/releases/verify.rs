@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
+use hourhand_fleet::runners;
 use hourhand_handlers::release::{Change, File, Pending, Releases, Sets, files};
 use hourhand_store::Store;
 
 use super::{MissingFile, Record, renew, slot};
-use crate::operate::exit::CliError;
-use crate::operate::fleet;
+use crate::operate::exit::ActionError;
 
 /// A step begins no further file after this time.
 const STEP: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ pub(super) async fn ask_for_sets(
     releases: &Releases,
     change: &Change,
     sets: &Sets,
-) -> Result<bool, CliError> {
+) -> Result<bool, ActionError> {
     let needed = match change {
         Change::Unpin { .. } => 0,
         Change::Deploy { .. }
@@ -42,7 +42,7 @@ pub(super) async fn ask_for_sets(
     );
     lost.retain(|set| !sets.contains_key(set));
     if lost.is_empty()
-        || !fleet::live(store)
+        || !runners::live(store)
             .await?
             .iter()
             .any(|runner| runner.has_releases())
@@ -80,7 +80,7 @@ pub(super) async fn step(
     store: &dyn Store,
     releases: &Releases,
     pending: &Pending,
-) -> Result<Vec<MissingFile>, CliError> {
+) -> Result<Vec<MissingFile>, ActionError> {
     let id = pending.release.id;
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
     if let Some(set) = pending
@@ -89,7 +89,7 @@ pub(super) async fn step(
         .into_iter()
         .find(|set| !sets.contains_key(set))
     {
-        return Err(CliError::conflict(format!(
+        return Err(ActionError::conflict(format!(
             "the store has lost set {}: run the command again",
             set.short()
         )));
@@ -104,7 +104,7 @@ pub(super) async fn step(
             Some((_, file)) if file.bytes == listed.bytes => continue,
             Some((name, file)) if listed.is_whole => {
                 let (expected, got) = (listed.bytes, file.bytes);
-                return Err(CliError::usage(format!(
+                return Err(ActionError::usage(format!(
                     "{name}: expected {expected} bytes in the index, got {got}"
                 )));
             }
@@ -174,7 +174,7 @@ pub(super) async fn step(
 }
 
 /// Removes the uploaded files that no release uses. It needs no room in the store.
-pub(super) async fn remove_upload(store: &dyn Store, id: u64) -> Result<(), CliError> {
+pub(super) async fn remove_upload(store: &dyn Store, id: u64) -> Result<(), ActionError> {
     let mut uploaded = files::catalog(store).await?;
     let mut releases = Record::read(store).await?.canaries.releases;
     // A step that is still on its way may switch to verified files.

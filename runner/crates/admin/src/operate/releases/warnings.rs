@@ -1,13 +1,12 @@
 //! The warnings about a deploy that need the store: no single runner can give them.
 
+use hourhand_fleet::report::LiveRunner;
+use hourhand_fleet::runners;
 use hourhand_handlers::patterns::covers;
 use hourhand_handlers::release::{Changes, Release, Releases, Sets, What, files};
 use hourhand_handlers::schedule::{Origin, Record};
 use hourhand_handlers::schedules_file;
 use hourhand_store::{Page, Store, StoreError};
-
-use crate::fleet::report::LiveRunner;
-use crate::operate::fleet;
 
 /// The warnings about a switch to `next`.
 pub(super) async fn of(
@@ -20,7 +19,7 @@ pub(super) async fn of(
         return Ok(Vec::new());
     }
     let changes = Changes::between(releases.current(), next, sets);
-    let mut with_directories = fleet::live(store).await?;
+    let mut with_directories = runners::live(store).await?;
     with_directories.retain(|runner| !runner.has_releases());
     let mut warnings = unserved_schedules(store, next, sets, &with_directories).await?;
     warnings.extend(kept_schedules(store, &changes.schedules_removed, &with_directories).await?);

@@ -3,15 +3,16 @@
 use std::collections::HashMap;
 
 use hourhand_core::names::Name;
+use hourhand_fleet::report::RejectedSchedule;
+use hourhand_fleet::runners;
+use hourhand_fleet::schedules::slot_jobs::follow;
+use hourhand_fleet::schedules::why;
 use hourhand_handlers::schedule::{Origin, Record, SCHEDULES_FILE};
 use hourhand_store::{Counted, Store, StoreError};
 
-use super::slot_jobs::follow;
 use super::{Unreadable, unknown};
-use crate::fleet::report::RejectedSchedule;
 use crate::json::schedule_out::BrokenSchedule;
-use crate::operate::exit::CliError;
-use crate::operate::fleet;
+use crate::operate::exit::ActionError;
 
 /// Schedules in order of name, and the store's clock.
 pub struct Listed {
@@ -76,7 +77,7 @@ impl Listed {
             fires: false,
         };
         let mut broken: Vec<_> = unreadable.chain(without_times).map(stored).collect();
-        let runners = match fleet::live(store).await {
+        let runners = match runners::live(store).await {
             // This user may have the permission for schedules only.
             Err(StoreError::Refused(_)) => Vec::new(),
             runners => runners?,
@@ -122,11 +123,11 @@ impl Listed {
     ///
     /// # Errors
     /// When there is none, or it can't be read. The message has the reason if one is known.
-    pub fn record(&self, name: &Name) -> Result<&Record, CliError> {
+    pub fn record(&self, name: &Name) -> Result<&Record, ActionError> {
         match (self.schedules.first(), self.broken.first()) {
             (Some((_, record)), _) => Ok(record),
             (None, Some(broken)) if broken.runner.is_none() => {
-                Err(CliError::failed(broken.error.clone()))
+                Err(ActionError::failed(broken.error.clone()))
             }
             (None, Some(broken)) => Err(unknown(name).and(&broken.to_string())),
             (None, None) => Err(unknown(name)),
@@ -136,12 +137,4 @@ impl Listed {
 
 fn is_in_file(record: &Record) -> bool {
     matches!(&record.origin, Origin::Declared(declared) if declared.file == SCHEDULES_FILE)
-}
-
-/// Why a stored schedule can't be read or planned. The store itself has refused nothing.
-pub fn why(error: StoreError) -> String {
-    match error {
-        StoreError::Refused(why) => why,
-        other => other.to_string(),
-    }
 }

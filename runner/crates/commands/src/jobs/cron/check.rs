@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use hourhand_admin::config;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
 use hourhand_handlers::schedule::{SCHEDULES_FILE, Schedule};
@@ -35,7 +34,7 @@ struct Checked<'a> {
 }
 
 impl<'a> Checked<'a> {
-    fn new(name: &'a Name, schedule: &'a Schedule, now_ms: u64) -> Result<Self, CliError> {
+    fn new(name: &'a Name, schedule: &'a Schedule, now_ms: u64) -> Result<Self, ActionError> {
         let Schedule { kind, cron, tz, .. } = schedule;
         let times = super::times_of(schedule)?;
         let (first_ms, mut warnings) =
@@ -55,10 +54,10 @@ impl<'a> Checked<'a> {
 }
 
 /// Checks the file. If a runner would reject a part of it, the exit code is that of invalid input.
-pub(super) fn run(context: &mut Context, file: Option<PathBuf>) -> Result<ExitCode, CliError> {
+pub(super) fn run(context: &mut Context, file: Option<PathBuf>) -> Result<ExitCode, ActionError> {
     let path = match file {
         Some(file) => file,
-        None => config::handlers(&context.layers, &context.machine)?
+        None => hourhand_config::handlers(&context.layers, &context.machine)?
             .0
             .join(SCHEDULES_FILE),
     };

@@ -4,7 +4,7 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-use hourhand_admin::json::fields::cause;
+use hourhand_input::fields::cause;
 use hourhand_util::text::TextReader;
 use serde::de::IgnoredAny;
 

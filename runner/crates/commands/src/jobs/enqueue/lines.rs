@@ -4,9 +4,9 @@
 
 use std::io::Read;
 
-use hourhand_admin::json::job_in;
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::job::NewJob;
+use hourhand_input::job_in;
 use hourhand_store::batch::CallSize;
 use hourhand_util::text::{not_utf8, pasted};
 use serde::de::IgnoredAny;
@@ -63,7 +63,7 @@ impl Reading {
         &self,
         input: impl Read,
         mut take: impl FnMut(Batch) -> bool,
-    ) -> Result<(), CliError> {
+    ) -> Result<(), ActionError> {
         let mut items = Items::new(input);
         let mut batch = Batch::default();
         let ended = loop {
@@ -102,7 +102,7 @@ impl Reading {
         items.numbers().0 < self.from_line || items.text().trim_ascii().is_empty()
     }
 
-    fn job<R: Read>(&self, items: &Items<R>) -> Result<NewJob, CliError> {
+    fn job<R: Read>(&self, items: &Items<R>) -> Result<NewJob, ActionError> {
         let text = items.text();
         job_in::parse(text, self.now_ms, &self.source).map_err(|message| {
             let Ok(text) = std::str::from_utf8(text) else {
@@ -121,8 +121,8 @@ impl Reading {
     }
 
     /// The error for an invalid job. `line` counts from 1 within the job's text.
-    fn wrong<R: Read>(&self, items: &Items<R>, line: u64, message: &str) -> CliError {
-        CliError::usage(format!("{}, {}: {message}", self.shown, items.place(line)))
+    fn wrong<R: Read>(&self, items: &Items<R>, line: u64, message: &str) -> ActionError {
+        ActionError::usage(format!("{}, {}: {message}", self.shown, items.place(line)))
     }
 }
 
@@ -165,7 +165,7 @@ mod tests {
     }
 
     /// Returns the job ids of each batch, and the result of reading.
-    fn read(reading: &Reading, input: impl Read) -> (Vec<Vec<String>>, Result<(), CliError>) {
+    fn read(reading: &Reading, input: impl Read) -> (Vec<Vec<String>>, Result<(), ActionError>) {
         let mut batches = Vec::new();
         let ended = reading.batches(input, |batch| {
             let ids = batch

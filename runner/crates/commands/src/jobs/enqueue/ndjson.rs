@@ -12,7 +12,7 @@ use std::path::Path;
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_admin::operate;
 use hourhand_admin::operate::enqueue::conflict;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_client::{Accepted, Client, EnqueueError};
 use hourhand_core::clock;
 use hourhand_core::job::NewJob;
@@ -72,13 +72,13 @@ pub(super) async fn run(
     path: &Path,
     from_line: u64,
     of_batch: InBatch<'_>,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     if let Some(name) = of_batch.name {
         // A wrong name is reported before anything is read.
-        NewJob::new(Name::new("any").map_err(|error| CliError::usage(error.to_string()))?)
+        NewJob::new(Name::new("any").map_err(|error| ActionError::usage(error.to_string()))?)
             .in_batch(name)
             .validate()
-            .map_err(CliError::usage)?;
+            .map_err(ActionError::usage)?;
     }
     let (shown, opened) = open(path)?;
     let mut reading = Reading {
@@ -135,12 +135,12 @@ pub(super) async fn run(
     }
 }
 
-fn open(path: &Path) -> Result<(String, Source), CliError> {
+fn open(path: &Path) -> Result<(String, Source), ActionError> {
     if path == Path::new("-") {
         return Ok(("stdin".to_owned(), Source::Stream(Box::new(io::stdin()))));
     }
     let shown = path.display().to_string();
-    let unreadable = |error: io::Error| CliError::usage(format!("cannot read {shown}: {error}"));
+    let unreadable = |error: io::Error| ActionError::usage(format!("cannot read {shown}: {error}"));
     let file = File::open(path).map_err(unreadable)?;
     let facts = file.metadata().map_err(unreadable)?;
     if facts.is_dir() {
@@ -163,9 +163,9 @@ fn open(path: &Path) -> Result<(String, Source), CliError> {
 }
 
 /// Checks every line of a file. Lines that are appended meanwhile are ignored.
-fn checked(reading: &Reading, file: File) -> Result<Source, CliError> {
+fn checked(reading: &Reading, file: File) -> Result<Source, ActionError> {
     let unreadable =
-        |error: io::Error| CliError::usage(format!("cannot read {}: {error}", reading.shown));
+        |error: io::Error| ActionError::usage(format!("cannot read {}: {error}", reading.shown));
     let bytes = file.metadata().map_err(unreadable)?.len();
     let mut jobs = 0;
     reading
@@ -204,7 +204,7 @@ async fn enqueue(
     source: Source,
     bar: &ProgressBar,
     tally: &mut Tally,
-) -> Result<(), CliError> {
+) -> Result<(), ActionError> {
     let (sender, mut batches) = mpsc::channel::<Batch>(1);
     let parser = std::thread::spawn(move || {
         let take = |batch| sender.blocking_send(batch).is_ok();
@@ -225,7 +225,7 @@ async fn enqueue(
         // A call in flight is not interrupted, so that the printed counts are right.
         let batch = tokio::select! {
             batch = batches.recv() => batch,
-            () = &mut interrupted => return Err(CliError::failed("interrupted")),
+            () = &mut interrupted => return Err(ActionError::failed("interrupted")),
         };
         let Some(mut batch) = batch else { break };
         if let Some(name) = of_batch.name {
@@ -263,9 +263,11 @@ async fn enqueue(
         }
         bar.inc(batch.jobs.len() as u64);
     }
-    parser
-        .join()
-        .unwrap_or_else(|_| Err(CliError::failed("the thread that reads the lines panicked")))
+    parser.join().unwrap_or_else(|_| {
+        Err(ActionError::failed(
+            "the thread that reads the lines panicked",
+        ))
+    })
 }
 
 impl Tally {
@@ -307,16 +309,16 @@ impl Tally {
 }
 
 /// The error of a failed call, with what it means for its lines.
-fn unsure(error: EnqueueError, batch: &Batch) -> CliError {
+fn unsure(error: EnqueueError, batch: &Batch) -> ActionError {
     let unit = batch.unit;
     let lines = format!("{unit}s {} to {}", batch.first_line, batch.last_line);
     match error.is_unsure() {
         true => operate::enqueue::unsure_of_all(error, &lines, &batch.jobs),
-        false => CliError::from(error).and(&format!("{lines} were not enqueued")),
+        false => ActionError::from(error).and(&format!("{lines} were not enqueued")),
     }
 }
 
-fn with_last_line(error: CliError, tally: &Tally) -> CliError {
+fn with_last_line(error: ActionError, tally: &Tally) -> ActionError {
     let unit = if tally.unit.is_empty() {
         "line"
     } else {

@@ -1,10 +1,10 @@
 //! Notes on stderr about enqueued jobs.
 
 use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::json::stats_out;
 use hourhand_client::Accepted;
 use hourhand_core::job::{NewJob, State};
 use hourhand_core::names::Name;
+use hourhand_fleet::liveness;
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{Counted, Counts, Disposition, Enqueued, JobIds, Store};
 use hourhand_util::units::rfc3339;
@@ -89,12 +89,12 @@ pub(crate) async fn warn_unserved(
         return;
     };
     for (kind, queue) in lanes {
-        if !stats_out::is_served(kind, &sessions, now_ms) {
+        if !liveness::is_served(kind, &sessions, now_ms) {
             note(&format!(
                 "warning: no live runner serves kind {kind}: its jobs wait until one does"
             ));
         } else if let Some(queue) = queue
-            && !stats_out::is_lane_served(kind, queue, &sessions, now_ms)
+            && !liveness::is_lane_served(kind, queue, &sessions, now_ms)
         {
             note(&format!(
                 "warning: no live runner takes jobs of queue {queue}: they wait until one does"

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_admin::json::job_out::LogOut;
 use hourhand_admin::json::step_out::{StepOut, of_log};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::find;
 use hourhand_admin::operate::follow::find_same;
 use hourhand_admin::operate::steps::steps_of;
@@ -29,7 +29,7 @@ pub(super) async fn run(
     queue: Option<&Name>,
     id: &JobId,
     follow: bool,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let view = find(&*store, queue, id).await?;
     let place = JobRef {
@@ -64,7 +64,7 @@ async fn follow(
     context: &mut Context,
     store: &dyn Store,
     place: &JobRef,
-) -> Result<ExitCode, CliError> {
+) -> Result<ExitCode, ActionError> {
     let mut printer = Printer::default();
     let mut outage = Outage::default();
     let mut seen = store

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use clap::Args;
-use hourhand_admin::config::{self, DeploySettings};
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
 use hourhand_admin::operate::find::find;
+use hourhand_config::DeploySettings;
 use hourhand_core::clock::monotonic;
 use hourhand_core::effects::{Progress, StateFound};
 use hourhand_core::names::Name;
@@ -86,7 +86,7 @@ struct OutputsOut<'a> {
 }
 
 /// Runs `job replay`.
-pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<ExitCode, CliError> {
+pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let view = find(&*store, args.job.queue.as_ref(), &args.job.id).await?;
     let place = JobRef {
@@ -97,15 +97,16 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
         let which = args.attempt.map_or("any attempt".to_owned(), |attempt| {
             format!("attempt {attempt}")
         });
-        return Err(CliError::not_found(format!(
+        return Err(ActionError::not_found(format!(
             "there is no journal of {which} of {}. The manifest of {} must have `record = \"failures\"` or \"all\" while the job \
              runs, and a journal is kept for 7 days at most. One that is too large is named in the job's log",
             args.job.id, view.job.kind
         )));
     };
-    let journal = Journal::read(&stored.journal).map_err(CliError::failed)?;
+    let journal = Journal::read(&stored.journal).map_err(ActionError::failed)?;
     let loaded = load(context, args, &journal, stored.at_ms).await?;
-    let kind = Name::new(&journal.job.kind).map_err(|error| CliError::failed(error.to_string()))?;
+    let kind =
+        Name::new(&journal.job.kind).map_err(|error| ActionError::failed(error.to_string()))?;
     let handler = &loaded
         .handler(Some(&kind))
         .map_err(|message| flag("--handler", &message))?;
@@ -173,7 +174,9 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     // The recorded run is scrubbed again: an earlier version or manifest may have marked less.
     let [journal, again] = scrub.clean([
         journal,
-        recorder.journal(&report, took).map_err(CliError::failed)?,
+        recorder
+            .journal(&report, took)
+            .map_err(ActionError::failed)?,
     ]);
     let replay = Replay {
         journal: &journal,
@@ -206,9 +209,9 @@ async fn load(
     args: &ReplayArgs,
     journal: &Journal,
     at_ms: u64,
-) -> Result<LoadedHandlers, CliError> {
+) -> Result<LoadedHandlers, ActionError> {
     let failed = |error: std::io::Error| {
-        CliError::failed(format!("cannot write the module to run: {error}"))
+        ActionError::failed(format!("cannot write the module to run: {error}"))
     };
     let dir = tempfile::tempdir().map_err(failed)?;
     let write = |name: &str, bytes: &[u8]| {
@@ -241,7 +244,7 @@ async fn load(
                      HOURHAND_HANDLERS, or set HOURHAND_HANDLERS_FROM=store"
                 }
             };
-            return Err(CliError::not_found(format!(
+            return Err(ActionError::not_found(format!(
                 "the version {} that ran this attempt is {place}",
                 journal.version()
             )));
@@ -258,8 +261,8 @@ async fn load(
 }
 
 /// The module with the first manifest of its name: beside it, in a project around it, or in the handlers directory.
-fn with_its_manifest(context: &Context, module: &Path) -> Result<Option<Artifact>, CliError> {
-    let (handlers, _) = config::handlers(&context.layers, &context.machine)?;
+fn with_its_manifest(context: &Context, module: &Path) -> Result<Option<Artifact>, ActionError> {
+    let (handlers, _) = hourhand_config::handlers(&context.layers, &context.machine)?;
     let absolute = std::path::absolute(module).unwrap_or_else(|_| module.to_owned());
     let projects = absolute
         .ancestors()
@@ -280,14 +283,14 @@ async fn recorded_version(
     context: &Context,
     journal: &Journal,
     at_ms: u64,
-) -> Result<Option<(String, Vec<u8>, Option<String>)>, CliError> {
+) -> Result<Option<(String, Vec<u8>, Option<String>)>, ActionError> {
     let deploy = DeploySettings::resolve(&context.layers)?;
     let ran = (&*journal.job.kind, &*journal.module);
     if deploy.is_from_store() {
         let found = released::version_at(&*context.store()?, &deploy, ran, at_ms).await?;
         return Ok(found.map(|files| (files.name, files.bytes.into(), files.manifest)));
     }
-    let (handlers, cache_dir) = config::handlers(&context.layers, &context.machine)?;
+    let (handlers, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
     let versions = cache_dir
         .as_deref()
         .map(|cache| Versions::of_folder(cache, &handlers).read_only());

@@ -1,9 +1,8 @@
 //! Calls the HTTP API at a URL, with the token in `HOURHAND_TOKEN`. The token `local` never goes there.
 
 use bytes::Bytes;
-use hourhand_admin::config;
-use hourhand_admin::config::store::redacted;
-use hourhand_admin::operate::exit::{CliError, ExitCode, flag};
+use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
+use hourhand_config::store::redacted;
 use hourhand_sandbox::OwnClient;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -31,7 +30,7 @@ impl Remote {
     ///
     /// # Errors
     /// When the URL is wrong, a flag names a store too, or there is no token.
-    pub fn new(context: &Context, text: &str) -> Result<Self, CliError> {
+    pub fn new(context: &Context, text: &str) -> Result<Self, ActionError> {
         let mut of_store = ["store", "namespace"]
             .into_iter()
             .filter_map(|key| context.layers.find(key));
@@ -57,8 +56,8 @@ impl Remote {
         if url.scheme() == "http" && !is_loopback(&url) {
             note("warning: without https, anyone on the way can read the token");
         }
-        let client =
-            OwnClient::new(config::proxy::resolve(&context.layers)?).reading(ANSWER_BYTES_MAX);
+        let client = OwnClient::new(hourhand_config::proxy::resolve(&context.layers)?)
+            .reading(ANSWER_BYTES_MAX);
         Ok(Self {
             client,
             url: url.as_str().trim_end_matches('/').to_owned(),
@@ -74,7 +73,7 @@ impl Remote {
         &self,
         method: Method,
         path: &str,
-    ) -> Result<T, CliError> {
+    ) -> Result<T, ActionError> {
         self.send(method, path, Bytes::new()).await
     }
 
@@ -86,8 +85,9 @@ impl Remote {
         &self,
         path: &str,
         body: &impl Serialize,
-    ) -> Result<T, CliError> {
-        let body = serde_json::to_vec(body).map_err(|error| CliError::failed(error.to_string()))?;
+    ) -> Result<T, ActionError> {
+        let body =
+            serde_json::to_vec(body).map_err(|error| ActionError::failed(error.to_string()))?;
         self.send(Method::POST, path, body.into()).await
     }
 
@@ -96,7 +96,7 @@ impl Remote {
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<T, CliError> {
+    ) -> Result<T, ActionError> {
         let url = &self.url;
         let request = Request::builder()
             .method(method)
@@ -115,7 +115,7 @@ impl Remote {
         }
         serde_json::from_slice(response.body()).map_err(|error| match error.is_eof() {
             true => unavailable(&format!("the answer of {url} was cut off")),
-            false => CliError::failed(format!(
+            false => ActionError::failed(format!(
                 "expected an answer of Hourhand's API from {url}: {error}"
             )),
         })
@@ -137,7 +137,7 @@ fn is_loopback(url: &Url) -> bool {
 }
 
 /// The error for an answer of the API, or of a proxy before it.
-fn refusal(url: &str, response: &Response<Bytes>) -> CliError {
+fn refusal(url: &str, response: &Response<Bytes>) -> ActionError {
     let status = response.status();
     let problem: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let code = match status {
@@ -161,5 +161,5 @@ fn refusal(url: &str, response: &Response<Bytes>) -> CliError {
         }
         None => format!("{url} answered {status}"),
     };
-    CliError { code, message }
+    ActionError { code, message }
 }

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::clock::monotonic;
 use hourhand_store::{
     LEASE_DEFAULT, LeaseSeen, Page, ReclaimJobs, RunnerSessions, SessionId, SessionSeen, Work,
@@ -26,7 +26,7 @@ pub(super) struct RunnerWatch {
 }
 
 impl RunnerWatch {
-    pub(super) async fn start(store: &dyn Work) -> Result<Self, CliError> {
+    pub(super) async fn start(store: &dyn Work) -> Result<Self, ActionError> {
         let sessions = store.sessions().await?;
         let holders: HashSet<SessionId> = leases(store)
             .await?
@@ -56,7 +56,7 @@ impl RunnerWatch {
     }
 
     /// Watches until it is certain that no runner is live.
-    pub(super) async fn wait(self, store: &dyn RunnerSessions) -> Result<Self, CliError> {
+    pub(super) async fn wait(self, store: &dyn RunnerSessions) -> Result<Self, ActionError> {
         if !self.time.is_zero() {
             let seconds = self.time.as_secs_f64().ceil();
             note(&format!(
@@ -67,7 +67,7 @@ impl RunnerWatch {
         while begun.elapsed() < self.time {
             tokio::time::sleep(LOOK_EVERY).await;
             if let Some(runner) = self.live(store).await? {
-                return Err(CliError::conflict(format!(
+                return Err(ActionError::conflict(format!(
                     "{runner} works on the source: stop it (SIGTERM), wait until it has ended, and copy again"
                 )));
             }
@@ -76,17 +76,17 @@ impl RunnerWatch {
     }
 
     /// Checks once more that no runner has started meanwhile.
-    pub(super) async fn check_again(&self, store: &dyn RunnerSessions) -> Result<(), CliError> {
+    pub(super) async fn check_again(&self, store: &dyn RunnerSessions) -> Result<(), ActionError> {
         match self.live(store).await? {
             None => Ok(()),
-            Some(runner) => Err(CliError::conflict(format!(
+            Some(runner) => Err(ActionError::conflict(format!(
                 "{runner} has started on the source during the copy, and its jobs may run in both stores: stop it, and copy again"
             ))),
         }
     }
 
     /// A runner whose heartbeat has changed since the start.
-    async fn live(&self, store: &dyn RunnerSessions) -> Result<Option<String>, CliError> {
+    async fn live(&self, store: &dyn RunnerSessions) -> Result<Option<String>, ActionError> {
         let sessions = store.sessions().await?;
         let live = sessions
             .iter()
@@ -96,7 +96,7 @@ impl RunnerWatch {
 }
 
 /// Whether a runner works on the store.
-pub(super) async fn has_live_runner(store: &dyn Work) -> Result<bool, CliError> {
+pub(super) async fn has_live_runner(store: &dyn Work) -> Result<bool, ActionError> {
     let watch = RunnerWatch::start(store).await?;
     if !watch.beats.is_empty() {
         tokio::time::sleep(WATCH).await;
@@ -112,6 +112,6 @@ fn runner_name(seen: &SessionSeen) -> String {
 }
 
 /// The leases of all jobs.
-pub(super) async fn leases(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, CliError> {
+pub(super) async fn leases(store: &dyn ReclaimJobs) -> Result<Vec<LeaseSeen>, ActionError> {
     Ok(Page::all(|cursor| store.leases(cursor)).await?)
 }

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use hourhand_admin::config::DeploySettings;
-use hourhand_admin::observe::verdict::words::listed;
-use hourhand_admin::{config, setup};
+use hourhand_config::{DeploySettings, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{self, MANIFEST_BYTES_MAX, Operator};
 use hourhand_sql::{Access, Address, Databases, Settings, UrlSource};
 use hourhand_store::{Finding, Severity};
+use hourhand_util::phrases::listed;
 use hourhand_util::{file, text};
 use serde::Serialize;
 
@@ -172,7 +171,7 @@ async fn manifests(context: &Context) -> Vec<(String, Vec<u8>)> {
         };
         return released::manifests(&*store).await.unwrap_or_default();
     }
-    let dir = config::handlers(&context.layers, &context.machine)
+    let dir = hourhand_config::handlers(&context.layers, &context.machine)
         .ok()
         .and_then(|(dir, _)| dir.read_dir().ok());
     let read = |path: std::path::PathBuf| {

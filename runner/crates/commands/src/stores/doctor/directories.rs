@@ -3,7 +3,6 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use hourhand_admin::config;
 use hourhand_store::{Finding, Severity};
 use hourhand_util::own_dir;
 use hourhand_web::api::LocalToken;
@@ -16,10 +15,10 @@ const STATE: &str = CHECKS[1];
 
 /// The warnings. A wrong setting gives none: the runner reports it.
 pub(super) fn look(context: &Context) -> Vec<Finding> {
-    let cache_dir = config::handlers(&context.layers, &context.machine)
+    let cache_dir = hourhand_config::handlers(&context.layers, &context.machine)
         .ok()
         .and_then(|(_, dir)| dir);
-    let state_dir = config::http(&context.layers, &context.machine)
+    let state_dir = hourhand_config::http(&context.layers, &context.machine)
         .ok()
         .map(|(_, dir)| dir);
     cache_dir

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use hourhand_admin::fleet::outbox_report::{STUCK_AFTER, refused_rows};
-use hourhand_admin::observe::verdict::words::span;
-use hourhand_admin::observe::verdict::{self, Problem};
+use hourhand_fleet::outbox_report::{STUCK_AFTER, refused_rows};
+use hourhand_monitor::verdict::{self, Problem};
 use hourhand_sql::outbox::{State, Table};
 use hourhand_sql::{Error, Settings};
 use hourhand_store::{Finding, Severity};
+use hourhand_util::phrases::span;
 
 use super::databases::finding;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::fleet::differences::some;
+use hourhand_fleet::differences::some;
 use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::release::{Release, files};
 use hourhand_store::maintain::examination::Facts;

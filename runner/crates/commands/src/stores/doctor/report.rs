@@ -1,7 +1,7 @@
 //! The doctor's answer as text.
 
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::observe::verdict::State;
+use hourhand_fleet::delay::Delay;
+use hourhand_monitor::verdict::State;
 use hourhand_sql::Access;
 use hourhand_store::maintain::examination::Value;
 use hourhand_store::maintain::finding::REPAIR;

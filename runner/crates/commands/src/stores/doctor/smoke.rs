@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hourhand_admin::json::job_out::duration_us;
-use hourhand_admin::json::stats_out::is_lane_served;
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::find::removed_job;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::{Due, JobView, NewJob, State, facts};
 use hourhand_core::names::Name;
+use hourhand_fleet::liveness::is_lane_served;
 use hourhand_store::checks::unique_id;
 use hourhand_store::{
     ChangeJobs, Counted, FindJobs, Finding, JobIds, JobRef, ListQuery, Operate, Retention,
@@ -65,10 +65,10 @@ pub(super) async fn run(
     store: &Arc<dyn Store>,
     kind: Option<&Name>,
     within: Duration,
-) -> Result<(Option<SmokeOut>, Vec<Finding>), CliError> {
+) -> Result<(Option<SmokeOut>, Vec<Finding>), ActionError> {
     let mut stop = Stop::new()?;
     let Some(kind) = kind else {
-        let kind = Name::new(OWN_KIND).map_err(|error| CliError::failed(error.to_string()))?;
+        let kind = Name::new(OWN_KIND).map_err(|error| ActionError::failed(error.to_string()))?;
         let mut runner = SmokeRunner::start(context, &kind)?;
         let ready = tokio::select! {
             ready = runner.ready() => Some(ready),
@@ -135,7 +135,7 @@ async fn smoke(
     kind: &Name,
     within: Duration,
     stop: &mut Stop,
-) -> Result<(Option<SmokeOut>, Vec<Finding>), CliError> {
+) -> Result<(Option<SmokeOut>, Vec<Finding>), ActionError> {
     // The id is chosen before the enqueue, so that the job can be removed even if the reply is lost.
     let id = unique_id("smoke-")?;
     let place = JobRef {
@@ -199,12 +199,12 @@ async fn not_enqueued(
     place: &JobRef,
     error: StoreError,
     within: Duration,
-) -> CliError {
+) -> ActionError {
     let nothing_done = matches!(
         error,
         StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
     );
-    let mut fault = CliError::from(error);
+    let mut fault = ActionError::from(error);
     if !nothing_done && let Some(left) = take_back(store, place, within).await {
         fault.message = format!(
             "{}\nthe smoke job may be there all the same: {}",
@@ -424,12 +424,16 @@ mod tests {
         };
         store.enqueue(&[job]).await.expect("taken");
         let fault = not_enqueued(&store, &place, lost(), within).await;
-        assert_eq!(fault, CliError::from(lost()), "nothing is left to tell of");
+        assert_eq!(
+            fault,
+            ActionError::from(lost()),
+            "nothing is left to tell of"
+        );
         assert_eq!(store.find(None, &place.id).await.expect("an answer"), []);
         // The job does not exist, which counts as removed.
         assert_eq!(
             not_enqueued(&store, &place, lost(), within).await,
-            CliError::from(lost())
+            ActionError::from(lost())
         );
 
         // A port without a listener.

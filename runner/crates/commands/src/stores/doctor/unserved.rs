@@ -1,9 +1,9 @@
 //! The findings that programs have had since 0.2 for due jobs that nothing will start. They repeat problems of the verdict.
 
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::observe::verdict::Problem;
-use hourhand_admin::observe::verdict::words::{jobs, listed};
+use hourhand_fleet::delay::Delay;
+use hourhand_monitor::verdict::Problem;
 use hourhand_store::{Finding, Severity};
+use hourhand_util::phrases::{jobs, listed};
 
 /// The check's name. `--strict` ignores its warnings: they are not about the store itself, and `doctor --strict` is also run
 /// before the first runner starts.

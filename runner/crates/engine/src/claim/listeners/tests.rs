@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use hourhand_admin::config::machine::Machine;
-use hourhand_admin::config::{Layers, RunSettings};
-use hourhand_admin::observe::status::RunnerStatus;
+use hourhand_config::machine::Machine;
+use hourhand_config::{Layers, RunSettings};
 use hourhand_core::job::{Due, NewJob};
 use hourhand_core::names::Name;
 use hourhand_handlers::{Registry, RegistryConfig};
 use hourhand_sandbox::{Sandbox, SandboxConfig};
 use hourhand_sqlite::{SqliteOptions, SqliteStore};
 use hourhand_store::{SessionId, Store};
+use hourhand_telemetry::status::RunnerStatus;
 use hourhand_util::loop_monitor::LoopMonitor;
 use tokio::time::timeout;
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use hourhand_admin::json::job_in::Target;
 use hourhand_core::job::{JobView, NewJob};
 use hourhand_core::names::Name;
+use hourhand_input::job_in::Target;
 use hourhand_sql::outbox::Outbox;
 use hourhand_store::JobRef;
 use hourhand_store::work::outbox_rows::RowTarget;

@@ -1,7 +1,7 @@
 //! The limit against simulated servers, and the pauses of an outage.
 
-use hourhand_admin::samples::name;
 use hourhand_core::names::JobId;
+use hourhand_fleet::samples::name;
 use hourhand_sandbox::Delivery::{self, Answered, Busy, TimedOut, TurnedAway, Unknown, Unsent};
 
 use super::*;

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use hourhand_admin::fleet::report::{Ignored, Refused};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
+use hourhand_fleet::report::{Ignored, Refused};
 use hourhand_handlers::versions::candidate::stable_stem;
 use hourhand_handlers::which_serves::Source;
 use hourhand_handlers::{HandlerStatus, Snapshot, Status};

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hourhand_admin::fleet::report::{LimitUse, Obstacles};
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
+use hourhand_fleet::report::{LimitUse, Obstacles};
 use hourhand_store::{Claimed, LaneClaim, Limits, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -224,8 +224,8 @@ impl MetObstacles {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_admin::samples::{NOW, name};
     use hourhand_core::clock::monotonic;
+    use hourhand_fleet::samples::{NOW, name};
     use hourhand_store::{FleetLimits, Lane, LaneHead, Rate};
 
     use super::*;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hourhand_admin::fleet::report::{Progress, RejectedSchedule, ReleaseReport, Report, Serving};
-use hourhand_admin::observe::status::NotReady;
 use hourhand_core::names::{NAME_BYTES_MAX, Name};
 use hourhand_core::outcome::capped;
+use hourhand_fleet::report::{Progress, RejectedSchedule, ReleaseReport, Report, Serving};
 use hourhand_handlers::{HandlerStatus, Snapshot};
 use hourhand_store::{BrokenModule, CandidateSeen};
+use hourhand_telemetry::status::NotReady;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

@@ -143,8 +143,8 @@ impl LostSessionDetector {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_admin::samples::session;
     use hourhand_core::clock::boot_time;
+    use hourhand_fleet::samples::session;
 
     use super::*;
 

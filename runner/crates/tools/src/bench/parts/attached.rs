@@ -1,6 +1,6 @@
 //! Measures the room that the log and the journal of an attempt take in the store.
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::job::Due;
 use hourhand_store::{
@@ -28,7 +28,7 @@ fn around(mean: usize, job: &ClaimedJob) -> usize {
 }
 
 /// The growth of the store for each log and each journal of the planned sizes, in bytes. No figures if both sizes are 0.
-pub(super) async fn bytes(bench: &Bench) -> Result<Figures, CliError> {
+pub(super) async fn bytes(bench: &Bench) -> Result<Figures, ActionError> {
     let (log, journal) = (bench.plan.log_bytes, bench.plan.journal_bytes);
     if log + journal == 0 {
         return Ok(Vec::new());

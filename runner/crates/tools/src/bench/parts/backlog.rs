@@ -1,6 +1,6 @@
 //! Measures how a backlog of scheduled jobs affects throughput: the same load on an empty store and a full one, interleaved.
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::job::Due;
 
 use super::throughput::drain;
@@ -9,7 +9,7 @@ use crate::bench::figures::Figures;
 use crate::bench::load::FAR;
 use crate::bench::site::World;
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let (jobs, backlog) = (bench.plan.jobs, bench.plan.backlog);
     bench
         .site
@@ -40,7 +40,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     Ok(rounds)
 }
 
-async fn one(bench: &Bench, round: u32, world: &World, which: &str) -> Result<f64, CliError> {
+async fn one(bench: &Bench, round: u32, world: &World, which: &str) -> Result<f64, ActionError> {
     bench.say("backlog", round, which);
     let load = bench.load();
     world.store.pause(load.kind).await?;

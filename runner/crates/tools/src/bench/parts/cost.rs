@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::no_op::NO_OP;
 use hourhand_core::job::Due;
 use hourhand_store::IdMemory;
@@ -37,7 +37,7 @@ const ALL_IDS: IdMemory = IdMemory {
     bytes: u64::MAX,
 };
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
         let say = |what: &str| bench.say("cost", round, what);
@@ -59,7 +59,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
 }
 
 /// The growth of the store per job, in bytes: for waiting jobs, or for jobs that a handler with `manifest` has run.
-async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, CliError> {
+async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, ActionError> {
     let jobs = (BYTES / bench.plan.payload_bytes().max(1)).clamp(JOBS_MIN, JOBS);
     bench.site.check_room(jobs, bench.plan.payload_bytes())?;
     let mut world = bench.site.world()?;
@@ -87,7 +87,7 @@ async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, CliError> 
     let after = world.used_bytes().await?;
     bench.site.end(world).await?;
     if after <= before {
-        return Err(CliError::failed(
+        return Err(ActionError::failed(
             "the store takes no more room with jobs than without: do other programs use the server?",
         ));
     }
@@ -95,7 +95,7 @@ async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, CliError> 
 }
 
 /// CPU time per job of a child runner and of the server, with jobs enqueued one per call at a constant rate.
-async fn paced(bench: &Bench) -> Result<Figures, CliError> {
+async fn paced(bench: &Bench) -> Result<Figures, ActionError> {
     let mut pace = bench.plan.pace;
     if pace > FAST {
         pace = pace.min(throughput::rate(bench).await? * LOAD);

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::job::Due;
 
 use crate::bench::dice::Dice;
@@ -19,7 +19,7 @@ const SPREAD_MS: u64 = 2_000;
 /// Extra wait after the last completion, as a duplicate run may come a moment later.
 const AFTERWARDS: Duration = Duration::from_millis(200);
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let handler = Measured::built_in(modules::nonce())?;
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
@@ -30,7 +30,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     Ok(rounds)
 }
 
-async fn one(bench: &Bench, handler: &Measured, round: u32) -> Result<Figures, CliError> {
+async fn one(bench: &Bench, handler: &Measured, round: u32) -> Result<Figures, ActionError> {
     let jobs = bench.plan.jobs;
     bench.site.check_room(jobs, bench.plan.payload_bytes())?;
     let world = bench.site.world()?;

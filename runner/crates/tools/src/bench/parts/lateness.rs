@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
 use hourhand_store::Counted;
@@ -24,7 +24,7 @@ const LEAD_MS: f64 = 500.0;
 /// How long jobs may take to finish after the last due time.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
         let say = |what: &str| bench.say("lateness", round, what);
@@ -52,7 +52,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
 }
 
 /// Runs `jobs` jobs that are due `apart_ms` apart. Returns their start delays in milliseconds, sorted.
-async fn spread(bench: &Bench, jobs: usize, apart_ms: f64) -> Result<Vec<f64>, CliError> {
+async fn spread(bench: &Bench, jobs: usize, apart_ms: f64) -> Result<Vec<f64>, ActionError> {
     let mut lead_ms = LEAD_MS + jobs as f64 / 20.0;
     loop {
         let world = bench.site.world()?;
@@ -72,7 +72,7 @@ async fn try_spread(
     jobs: usize,
     apart_ms: f64,
     lead_ms: f64,
-) -> Result<Option<Vec<f64>>, CliError> {
+) -> Result<Option<Vec<f64>>, ActionError> {
     let (store, load) = (&*world.store, bench.load());
     let tally = Arc::new(Tally::default());
     let runner = bench
@@ -103,7 +103,7 @@ async fn try_spread(
     let counts = counts(store, load.kind).await?;
     runner.end().await?;
     if counts.failed_total > 0 || tally.runs().iter().any(|run| run.result.is_none()) {
-        return Err(CliError::failed(
+        return Err(ActionError::failed(
             "a job failed: only handlers that complete are measured",
         ));
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
 
@@ -18,7 +18,7 @@ const SLOTS: u32 = 1_000;
 /// Time for a runner to finish its startup work.
 const SETTLED: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
         bench.say("memory", round, "of a scheduled job");
@@ -34,7 +34,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
 }
 
 /// The growth of the store per scheduled job, in bytes. Other clients of the same server affect the figure.
-async fn scheduled(bench: &Bench) -> Result<Figures, CliError> {
+async fn scheduled(bench: &Bench) -> Result<Figures, ActionError> {
     let jobs = bench.plan.backlog;
     bench.site.check_room(jobs, bench.plan.payload_bytes())?;
     let world = bench.site.world()?;
@@ -55,7 +55,7 @@ async fn scheduled(bench: &Bench) -> Result<Figures, CliError> {
 }
 
 /// Resident memory of a runner: before its first job, and after its last.
-async fn worked(bench: &Bench) -> Result<Figures, CliError> {
+async fn worked(bench: &Bench) -> Result<Figures, ActionError> {
     let (world, handler, jobs) = (bench.site.world()?, &bench.plan.handler, bench.plan.jobs);
     let runner = ChildRunner::start(bench, &world, handler, bench.site.concurrency()).await?;
     tokio::time::sleep(SETTLED).await;
@@ -72,7 +72,7 @@ async fn worked(bench: &Bench) -> Result<Figures, CliError> {
 }
 
 /// Resident memory of a runner while it runs up to `SLOTS` jobs at once.
-pub(crate) async fn crowded(bench: &Bench) -> Result<Figures, CliError> {
+pub(crate) async fn crowded(bench: &Bench) -> Result<Figures, ActionError> {
     let world = bench.site.world()?;
     let handler = Measured::built_in(modules::nap())?;
     let runner = ChildRunner::start(bench, &world, &handler, SLOTS).await?;

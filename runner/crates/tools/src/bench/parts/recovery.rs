@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::own_runner::OwnRunner;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
@@ -23,7 +23,7 @@ const JOBS: u32 = 64;
 /// How long the second runner may take, in addition to the lease and the run time of the jobs.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let handler = Measured::built_in(modules::nap())?;
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
@@ -34,7 +34,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     Ok(rounds)
 }
 
-async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
+async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, ActionError> {
     let world = bench.site.world()?;
     let jobs = JOBS.min(bench.site.concurrency());
     let first = ChildRunner::start(bench, &world, handler, bench.site.concurrency()).await?;
@@ -61,7 +61,7 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
     let killed = monotonic();
     first.kill()?;
     if running == 0 {
-        return Err(CliError::failed(
+        return Err(ActionError::failed(
             "this machine is too slow: all jobs had ended before their runner was killed",
         ));
     }
@@ -91,7 +91,7 @@ async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, CliError> {
 }
 
 /// Waits until a runner serves the handler that was placed in its directory.
-async fn serves(registry: &Registry, handler: &Measured) -> Result<(), CliError> {
+async fn serves(registry: &Registry, handler: &Measured) -> Result<(), ActionError> {
     until("the handler does not load", PATIENCE, async || {
         Ok(registry.snapshot().kinds.contains_key(&handler.kind))
     })

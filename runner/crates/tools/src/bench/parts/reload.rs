@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::own_runner::OwnRunner;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
@@ -19,7 +19,7 @@ const DROPS: u32 = 3;
 /// The timeout for loading or unloading a handler.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let large = if bench.plan.handler.built_in {
         Some(Measured::built_in(modules::large())?)
     } else {
@@ -57,7 +57,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
         .await?;
         let took = began.elapsed();
         if tally.runs().iter().any(|run| run.result.is_none()) {
-            return Err(CliError::failed(
+            return Err(ActionError::failed(
                 "a job failed: only handlers that complete are measured",
             ));
         }
@@ -66,7 +66,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
             ("file_bytes", bytes as f64),
         ]);
         std::fs::remove_file(folder.join(format!("{}.wasm", handler.stem)))
-            .map_err(|error| CliError::failed(format!("cannot delete a handler: {error}")))?;
+            .map_err(|error| ActionError::failed(format!("cannot delete a handler: {error}")))?;
         until(
             "a handler that is gone still serves",
             PATIENCE,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::print::output::note;
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::Due;
@@ -30,7 +30,7 @@ impl Drained {
     }
 }
 
-pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
+pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
         rounds.push(one(bench, round).await?);
@@ -39,7 +39,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, CliError> {
     Ok(rounds)
 }
 
-async fn one(bench: &Bench, round: u32) -> Result<Figures, CliError> {
+async fn one(bench: &Bench, round: u32) -> Result<Figures, ActionError> {
     let say = |what: &str| bench.say("throughput", round, what);
     let within = match bench.plan.seconds {
         Some(seconds) => {
@@ -93,7 +93,7 @@ async fn one(bench: &Bench, round: u32) -> Result<Figures, CliError> {
 }
 
 /// This machine's throughput in jobs/s: the last measured value, or a new measurement if there is none.
-pub(crate) async fn rate(bench: &Bench) -> Result<f64, CliError> {
+pub(crate) async fn rate(bench: &Bench) -> Result<f64, ActionError> {
     if let Some(rate) = bench.rate.get() {
         return Ok(rate);
     }
@@ -119,7 +119,7 @@ pub(crate) async fn drain(
     world: &World,
     jobs: usize,
     seconds: Option<u32>,
-) -> Result<Drained, CliError> {
+) -> Result<Drained, ActionError> {
     let queue = &bench.plan.handler.kind;
     let counter = Arc::new(Counter::default());
     let runner = bench

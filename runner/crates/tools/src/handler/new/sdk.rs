@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 
 use super::packages::LICENSE;
 
@@ -63,9 +63,9 @@ impl Sdk {
     ///
     /// # Errors
     /// When the directory does not hold the hourhand-sdk package.
-    pub(super) fn at(dir: &Path) -> Result<Self, CliError> {
+    pub(super) fn at(dir: &Path) -> Result<Self, ActionError> {
         if !is_sdk(dir) {
-            return Err(CliError::usage(format!(
+            return Err(ActionError::usage(format!(
                 "--sdk: expected the directory of hourhand-sdk, got {}: it has no such package",
                 dir.display()
             )));

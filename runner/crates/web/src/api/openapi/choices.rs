@@ -2,8 +2,8 @@
 
 #![expect(dead_code, reason = "only their schemas are used")]
 
-use hourhand_admin::json::job_in::keys::NewJob;
 use hourhand_admin::json::job_out::{EnqueuedOut, JobOut};
+use hourhand_input::job_in::keys::NewJob;
 use hourhand_store::BATCH_MAX;
 use schemars::JsonSchema;
 

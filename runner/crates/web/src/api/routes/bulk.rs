@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use hourhand_admin::json::schema;
 use hourhand_admin::operate::bulk::cutoff_ms;
+use hourhand_util::schema;
 use hourhand_util::units::{instant_ms, rfc3339};
 use http::StatusCode;
 use schemars::JsonSchema;

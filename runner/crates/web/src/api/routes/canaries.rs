@@ -1,10 +1,10 @@
 //! Routes of canaries, and who may decide what.
 
 use hourhand_admin::json::job_out::List;
-use hourhand_admin::json::schema;
 use hourhand_admin::operate::canaries::{self, Decision};
 use hourhand_core::names::Name;
 use hourhand_store::Store;
+use hourhand_util::schema;
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

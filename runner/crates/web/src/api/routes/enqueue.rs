@@ -1,16 +1,16 @@
 //! `POST /v1/jobs`.
 
-use hourhand_admin::json::fields::cause;
-use hourhand_admin::json::job_in;
 use hourhand_admin::json::job_out::{EnqueuedOut, List};
-use hourhand_admin::observe::traces::TraceContext;
 use hourhand_admin::operate::enqueue::{conflict, frees_its_id, unsure, unsure_of_all};
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::follow::{Followed, make_awaited};
 use hourhand_client::Accepted;
 use hourhand_core::clock::{self, Monotonic};
 use hourhand_core::job::NewJob;
+use hourhand_input::fields::cause;
+use hourhand_input::job_in;
 use hourhand_store::{BATCH_MAX, Disposition, Enqueued, FindJobs};
+use hourhand_telemetry::traces::TraceContext;
 use http::{HeaderMap, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -107,7 +107,7 @@ pub(crate) async fn taken(
     caller: &Caller,
     job: &NewJob,
     answer: &Enqueued,
-) -> CliError {
+) -> ActionError {
     let (queue, id) = (&job.queue, &answer.id);
     if caller.kinds.is_some() {
         let found = store.find(Some(queue), id).await.unwrap_or_default();
@@ -115,7 +115,7 @@ pub(crate) async fn taken(
             .iter()
             .any(|view| caller.reaches(queue, &view.job.kind))
         {
-            return CliError::conflict(format!(
+            return ActionError::conflict(format!(
                 "the id {id} is taken in queue {queue}: nothing was enqueued. Choose another id"
             ));
         }

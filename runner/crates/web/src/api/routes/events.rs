@@ -2,7 +2,8 @@
 
 use hourhand_admin::json::event_out::EventOut;
 use hourhand_admin::json::job_out::List;
-use hourhand_admin::observe::events;
+use hourhand_admin::operate::actions;
+use hourhand_fleet::events;
 use http::StatusCode;
 
 use crate::api::Problem;
@@ -30,7 +31,7 @@ pub(crate) async fn acknowledge(call: Call) -> Result<Answer, Problem> {
         return Err(Problem::new(StatusCode::FORBIDDEN, bound));
     }
     let event =
-        events::acknowledge(&*opened.store, &call.named::<String>()?, &caller.operator()).await?;
+        actions::acknowledge(&*opened.store, &call.named::<String>()?, &caller.operator()).await?;
     opened.view.forget().await;
     Answer::json(StatusCode::OK, &EventOut::from(event))
 }

@@ -1,15 +1,15 @@
 //! Routes of jobs.
 
-use hourhand_admin::json::job_in;
 use hourhand_admin::json::job_out::{List, LogOut};
 use hourhand_admin::operate::act;
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::find::{self, ambiguous, removed_jobs, what_waits};
 use hourhand_admin::operate::spooled::check_sent;
 use hourhand_client::SpoolEntry;
 use hourhand_core::clock;
 use hourhand_core::job::{Due, JobView};
 use hourhand_core::names::{JobId, Name};
+use hourhand_input::job_in;
 use hourhand_store::{Amendment, Change, FindJobs, JobRef, Operate, Store};
 use hourhand_util::units;
 use http::StatusCode;
@@ -275,7 +275,7 @@ async fn place(call: &Call, store: &dyn FindJobs) -> Result<(Option<Name>, JobId
     let own: Vec<Name> = own.map(|view| view.job.queue).collect();
     match &own[..] {
         [queue] => Ok((Some(queue.clone()), id)),
-        [] => Err(CliError::not_found(format!("there is no job {id}")).into()),
+        [] => Err(ActionError::not_found(format!("there is no job {id}")).into()),
         several => Err(ambiguous(&id, several.iter()).into()),
     }
 }

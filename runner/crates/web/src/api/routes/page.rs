@@ -1,15 +1,15 @@
 //! Pages of jobs, within the bounds of the caller.
 
-use hourhand_admin::fleet::waits_out::WaitOut;
 use hourhand_admin::json::job_out::{JobOut, List};
-use hourhand_admin::json::step_out::{StepOut, event_word};
+use hourhand_admin::json::step_out::StepOut;
+use hourhand_admin::json::waits_out::WaitOut;
 use hourhand_admin::operate::find::no_job;
 use hourhand_admin::operate::search::{FoundJobs, Wanted, search, search_each};
 use hourhand_admin::operate::steps::steps_of;
 use hourhand_core::effects::META_PARENT;
-use hourhand_core::job::notes;
-use hourhand_core::job::{BatchScope, Job, JobView, Key};
+use hourhand_core::job::{BatchScope, Job, JobView, Key, notes};
 use hourhand_core::steps::Step;
+use hourhand_core::steps::history::event_word;
 use hourhand_store::{ListQuery, Store};
 use http::StatusCode;
 

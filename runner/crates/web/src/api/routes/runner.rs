@@ -3,7 +3,7 @@
 use hourhand_admin::json::handler_out::HandlerOut;
 use hourhand_admin::json::job_out::List;
 use hourhand_admin::json::stats_out;
-use hourhand_admin::observe::metrics::CONTENT_TYPE;
+use hourhand_monitor::metrics_page::CONTENT_TYPE;
 use http::StatusCode;
 
 use crate::api::Problem;

@@ -2,12 +2,12 @@
 
 use hourhand_admin::json::job_out::EnqueuedOut;
 use hourhand_admin::json::schedule_out::{self, ScheduleDetails, ScheduleOut, SchedulesOut};
-use hourhand_admin::operate::exit::{CliError, ExitCode};
+use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::schedules::listed::Listed;
-use hourhand_admin::operate::schedules::slot_jobs::follow_next;
 use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
 use hourhand_core::clock;
 use hourhand_core::names::Name;
+use hourhand_fleet::schedules::slot_jobs::follow_next;
 use hourhand_handlers::schedule::{Origin, Record, Schedule};
 use http::StatusCode;
 
@@ -105,8 +105,8 @@ pub(crate) fn of_caller(caller: &Caller, schedule: Schedule) -> Result<Schedule,
     })
 }
 
-pub(crate) fn taken(name: &Name) -> CliError {
-    CliError::conflict(format!("the name {name} is taken: choose another one"))
+pub(crate) fn taken(name: &Name) -> ActionError {
+    ActionError::conflict(format!("the name {name} is taken: choose another one"))
 }
 
 /// Answers have the payload as text, and requests as JSON. A payload that comes back as the answer had it stays as it is.
@@ -239,7 +239,10 @@ fn reaches(caller: &Caller, record: &Record) -> bool {
 }
 
 /// The guard for a caller. A schedule outside its bounds looks as if it did not exist.
-pub(crate) fn own(caller: &Caller, name: &Name) -> impl Fn(&Record) -> Result<(), CliError> + Sync {
+pub(crate) fn own(
+    caller: &Caller,
+    name: &Name,
+) -> impl Fn(&Record) -> Result<(), ActionError> + Sync {
     move |record| {
         if reaches(caller, record) {
             Ok(())

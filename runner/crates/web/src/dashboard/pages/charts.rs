@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hourhand_admin::observe::run_history::RunHistory;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
+use hourhand_fleet::run_history::RunHistory;
 use hourhand_store::records::minutes::OTHERS;
 use hourhand_store::store_view::Seen;
 use hourhand_store::{Counted, quantile_us};

@@ -1,10 +1,11 @@
 //! Events: the open alerts, and the list of what has happened in the fleet.
 
-use hourhand_admin::json::stats_out::serving;
-use hourhand_admin::observe::alerts::open_alerts;
-use hourhand_admin::observe::events::{self, Event, Sort};
-use hourhand_admin::observe::verdict::Verdict;
+use hourhand_admin::operate::actions;
 use hourhand_core::troubles::Trouble;
+use hourhand_fleet::events::{self, Event, Sort};
+use hourhand_fleet::liveness::serving;
+use hourhand_monitor::alerts::open_alerts;
+use hourhand_monitor::verdict::Verdict;
 use hourhand_store::store_view::Seen;
 use maud::{Markup, html};
 
@@ -58,7 +59,7 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     let id = visit
         .field("event")
         .ok_or_else(|| Problem::wrong("expected the id of an event"))?;
-    let event = events::acknowledge(&*opened.store, id, &visit.caller().operator()).await?;
+    let event = actions::acknowledge(&*opened.store, id, &visit.caller().operator()).await?;
     opened.view.forget().await;
     Ok(lead_to(&link("/events", &[("sort", event.sort.as_str())])))
 }

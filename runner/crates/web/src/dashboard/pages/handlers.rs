@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hourhand_admin::fleet::differences::{Sides, by_kind, some};
-use hourhand_admin::fleet::report::{LiveRunner, live};
 use hourhand_admin::json::grants_out::in_short;
-use hourhand_admin::observe::verdict::words::span;
 use hourhand_admin::operate::canaries::{self, CanaryOut};
 use hourhand_admin::operate::releases::list::{self, ReleaseOut};
 use hourhand_core::names::Name;
+use hourhand_fleet::differences::{Sides, by_kind, some};
+use hourhand_fleet::report::{LiveRunner, live};
 use hourhand_handlers::canary::State;
 use hourhand_handlers::which_serves::Source;
 use hourhand_handlers::{HandlerStatus, Snapshot, Status, Trial};
 use hourhand_store::KindMinute;
 use hourhand_store::store_view::{LastHour, Seen};
+use hourhand_util::phrases::span;
 use maud::{Markup, html};
 
 use crate::api::Problem;

@@ -1,14 +1,14 @@
 //! One job: its life, attempts with their logs, payload and result, and what one can do with it.
 
 use bytes::Bytes;
-use hourhand_admin::fleet::delay::Delay;
 use hourhand_admin::json::job_out::{duration_us as ran_for, finished_us};
-use hourhand_admin::json::stats_out::is_live;
-use hourhand_admin::operate::find::what_waits;
+use hourhand_admin::operate::act;
+use hourhand_admin::operate::find::{self, what_waits};
 use hourhand_admin::operate::steps::{advice, steps_of};
-use hourhand_admin::operate::{act, find};
 use hourhand_core::job::facts::MAY_HAVE_WORKED;
 use hourhand_core::job::{Due, JobView, Key, State};
+use hourhand_fleet::delay::Delay;
+use hourhand_fleet::liveness::is_live;
 use hourhand_store::{Amendment, Change, JobRef};
 use http::HeaderValue;
 use http::header::{CONTENT_DISPOSITION, HeaderName};

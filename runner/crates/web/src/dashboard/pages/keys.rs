@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use hourhand_admin::observe::verdict::words::span;
 use hourhand_core::job::KEY_BYTES_MAX;
 use hourhand_core::names::Name;
 use hourhand_store::operate::keys::by_backlog;
 use hourhand_store::{Counts, HELD_KEYS_MAX, KeyRef, KeySeen, KeyWait};
+use hourhand_util::phrases::span;
 use maud::{Markup, html};
 
 use super::jobs::names::{Names, trimmed};

@@ -1,15 +1,15 @@
 //! The overview: first whether everything is on time, and if not, why; then the last hour, queues and runners.
 
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::fleet::report::Report;
-use hourhand_admin::fleet::work::{LATELY, Runs};
-use hourhand_admin::json::stats_out::is_live;
-use hourhand_admin::observe::verdict::words::span;
-use hourhand_admin::observe::verdict::{State, Verdict};
 use hourhand_admin::operate::queues;
 use hourhand_core::clock::wall_ms;
 use hourhand_core::names::Name;
+use hourhand_fleet::delay::Delay;
+use hourhand_fleet::liveness::is_live;
+use hourhand_fleet::report::Report;
+use hourhand_fleet::work::{LATELY, Runs};
+use hourhand_monitor::verdict::{State, Verdict};
 use hourhand_store::{QueueCounts, Reports, SessionSeen};
+use hourhand_util::phrases::span;
 use http::StatusCode;
 use maud::{Markup, html};
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use hourhand_admin::fleet::report::Report;
-use hourhand_admin::fleet::work::LATELY;
-use hourhand_admin::observe::verdict::words::span;
 use hourhand_core::names::Name;
+use hourhand_fleet::report::Report;
+use hourhand_fleet::work::LATELY;
 use hourhand_store::SessionSeen;
 use hourhand_store::store_view::Seen;
+use hourhand_util::phrases::span;
 use maud::{Markup, html};
 
 use super::jobs::{FINISHED, searched, table};

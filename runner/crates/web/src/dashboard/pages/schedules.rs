@@ -1,11 +1,11 @@
 //! The page of schedules: when each fires in plain words, how it ended last, and buttons to run, pause or remove it.
 
 use hourhand_admin::json::schedule_out::{BrokenSchedule, left_out_words};
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
 use hourhand_admin::operate::schedules;
 use hourhand_admin::operate::schedules::listed::Listed;
-use hourhand_admin::operate::schedules::slot_jobs::follow_next;
 use hourhand_core::names::Name;
+use hourhand_fleet::schedules::slot_jobs::follow_next;
 use hourhand_handlers::schedule::{Origin, Record, Schedule, Times, slot_id};
 use hourhand_store::JobRef;
 use maud::{Markup, html};
@@ -224,7 +224,7 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         if visit.has_seen(&mark(&name, &record.schedule)) {
             return Ok(());
         }
-        Err(CliError::conflict(format!(
+        Err(ActionError::conflict(format!(
             "schedule {name} has changed since this page was loaded: nothing was done"
         )))
     };

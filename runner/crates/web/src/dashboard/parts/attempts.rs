@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::json::step_out::event_word;
 use hourhand_core::job::{JobView, State};
 use hourhand_core::outcome::Reason;
+use hourhand_core::steps::history::event_word;
 use hourhand_store::AttemptLog;
 use maud::{Markup, html};
 
@@ -204,8 +204,8 @@ pub(super) fn tail(text: &str) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use hourhand_admin::samples::sample;
     use hourhand_core::outcome::HistoryEvent;
+    use hourhand_fleet::samples::sample;
 
     use super::*;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::json::job_in::when;
-use hourhand_admin::json::stats_out::serving;
 use hourhand_core::clock;
 use hourhand_core::job::Due;
 use hourhand_core::names::Name;
+use hourhand_fleet::liveness::serving;
+use hourhand_input::job_in::when;
 use hourhand_util::units;
 use maud::{Markup, html};
 

@@ -1,7 +1,7 @@
 //! What surrounds each page, and pages that only say something.
 
 use axum::body::Body;
-use hourhand_admin::observe::verdict::{Retrying, Verdict};
+use hourhand_monitor::verdict::{Retrying, Verdict};
 use hourhand_store::Counts;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};

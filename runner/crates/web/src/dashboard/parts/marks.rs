@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use hourhand_admin::observe::events::{Event, Sort};
+use hourhand_fleet::events::{Event, Sort};
 use maud::{Markup, html};
 
 use super::text::{link, time};

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::fleet::waits_out::WaitOut;
+use hourhand_admin::json::waits_out::WaitOut;
 use hourhand_core::effects::META_PARENT;
 use hourhand_core::job::facts::{
     META_AFTER_BATCH, META_BATCH, META_LIMIT_KEY, META_ORDERING_KEY, META_TO,
 };
 use hourhand_core::job::{Job, JobView, Key, State};
 use hourhand_core::names::{JobId, Name};
+use hourhand_fleet::delay::Delay;
 use hourhand_store::{KeyRef, KeySeen, Operate};
 use maud::{Markup, html};
 

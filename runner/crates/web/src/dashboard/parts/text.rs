@@ -3,11 +3,11 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use hourhand_admin::observe::verdict::Retrying;
-use hourhand_admin::observe::verdict::words::span;
 use hourhand_admin::operate::dead::headline;
 use hourhand_core::job::JobView;
+use hourhand_monitor::verdict::Retrying;
 use hourhand_store::JobRef;
+use hourhand_util::phrases::span;
 use hourhand_util::units::rfc3339;
 use maud::{Markup, html};
 use url::form_urlencoded;

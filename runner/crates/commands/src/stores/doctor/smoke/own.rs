@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use hourhand_admin::config::RunSettings;
-use hourhand_admin::operate::exit::CliError;
+use hourhand_admin::operate::exit::ActionError;
+use hourhand_config::RunSettings;
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::OperatorSettings;
 use tempfile::TempDir;
@@ -27,9 +27,9 @@ pub(super) struct SmokeRunner {
 
 impl SmokeRunner {
     /// Starts it.
-    pub(super) fn start(context: &Context, kind: &Name) -> Result<Self, CliError> {
+    pub(super) fn start(context: &Context, kind: &Name) -> Result<Self, ActionError> {
         let failed = |error: std::io::Error| {
-            CliError::failed(format!("cannot make a runner for the smoke job: {error}"))
+            ActionError::failed(format!("cannot make a runner for the smoke job: {error}"))
         };
         let folder = tempfile::Builder::new()
             .prefix("hourhand-smoke-")
@@ -46,18 +46,18 @@ impl SmokeRunner {
     }
 
     /// Waits until it serves its kind.
-    pub(super) async fn ready(&mut self) -> Result<(), CliError> {
+    pub(super) async fn ready(&mut self) -> Result<(), ActionError> {
         self.runner.ready().await.map(drop)
     }
 
     /// Stops it as SIGTERM would, and waits until it has ended.
-    pub(super) async fn end(self) -> Result<(), CliError> {
+    pub(super) async fn end(self) -> Result<(), ActionError> {
         self.runner.end().await
     }
 }
 
 /// The settings of `run`, restricted so that the runner touches only its own job.
-fn settings(context: &Context, kind: &Name, folder: &Path) -> Result<RunSettings, CliError> {
+fn settings(context: &Context, kind: &Name, folder: &Path) -> Result<RunSettings, ActionError> {
     let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
     settings.name = format!("{} (doctor)", context.machine.runner_name());
     settings.use_directory(folder.join("handlers"));
@@ -78,8 +78,8 @@ mod tests {
     use std::collections::BTreeMap;
     use std::ffi::OsString;
 
-    use hourhand_admin::config::Layers;
-    use hourhand_admin::config::machine::Machine;
+    use hourhand_config::Layers;
+    use hourhand_config::machine::Machine;
 
     use super::*;
     use crate::print::output::Out;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hourhand_admin::observe::run_history::{RunHistory, STEP, outcomes, steps};
+use hourhand_fleet::run_history::{RunHistory, STEP, outcomes, steps};
 use hourhand_store::KindMinute;
 use hourhand_store::records::minutes::OTHERS;
 use hourhand_store::store_view::LastHour;

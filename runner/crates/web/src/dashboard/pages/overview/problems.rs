@@ -1,8 +1,8 @@
 //! The top of the overview: the verdict, as far as the viewer may see it.
 
-use hourhand_admin::fleet::delay::Delay;
-use hourhand_admin::observe::events::Sort;
-use hourhand_admin::observe::verdict::{Problem, Retries, Retrying, State, Verdict};
+use hourhand_fleet::delay::Delay;
+use hourhand_fleet::events::Sort;
+use hourhand_monitor::verdict::{Problem, Retries, Retrying, State, Verdict};
 use hourhand_store::{Counts, QueueCounts};
 use maud::{Markup, html};
 

@@ -1,0 +1,122 @@
+//! The settings of releases: where a runner's handlers come from, who may sign them, and how large they may be.
+
+use hourhand_core::words;
+use hourhand_handlers::release::PublicKey;
+use hourhand_util::units;
+
+use crate::reader::Reader;
+use crate::{Layers, Problems};
+
+/// The lowest and the highest limit of bytes.
+const BYTES: (u64, u64) = (64 << 10, 16 << 30);
+/// The settings that only a handlers directory has.
+const OF_DIRECTORY: [&str; 3] = ["handlers", "handlers_scan", "handlers_events"];
+
+/// The one source of a runner's handlers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HandlersFrom {
+    /// The handlers directory.
+    Directory,
+    /// The releases in the store.
+    Store,
+}
+
+/// The settings of releases.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeploySettings {
+    /// Where the handlers come from.
+    pub from: HandlersFrom,
+    /// If there are any, only sets that one of them has signed are loaded.
+    pub keys: Vec<PublicKey>,
+    /// Most bytes of all releases together.
+    pub bytes: u64,
+}
+
+impl DeploySettings {
+    /// Reads the settings of releases.
+    ///
+    /// # Errors
+    /// When a setting is wrong.
+    pub fn resolve(layers: &Layers) -> Result<Self, Problems> {
+        let mut reader = Reader::new(layers);
+        let settings = read(&mut reader);
+        reader.problems.or(settings)
+    }
+
+    /// Whether the handlers come from the store.
+    pub fn is_from_store(&self) -> bool {
+        self.from == HandlersFrom::Store
+    }
+}
+
+fn read(reader: &mut Reader<'_>) -> DeploySettings {
+    let settings = DeploySettings {
+        from: reader.value("handlers_from", source),
+        keys: reader.given("deploy_keys", keys).unwrap_or_default(),
+        bytes: reader.value("deploy_bytes", bytes),
+    };
+    if let Some(source) = reader
+        .origin("handlers_from")
+        .filter(|_| settings.is_from_store())
+    {
+        // The image and the service have a default directory, whatever their source is.
+        let given = OF_DIRECTORY.map(|key| {
+            reader
+                .origin(key)
+                .filter(|at| !at.starts_with("HOURHAND_DEFAULT_"))
+        });
+        for origin in given.into_iter().flatten() {
+            reader.problems.push(format!(
+                "{origin}: expected no setting of the handlers directory, because the handlers come from the store \
+                 ({source}): remove one of the two"
+            ));
+        }
+    }
+    settings
+}
+
+/// Reads them for a runner, which must not seem to check signatures while it loads any file of a directory.
+pub(super) fn read_for_runner(reader: &mut Reader<'_>) -> DeploySettings {
+    let settings = read(reader);
+    let is_overridden = reader
+        .origin("handlers_from")
+        .is_some_and(|origin| origin.starts_with("--"));
+    if let Some(origin) = reader
+        .origin("deploy_keys")
+        .filter(|_| !settings.is_from_store() && !is_overridden)
+    {
+        reader.problems.push(format!(
+            "{origin}: expected handlers_from = \"store\" with it, got a handlers directory, whose files have no \
+             signatures: set handlers_from, or remove the keys"
+        ));
+    }
+    settings
+}
+
+fn source(text: &str) -> Result<HandlersFrom, String> {
+    let word = |from| {
+        if from == HandlersFrom::Store {
+            "store"
+        } else {
+            "directory"
+        }
+    };
+    words::named(&[HandlersFrom::Directory, HandlersFrom::Store], word, text)
+        .ok_or_else(|| format!("expected directory or store, got {text:?}"))
+}
+
+fn keys(text: &str) -> Result<Vec<PublicKey>, String> {
+    if text.trim().is_empty() {
+        return Err("expected public keys, got nothing: leave it out to accept releases without a signature"
+            .to_owned());
+    }
+    text.split(',').map(str::parse).collect()
+}
+
+fn bytes(text: &str) -> Result<u64, String> {
+    let bytes = units::size_bytes(text)?;
+    if !(BYTES.0..=BYTES.1).contains(&bytes) {
+        return Err(format!("expected 64KiB to 16GiB, got {text:?}"));
+    }
+    Ok(bytes)
+}

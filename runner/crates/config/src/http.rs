@@ -1,0 +1,231 @@
+//! The settings of the HTTP API.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use hourhand_core::words;
+use hourhand_util::units::whole;
+
+use crate::reader::Reader;
+use crate::values::on_or_off;
+
+/// Where the API is served, and to whom.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HttpSettings {
+    /// `None` to serve nothing.
+    pub address: Option<HttpAddress>,
+    /// Files with the certificate and its key, for TLS.
+    pub tls: Option<TlsFiles>,
+    /// Names that requests may be addressed to, beside this machine's own.
+    pub hosts: BTreeSet<String>,
+    /// Most requests a second of one token.
+    pub rate: u32,
+}
+
+/// An address to listen on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HttpAddress {
+    /// An address and a port.
+    Tcp(SocketAddr),
+    /// A socket in the file system.
+    Unix(PathBuf),
+}
+
+/// PEM files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// The certificate, followed by those that it depends on.
+    pub certificate: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+}
+
+impl HttpAddress {
+    /// Whether only this machine can connect.
+    fn is_local(&self) -> bool {
+        match self {
+            Self::Tcp(address) => address.ip().is_loopback(),
+            Self::Unix(_) => true,
+        }
+    }
+}
+
+impl fmt::Display for HttpAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(address) => address.fmt(f),
+            Self::Unix(path) => write!(f, "unix:{}", path.display()),
+        }
+    }
+}
+
+pub(super) fn read(reader: &mut Reader<'_>) -> HttpSettings {
+    let address = reader.value("http", address);
+    let certificate = reader.given("http_cert", file);
+    let key = reader.given("http_key", file);
+    let plain = reader.value("http_plain", on_or_off);
+    let hosts = reader.given("http_hosts", hosts).unwrap_or_default();
+    let rate = reader.value("http_rate", rate);
+    let tls = match (certificate, key) {
+        (Some(certificate), Some(key)) => Some(TlsFiles { certificate, key }),
+        (None, None) => None,
+        (given, _) => {
+            let (there, missing) = if given.is_some() {
+                ("http_cert", "http_key")
+            } else {
+                ("http_key", "http_cert")
+            };
+            reader
+                .problems
+                .push(format!("{there}: expected {missing} beside it, got none"));
+            None
+        }
+    };
+    if let (Some(HttpAddress::Unix(_)), Some(_)) = (&address, &tls) {
+        reader.problems.push(
+            "http_cert: a socket in the file system has no TLS: leave http_cert and http_key out"
+                .to_owned(),
+        );
+    }
+    if let Some(open) = address
+        .as_ref()
+        .filter(|address| !address.is_local() && tls.is_none() && !plain)
+    {
+        reader.problems.push(format!(
+            "http: other machines can reach {open}, and without TLS anyone on the way can read tokens and payloads: set \
+             http_cert and http_key, or http_plain = on if a proxy before it has TLS"
+        ));
+    }
+    HttpSettings {
+        address,
+        tls,
+        hosts,
+        rate,
+    }
+}
+
+fn address(text: &str) -> Result<Option<HttpAddress>, String> {
+    if words::is(text, "off") || words::is(text, "none") {
+        return Ok(None);
+    }
+    if let Some(path) = text.strip_prefix("unix:").filter(|path| !path.is_empty()) {
+        return Ok(Some(HttpAddress::Unix(PathBuf::from(path))));
+    }
+    let numbers = text
+        .strip_prefix("localhost:")
+        .map(|port| format!("127.0.0.1:{port}"));
+    let address = numbers.as_deref().unwrap_or(text).parse();
+    address.map(|address| Some(HttpAddress::Tcp(address))).map_err(|_| {
+        format!("expected an address and a port such as 127.0.0.1:7676, unix:PATH or off, got {text:?}")
+    })
+}
+
+fn file(text: &str) -> Result<PathBuf, String> {
+    if text.is_empty() {
+        Err("expected a file, got nothing".to_owned())
+    } else {
+        Ok(PathBuf::from(text))
+    }
+}
+
+fn hosts(text: &str) -> Result<BTreeSet<String>, String> {
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'))
+    };
+    let names: BTreeSet<String> = text
+        .split(',')
+        .map(|name| name.trim().to_lowercase())
+        .collect();
+    match names.iter().find(|name| !is_name(name)) {
+        Some(wrong) => Err(format!(
+            "expected names such as jobs.example.com without a port, got {wrong:?}"
+        )),
+        None => Ok(names),
+    }
+}
+
+fn rate(text: &str) -> Result<u32, String> {
+    let number = whole(text)
+        .ok()
+        .and_then(|n| u32::try_from(n).ok())
+        .filter(|n| (1..=1_000_000).contains(n));
+    number.ok_or_else(|| format!("expected a number of requests from 1 to 1000000, got {text:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Layers;
+
+    /// The settings, or their problems.
+    fn settings(variables: &[(&str, &str)]) -> Result<HttpSettings, String> {
+        let variables = variables
+            .iter()
+            .map(|(key, value)| (format!("HOURHAND_{key}").into(), (*value).into()));
+        let layers = Layers::new(std::collections::BTreeMap::new(), variables).expect("UTF-8");
+        let mut reader = Reader::new(&layers);
+        let settings = read(&mut reader);
+        reader
+            .problems
+            .or(settings)
+            .map_err(|problems| problems.to_string())
+    }
+
+    #[test]
+    fn an_address_has_its_form() {
+        let address =
+            |text| settings(&[("HTTP", text)]).map(|http| http.address.map(|at| at.to_string()));
+        assert_eq!(
+            settings(&[]).map(|http| http.address),
+            Ok(Some(HttpAddress::Tcp(([127, 0, 0, 1], 7676).into())))
+        );
+        for (text, shown) in [
+            ("localhost:80", "127.0.0.1:80"),
+            ("[::1]:80", "[::1]:80"),
+            ("unix:/run/api.sock", "unix:/run/api.sock"),
+        ] {
+            assert_eq!(address(text), Ok(Some(shown.to_owned())));
+        }
+        assert_eq!(address("OFF"), Ok(None));
+        for wrong in [
+            "7676",
+            ":7676",
+            "127.0.0.1",
+            "example.com:80",
+            "unix:",
+            "http://127.0.0.1:80",
+        ] {
+            assert!(
+                address(wrong).is_err_and(|error| error.contains("expected an address and a port")),
+                "{wrong}"
+            );
+        }
+    }
+
+    #[test]
+    fn other_machines_need_tls_or_a_word_that_a_proxy_has_it() {
+        let open = ("HTTP", "0.0.0.0:7676");
+        assert!(settings(&[open]).is_err_and(|error| error.contains("http_plain = on")));
+        assert_eq!(
+            settings(&[open, ("HTTP_PLAIN", "on")]).map(|http| http.tls),
+            Ok(None)
+        );
+        let files = TlsFiles {
+            certificate: "c".into(),
+            key: "k".into(),
+        };
+        let tls = [open, ("HTTP_CERT", "c"), ("HTTP_KEY", "k")];
+        assert_eq!(settings(&tls).map(|http| http.tls), Ok(Some(files)));
+        for (one, other) in [("HTTP_CERT", "http_key"), ("HTTP_KEY", "http_cert")] {
+            assert!(
+                settings(&[(one, "x")])
+                    .is_err_and(|error| error.contains(&format!("expected {other} beside it")))
+            );
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Settings, checked and with their defaults, in one struct for each part of the program.
+//!
+//! All problems are reported together, each as `origin: expected X, got Y`. [`settings`] declares the settings,
+//! [`layers`] finds them, and [`machine`] has the defaults that depend on the machine. No message has the password of a
+//! store: see [`store`].
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::manifest::OperatorSettings;
+use hourhand_sandbox::Proxy;
+use hourhand_store::{LEASE_MIN, Retention};
+pub use hourhand_util::problems::Problems;
+use hourhand_util::units::{self, limit, whole};
+
+pub mod alerts;
+pub mod deploy;
+pub mod http;
+pub mod layers;
+pub mod log;
+pub mod machine;
+pub mod proxy;
+mod reader;
+pub mod settings;
+pub mod setup;
+pub mod spool;
+pub mod store;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub use alerts::AlertSettings;
+pub use deploy::{DeploySettings, HandlersFrom};
+pub use http::HttpSettings;
+pub use layers::Layers;
+pub use log::{LogFormat, LogSettings};
+use machine::Machine;
+use reader::Reader;
+pub use spool::SpoolSettings;
+pub use store::{StoreSettings, StoreUrl};
+use values::{
+    concurrency, dir, dir_or_off, memory_total, names, on_or_off, percent, runner_name, seconds,
+};
+
+/// The default namespace.
+pub const NAMESPACE_DEFAULT: &str = "hourhand";
+
+impl LogSettings {
+    /// Reads the settings of the log. `level` and `format` are the defaults.
+    ///
+    /// # Errors
+    /// When a setting is wrong.
+    pub fn resolve(layers: &Layers, level: &str, format: LogFormat) -> Result<Self, Problems> {
+        let mut reader = Reader::new(layers);
+        // Directives have names of modules, and stay as they are.
+        let lower = |text: &str| {
+            if text.contains('=') {
+                text.to_owned()
+            } else {
+                text.to_lowercase()
+            }
+        };
+        let filter = reader.given("log", |text| log::checked_filter(&lower(text)));
+        let filter = filter.unwrap_or_else(|| level.to_owned());
+        let format = reader
+            .given("log_format", |text| lower(text).parse())
+            .unwrap_or(format);
+        reader.problems.or(Self { filter, format })
+    }
+}
+
+/// How long finished jobs are kept (rule 14).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RetentionSettings {
+    /// Completed and cancelled jobs.
+    pub finished: Retention,
+    /// Dead letters.
+    pub dead: Retention,
+}
+
+impl Default for RetentionSettings {
+    fn default() -> Self {
+        Self {
+            finished: Retention::FINISHED,
+            dead: Retention::DEAD,
+        }
+    }
+}
+
+/// The settings of a runner.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RunSettings {
+    /// The store.
+    pub store: StoreSettings,
+    /// Where the handlers come from, and the settings of releases.
+    pub deploy: DeploySettings,
+    /// The handlers directory.
+    pub handlers: PathBuf,
+    /// Time between two scans of the handlers directory.
+    pub handlers_scan: Duration,
+    /// Whether file events start a scan.
+    pub handlers_events: bool,
+    /// How long to wait for the manifest of a new module, or for the module of a new manifest; the default if `None`.
+    pub handlers_follow: Option<Duration>,
+    /// Name of this runner in records and lists. It need not be unique.
+    pub name: String,
+    /// Name of this machine.
+    pub host: String,
+    /// Jobs that run at once.
+    pub concurrency: u32,
+    /// Time without a heartbeat after which other runners take over the jobs.
+    pub lease: Duration,
+    /// Time that running jobs have to finish after SIGTERM.
+    pub grace: Duration,
+    /// Kinds to run; all with a handler if `None`.
+    pub kinds: Option<BTreeSet<Name>>,
+    /// Queues to take jobs from; all if `None`.
+    pub queues: Option<BTreeSet<Name>>,
+    /// Most of the fleet's jobs that it takes, in percent.
+    pub share: u8,
+    /// Whether to stop once no job is left to run.
+    pub until_idle: bool,
+    /// How long finished jobs are kept.
+    pub retention: RetentionSettings,
+    /// Memory of all running jobs together, in bytes.
+    pub memory_bytes_total: u64,
+    /// Directory of compiled handlers; `None` to keep none.
+    pub cache_dir: Option<PathBuf>,
+    /// Directory of the locks of this machine's runners.
+    pub state_dir: PathBuf,
+    /// The spool.
+    pub spool: SpoolSettings,
+    /// The HTTP API.
+    pub http: HttpSettings,
+    /// The proxy for the requests of handlers.
+    pub proxy: Option<Proxy>,
+    /// What it watches for, and where it reports.
+    pub alerts: AlertSettings,
+    /// Operator limits, secrets and databases for all handlers.
+    pub operator: OperatorSettings,
+}
+
+impl RunSettings {
+    /// Reads the settings of a runner.
+    ///
+    /// # Errors
+    /// When a setting is wrong.
+    pub fn resolve(layers: &Layers, machine: &Machine, until_idle: bool) -> Result<Self, Problems> {
+        let mut reader = Reader::new(layers);
+        let r = &mut reader;
+        let lease = r.value("lease", |text| seconds(text, LEASE_MIN.as_secs()..=3_600));
+        let state_dir = read_state_dir(r, machine);
+        let name = r
+            .given("name", runner_name)
+            .unwrap_or_else(|| machine.runner_name());
+        let proxy = proxy::read(r);
+        let settings = Self {
+            store: StoreSettings {
+                lease: Some(lease),
+                ..store::read(r)
+            },
+            deploy: deploy::read_for_runner(r),
+            handlers: r.value("handlers", dir),
+            handlers_scan: r.value("handlers_scan", |text| seconds(text, 1..=3_600)),
+            handlers_events: r.value("handlers_events", on_or_off),
+            handlers_follow: None,
+            alerts: alerts::read(r, &name, proxy.clone()),
+            proxy,
+            name,
+            host: machine.host.clone(),
+            concurrency: r.value("concurrency", concurrency),
+            lease,
+            grace: r.value("grace", |text| seconds(text, 0..=86_400)),
+            kinds: r.given("kinds", names),
+            queues: r.given("queues", names),
+            share: r.value("share", percent),
+            until_idle,
+            retention: read_retention(r),
+            memory_bytes_total: r
+                .given("memory_total", memory_total)
+                .unwrap_or(machine.memory_bytes / 2),
+            cache_dir: read_cache_dir(r, machine),
+            spool: spool::read(r, &state_dir),
+            http: http::read(r),
+            state_dir,
+            operator: layers.operator().clone(),
+        };
+        reader.problems.or(settings)
+    }
+
+    /// The handlers directory; `None` if the handlers come from the store.
+    pub fn directory(&self) -> Option<&Path> {
+        (!self.deploy.is_from_store()).then_some(&self.handlers)
+    }
+
+    /// Takes the handlers from this directory, whatever source is configured: for a command's own runner.
+    pub fn use_directory(&mut self, dir: PathBuf) {
+        (self.deploy.from, self.handlers) = (HandlersFrom::Directory, dir);
+    }
+}
+
+/// All problems of all settings, even of those that a command does not use, so that a user can fix them at once.
+pub fn all_problems(layers: &Layers, machine: &Machine) -> Problems {
+    let log = LogSettings::resolve(layers, "", LogFormat::Text).err();
+    let run = RunSettings::resolve(layers, machine, false).err();
+    let mut all = Problems::default();
+    for problem in log.into_iter().chain(run).flat_map(|problems| problems.0) {
+        if !all.0.contains(&problem) {
+            all.push(problem);
+        }
+    }
+    all
+}
+
+/// The directories of handlers and of compiled handlers, for a command without a store.
+///
+/// # Errors
+/// When a setting is wrong.
+pub fn handlers(
+    layers: &Layers,
+    machine: &Machine,
+) -> Result<(PathBuf, Option<PathBuf>), Problems> {
+    let mut reader = Reader::new(layers);
+    let handlers = reader.value("handlers", dir);
+    let cache_dir = read_cache_dir(&mut reader, machine);
+    reader.problems.or((handlers, cache_dir))
+}
+
+/// Where the HTTP API is, and the state directory of its runner, for a command that calls it.
+///
+/// # Errors
+/// When a setting is wrong.
+pub fn http(layers: &Layers, machine: &Machine) -> Result<(HttpSettings, PathBuf), Problems> {
+    let mut reader = Reader::new(layers);
+    let settings = http::read(&mut reader);
+    let state_dir = read_state_dir(&mut reader, machine);
+    reader.problems.or((settings, state_dir))
+}
+
+/// Whether no other user can reach the cache and state directories, whatever their modes.
+///
+/// # Errors
+/// When this setting is wrong. Problems of other settings are left to those who read them.
+pub fn private_volumes(layers: &Layers) -> Result<bool, Problems> {
+    let Some(found) = layers.find("private_volumes") else {
+        return Ok(false);
+    };
+    on_or_off(&found.text).map_err(|why| Problems::one(format!("{}: {why}", found.origin)))
+}
+
+/// How long finished jobs are kept, for a command that cancels jobs.
+///
+/// # Errors
+/// When a setting is wrong.
+pub fn retention(layers: &Layers) -> Result<RetentionSettings, Problems> {
+    let mut reader = Reader::new(layers);
+    let retention = read_retention(&mut reader);
+    reader.problems.or(retention)
+}
+
+fn read_cache_dir(reader: &mut Reader<'_>, machine: &Machine) -> Option<PathBuf> {
+    reader
+        .given("cache_dir", dir_or_off)
+        .unwrap_or_else(|| Some(machine.cache_dir.clone()))
+}
+
+fn read_state_dir(reader: &mut Reader<'_>, machine: &Machine) -> PathBuf {
+    reader
+        .given("state_dir", dir)
+        .unwrap_or_else(|| machine.state_dir.clone())
+}
+
+fn read_retention(reader: &mut Reader<'_>) -> RetentionSettings {
+    let age = |text: &str| limit(text, units::duration_ms);
+    let bytes = |text: &str| limit(text, units::size_bytes);
+    let count = |text: &str| limit(text, whole);
+    RetentionSettings {
+        finished: Retention {
+            age_ms: reader.value("completed_age", age),
+            count: reader.value("completed_count", count),
+            bytes: reader.value("completed_bytes", bytes),
+        },
+        dead: Retention {
+            age_ms: reader.value("dead_age", age),
+            count: reader.value("dead_count", count),
+            bytes: reader.value("dead_bytes", bytes),
+        },
+    }
+}

@@ -1,0 +1,182 @@
+//! The settings of the log.
+
+use std::str::FromStr;
+
+use tracing_subscriber::EnvFilter;
+
+/// How a process writes its log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogSettings {
+    /// A level (`off`, `error`, `warn`, `info`, `debug`, `trace`), or directives as `tracing` has them.
+    pub filter: String,
+    /// The format of log lines.
+    pub format: LogFormat,
+}
+
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum LogFormat {
+    /// One line of text per message.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl FromStr for LogFormat {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "text" => Ok(Self::Text),
+            "json" => Ok(Self::Json),
+            _ => Err(format!("expected text or json, got {text:?}")),
+        }
+    }
+}
+
+/// Levels that stand alone.
+const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+
+/// The modules that the directives of 0.3 name, and their names in 0.4.
+const MOVED_IN_0_4: [(&str, &str); 10] = [
+    ("hourhand::cli::handlers::local", "hourhand_commands::local"),
+    ("hourhand::cli::handlers", "hourhand_tools"),
+    ("hourhand::cli::measure", "hourhand_tools"),
+    ("hourhand::client", "hourhand_client"),
+    ("hourhand::cli", "hourhand_commands"),
+    ("hourhand::observe", "hourhand_admin::observe"),
+    ("hourhand::operate", "hourhand_admin::operate"),
+    ("hourhand::setup", "hourhand_admin::setup"),
+    ("hourhand::runner", "hourhand_engine"),
+    ("hourhand::web", "hourhand_web"),
+];
+
+/// The modules with log lines that have left the crate `admin` of 0.4, and their names in today's log.
+const MOVED_IN_0_5: [(&str, &str); 4] = [
+    (
+        "hourhand_admin::observe::alerts",
+        "hourhand_monitor::alerts",
+    ),
+    ("hourhand_admin::observe::events", "hourhand_fleet::events"),
+    (
+        "hourhand_admin::observe::telemetry",
+        "hourhand_telemetry::logging",
+    ),
+    (
+        "hourhand_admin::observe::traces",
+        "hourhand_telemetry::traces",
+    ),
+];
+
+/// `text` if it is a level or directives as `tracing` has them (`hourhand=debug,redis=warn`).
+///
+/// # Errors
+/// What was expected.
+pub fn checked_filter(text: &str) -> Result<String, String> {
+    let expected = || {
+        format!(
+            "expected off, error, warn, info, debug, trace or directives such as hourhand=debug, got {text:?}"
+        )
+    };
+    // `tracing` takes any other bare word for the name of a module.
+    let plain = text
+        .split(',')
+        .all(|d| d.contains('=') || LEVELS.contains(&d));
+    if text.is_empty() || !plain || EnvFilter::builder().parse(text).is_err() {
+        return Err(expected());
+    }
+    Ok(text.to_owned())
+}
+
+/// A bare level counts for Hourhand. Libraries log warnings and errors only.
+pub fn directives(filter: &str) -> String {
+    match filter {
+        "off" | "error" | "warn" => filter.to_owned(),
+        level if LEVELS.contains(&level) => format!("warn,hourhand={level}"),
+        directives => {
+            let all: Vec<String> = directives.split(',').flat_map(with_moved_modules).collect();
+            all.join(",")
+        }
+    }
+}
+
+/// A directive, and one more for each module that it covered in a released version and that has moved since.
+fn with_moved_modules(directive: &str) -> Vec<String> {
+    let mut directive = directive.to_owned();
+    for (before, now) in MOVED_IN_0_4 {
+        directive = directive.replace(before, now);
+    }
+    let Some((target, level)) = directive.split_once('=') else {
+        return vec![directive];
+    };
+
+    let mut all = vec![directive.clone()];
+    for (before, now) in MOVED_IN_0_5 {
+        if let Some(submodule) = target.strip_prefix(before) {
+            all.push(format!("{now}{submodule}={level}"));
+        } else if before.starts_with(target) && !now.starts_with(target) {
+            all.push(format!("{now}={level}"));
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_level_or_directives_are_taken_and_a_misspelt_level_is_not() {
+        for good in [
+            "info",
+            "off",
+            "hourhand=debug",
+            "warn,hourhand=trace",
+            "hourhand::runner=debug",
+        ] {
+            assert_eq!(checked_filter(good).as_deref(), Ok(good));
+        }
+        for bad in [
+            "",
+            "inf",
+            "verbose",
+            "hourhand=loud",
+            "info,",
+            "=",
+            "debug info",
+        ] {
+            assert!(checked_filter(bad).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn a_bare_level_counts_for_hourhand_alone() {
+        assert_eq!(directives("debug"), "warn,hourhand=debug");
+        assert_eq!(directives("error"), "error");
+        assert_eq!(directives("redis=debug"), "redis=debug");
+    }
+
+    #[test]
+    fn a_directive_for_admin_reaches_the_alerts() {
+        for target in [
+            "hourhand_admin",
+            "hourhand_admin::observe::alerts",
+            "hourhand::observe",
+        ] {
+            let all = directives(&format!("{target}=off"));
+            assert!(all.contains("hourhand_monitor::alerts=off"), "{all}");
+        }
+        assert_eq!(directives("hourhand=debug"), "hourhand=debug");
+    }
+
+    #[test]
+    fn a_directive_reaches_a_module_that_has_moved() {
+        assert_eq!(
+            directives(
+                "hourhand::runner::claim=debug,hourhand::client=off,hourhand::cli::jobs=info"
+            ),
+            "hourhand_engine::claim=debug,hourhand_client=off,hourhand_commands::jobs=info"
+        );
+    }
+}

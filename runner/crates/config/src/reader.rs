@@ -1,0 +1,53 @@
+//! Reads settings from the layers, and collects their problems.
+
+use hourhand_util::problems::cut_short;
+
+use crate::{Layers, Problems, settings};
+
+pub(super) struct Reader<'a> {
+    layers: &'a Layers,
+    pub(super) problems: Problems,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(layers: &'a Layers) -> Self {
+        Self {
+            layers,
+            problems: layers.file_problems().clone(),
+        }
+    }
+
+    /// The setting, or its default. A wrong value is added to the problems, and the default replaces it.
+    pub(super) fn value<T>(
+        &mut self,
+        key: &'static str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> T {
+        self.given(key, &parse).unwrap_or_else(|| {
+            let default = settings::find(key).expect("it is declared").default;
+            parse(default).unwrap_or_else(|error| panic!("the default of {key}: {error}"))
+        })
+    }
+
+    /// The setting, if it was given. A wrong value is added to the problems.
+    pub(super) fn given<T>(
+        &mut self,
+        key: &'static str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        let found = self.layers.find(key)?;
+        match parse(&found.text) {
+            Ok(value) => Some(value),
+            Err(message) => {
+                self.problems
+                    .push(format!("{}: {}", found.origin, cut_short(message)));
+                None
+            }
+        }
+    }
+
+    /// The origin of the setting, if it was given.
+    pub(super) fn origin(&self, key: &'static str) -> Option<String> {
+        self.layers.find(key).map(|found| found.origin)
+    }
+}

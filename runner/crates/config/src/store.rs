@@ -1,0 +1,355 @@
+//! The settings of the store. Its URL may have a password, which [`StoreUrl`] keeps out of every message.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_redis::RedisUrl;
+use hourhand_sqlite::Durability;
+use hourhand_store::IdMemory;
+use hourhand_util::problems::cut_short;
+use hourhand_util::secret_source::SecretSource;
+use hourhand_util::units;
+use {hourhand_redis as redis, hourhand_sqlite as sqlite};
+
+use crate::reader::Reader;
+use crate::{Layers, Problems};
+
+/// The default store: a file in the working directory.
+pub const STORE_DEFAULT: &str = "sqlite://hourhand.db";
+
+/// The URL of an embedded store.
+const SQLITE_FORM: &str = "sqlite://path";
+/// The URL of a Redis server.
+const REDIS_FORM: &str = "redis://host:port/db or rediss://host:port/db";
+/// The URL of Redis sentinels.
+const SENTINEL_FORM: &str = "redis+sentinel://host:port,host:port/master-name/db";
+/// The URL of the nodes of a cluster.
+const CLUSTER_FORM: &str = "redis+cluster://host:port,host:port";
+/// Most replicas that an enqueue may wait for.
+const REPLICAS_MAX: u32 = 100;
+
+/// The URL of a store. Printing it hides user and password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct StoreUrl {
+    text: String,
+    /// The file of an embedded store.
+    file: Option<PathBuf>,
+    /// The file that has the URL.
+    source: Option<SecretSource>,
+    /// The same URL for connections to Redis, with the logins that came later.
+    pub redis: RedisUrl,
+}
+
+impl StoreUrl {
+    /// Whether it names a Redis Cluster.
+    pub fn is_cluster(&self) -> bool {
+        self.text
+            .split_once("://")
+            .is_some_and(|(scheme, _)| scheme.ends_with("+cluster"))
+    }
+
+    /// Parses a URL. White space at either end is no part of it.
+    ///
+    /// # Errors
+    /// When it is no URL of a store. The message never has user or password.
+    pub fn new(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let shown = cut_short(format!("{:?}", redacted(text)));
+        let (form, read) = match text.split_once("://") {
+            Some(("sqlite", "")) => (SQLITE_FORM, Err("there is no path")),
+            Some(("sqlite", _)) => (SQLITE_FORM, sqlite::path_of(text).map(Some)),
+            Some(("redis" | "rediss", "")) => (REDIS_FORM, Err("there is no host")),
+            Some(("redis" | "rediss", _)) => (REDIS_FORM, redis::check_url(text).map(|()| None)),
+            Some(("redis+sentinel" | "rediss+sentinel", _)) => {
+                (SENTINEL_FORM, redis::check_url(text).map(|()| None))
+            }
+            Some(("redis+cluster" | "rediss+cluster", _)) => {
+                (CLUSTER_FORM, redis::check_url(text).map(|()| None))
+            }
+            _ => {
+                return Err(format!(
+                    "expected {SQLITE_FORM}, {REDIS_FORM}, {SENTINEL_FORM} or {CLUSTER_FORM}, got {shown}"
+                ));
+            }
+        };
+        let file = read.map_err(|problem| format!("expected {form}, got {shown}: {problem}"))?;
+        Ok(Self {
+            text: text.to_owned(),
+            file,
+            source: None,
+            redis: RedisUrl::new(text, || None),
+        })
+    }
+
+    /// Parses a URL, or with `@FILE` the URL in a file. Each new connection to Redis reads that file again.
+    fn of_setting(text: &str) -> Result<Self, String> {
+        let Some(path) = text.strip_prefix('@') else {
+            return Self::new(text);
+        };
+        if Path::new(path).metadata().is_ok_and(|it| !it.is_file()) {
+            return Err(format!(
+                "expected a regular file, got {path}: put the URL into one, or into HOURHAND_STORE"
+            ));
+        }
+        let source = SecretSource::File(path.into());
+        let url = Self {
+            source: Some(source.clone()),
+            ..Self::read(&source)?
+        };
+        let again = url.clone();
+        Ok(Self {
+            redis: RedisUrl::new(&url.text, move || Some(again.reread().ok()?.text)),
+            ..url
+        })
+    }
+
+    fn read(source: &SecretSource) -> Result<Self, String> {
+        // In a part of a URL, the password cannot be found, so the message quotes nothing.
+        let wrong = "expected a whole URL in the file, such as redis://USER:PASSWORD@HOST:PORT, got other text";
+        Self::new(&source.read()?).map_err(|_| wrong.to_owned())
+    }
+
+    /// The URL that its file has now, or else the same URL. Blocking.
+    ///
+    /// # Errors
+    /// When the file has no URL of a store.
+    pub fn reread(&self) -> Result<Self, String> {
+        self.source
+            .as_ref()
+            .map_or_else(|| Ok(self.clone()), Self::read)
+    }
+
+    /// The whole URL with its password, to connect.
+    pub fn expose(&self) -> &str {
+        &self.text
+    }
+
+    /// The file of an embedded store; `None` for Redis.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Whether it has a user or a password.
+    pub fn has_secret(&self) -> bool {
+        self.shown() != self.text
+    }
+
+    /// A path never has a password, whatever characters it has.
+    fn shown(&self) -> String {
+        if self.file.is_some() {
+            self.text.clone()
+        } else {
+            redacted(&self.text)
+        }
+    }
+}
+
+impl fmt::Display for StoreUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown())
+    }
+}
+
+impl fmt::Debug for StoreUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StoreUrl({})", self.shown())
+    }
+}
+
+/// `text` without possible secrets: everything before the last `@`, the query and the fragment. Without `://`
+/// everything after the scheme is hidden, as the end of a password cannot be found.
+pub fn redacted(text: &str) -> String {
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return match text.split_once(':') {
+            Some((scheme, rest))
+                if !rest.is_empty() && !rest.bytes().all(|b| b.is_ascii_digit()) =>
+            {
+                format!("{scheme}:***")
+            }
+            _ if text.contains('@') => "***".to_owned(),
+            _ => text.to_owned(),
+        };
+    };
+    // The query may have another password, with any characters.
+    let has_several = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");
+    if has_several && rest.find('?').is_some_and(|at| rest[at..].contains('@')) {
+        return format!("{scheme}://***");
+    }
+    let rest = match rest.rsplit_once('@') {
+        Some((_, host)) => format!("***@{host}"),
+        None => rest.to_owned(),
+    };
+    let shown = match rest.find(['?', '#']) {
+        Some(at) => format!("{}{}***", &rest[..at], &rest[at..=at]),
+        None => rest,
+    };
+    if has_several {
+        // In a mistyped URL the query may be part of the path or the hosts.
+        let shown = clean(&shown);
+        return if shown.contains("password") {
+            format!("{scheme}://***")
+        } else {
+            format!("{scheme}://{shown}")
+        };
+    }
+    format!("{scheme}://{shown}")
+}
+
+/// Hosts and path, up to the first character that no URL with several hosts has.
+fn clean(rest: &str) -> String {
+    let path = rest.find('/').unwrap_or(rest.len());
+    let fits = |at: usize, c: char| {
+        c.is_ascii_alphanumeric() || "._/-".contains(c) || at < path && "*@:,[]%".contains(c)
+    };
+    match rest.char_indices().find(|(at, c)| !fits(*at, *c)) {
+        Some((at, c)) if !['?', '#'].contains(&c) => format!("{}***", &rest[..at]),
+        _ => rest.to_owned(),
+    }
+}
+
+/// The settings of a store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoreSettings {
+    /// Its URL.
+    pub url: StoreUrl,
+    /// The namespace in it.
+    pub namespace: Name,
+    /// What an enqueued job survives in an embedded store. Redis has its own settings for that.
+    pub durability: Durability,
+    /// How many replicas of Redis must have a job before it counts as enqueued. 0 for an embedded store.
+    pub wait_replicas: u32,
+    /// How long ids of finished jobs are remembered, and how many.
+    pub id_memory: IdMemory,
+    /// The lease of the runner that opens it.
+    pub lease: Option<Duration>,
+}
+
+impl StoreSettings {
+    /// Reads the settings of the store.
+    ///
+    /// # Errors
+    /// When a setting is wrong.
+    pub fn resolve(layers: &Layers) -> Result<Self, Problems> {
+        let mut reader = Reader::new(layers);
+        let store = read(&mut reader);
+        reader.problems.or(store)
+    }
+
+    /// Reads the settings of the two stores in `--from` and `--to`.
+    ///
+    /// # Errors
+    /// When a setting or a URL is wrong.
+    pub fn pair(layers: &Layers, from: &str, to: &str) -> Result<(Self, Self), Problems> {
+        let mut reader = Reader::new(layers);
+        let namespace = reader.value("namespace", namespace);
+        let durability = reader.value("durability", durability);
+        let id_memory = read_id_memory(&mut reader);
+        let mut url = |flag: &str, text: &str| {
+            StoreUrl::of_setting(text)
+                .map_err(|message| reader.problems.push(format!("{flag}: {message}")))
+                .ok()
+        };
+        let urls = url("--from", from).zip(url("--to", to));
+        for (key, why) in [
+            ("store", "has --from and --to instead"),
+            ("durability", "copies into no embedded store"),
+        ] {
+            let beside = key == "store" || urls.as_ref().is_some_and(|(_, to)| to.file().is_none());
+            if beside
+                && reader
+                    .origin(key)
+                    .is_some_and(|origin| origin.starts_with("--"))
+            {
+                reader.problems.push(format!("--{key}: store copy {why}"));
+            }
+        }
+        let (from, to) = reader
+            .problems
+            .or(urls)?
+            .expect("without a problem there are two");
+        let settings = |url| Self {
+            url,
+            namespace: namespace.clone(),
+            durability,
+            wait_replicas: 0,
+            id_memory,
+            lease: None,
+        };
+        Ok((settings(from), settings(to)))
+    }
+
+    /// The absolute path of an embedded store's file, if it does not exist. If that is unknown, opening it will show
+    /// the reason.
+    pub fn missing_file(&self) -> Option<PathBuf> {
+        let file = std::path::absolute(self.url.file()?).ok()?;
+        matches!(file.try_exists(), Ok(false)).then_some(file)
+    }
+}
+
+pub(super) fn read(reader: &mut Reader<'_>) -> StoreSettings {
+    let problems = reader.problems.0.len();
+    let url = reader.value("store", StoreUrl::of_setting);
+    let is_known = reader.problems.0.len() == problems;
+    let settings = StoreSettings {
+        url,
+        namespace: reader.value("namespace", namespace),
+        durability: reader.value("durability", durability),
+        wait_replicas: reader.value("wait_replicas", replicas),
+        id_memory: read_id_memory(reader),
+        lease: None,
+    };
+    if is_known {
+        let unfit = wrong_store(reader, &settings);
+        reader.problems.0.extend(unfit);
+    }
+    settings
+}
+
+/// The problem of a setting that this kind of store does not have.
+fn wrong_store(reader: &Reader<'_>, settings: &StoreSettings) -> Option<String> {
+    let StoreSettings {
+        url, wait_replicas, ..
+    } = settings;
+    let by = reader
+        .origin("store")
+        .unwrap_or_else(|| "default".to_owned());
+    if url.file().is_none() {
+        let origin = reader.origin("durability")?;
+        return Some(format!(
+            "{origin}: only the embedded store (sqlite://path) has it, and the store is {url} (by {by}): Redis is told \
+             by its own settings, appendonly and appendfsync"
+        ));
+    }
+    let origin = reader
+        .origin("wait_replicas")
+        .filter(|_| *wait_replicas > 0)?;
+    Some(format!(
+        "{origin}: only a Redis store has replicas, and the store is {url} (by {by}): the embedded store is told by \
+         durability what an acknowledged job survives"
+    ))
+}
+
+fn read_id_memory(reader: &mut Reader<'_>) -> IdMemory {
+    IdMemory {
+        age_ms: reader.value("id_memory_age", units::duration_ms),
+        bytes: reader.value("id_memory_bytes", units::size_bytes),
+    }
+}
+
+fn namespace(text: &str) -> Result<Name, String> {
+    Name::new(text).map_err(|error| error.to_string())
+}
+
+fn replicas(text: &str) -> Result<u32, String> {
+    let number = text.parse().ok().filter(|number| *number <= REPLICAS_MAX);
+    number.ok_or_else(|| {
+        format!("expected a whole number of replicas from 0 to {REPLICAS_MAX}, got {text:?}")
+    })
+}
+
+fn durability(text: &str) -> Result<Durability, String> {
+    text.parse()
+        .map_err(|_| format!("expected full or normal, got {text:?}"))
+}

@@ -1,0 +1,57 @@
+//! Kinds that wait for a database: how a runner reports them in its heartbeat.
+
+use hourhand_core::names::Name;
+use hourhand_core::spelled;
+use hourhand_util::schema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::delay::Delay;
+
+/// Longest cause in a heartbeat, in bytes: all runners read it once a second.
+pub const MESSAGE_BYTES_MAX: usize = 500;
+
+spelled! {
+    /// Why a runner cannot use a database now. The worse state comes first.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum DatabaseState: Serialize, Deserialize {
+        /// It is down, rejects the login, takes no writes, or lacks the table for receipts.
+        Unavailable = "unavailable",
+        /// All of the runner's connections are in use.
+        Busy = "busy",
+    }
+}
+
+impl DatabaseState {
+    /// The reason of jobs that wait for a database in this state.
+    pub fn delay(self) -> Delay {
+        match self {
+            Self::Unavailable => Delay::UnavailableDatabase,
+            Self::Busy => Delay::BusyDatabase,
+        }
+    }
+}
+
+/// A database that kinds of one runner wait for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct DatabaseWait {
+    /// Its name in the settings.
+    #[schemars(with = "schema::Name")]
+    pub database: Name,
+    /// `busy` means that all of the runner's connections are in use.
+    #[schemars(with = "String", extend("enum" = DatabaseState::ALL))]
+    pub state: DatabaseState,
+    /// The kinds that wait.
+    #[schemars(with = "Vec<schema::Name>")]
+    pub kinds: Vec<Name>,
+    /// The cause, and what to do.
+    pub message: String,
+}
+
+impl DatabaseWait {
+    /// Whether the database is unavailable, and not just busy.
+    pub fn is_unavailable(&self) -> bool {
+        self.state == DatabaseState::Unavailable
+    }
+}

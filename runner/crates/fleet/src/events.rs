@@ -1,0 +1,273 @@
+//! The fleet's list of events: what has happened, and who did it. The verdict, the charts, a command and a page read it.
+//!
+//! Each event is one [record](FleetEvent). The latest event about a subject has a key that follows from the subject, so all
+//! processes count their repeats in it. It moves to another key when the next event about that subject begins. There is no
+//! compare-and-set: two repeats at the same moment can count as one.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_core::spelled;
+use hourhand_sandbox::sha256_of;
+use hourhand_store::records::own::{self, FleetEvent};
+use hourhand_store::{Counted, Store, StoreError};
+use hourhand_util::problems::cut_short;
+use serde::{Deserialize, Serialize};
+
+use crate::open_alert::Open;
+
+#[cfg(test)]
+mod tests;
+
+/// Most events of one sort, so that a flood of one sort displaces no other.
+const KEPT: usize = 100;
+/// Most kinds that an event names.
+const KINDS_MAX: usize = 200;
+/// A repeat within this time is counted in the same event.
+const REPEATS_WITHIN_MS: u64 = 600_000;
+/// The same for refused enqueues, whose count decides about an alert: rare ones must not add up.
+const REFUSALS_WITHIN_MS: u64 = 120_000;
+/// How long [`note`] waits for the store.
+const NOTE_WITHIN: Duration = Duration::from_secs(10);
+
+spelled! {
+    /// The sorts of event.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Sort: Serialize, Deserialize {
+        /// The store has lost writes.
+        DataLost = "data_lost",
+        /// Another release serves.
+        Release = "release",
+        /// A handlers directory has changed what a runner serves.
+        Reload = "reload",
+        /// A runner has vanished without stopping.
+        RunnerLost = "runner_lost",
+        /// A schedule skips its times, because one of its jobs doesn't end.
+        ScheduleSkipped = "schedule_skipped",
+        /// The HTTP API has refused enqueues.
+        EnqueuesRefused = "enqueues_refused",
+        /// An operator has changed something.
+        Action = "action",
+        /// An alert has fired or ended.
+        Alert = "alert",
+    }
+}
+
+impl std::str::FromStr for Sort {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let expected = || format!("expected one of {}", Self::ALL.map(Self::as_str).join(", "));
+        hourhand_core::words::named(&Self::ALL, Self::as_str, text).ok_or_else(expected)
+    }
+}
+
+/// Something that has happened, once or repeatedly. Times are on the store's clock, in milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    pub id: String,
+    pub sort: Sort,
+    /// What it is about. With `sort` and `by`, this is its subject.
+    pub name: String,
+    /// The description of its latest repeat.
+    pub text: String,
+    pub by: Option<String>,
+    /// The kinds that a release or a reload has changed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kinds: Vec<Name>,
+    /// When a lost runner had started: it may have replaced another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
+    /// The alert that has fired.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alert: Option<Box<Open>>,
+    /// See [`after`](Self::after).
+    pub after_ms: Option<u64>,
+    pub first_ms: u64,
+    pub last_ms: u64,
+    pub count: u64,
+    pub acknowledged_by: Option<String>,
+}
+
+impl Event {
+    /// An event that gets its id and its time when it is recorded.
+    pub fn new(sort: Sort, name: impl Into<String>, text: impl Into<String>) -> Self {
+        Self {
+            id: String::new(),
+            sort,
+            name: cut_short(name),
+            text: cut_short(text),
+            by: None,
+            kinds: Vec::new(),
+            started_ms: None,
+            alert: None,
+            after_ms: None,
+            first_ms: 0,
+            last_ms: 0,
+            count: 1,
+            acknowledged_by: None,
+        }
+    }
+
+    pub fn by(self, who: impl Into<String>) -> Self {
+        Self {
+            by: Some(cut_short(who)),
+            ..self
+        }
+    }
+
+    pub fn times(self, count: u64) -> Self {
+        Self { count, ..self }
+    }
+
+    /// For something that several runners notice: it happened after this time. If the list has had an event about the subject
+    /// since then, that is the same one.
+    pub fn after(self, ms: u64) -> Self {
+        Self {
+            after_ms: Some(ms),
+            ..self
+        }
+    }
+
+    /// Whether it stays a problem, and stays in the list, until an operator acknowledges it.
+    pub fn needs_acknowledgement(&self) -> bool {
+        self.sort == Sort::DataLost && self.acknowledged_by.is_none()
+    }
+
+    fn subject(&self) -> String {
+        let subject = serde_json::json!([self.sort, self.name, self.by]).to_string();
+        sha256_of(subject.as_bytes())[..16].to_owned()
+    }
+
+    /// Whether a repeat at this time is counted in it.
+    pub fn takes_repeat(&self, now_ms: u64) -> bool {
+        let within_ms = if self.sort == Sort::EnqueuesRefused {
+            REFUSALS_WITHIN_MS
+        } else {
+            REPEATS_WITHIN_MS
+        };
+        let is_recent = self.last_ms.abs_diff(now_ms) <= within_ms;
+        self.needs_acknowledgement() || is_recent && self.acknowledged_by.is_none()
+    }
+}
+
+/// Records an event if the store takes it in time. What has happened stays done either way.
+pub async fn note(store: &dyn Store, event: Event) {
+    let text = event.text.clone();
+    let recorded = tokio::time::timeout(NOTE_WITHIN, record(store, event)).await;
+    if let Err(error) = recorded.unwrap_or(Err(StoreError::Unreachable("no answer".to_owned()))) {
+        tracing::warn!(%error, event = text, "cannot record an event");
+    }
+}
+
+/// Adds an event to the list, or counts it as a repeat.
+pub async fn record(store: &dyn Store, event: Event) -> Result<(), StoreError> {
+    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    record_at(store, event, now_ms).await
+}
+
+async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(), StoreError> {
+    let subject = event.subject();
+    event.id = sha256_of(format!("{subject} {now_ms}").as_bytes())[..8].to_owned();
+    event.first_ms = now_ms;
+    event.last_ms = now_ms;
+    event.kinds.truncate(KINDS_MAX);
+    if let Some(latest) = own::read_one(store, FleetEvent(&subject))
+        .await?
+        .and_then(|it| parsed(&it))
+    {
+        // A time far in the future is from before the store's clock was set back.
+        if event
+            .after_ms
+            .is_some_and(|ms| (ms..now_ms + REPEATS_WITHIN_MS).contains(&latest.last_ms))
+        {
+            return Ok(());
+        }
+        if latest.takes_repeat(now_ms) {
+            event.first_ms = latest.first_ms;
+            event.count = event.count.saturating_add(latest.count);
+            // A further loss gets a new id, so that an operator acknowledges only a loss that was shown.
+            if !latest.needs_acknowledgement() {
+                event.id = latest.id;
+            }
+            return write(store, &subject, &event).await;
+        }
+        write(store, &latest.id, &latest).await?;
+    }
+    write(store, &subject, &event).await?;
+    let is_older = |other: &Event| other.sort == event.sort && other.id != event.id;
+    for (key, _) in entries(store)
+        .await?
+        .iter()
+        .filter(|(_, other)| is_older(other))
+        .skip(KEPT - 1)
+    {
+        own::delete(store, FleetEvent(key)).await?;
+    }
+    Ok(())
+}
+
+/// All events, the latest first.
+pub async fn list(store: &dyn Store) -> Result<Vec<Event>, StoreError> {
+    Ok(entries(store)
+        .await?
+        .into_iter()
+        .map(|(_, event)| event)
+        .collect())
+}
+
+/// Of a [`list`], the latest event of this sort for each name, unless it is acknowledged.
+pub fn open(events: &[Event], sort: Sort) -> impl Iterator<Item = &Event> {
+    let mut names = HashSet::new();
+    events
+        .iter()
+        .filter(move |it| it.sort == sort && names.insert(&it.name) && it.acknowledged_by.is_none())
+}
+
+/// Marks an event as seen, which ends its problem. Safe to repeat. `None` if no event has the id.
+pub async fn acknowledge(
+    store: &dyn Store,
+    id: &str,
+    by: &str,
+) -> Result<Option<Event>, StoreError> {
+    let Some((key, mut event)) = entries(store)
+        .await?
+        .into_iter()
+        .find(|(_, event)| event.id == id)
+    else {
+        return Ok(None);
+    };
+    event.acknowledged_by.get_or_insert_with(|| by.to_owned());
+    write(store, &key, &event).await?;
+    Ok(Some(event))
+}
+
+/// The events with their keys, the latest first.
+async fn entries(store: &dyn Store) -> Result<Vec<(String, Event)>, StoreError> {
+    let records = own::read_all::<FleetEvent<'_>>(store).await?;
+    let mut entries = Vec::from_iter(
+        records
+            .into_iter()
+            .filter_map(|(key, it)| Some((key, parsed(&it)?))),
+    );
+    entries.sort_by_key(|(_, event)| Reverse(event.last_ms));
+    let mut ids = HashSet::new();
+    entries.retain(|(_, event)| ids.insert(event.id.clone()));
+    Ok(entries)
+}
+
+/// `None` for a sort of a later version.
+fn parsed(record: &[u8]) -> Option<Event> {
+    serde_json::from_slice(record).ok()
+}
+
+async fn write(store: &dyn Store, key: &str, event: &Event) -> Result<(), StoreError> {
+    own::write(
+        store,
+        FleetEvent(key),
+        serde_json::json!(event).to_string().as_bytes(),
+    )
+    .await
+}

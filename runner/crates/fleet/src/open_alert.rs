@@ -1,0 +1,52 @@
+//! What the store keeps of an alert that has fired.
+
+use hourhand_core::names::Name;
+use hourhand_core::spelled;
+use serde::{Deserialize, Serialize};
+
+spelled! {
+    /// What an alert is about.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Subject: Serialize, Deserialize {
+        /// Jobs are due, and have not started.
+        Overdue = "overdue",
+        /// No claim of a runner succeeds.
+        Claims = "claims",
+        /// `watch` cannot read the store.
+        Store = "store",
+        /// Jobs of a kind have become dead letters.
+        DeadLetters = "dead_letters",
+        /// Something was decided about a new version of a handler.
+        Canary = "canary",
+        /// Rows of an outbox table wait, or it cannot be read.
+        Outbox = "outbox",
+        /// An outbox table has refused rows.
+        OutboxRefused = "outbox_refused",
+        /// Runners stay on different versions.
+        Versions = "versions",
+        /// `hourhand alerts test` tries the webhook.
+        Test = "test",
+        /// A dead letter holds the key of due jobs.
+        Held = "held",
+        /// Attempts of a kind fail, retries delay its jobs, or a database is unavailable.
+        Failing = "failing",
+        /// A module or schedule doesn't load.
+        Broken = "broken",
+        /// The store has lost writes.
+        DataLost = "data_lost",
+    }
+}
+
+/// What is kept of an open alert, in order to end it. The store has it too, so it has no text.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Open {
+    pub alert: Subject,
+    pub urgent: bool,
+    pub runner: String,
+    pub cause: Option<String>,
+    pub queue: Option<Name>,
+    pub name: Option<String>,
+    pub state: Option<String>,
+    pub kind: Option<Name>,
+    pub database: Option<Name>,
+}

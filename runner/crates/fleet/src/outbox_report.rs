@@ -1,0 +1,180 @@
+//! What a runner reports about an outbox table in its heartbeat.
+//!
+//! A table that is well has a report too: it shows that one runner drains what another cannot read.
+
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_sandbox::grants::kind_covers;
+use hourhand_util::phrases::span;
+use hourhand_util::units::counted;
+use serde::{Deserialize, Serialize};
+
+use crate::delay::Delay;
+
+/// The dashboard and the doctor call a table stuck after this time. Alerts have `alert_after`.
+pub const STUCK_AFTER: Duration = Duration::from_secs(5);
+
+/// What keeps a runner from draining an outbox table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Culprit {
+    /// The application's database.
+    Database,
+    /// Hourhand's store.
+    Store,
+}
+
+/// An outbox table, as one runner has last seen it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutboxReport {
+    pub is_readable: bool,
+    /// The age of the oldest waiting row, or 0. If the table is not readable, the time since the last read.
+    pub waited_ms: u64,
+    /// The refused rows; `None` until they are counted, and while the table is not readable.
+    pub refused: Option<u64>,
+    /// Why the runner cannot read or drain the table, and what to do.
+    pub obstacle: Option<(Culprit, String)>,
+}
+
+impl OutboxReport {
+    pub fn waited(&self) -> Duration {
+        Duration::from_millis(self.waited_ms)
+    }
+
+    /// By how many milliseconds the store is behind the table, if the runner can read that.
+    pub fn behind_ms(&self) -> Option<u64> {
+        self.is_readable.then_some(self.waited_ms)
+    }
+
+    /// Why its rows wait, if they do.
+    pub fn delay(&self) -> Delay {
+        match self.obstacle {
+            Some((Culprit::Store, _)) => Delay::UnavailableStore,
+            None if self.is_readable => Delay::TooSlow,
+            Some((Culprit::Database, _)) | None => Delay::UnavailableDatabase,
+        }
+    }
+
+    /// The same for people.
+    pub fn why(&self) -> String {
+        match &self.obstacle {
+            Some((Culprit::Store, why)) => format!("the store takes no jobs: {why}"),
+            Some((Culprit::Database, why)) => why.clone(),
+            None if self.is_readable => {
+                "the runner that drains it is too slow, or waits for an answer".to_owned()
+            }
+            None => "the runner waits for an answer".to_owned(),
+        }
+    }
+
+    /// What an operator should do about it.
+    pub fn next_step(&self) -> &'static str {
+        match self.obstacle {
+            Some(_) => "remove this cause; no row is lost meanwhile",
+            None => "check the load of the database and of that runner; no row is lost meanwhile",
+        }
+    }
+
+    /// Why its rows wait, and for how long.
+    pub fn explanation(&self) -> String {
+        let (waited, why) = (span(self.waited()), self.why());
+        if self.is_readable {
+            format!("its oldest row has waited for {waited}: {why}")
+        } else {
+            format!("its table has not been read for {waited}: {why}")
+        }
+    }
+
+    /// Adds the report of another runner. One runner that drains is enough, so the better report counts.
+    pub(super) fn merge(&mut self, mut other: Self) {
+        if (!other.is_readable, other.waited_ms) < (!self.is_readable, self.waited_ms) {
+            std::mem::swap(self, &mut other);
+        }
+        // Runners count at different times, and only the one whose turn it is meets an obstacle.
+        self.refused = self.refused.max(other.refused);
+        if self.obstacle.is_none() && self.is_readable == other.is_readable {
+            self.obstacle = other.obstacle;
+        }
+    }
+}
+
+/// How a runner holds back jobs for an outbox table. Times are in milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hold {
+    /// The setting `outbox.kinds`.
+    pub kinds: Vec<String>,
+    /// The setting `outbox.hold`.
+    pub max_ms: u64,
+    /// The store has the rows that were committed before this time of its clock.
+    pub drained_ms: u64,
+    /// Whether that time was too old at the last heartbeat.
+    pub is_behind: bool,
+    /// It grows while the table is behind, and shrinks while it isn't. So jobs are held for half of the time at most.
+    pub used_ms: u64,
+}
+
+impl Hold {
+    /// Whether jobs of a kind wait if the table is behind.
+    pub fn covers(&self, kind: &Name) -> bool {
+        self.used_ms < self.max_ms
+            && self
+                .kinds
+                .iter()
+                .any(|pattern| kind_covers(pattern, kind.as_str()))
+    }
+
+    /// Whether jobs have waited in vain, and start again.
+    pub fn has_expired(&self) -> bool {
+        self.is_behind && (1..=self.used_ms).contains(&self.max_ms)
+    }
+}
+
+/// A number of refused rows, with the words for them.
+pub fn refused_rows(count: u64) -> String {
+    counted(count, "refused row")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::{Report, outboxes};
+    use crate::samples::{name, runner};
+
+    #[test]
+    fn the_runner_that_fares_best_reports_for_the_fleet() {
+        let report = |is_readable, waited_ms, refused, culprit: Option<Culprit>| OutboxReport {
+            is_readable,
+            waited_ms,
+            refused,
+            obstacle: culprit.map(|culprit| (culprit, "why".to_owned())),
+        };
+        let fleet = |reports: [&OutboxReport; 2]| {
+            let runners = reports.map(|report| {
+                runner(
+                    &[],
+                    Report {
+                        outboxes: [(name("shop"), report.clone())].into(),
+                        ..Report::default()
+                    },
+                )
+            });
+            outboxes(&runners).remove(&name("shop")).expect("a report")
+        };
+        let blind = report(false, 5, None, Some(Culprit::Database));
+        let (waiting, failing) = (
+            report(true, 90, Some(1), None),
+            report(true, 91, Some(2), Some(Culprit::Store)),
+        );
+        assert_eq!(
+            [fleet([&blind, &waiting]), fleet([&waiting, &blind])],
+            [waiting.clone(), waiting.clone()]
+        );
+        assert_eq!(
+            fleet([&failing, &waiting]),
+            report(true, 90, Some(2), Some(Culprit::Store))
+        );
+        assert_eq!(fleet([&report(false, 60_000, None, None), &blind]), blind);
+    }
+}

@@ -1,0 +1,558 @@
+//! What a runner reports with each heartbeat about the versions that it serves, and about what keeps it from working.
+//!
+//! Each claim rewrites the heartbeat in the store, so the report has a short form there. It names no kind: its versions are
+//! in the order of [`RunnerInfo::kinds`].
+
+use std::collections::BTreeMap;
+
+use hourhand_core::names::Name;
+use hourhand_handlers::Trial;
+use hourhand_handlers::canary::Versions;
+use hourhand_handlers::which_serves::Source;
+use hourhand_store::{Reports, RunnerInfo, SessionId, SessionSeen};
+use hourhand_util::schema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::database_wait::DatabaseWait;
+use crate::liveness::is_live;
+use crate::origin_wait::OriginWait;
+use crate::outbox_report::{Hold, OutboxReport};
+use crate::work::Work;
+
+/// What one runner serves. A heartbeat has it as a [`Short`].
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    /// The version of each kind that it serves.
+    #[serde(skip)]
+    pub versions: BTreeMap<Name, Serving>,
+    /// The candidates that it has loaded, one for each module.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trials: Vec<Trial>,
+    /// The first few files that don't load, although another version of their module serves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<Refused>,
+    /// The first few files that have no effect for another reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored: Vec<Ignored>,
+    /// The first few schedules that it rejects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<RejectedSchedule>,
+    /// `Some` exactly if it takes its handlers from the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<ReleaseReport>,
+    /// The first few notes on what the handlers of its release ask for and don't get.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+    /// The first few kinds that serve with less than they ask for, each with its notes. Candidates don't count.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub not_granted: BTreeMap<String, String>,
+    /// What it can't do: see [`hourhand_core::troubles`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub troubles: BTreeMap<String, String>,
+    /// The version of the canaries' record that it follows.
+    pub follows: u64,
+    /// What keeps it from starting due jobs.
+    #[serde(default, skip_serializing_if = "Obstacles::is_empty")]
+    pub obstacles: Obstacles,
+    /// The databases that its kinds wait for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<DatabaseWait>,
+    /// The servers that its webhooks wait for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<OriginWait>,
+    /// The outbox tables that it drains, by database.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub outboxes: BTreeMap<Name, OutboxReport>,
+    /// The outbox tables that it drains or waits for, by database.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub holds: BTreeMap<Name, Hold>,
+    /// Its recent attempts and its slots. Runners of 0.3 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub work: Option<Work>,
+    /// The kinds that have steps in its stable versions or candidates. `None` for a runner that doesn't support steps.
+    pub steps: Option<Vec<Name>>,
+}
+
+/// What keeps a runner with free slots from starting due jobs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Obstacles {
+    /// Why its last claim failed, if it did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claims: Option<String>,
+    /// Its part in the limits of `[fleet]`, for the kinds that it has claimed lately.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fleet: BTreeMap<Name, LimitUse>,
+    /// Whether all its slots have just been busy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_full: bool,
+    /// The kinds that have just met a limit of this runner alone: the manifest's `concurrency`, memory, or connections.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub no_room: Vec<Name>,
+}
+
+impl Obstacles {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// How much one runner uses of a kind's limits over all runners.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitUse {
+    /// The kind's `concurrency`.
+    pub places: Option<u32>,
+    /// The jobs of the kind that run on this runner.
+    pub running: u32,
+    /// The time between two starts at the kind's rate, in microseconds.
+    pub interval_us: Option<u64>,
+    /// The part of that rate which this runner has used lately, in percent.
+    pub percent: u32,
+    /// If a claim has just found nothing more to start, its time on the store's clock, in milliseconds since 1970.
+    pub met_ms: Option<u64>,
+}
+
+/// The version that serves a kind on one runner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Serving {
+    /// `MODULE+MANIFEST` in short hashes. A missing manifest is `none`.
+    pub version: String,
+    /// `last` means that the version stays in service because the intended version can't serve.
+    pub source: Source,
+}
+
+/// A file that a runner cannot load.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Refused {
+    /// Its name, without the directory.
+    pub file: String,
+    /// The kinds that the other version serves.
+    #[schemars(with = "Vec<schema::Name>")]
+    pub kinds: Vec<Name>,
+    /// Why, in one short line.
+    pub error: String,
+}
+
+/// A file in a runner's handlers directory that has no effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ignored {
+    /// Its name, without the directory.
+    pub file: String,
+    /// Why, in one short line.
+    pub reason: String,
+}
+
+/// A table of `schedules.toml`, that file, or a schedule in the store, that a runner rejects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RejectedSchedule {
+    /// The name of the schedule, or `schedules.toml` if the whole file is rejected.
+    pub name: String,
+    /// Why, in one short line.
+    pub error: String,
+    /// Whether it is the store's version, which then doesn't fire. Beside a rejected table, the store's version goes on.
+    pub is_stored: bool,
+}
+
+/// How far a runner has followed the releases in the store.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseReport {
+    /// The number of the release that it serves.
+    pub serves: Option<u64>,
+    /// In place of that, the number of the release of which it serves only some modules.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<u64>,
+    /// Whether it has all stable versions of the release that it serves in whole or in part.
+    #[serde(skip)]
+    pub has_stable: bool,
+    /// The number of the current release in the record that it read last.
+    pub current: Option<u64>,
+    /// What it loads beside that: the id of the pending change, or the number of the current release.
+    pub next: Option<(u64, Progress)>,
+    /// Its setting `deploy_keys`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<String>,
+    /// The first few reasons why jobs of the pending release may fail here. `None` unless the runner has checked it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warnings: Option<Vec<String>>,
+}
+
+/// How far a runner has loaded a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Progress {
+    /// It fetches or compiles.
+    Loading,
+    /// It can switch.
+    Ready,
+    /// It can switch to a part, and loses no module that it serves now. The rest fails for this reason.
+    Part(String),
+    /// It cannot load the release, for this reason.
+    Failed(String),
+}
+
+/// A runner with a recent heartbeat that is not stopping. It may still be loading.
+#[derive(Debug, Clone)]
+pub struct LiveRunner {
+    /// Its session.
+    pub session: SessionId,
+    /// Its last heartbeat.
+    pub info: RunnerInfo,
+    /// `None` for a runner of 0.1 or 0.2, whose versions are unknown.
+    pub report: Option<Report>,
+}
+
+impl LiveRunner {
+    /// Its candidate for the module with these kinds. A runner of 0.2 reports neither manifests nor the module's name.
+    pub fn trial(&self, kinds: &[Name]) -> Option<Trial> {
+        if let Some(report) = &self.report {
+            return report
+                .trials
+                .iter()
+                .find(|it| it.kinds.iter().any(|kind| kinds.contains(kind)))
+                .cloned();
+        }
+        let seen = self
+            .info
+            .candidates
+            .iter()
+            .find(|seen| kinds.contains(&seen.kind))?
+            .clone();
+        let versions = Versions::of_modules(seen.stable, seen.candidate);
+        Some(Trial {
+            module: String::new(),
+            kinds: kinds.to_vec(),
+            versions,
+            changes_sql: false,
+            drops_steps: Vec::new(),
+        })
+    }
+
+    /// Its stable version of the module with these kinds, if it reports one.
+    pub fn serving(&self, kinds: &[Name]) -> Option<&Serving> {
+        kinds
+            .iter()
+            .find_map(|kind| self.report.as_ref()?.versions.get(kind))
+    }
+
+    /// Whether it has both of these recorded versions.
+    pub fn has_trial(&self, kinds: &[Name], versions: &Versions) -> bool {
+        self.trial(kinds)
+            .is_some_and(|trial| versions.matches(&trial.versions))
+    }
+
+    /// Whether it has taken all promotions that it will, up to this version of the record. If it still has a promoted version as
+    /// a candidate, its directory has ended that promotion.
+    pub fn has_taken_promotions(&self, record: u64) -> bool {
+        self.report
+            .as_ref()
+            .is_some_and(|report| report.release.is_none() && report.follows >= record)
+    }
+
+    /// Whether it takes its handlers from the store.
+    pub fn has_releases(&self) -> bool {
+        self.report
+            .as_ref()
+            .is_some_and(|report| report.release.is_some())
+    }
+
+    /// Its recent attempts and its slots.
+    pub fn work(&self) -> Option<&Work> {
+        self.report.as_ref()?.work.as_ref()
+    }
+
+    /// See [`Report::steps`].
+    pub fn steps(&self) -> Option<&[Name]> {
+        self.report.as_ref()?.steps.as_deref()
+    }
+
+    /// Whether it takes jobs of this queue, and would start a parked run from the top.
+    pub fn endangers_runs(&self, queue: &Name) -> bool {
+        self.steps().is_none() && (self.info.queues.is_empty() || self.info.queues.contains(queue))
+    }
+
+    /// The databases that its kinds wait for.
+    pub fn database_waits(&self) -> impl Iterator<Item = &DatabaseWait> {
+        self.report.iter().flat_map(|report| &report.databases)
+    }
+
+    /// The servers that its webhooks wait for.
+    pub fn origin_waits(&self) -> impl Iterator<Item = &OriginWait> {
+        self.report.iter().flat_map(|report| &report.origins)
+    }
+
+    /// Its outbox tables, by database.
+    pub fn outboxes(&self) -> impl Iterator<Item = (&Name, &OutboxReport)> {
+        self.report.iter().flat_map(|report| &report.outboxes)
+    }
+}
+
+/// The live runners, by name. `now_ms` is the store's clock.
+pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<LiveRunner> {
+    let runner = |seen: &SessionSeen| {
+        let info = seen.info.clone().filter(|info| !info.stopping)?;
+        Some(LiveRunner {
+            session: seen.session.clone(),
+            info,
+            report: Report::read(seen, reports),
+        })
+    };
+    let mut live: Vec<LiveRunner> = sessions
+        .iter()
+        .filter(|seen| is_live(seen, now_ms))
+        .filter_map(runner)
+        .collect();
+    live.sort_by(|a, b| (&a.info.name, &a.session).cmp(&(&b.info.name, &b.session)));
+    live
+}
+
+/// One report for each outbox table that any of these runners has.
+pub fn outboxes(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxReport> {
+    let mut all = BTreeMap::<Name, OutboxReport>::new();
+    for (database, report) in runners.iter().flat_map(LiveRunner::outboxes) {
+        all.entry(database.clone())
+            .and_modify(|known| known.merge(report.clone()))
+            .or_insert_with(|| report.clone());
+    }
+    all
+}
+
+/// The number of the format of [`Short`]. The reports of 0.3 have none.
+const FORMAT: u32 = 2;
+
+/// A report in a heartbeat.
+#[derive(Serialize, Deserialize)]
+struct Short {
+    #[serde(default)]
+    format: u32,
+    /// The versions of the kinds, separated by commas. An empty one repeats the one before.
+    versions: String,
+    /// The kinds whose source is not the [usual](Report::usual_source) one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    sources: BTreeMap<Name, Source>,
+    #[serde(flatten)]
+    rest: Report,
+}
+
+/// The sessions, each without the kinds whose databases are unavailable to its runner. Each runner calls this after every
+/// heartbeat, so it reads only that part of the reports.
+pub fn with_runnable_kinds(sessions: &[SessionSeen], reports: &Reports) -> Vec<SessionSeen> {
+    #[derive(Deserialize)]
+    struct Part {
+        #[serde(default)]
+        databases: Vec<DatabaseWait>,
+    }
+    let mut sessions = sessions.to_vec();
+    for SessionSeen { session, info, .. } in &mut sessions {
+        let part = reports
+            .get(session)
+            .and_then(|report| serde_json::from_str(report.get()).ok());
+        let (Some(info), Some(Part { databases })) = (info, part) else {
+            continue;
+        };
+        for wait in databases.iter().filter(|wait| wait.is_unavailable()) {
+            info.kinds.retain(|kind| !wait.kinds.contains(kind));
+        }
+    }
+    sessions
+}
+
+impl Report {
+    /// The kinds and the report of a heartbeat. Each is useless with those of another moment.
+    pub fn write(mut self) -> (Vec<Name>, Box<RawValue>) {
+        let versions = std::mem::take(&mut self.versions);
+        let (mut names, mut before) = (Vec::new(), "");
+        for Serving { version, .. } in versions.values() {
+            names.push(if std::mem::replace(&mut before, version) == version {
+                ""
+            } else {
+                version
+            });
+        }
+        let sources = versions
+            .iter()
+            .filter(|(_, serving)| serving.source != self.usual_source());
+        let sources = sources
+            .map(|(kind, serving)| (kind.clone(), serving.source))
+            .collect();
+        let short = Short {
+            format: FORMAT,
+            versions: names.join(","),
+            sources,
+            rest: self,
+        };
+        let json = serde_json::value::to_raw_value(&short).expect("names and numbers are JSON");
+        (versions.into_keys().collect(), json)
+    }
+
+    /// The report of a session; `None` if it has none that can be read.
+    pub fn read(seen: &SessionSeen, reports: &Reports) -> Option<Self> {
+        let Short {
+            versions,
+            sources,
+            rest: mut report,
+            ..
+        } = serde_json::from_str(reports.get(&seen.session)?.get()).ok()?;
+        let (mut names, mut version) = (versions.split(','), "");
+        for kind in &seen.info.as_ref()?.kinds {
+            version = Some(names.next()?)
+                .filter(|name| !name.is_empty())
+                .unwrap_or(version);
+            let source = sources.get(kind).copied().unwrap_or(report.usual_source());
+            report.versions.insert(
+                kind.clone(),
+                Serving {
+                    version: version.to_owned(),
+                    source,
+                },
+            );
+        }
+        Some(report)
+    }
+
+    fn usual_source(&self) -> Source {
+        if self.release.is_some() {
+            Source::Release
+        } else {
+            Source::Directory
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_store::Registered;
+    use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
+    use hourhand_store::work::session::said;
+
+    use super::*;
+    use crate::database_wait::DatabaseState;
+    use crate::outbox_report::Culprit;
+    use crate::samples::{name, session, wait};
+
+    #[test]
+    fn only_an_unavailable_database_takes_kinds_from_a_runner() {
+        let databases = vec![
+            wait("shop", DatabaseState::Unavailable, &["a"]),
+            wait("logs", DatabaseState::Busy, &["b"]),
+        ];
+        let down = session(&["a", "b", "c"], 0);
+        let reports = [(
+            down.session.clone(),
+            Report {
+                databases,
+                ..Report::default()
+            }
+            .write()
+            .1,
+        )]
+        .into();
+        let well = SessionSeen {
+            session: SessionId("s2".into()),
+            ..down.clone()
+        };
+        let kinds = |seen: SessionSeen| seen.info.expect("info").kinds;
+        let found: Vec<_> = with_runnable_kinds(&[down, well], &reports)
+            .into_iter()
+            .map(kinds)
+            .collect();
+        assert_eq!(
+            found,
+            [&["b", "c"].map(name)[..], &["a", "b", "c"].map(name)]
+        );
+    }
+
+    #[test]
+    fn databases_and_outboxes_survive_a_heartbeat_of_0_3() {
+        let obstacle = Some((Culprit::Store, "full".to_owned()));
+        let outbox = OutboxReport {
+            is_readable: true,
+            waited_ms: 9,
+            refused: Some(2),
+            obstacle,
+        };
+        let databases = vec![
+            wait("shop", DatabaseState::Unavailable, &["a"]),
+            wait("logs", DatabaseState::Busy, &["b"]),
+        ];
+        let report = Report {
+            databases,
+            outboxes: [(name("shop"), outbox)].into(),
+            ..Report::default()
+        };
+        let (seen, peers, json) = (
+            session(&[], 0),
+            OlderPeers::default(),
+            report.clone().write().1,
+        );
+        let adapted = || {
+            let mut info = seen.info.clone().expect("info");
+            peers.adapt(&mut info, &json);
+            info
+        };
+        let of_0_3 =
+            RawValue::from_string(r#"{"versions":"","follows":0}"#.to_owned()).expect("JSON");
+        let mut all = Registered::default();
+        all.add(
+            seen.clone(),
+            &said(&adapted(), Some(&*of_0_3), None).expect("text"),
+        );
+        assert_eq!(Report::read(&seen, &all.reports), Some(report));
+        peers.note(
+            all.sessions.iter(),
+            &[(seen.session.clone(), json.clone())].into(),
+        );
+        assert_eq!(
+            Some(adapted()),
+            seen.info,
+            "its own report is not one of 0.3"
+        );
+    }
+
+    #[test]
+    fn a_report_is_read_as_it_was_written() {
+        let of = |kind, version: &str, source| {
+            (
+                name(kind),
+                Serving {
+                    version: version.to_owned(),
+                    source,
+                },
+            )
+        };
+        let versions = [
+            of("a", "1+2", Source::Pin),
+            of("b", "1+2", Source::Release),
+            of("c", "3+none", Source::Release),
+        ];
+        let release = ReleaseReport {
+            next: Some((7, Progress::Failed("no".into()))),
+            ..Default::default()
+        };
+        let outbox = OutboxReport {
+            is_readable: true,
+            waited_ms: 9,
+            refused: Some(2),
+            obstacle: None,
+        };
+        let full = Report {
+            versions: versions.into(),
+            release: Some(release),
+            databases: vec![wait("shop", DatabaseState::Busy, &["a"])],
+            outboxes: [(name("shop"), outbox)].into(),
+            ..Report::default()
+        };
+        for report in [Report::default(), full] {
+            let (kinds, json) = report.clone().write();
+            let mut seen = session(&[], 0);
+            seen.info.as_mut().expect("info").kinds = kinds;
+            assert_eq!(Report::read(&seen, &Reports::new()), None);
+            assert_eq!(
+                Report::read(&seen, &[(seen.session.clone(), json)].into()),
+                Some(report)
+            );
+        }
+    }
+}

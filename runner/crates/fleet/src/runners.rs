@@ -1,0 +1,16 @@
+//! The live runners of a store, with the versions that they serve.
+
+use hourhand_store::{Counted, Operate, StoreError};
+
+use crate::report::{self, LiveRunner};
+
+/// The live runners, by name.
+///
+/// # Errors
+/// When the store is unavailable.
+pub async fn live(store: &dyn Operate) -> Result<Vec<LiveRunner>, StoreError> {
+    // The clock is read first, so that a slow answer makes no runner seem silent.
+    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    let all = store.registered().await?;
+    Ok(report::live(&all.sessions, &all.reports, now_ms))
+}

@@ -1,0 +1,14 @@
+//! The jobs of schedules, as runners and commands read them.
+
+use hourhand_store::StoreError;
+
+pub mod skipping;
+pub mod slot_jobs;
+
+/// Why a stored schedule can't be read or planned. The store itself has refused nothing.
+pub fn why(error: StoreError) -> String {
+    match error {
+        StoreError::Refused(why) => why,
+        other => other.to_string(),
+    }
+}

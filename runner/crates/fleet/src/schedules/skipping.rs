@@ -1,0 +1,95 @@
+//! Finds schedules with `overlap = "skip"` that no longer run, because one of their jobs doesn't end.
+
+use hourhand_core::names::{JobId, Name};
+use hourhand_handlers::schedule::{Holder, Overlap, Record};
+use hourhand_store::{Store, StoreError};
+
+use super::slot_jobs::holder_of;
+use crate::events::{Event, Sort};
+
+/// This many skipped times in a row are a problem.
+const SKIPPED_MIN: usize = 3;
+/// One is enough if the job is this old: a nightly schedule shouldn't miss three nights.
+const LONG_MS: u64 = 6 * 3_600_000;
+
+/// A schedule that skips its times.
+#[derive(Debug, Clone)]
+pub struct Skipping {
+    pub schedule: Name,
+    pub kind: Name,
+    /// The job that blocks it.
+    pub job: JobId,
+    since_ms: u64,
+    pub skipped: usize,
+}
+
+impl Skipping {
+    /// Calls the store only if the record shows enough skipped times.
+    pub async fn of(
+        store: &dyn Store,
+        name: &Name,
+        record: &Record,
+        now_ms: u64,
+    ) -> Result<Option<Self>, StoreError> {
+        let Some(found) = Self::in_record(name, record, now_ms) else {
+            return Ok(None);
+        };
+        Ok(holder_of(store, name, record, now_ms).await?.map(|_| found))
+    }
+
+    fn in_record(name: &Name, record: &Record, now_ms: u64) -> Option<Self> {
+        (record.schedule.overlap == Overlap::Skip && !record.paused).then_some(())?;
+        let Holder {
+            id: job, since_ms, ..
+        } = record.last_holder(name, now_ms)?;
+        let skipped = record.count_due(name, &record.schedule.times().ok()?, since_ms, now_ms);
+        let enough = if since_ms + LONG_MS <= now_ms {
+            1
+        } else {
+            SKIPPED_MIN
+        };
+        let kind = record.schedule.kind.clone();
+        (skipped >= enough).then(|| Self {
+            schedule: name.clone(),
+            kind,
+            job,
+            since_ms,
+            skipped,
+        })
+    }
+
+    /// Of the schedules that these events are about, those that still skip their times.
+    pub async fn still(
+        store: &dyn Store,
+        events: &[Event],
+        now_ms: u64,
+    ) -> Result<Vec<Self>, StoreError> {
+        let open = crate::events::open(events, Sort::ScheduleSkipped);
+        let names: Vec<Name> = open
+            .filter_map(|event| Name::new(&event.name).ok())
+            .collect();
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut found = Vec::new();
+        for stored in store.schedules_named(&names).await? {
+            let Ok(record) = Record::read(&stored) else {
+                continue;
+            };
+            found.extend(Self::of(store, &stored.name, &record, now_ms).await?);
+        }
+        Ok(found)
+    }
+
+    /// Each blocking job counts once.
+    pub fn event(&self) -> Event {
+        let Self {
+            schedule,
+            job,
+            since_ms,
+            ..
+        } = self;
+        let text = format!("schedule {schedule} skips its times, because job {job} has not ended");
+        Event::new(Sort::ScheduleSkipped, schedule.as_str(), text).after(*since_ms)
+    }
+}

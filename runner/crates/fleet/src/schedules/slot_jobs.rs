@@ -1,0 +1,194 @@
+//! Reads what has become of the jobs of schedules, for commands and for runners.
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use hourhand_core::job::{BatchScope, Job, JobView, State};
+use hourhand_core::names::Name;
+use hourhand_handlers::schedule::{Holder, Overlap, Record, Schedule, SlotJob, slot_id, source_of};
+use hourhand_store::{Counted, FindJobs, JobRef, Store, StoreError};
+
+use crate::delay::Delay;
+use crate::liveness::{is_lane_served, serving};
+use crate::runners;
+use crate::why_waiting::{Why, why_waiting};
+
+/// How many slots of a schedule, and how many schedules of a list, are read at once.
+const AT_ONCE: usize = 16;
+/// The value of [`META_OVERLAP`] for a triggered job that must not overlap.
+pub const WAIT: &str = "wait";
+
+/// What has become of the job of a slot in this queue.
+pub async fn job_of(
+    store: &dyn FindJobs,
+    name: &Name,
+    queue: &Name,
+    slot_ms: u64,
+) -> Result<SlotJob, StoreError> {
+    let Some(id) = slot_id(name, slot_ms) else {
+        return Ok(SlotJob::Gone);
+    };
+    let Some(view) = store.find(Some(queue), &id).await?.pop() else {
+        return Ok(SlotJob::Gone);
+    };
+    Ok(if view.state == State::Cancelled {
+        SlotJob::Gone
+    } else if view.state.is_finished() {
+        SlotJob::Ended
+    } else if view.state == State::Running || has_run(store, &view).await? {
+        SlotJob::Started
+    } else {
+        SlotJob::Waits {
+            enqueued_ms: view.job.enqueued_ms,
+            due_ms: view.due_ms,
+            deadline_ms: view.job.deadline_ms(),
+        }
+    })
+}
+
+/// Whether a job has had a run before its current lease, if any.
+pub async fn has_run(store: &dyn FindJobs, view: &JobView) -> Result<bool, StoreError> {
+    let job = JobRef {
+        queue: view.job.queue.clone(),
+        id: view.job.id.clone(),
+    };
+    Ok(store.life(&job).await?.is_some_and(|life| life.has_run))
+}
+
+/// Whether the schedule's `overlap` applies to a job.
+pub fn is_job_of(name: &Name, schedule: &Schedule, job: &Job) -> bool {
+    let overlap = job.facts().overlap();
+    // In another queue, the metadata may be forged, or that of a bound token's schedule of this name.
+    let has_moved = (job.source == source_of(name) || overlap == Some(WAIT))
+        && BatchScope::of(&job.meta) == schedule.scope;
+    // A handler may have passed its own metadata on.
+    let is_own = job
+        .facts()
+        .schedule()
+        .is_some_and(|schedule| schedule == *name)
+        && job.facts().parent().is_none();
+    is_own && overlap != Some(Overlap::Allow.as_str()) && (job.queue == schedule.queue || has_moved)
+}
+
+/// The job that holds a schedule: it runs, or waits for its next attempt.
+pub async fn holder_of(
+    store: &dyn FindJobs,
+    name: &Name,
+    record: &Record,
+    now_ms: u64,
+) -> Result<Option<Holder>, StoreError> {
+    let Some(holder) = record.last_holder(name, now_ms) else {
+        return Ok(None);
+    };
+    let Some(view) = store.find(Some(&holder.queue), &holder.id).await?.pop() else {
+        return Ok(None);
+    };
+    // A requeued job must take the schedule again: its ordering key may be with a job that waits for the schedule.
+    let has_ended = view.state.is_finished()
+        || view
+            .job
+            .deadline_ms()
+            .is_some_and(|deadline_ms| deadline_ms < now_ms)
+        || view
+            .history
+            .iter()
+            .any(|it| it.event == "requeued" && it.at_us / 1_000 > holder.since_ms);
+    let holds = view.state == State::Running || !has_ended && has_run(store, &view).await?;
+    Ok((holds && is_job_of(name, &record.schedule, &view.job)).then_some(holder))
+}
+
+/// What has become of the jobs of the record's waiting slots that are `wanted`.
+pub async fn jobs_of(
+    store: &dyn FindJobs,
+    name: &Name,
+    record: &Record,
+    wanted: impl Fn(u64) -> bool,
+) -> Result<Vec<(u64, SlotJob)>, StoreError> {
+    let slots: Vec<u64> = record
+        .waiting
+        .iter()
+        .copied()
+        .filter(|slot| wanted(*slot))
+        .collect();
+    let jobs = stream::iter(slots).map(|slot| async move {
+        Ok((
+            slot,
+            job_of(store, name, &record.schedule.queue, slot).await?,
+        ))
+    });
+    jobs.buffered(AT_ONCE).try_collect().await
+}
+
+/// The record, up to date with the jobs of all its waiting slots.
+pub async fn follow(
+    store: &dyn FindJobs,
+    name: &Name,
+    record: Record,
+    now_ms: u64,
+) -> Result<Record, StoreError> {
+    let jobs = jobs_of(store, name, &record, |_| true).await?;
+    Ok(record.following(name, &jobs, now_ms))
+}
+
+/// The schedules for a list: a time whose job was cancelled, moved or run early is not their next one.
+pub async fn follow_next(
+    store: &dyn FindJobs,
+    schedules: Vec<(Name, Record)>,
+    now_ms: u64,
+) -> Result<Vec<(Name, Record)>, StoreError> {
+    let followed = stream::iter(schedules).map(|(name, record)| async move {
+        let jobs = jobs_of(store, &name, &record, |slot| {
+            !record.has_ended(slot) || slot > now_ms
+        })
+        .await?;
+        let record = record.following(&name, &jobs, now_ms);
+        Ok((name, record))
+    });
+    followed.buffered(AT_ONCE).try_collect().await
+}
+
+/// The schedules that add a job for every time although none can start, each with the reason.
+pub async fn piling_up<'a>(
+    store: &dyn Store,
+    schedules: &'a [(Name, Record)],
+) -> Result<Vec<(&'a Name, String)>, StoreError> {
+    let is_unbounded = |record: &Record| {
+        record.schedule.overlap == Overlap::Allow
+            && record.schedule.job.deadline_ms.is_none()
+            && record.fires_after(record.looked_ms)
+    };
+    if !schedules.iter().any(|(_, record)| is_unbounded(record)) {
+        return Ok(Vec::new());
+    }
+    let (counts, sessions) = (
+        store.counts_of(Counted::Busy).await?,
+        store.sessions().await?,
+    );
+    let paused: Vec<&Name> = counts
+        .queues
+        .iter()
+        .filter(|of| of.paused)
+        .map(|of| &of.queue)
+        .collect();
+    // Without any runner, `missed` applies.
+    let has_runners = serving(&sessions, counts.now_ms).next().is_some();
+    let runners = runners::live(store).await?;
+    let mut piling = Vec::new();
+    for (name, record) in schedules.iter().filter(|(_, record)| is_unbounded(record)) {
+        let (queue, kind) = (&record.schedule.queue, &record.schedule.kind);
+        if paused.contains(&queue) {
+            piling.push((name, format!("queue {queue} is paused")));
+        } else if has_runners && !is_lane_served(kind, queue, &sessions, counts.now_ms) {
+            piling.push((
+                name,
+                format!("no live runner serves kind {kind} in queue {queue}"),
+            ));
+        } else if let Why::Database(Delay::UnavailableDatabase | Delay::UnavailableOrigin, _) =
+            why_waiting(&record.lane(), None, &runners)
+        {
+            piling.push((
+                name,
+                format!("a database or server of kind {kind} is unavailable"),
+            ));
+        }
+    }
+    Ok(piling)
+}

@@ -1,0 +1,268 @@
+//! The request that each receiver takes, and the answer by which it accepts one.
+
+mod chat;
+mod pager;
+
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use hourhand_config::alerts::{Format, Webhook};
+use hourhand_core::hex;
+use hourhand_fleet::open_alert::Subject;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{Request, StatusCode};
+use ring::hmac;
+use serde_json::{Value, json};
+use url::Position;
+
+use super::message::{Message, Status};
+
+/// A part of the URLs of a receiver, and the formats that work there. The first is its own.
+const RECEIVERS: [(&str, &[Format]); 8] = [
+    (
+        "//hooks.slack.com/services/",
+        &[Format::Slack, Format::Hourhand, Format::Text],
+    ),
+    ("/triggers/manual/paths/invoke", &[Format::Teams]),
+    (
+        "//chat.googleapis.com/",
+        &[Format::GoogleChat, Format::Text],
+    ),
+    ("/open-apis/bot/v2/hook/", &[Format::Feishu]),
+    ("/robot/send", &[Format::DingTalk]),
+    ("/cgi-bin/webhook/send", &[Format::WeCom]),
+    ("pagerduty.com/v2/enqueue", &[Format::PagerDuty]),
+    ("/api/v2/alerts", &[Format::Alertmanager]),
+];
+
+/// The format that the webhook needs, if its URL is of a known receiver that doesn't take the configured one.
+pub(super) fn needed(webhook: &Webhook) -> Option<Format> {
+    let url = &webhook.url[..Position::AfterPath];
+    let (_, formats) = RECEIVERS.iter().find(|(part, _)| url.contains(part))?;
+    (!formats.contains(&webhook.format)).then_some(formats[0])
+}
+
+/// The pause after each call that keeps to the receiver's rate limit.
+pub(super) fn pause(format: Format) -> Duration {
+    Duration::from_secs(match format {
+        Format::Hourhand | Format::Alertmanager => 0,
+        Format::Text | Format::Slack | Format::GoogleChat | Format::Feishu | Format::PagerDuty => 1,
+        // Half of their 20 a minute, because `watch` may send too. Beyond them, DingTalk blocks the bot for 10 minutes.
+        Format::DingTalk | Format::WeCom => 6,
+        // A workflow posts 25 cards in 5 minutes.
+        Format::Teams => 12,
+    })
+}
+
+/// The call for a message at this time.
+pub(super) fn request(
+    webhook: &Webhook,
+    message: &Message,
+    now_ms: u64,
+) -> http::Result<Request<Bytes>> {
+    let secret = webhook.secret.as_ref().map(|secret| secret.0.as_str());
+    let (mut url, seconds) = (webhook.url.clone(), now_ms / 1_000);
+    let mut request = Request::builder()
+        .method("POST")
+        .header(CONTENT_TYPE, "application/json");
+    let bytes = |body: Value| body.to_string().into_bytes();
+    let sign = sign(webhook, now_ms);
+    let body = match webhook.format {
+        Format::Hourhand => own(message),
+        Format::Text | Format::GoogleChat => bytes(json!({"text": chat::text(message)})),
+        Format::Slack => bytes(chat::slack(message)),
+        Format::Teams => bytes(chat::teams(message)),
+        Format::Feishu => {
+            let mut body = json!({"msg_type": "text", "content": {"text": chat::text(message)}});
+            if let Some(sign) = &sign {
+                body["sign"] = sign.as_str().into();
+                body["timestamp"] = seconds.to_string().into();
+            }
+            bytes(body)
+        }
+        Format::DingTalk | Format::WeCom => {
+            bytes(json!({"msgtype": "text", "text": {"content": chat::text(message)}}))
+        }
+        Format::PagerDuty => bytes(pager::pagerduty(message, secret.unwrap_or_default())),
+        Format::Alertmanager => bytes(pager::alertmanager(message, now_ms)),
+    };
+    match (webhook.format, secret) {
+        (Format::Hourhand | Format::Text, Some(secret)) => {
+            request = request
+                .header("webhook-signature", signature(secret, seconds, &body))
+                .header("webhook-timestamp", seconds);
+        }
+        (Format::DingTalk, Some(_)) => {
+            let sign = sign.unwrap_or_default();
+            url.query_pairs_mut()
+                .append_pair("timestamp", &now_ms.to_string())
+                .append_pair("sign", &sign);
+        }
+        // A bearer token has no colon.
+        (Format::Alertmanager, Some(login)) if login.contains(':') => {
+            request = request.header(
+                AUTHORIZATION,
+                format!("Basic {}", BASE64_STANDARD.encode(login)),
+            );
+        }
+        (Format::Alertmanager, Some(token)) => {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes())
+        }
+        _ => {}
+    }
+    request.uri(&url[..Position::AfterQuery]).body(body.into())
+}
+
+/// The body in the default format.
+fn own(message: &Message) -> Vec<u8> {
+    let begin = if message.status == Status::Resolved {
+        "Hourhand, over"
+    } else {
+        "Hourhand"
+    };
+    let text = match message.alert {
+        // These have texts from jobs and files, and chat programs show this format too.
+        Subject::Held | Subject::Failing | Subject::Broken | Subject::Versions => {
+            chat::inert(&message.text, usize::MAX)
+        }
+        _ => message.text.clone(),
+    };
+    serde_json::to_vec(&Message {
+        text: format!("{begin}: {text}"),
+        ..message.clone()
+    })
+    .expect("names and numbers are JSON")
+}
+
+/// The signature of Feishu or DingTalk. It is good for any message within an hour, so it is a secret too.
+pub(super) fn sign(webhook: &Webhook, now_ms: u64) -> Option<String> {
+    let secret = webhook.secret.as_ref()?.0.as_str();
+    Some(BASE64_STANDARD.encode(match webhook.format {
+        // Time and secret are the key, and the signed text is empty.
+        Format::Feishu => code(&format!("{}\n{secret}", now_ms / 1_000), b""),
+        Format::DingTalk => code(secret, format!("{now_ms}\n{secret}").as_bytes()),
+        _ => return None,
+    }))
+}
+
+fn code(key: &str, text: &[u8]) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), text)
+}
+
+/// HMAC-SHA256 of the time, a dot and the body, in hex digits. Receivers depend on this form, which is not that of Standard Webhooks.
+fn signature(secret: &str, time: u64, body: &[u8]) -> String {
+    let tag = code(secret, &[time.to_string().as_bytes(), b".", body].concat());
+    hex::encode(tag)
+}
+
+/// Whether the receiver has accepted the message. Some refuse with status 200.
+pub(super) fn is_accepted(format: Format, status: StatusCode, answer: &str) -> bool {
+    let json: Value = serde_json::from_str(answer).unwrap_or_default();
+    let number = |key: &str| {
+        json[key]
+            .as_i64()
+            .or_else(|| json[key].as_str()?.parse().ok())
+    };
+    // Many programs repeat the HTTP status as their code.
+    let is_error = |key| number(key).is_some_and(|code| !matches!(code, 0 | 200..300));
+    // Other programs have codes of their own for success, such as 1 or 1000. So only those of Feishu's bots count.
+    let is_of_feishu = |key| matches!(number(key), Some(9_499 | 11_232 | 19_000..20_000));
+    let is_refused = is_of_feishu("code")
+        || is_of_feishu("StatusCode")
+        || is_error("code") && !matches!(format, Format::Hourhand | Format::Text)
+        || is_error("errcode")
+        || json["ok"] == false
+        || answer.contains("Microsoft Teams endpoint returned HTTP error");
+    let is_expected = match format {
+        Format::Hourhand | Format::Text => true,
+        Format::Feishu => number("code").or(number("StatusCode")) == Some(0),
+        Format::DingTalk | Format::WeCom => number("errcode") == Some(0),
+        Format::PagerDuty => status == StatusCode::ACCEPTED,
+        // A page comes from something on the way, such as a login.
+        Format::Slack | Format::Teams | Format::GoogleChat | Format::Alertmanager => {
+            !answer.trim_start().starts_with('<')
+        }
+    };
+    status.is_success() && is_expected && !is_refused
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_sandbox::grants::SecretText;
+    use url::Url;
+
+    use super::*;
+    use crate::alerts::message::Context;
+
+    #[test]
+    fn the_signature_is_the_released_one() {
+        let url = Url::parse("https://hooks.example.com/T0?a=1#part").expect("a URL");
+        let webhook = Webhook {
+            url,
+            format: Format::Hourhand,
+            secret: Some(SecretText("hush".to_owned())),
+        };
+        let message = Message::new(
+            Subject::Test,
+            String::new(),
+            String::new(),
+            &Context::default(),
+        );
+        let request = request(&webhook, &message, 1_800_000_000_999).expect("a request");
+        assert_eq!(request.uri(), "https://hooks.example.com/T0?a=1");
+        assert_eq!(request.headers()["webhook-timestamp"], "1800000000");
+        assert_eq!(
+            request.headers()["webhook-signature"],
+            signature("hush", 1_800_000_000, request.body())
+        );
+        // printf '1800000000.{"order": 17,  "paid": true}' | openssl dgst -sha256 -hmac hush
+        assert_eq!(
+            signature("hush", 1_800_000_000, br#"{"order": 17,  "paid": true}"#),
+            "870625e32a153a19089408e16297714d2d367077ff182f446b67e5b0df7faefa"
+        );
+    }
+
+    #[test]
+    fn a_known_host_needs_a_format_that_works_there() {
+        for (url, format, expected) in [
+            (
+                "https://hooks.slack.com/services/T0/B0/x",
+                Format::Hourhand,
+                None,
+            ),
+            (
+                "https://hooks.slack.com/services/T0/B0/x",
+                Format::Teams,
+                Some(Format::Slack),
+            ),
+            (
+                "https://chat.googleapis.com/v1/spaces/x/messages",
+                Format::Text,
+                None,
+            ),
+            (
+                "https://chat.googleapis.com/v1/spaces/x/messages",
+                Format::Hourhand,
+                Some(Format::GoogleChat),
+            ),
+            (
+                "https://events.eu.pagerduty.com/v2/enqueue",
+                Format::Hourhand,
+                Some(Format::PagerDuty),
+            ),
+            (
+                "https://example.com/relay?to=/api/v2/alerts",
+                Format::Hourhand,
+                None,
+            ),
+        ] {
+            let webhook = Webhook {
+                url: Url::parse(url).expect("a URL"),
+                format,
+                secret: None,
+            };
+            assert_eq!(needed(&webhook), expected, "{url}");
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Messages for chat programs. Names and errors in them stay text.
+
+use hourhand_core::outcome::capped;
+use serde_json::{Value, json};
+
+use crate::alerts::message::{Message, Status};
+
+/// Characters that begin mentions, tags and entities. Most chat programs have no escape for them, so they get look-alikes.
+const MARKUP: [(&str, &str); 5] = [
+    ("<", "\u{2039}"),
+    (">", "\u{203a}"),
+    ("@", "\u{ff20}"),
+    ("&", "\u{ff06}"),
+    ("](", "] ("),
+];
+/// The addresses that chat programs turn into links. Those of stores and databases stay as they are.
+const LINKS: [&str; 3] = ["http://", "https://", "ftp://"];
+
+/// The lines of a message. Together they have under 2,000 bytes, which fits the smallest limit: WeCom's 2,048.
+fn lines(message: &Message) -> Vec<String> {
+    let begin = match message.status {
+        Status::Firing if message.urgent => "Hourhand, urgent",
+        Status::Firing | Status::Info => "Hourhand",
+        Status::Resolved => "Hourhand, over",
+    };
+    let next_step = message
+        .next_step
+        .as_ref()
+        .filter(|_| message.status == Status::Firing);
+    let mut lines = vec![format!("{begin}: {}", inert(&message.text, 1_200))];
+    lines.extend(next_step.map(|step| format!("Next step: {}", inert(step, 500))));
+    lines.push(format!(
+        "Reported by {}",
+        inert(&message.context.runner, 200)
+    ));
+    lines
+}
+
+/// One line of at most `bytes_max` bytes, without a mention or a link.
+pub(super) fn inert(text: &str, bytes_max: usize) -> String {
+    let unlinked = |part: &str| {
+        let is_link = LINKS
+            .iter()
+            .any(|link| part.to_ascii_lowercase().ends_with(link));
+        part.replace("://", if is_link { "[:]//" } else { "://" })
+            .replace(char::is_control, " ")
+    };
+    let line: String = text.split_inclusive("://").map(unlinked).collect();
+    capped(
+        MARKUP
+            .iter()
+            .fold(line, |line, (markup, plain)| line.replace(markup, plain)),
+        bytes_max,
+    )
+}
+
+pub(super) fn text(message: &Message) -> String {
+    lines(message).join("\n")
+}
+
+/// Slack shows the block, and has `text` for notifications.
+pub(super) fn slack(message: &Message) -> Value {
+    let text = text(message);
+    let block =
+        json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}});
+    json!({"text": text, "blocks": [block]})
+}
+
+/// An Adaptive Card. Unlike a `TextBlock`, a `TextRun` has no Markdown.
+pub(super) fn teams(message: &Message) -> Value {
+    let color = match message.status {
+        Status::Firing if message.urgent => "attention",
+        Status::Firing => "warning",
+        Status::Resolved => "good",
+        Status::Info => "default",
+    };
+    let block = |(place, line): (usize, String)| {
+        let run = json!({"type": "TextRun", "text": line, "color": if place == 0 { color } else { "default" }});
+        json!({"type": "RichTextBlock", "inlines": [run]})
+    };
+    let card = json!({
+        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "body": lines(message).into_iter().enumerate().map(block).collect::<Value>(),
+    });
+    let attachment = json!({"contentType": "application/vnd.microsoft.card.adaptive", "contentUrl": null, "content": card});
+    json!({"type": "message", "attachments": [attachment]})
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_fleet::open_alert::Subject;
+
+    use super::*;
+    use crate::alerts::message::Context;
+
+    #[test]
+    fn only_links_are_defused() {
+        assert_eq!(
+            inert("HTTPS://a, redis://b, http://c", 100),
+            "HTTPS[:]//a, redis://b, http[:]//c"
+        );
+    }
+
+    #[test]
+    fn the_longest_message_fits_every_receiver() {
+        let long = "<\n".repeat(5_000);
+        let context = Context {
+            runner: long.clone(),
+            ..Context::default()
+        };
+        let message = Message::new(Subject::Overdue, String::new(), long.clone(), &context);
+        let text = text(&Message {
+            urgent: true,
+            next_step: Some(long),
+            ..message
+        });
+        assert!(
+            text.len() < 2_000 && text.lines().count() == 3 && !text.contains('<'),
+            "{text}"
+        );
+    }
+}

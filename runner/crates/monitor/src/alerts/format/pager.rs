@@ -1,0 +1,88 @@
+//! Events for pagers. They identify an alert by its key and its severity, which are the same from every process.
+
+use hourhand_core::outcome::capped;
+use hourhand_fleet::open_alert::Subject;
+use hourhand_sandbox::sha256_of;
+use hourhand_util::units::rfc3339;
+use serde_json::{Map, Value, json};
+
+use crate::alerts::message::{Message, Status};
+
+/// How long Alertmanager keeps a test, in milliseconds. It notifies only of alerts that outlast its `group_wait` of 30 s.
+const TEST_MS: u64 = 120_000;
+
+fn severity(message: &Message) -> &'static str {
+    match message.alert {
+        Subject::Test => "info",
+        _ if message.urgent => "critical",
+        _ => "warning",
+    }
+}
+
+/// The keys of Hourhand's own format that have a value, without the text.
+fn details(message: &Message) -> Map<String, Value> {
+    let Ok(Value::Object(mut details)) = serde_json::to_value(message) else {
+        return Map::new();
+    };
+    details.retain(|key, value| key != "text" && !value.is_null() && value != "");
+    details
+}
+
+/// An event of PagerDuty's Events API v2.
+pub(super) fn pagerduty(message: &Message, routing_key: &str) -> Value {
+    let key = format!("{}/{}", message.key, severity(message));
+    let key = if key.len() > 255 {
+        sha256_of(key.as_bytes())
+    } else {
+        key
+    };
+    if message.status == Status::Resolved {
+        return json!({"routing_key": routing_key, "dedup_key": key, "event_action": "resolve"});
+    }
+    let payload = json!({
+        "summary": capped(format!("Hourhand: {}", message.text), 1_024),
+        "source": message.context.runner,
+        "severity": severity(message),
+        "timestamp": message.at,
+        "class": message.alert,
+        "custom_details": details(message),
+    });
+    json!({"routing_key": routing_key, "dedup_key": key, "event_action": "trigger", "client": "Hourhand", "payload": payload})
+}
+
+/// A list with one alert, for Alertmanager's API v2.
+///
+/// An open alert has no `endsAt`, so it lasts for `resolve_timeout` by Alertmanager's own clock.
+pub(super) fn alertmanager(message: &Message, now_ms: u64) -> Value {
+    let name = format!("hourhand_{}", message.alert.as_str());
+    // Other labels make another alert, so all that can change is an annotation.
+    let labels = json!({"alertname": name, "key": message.key, "severity": severity(message)});
+    let as_text = |(key, value): (String, Value)| {
+        (
+            key,
+            value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned)
+                .into(),
+        )
+    };
+    let mut annotations: Map<String, Value> = details(message).into_iter().map(as_text).collect();
+    annotations.insert("summary".to_owned(), message.text.clone().into());
+    // Most templates show this one.
+    annotations.extend(
+        annotations
+            .get("next_step")
+            .cloned()
+            .map(|step| ("description".to_owned(), step)),
+    );
+    let mut alert = json!({"labels": labels, "annotations": annotations});
+    match message.status {
+        Status::Firing => {}
+        Status::Resolved => alert["endsAt"] = message.at.clone().into(),
+        Status::Info => {
+            alert["startsAt"] = rfc3339(now_ms).into();
+            alert["endsAt"] = rfc3339(now_ms + TEST_MS).into();
+        }
+    }
+    json!([alert])
+}

@@ -1,0 +1,249 @@
+//! Outbox tables whose rows wait too long, and those with refused rows.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hourhand_core::clock::Monotonic;
+use hourhand_core::names::Name;
+use hourhand_fleet::delay::Delay;
+use hourhand_fleet::open_alert::Subject;
+use hourhand_fleet::outbox_report::{OutboxReport, refused_rows};
+
+use super::board::Board;
+use super::dead_letters::PERIOD;
+use super::message::{Context, Message};
+use crate::verdict;
+
+/// The outbox tables at the last looks.
+pub(super) struct Outboxes {
+    after: Duration,
+    tables: BTreeMap<Name, Table>,
+}
+
+struct Table {
+    /// When a runner last reported it, and how long its rows had waited then.
+    reported: Monotonic,
+    waited: Duration,
+    /// The refused rows that the operator knows of, and when more may be reported.
+    refused: u64,
+    next_refused: Monotonic,
+}
+
+/// Where the messages of one look go.
+pub(super) struct Outlet<'a> {
+    pub(super) board: &'a Board,
+    pub(super) context: &'a Context,
+    /// The store's name, which begins the keys.
+    pub(super) store: &'a str,
+}
+
+impl Outlet<'_> {
+    /// The key of an alert about the store: the same from every process that watches it.
+    pub(super) fn key(&self, what: &str) -> String {
+        format!("{}/{what}", self.store)
+    }
+
+    fn message(&self, alert: Subject, database: &Name, text: String) -> Message {
+        let key = self.key(&format!("{}/{database}", alert.as_str()));
+        Message {
+            database: Some(database.clone()),
+            ..Message::new(alert, key, text, self.context)
+        }
+    }
+}
+
+impl Outboxes {
+    pub(super) fn new(after: Duration) -> Self {
+        Self {
+            after,
+            tables: BTreeMap::new(),
+        }
+    }
+
+    /// Whether no row was late at the last look.
+    pub(super) fn is_calm(&self) -> bool {
+        self.tables
+            .values()
+            .all(|table| table.waited < Duration::from_secs(1))
+    }
+
+    /// Takes in new reports.
+    pub(super) fn look(
+        &mut self,
+        reports: BTreeMap<Name, OutboxReport>,
+        now: Monotonic,
+        outlet: &Outlet<'_>,
+    ) {
+        for (database, report) in reports {
+            let new = Table {
+                reported: now,
+                waited: Duration::ZERO,
+                refused: 0,
+                next_refused: now,
+            };
+            let table = self.tables.entry(database.clone()).or_insert(new);
+            table.reported = now;
+            table.look_at_waiting(&database, &report, self.after, outlet);
+            if let Some(rows) = report.refused {
+                table.look_at_refused(&database, rows, outlet);
+            }
+        }
+    }
+
+    /// Ends the alerts of tables that no runner has reported for a while. A restart takes less time.
+    pub(super) fn forget_unreported(&mut self, now: Monotonic, outlet: &Outlet<'_>) {
+        let is_gone = |_: &Name, table: &mut Table| {
+            now.saturating_duration_since(table.reported) > self.after
+        };
+        for (database, _) in self.tables.extract_if(.., is_gone) {
+            for alert in [Subject::Outbox, Subject::OutboxRefused] {
+                let text = format!(
+                    "no live runner is set to drain the outbox of database {database} any more"
+                );
+                outlet.board.resolve(outlet.message(alert, &database, text));
+            }
+        }
+    }
+}
+
+impl Table {
+    /// A row can be old when it appears: after a long transaction, a retry, or a loss of data. So, as with queues, an
+    /// alert takes two looks between which the table has not caught up.
+    fn look_at_waiting(
+        &mut self,
+        database: &Name,
+        report: &OutboxReport,
+        after: Duration,
+        outlet: &Outlet<'_>,
+    ) {
+        let (before, waited) = (
+            std::mem::replace(&mut self.waited, report.waited()),
+            report.waited(),
+        );
+        let message = |text| outlet.message(Subject::Outbox, database, text);
+        if report.is_readable && waited < after / 2 {
+            outlet.board.resolve(message(format!(
+                "the outbox of database {database} is on time again"
+            )));
+        } else if waited >= after && before >= after / 2 && waited > before {
+            let problem = verdict::stuck_outbox(database, report);
+            let message = Message {
+                late_seconds: Some(waited.as_secs()),
+                ..message(format!(
+                    "the outbox of database {database} is stuck: {}",
+                    report.explanation()
+                ))
+                .about(&problem)
+            };
+            // The end of an error is no new cause: the table catches up next.
+            let is_known = |cause| [cause, Delay::TooSlow].contains(&report.delay());
+            if !outlet
+                .board
+                .firing(&message.key)
+                .and_then(|open| open.cause)
+                .is_some_and(is_known)
+            {
+                outlet.board.raise(message);
+            }
+        }
+    }
+
+    /// The reasons are left out, because they can quote a row.
+    fn look_at_refused(&mut self, database: &Name, rows: u64, outlet: &Outlet<'_>) {
+        let message = |text| outlet.message(Subject::OutboxRefused, database, text);
+        if rows == 0 {
+            outlet.board.resolve(message(format!(
+                "the outbox of database {database} has no refused rows"
+            )));
+        } else if self.refused == 0 || rows > self.refused && self.next_refused <= self.reported {
+            let text = format!(
+                "the outbox of database {database} has {}: `hourhand outbox list {database}` shows why",
+                refused_rows(rows)
+            );
+            let problem = verdict::refusing_outbox(database, rows);
+            outlet.board.raise(Message {
+                refused: Some(rows),
+                ..message(text).about(&problem)
+            });
+            (self.refused, self.next_refused) = (rows, self.reported + PERIOD);
+        }
+        self.refused = self.refused.min(rows);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hourhand_core::clock::monotonic;
+    use hourhand_fleet::samples::name;
+
+    use super::*;
+
+    /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the
+    /// open alert after each report.
+    fn open(alert: Subject, looks: &[Option<(u64, u64)>]) -> Vec<Option<u64>> {
+        let (board, context, start) = (Board::new(false), Context::default(), monotonic());
+        let outlet = Outlet {
+            board: &board,
+            context: &context,
+            store: "s",
+        };
+        let mut outboxes = Outboxes::new(Duration::from_secs(30));
+        let look = |(n, look): (u64, &Option<(u64, u64)>)| {
+            let report = |&(waited_s, rows): &(u64, u64)| {
+                let (waited_ms, refused) = (waited_s * 1_000, Some(rows));
+                (
+                    name("shop"),
+                    OutboxReport {
+                        is_readable: true,
+                        waited_ms,
+                        refused,
+                        obstacle: None,
+                    },
+                )
+            };
+            let now = start + Duration::from_secs(10 * n);
+            outboxes.look(look.iter().map(report).collect(), now, &outlet);
+            outboxes.forget_unreported(now, &outlet);
+            board
+                .open(alert)
+                .first()
+                .and_then(|message| message.late_seconds.or(message.refused))
+        };
+        (0..).zip(looks).map(look).collect()
+    }
+
+    #[test]
+    fn only_rows_that_stay_old_raise_an_alert() {
+        let stuck = |ages: [u64; 5]| open(Subject::Outbox, &ages.map(|age| Some((age, 0))));
+        assert_eq!(
+            stuck([20, 30, 40, 15, 14]),
+            [None, Some(30), Some(30), Some(30), None]
+        );
+        assert_eq!(
+            stuck([0, 600, 600, 400, 0]),
+            [None; 5],
+            "an old row passes through"
+        );
+    }
+
+    #[test]
+    fn more_refused_rows_are_news_once_in_ten_minutes_and_a_restart_ends_nothing() {
+        let mut looks = vec![Some((0, 1))];
+        looks.extend([Some((0, 5)); 60]);
+        looks.extend([Some((0, 0)), Some((0, 2)), None, None, None, None]);
+        let open = open(Subject::OutboxRefused, &looks);
+        assert_eq!(
+            open[59..],
+            [
+                Some(1),
+                Some(5),
+                None,
+                Some(2),
+                Some(2),
+                Some(2),
+                Some(2),
+                None
+            ]
+        );
+    }
+}

@@ -1,0 +1,526 @@
+//! The text of `GET /metrics`.
+//!
+//! Its queues and problems come from the shared [`Verdicts`], which reads the store only while the page is requested.
+//!
+//! The number of series has a limit, whatever comes in. Labels are names of kinds, queues, modules and schedules,
+//! of which the first few dozen have series of their own, names of databases from the settings, and words from fixed
+//! lists. `make reference` writes each metric with its help into docs/reference/metrics.md.
+
+use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use hourhand_core::clock::monotonic;
+use hourhand_core::names::Name;
+use hourhand_core::outbox::RowResult;
+use hourhand_fleet::outbox_report::OutboxReport;
+use hourhand_handlers::canary::What;
+use hourhand_sandbox::HttpConnections;
+use hourhand_store::records::minutes::{OTHERS, OUTCOMES, STEP_OUTCOMES};
+use hourhand_telemetry::metrics::recorded::Recorded;
+use hourhand_telemetry::metrics::{DatabaseSample, RowCounts, Slots};
+use hourhand_telemetry::status::RunnerStatus;
+use parking_lot::Mutex;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
+use prometheus_client::registry::Registry;
+
+use self::problems::ProblemSample;
+use self::queues::{QueueSample, STATES, ShownQueues, StoreSample};
+use self::writer::Writer;
+use crate::verdict::{Verdict, Verdicts};
+
+mod problems;
+mod queues;
+mod specimen;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+/// The content type of the text, which all versions of Prometheus read.
+pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
+
+/// How long a page waits for the verdict on a store that answers. Prometheus takes a runner for down after 10 s.
+const WAIT: Duration = Duration::from_secs(8);
+
+/// Writes the page for one runner. To be made once, and kept.
+pub struct MetricsPage {
+    status: RunnerStatus,
+    verdicts: Verdicts,
+    samples: Arc<Mutex<Samples>>,
+}
+
+/// Makes one sample of each verdict, however many pages show it.
+#[derive(Default)]
+struct Samples {
+    shown: ShownQueues,
+    of: Weak<Verdict>,
+    last: Arc<Sample>,
+}
+
+/// What a page shows of a verdict.
+#[derive(Debug, Default)]
+struct Sample {
+    problems: ProblemSample,
+    is_up: bool,
+    /// `None` if the store was not read.
+    store: Option<StoreSample>,
+}
+
+impl Samples {
+    fn of(&mut self, verdict: &Arc<Verdict>) -> Arc<Sample> {
+        if self.of.as_ptr() != Arc::as_ptr(verdict) {
+            let store = self.shown.sample(verdict, monotonic());
+            let problems = ProblemSample::new(&verdict.problems, |queue| self.shown.has(queue));
+            (self.of, self.last) = (
+                Arc::downgrade(verdict),
+                Arc::new(Sample {
+                    problems,
+                    is_up: store.is_some(),
+                    store,
+                }),
+            );
+        }
+        Arc::clone(&self.last)
+    }
+}
+
+impl MetricsPage {
+    /// For the runner with this status, and the verdicts of its store.
+    pub fn new(status: RunnerStatus, verdicts: Verdicts) -> Self {
+        Self {
+            status,
+            verdicts,
+            samples: Arc::default(),
+        }
+    }
+
+    /// The text of one answer. If the store doesn't answer, it leaves out what needs the store.
+    pub async fn text(&self) -> String {
+        let sample = self.sample().await;
+        let page =
+            Page {
+                recorded: self.status.metrics.recorded(),
+                slots: self.status.metrics.slots(),
+                connections: self.status.metrics.http_connections(),
+                databases: self.status.metrics.databases(),
+                outboxes: self.status.metrics.outboxes.samples(),
+                spans: self.status.spans.get().map(|spans| {
+                    [&spans.exported, &spans.dropped].map(|count| count.load(Relaxed))
+                }),
+                since_claim: self.status.claims.since_good(),
+                sample,
+            };
+        page.text()
+    }
+
+    async fn sample(&self) -> Arc<Sample> {
+        let Ok(verdict) = tokio::time::timeout(WAIT, self.verdicts.look()).await else {
+            // The reading goes on, so that the next page has it.
+            return Arc::new(Sample {
+                problems: ProblemSample::unknown(),
+                is_up: true,
+                store: None,
+            });
+        };
+        let samples = Arc::clone(&self.samples);
+        // A hundred thousand queues take their time.
+        tokio::task::spawn_blocking(move || samples.lock().of(&verdict))
+            .await
+            .unwrap_or_default()
+    }
+}
+
+/// What one page shows.
+#[derive(Debug)]
+struct Page {
+    recorded: Recorded,
+    slots: Option<Slots>,
+    connections: Option<HttpConnections>,
+    databases: Vec<DatabaseSample>,
+    outboxes: Vec<(Name, OutboxReport, RowCounts)>,
+    /// Those exported and those dropped; `None` without a collector.
+    spans: Option<[u64; 2]>,
+    since_claim: Duration,
+    sample: Arc<Sample>,
+}
+
+impl Collector for Page {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut metrics = Writer(encoder);
+        self.encode_claims(&mut metrics)?;
+        self.encode_jobs(&mut metrics)?;
+        self.encode_pool(&mut metrics)?;
+        self.encode_connections(&mut metrics)?;
+        self.encode_databases(&mut metrics)?;
+        self.encode_outboxes(&mut metrics)?;
+        let spans = ["exported", "dropped"]
+            .into_iter()
+            .zip(self.spans.into_iter().flatten());
+        metrics.counters(
+            "hourhand_trace_spans",
+            "Spans that this runner has exported or dropped. It is missing unless traces are turned on",
+            spans.map(|(outcome, spans)| ([("outcome", outcome)], spans)),
+        )?;
+        self.sample.problems.encode(&mut metrics)?;
+        let is_up = u64::from(self.sample.is_up);
+        metrics.gauge(
+            "hourhand_store_up",
+            "0 if the store returns an error or is silent for 3 s, else 1. At 0, the other metrics of the \
+             store are missing",
+            is_up,
+        )?;
+        match &self.sample.store {
+            Some(store) => encode_store(store, &mut metrics),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Page {
+    fn text(self) -> String {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
+        let mut text = String::new();
+        // A string takes everything.
+        let _ = prometheus_text::encode(&mut text, &registry);
+        text
+    }
+
+    /// How this runner's calls of the store fare.
+    fn encode_claims(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let Recorded {
+            claims,
+            heartbeats,
+            due_together,
+            ..
+        } = &self.recorded;
+        metrics.gauge(
+            "hourhand_last_claim_age_seconds",
+            "Time since the store last answered a claim of this runner. A runner makes no claims while all \
+             its slots are busy",
+            self.since_claim.as_secs_f64(),
+        )?;
+        metrics.histograms(
+            "hourhand_claim_duration_seconds",
+            "Time until the store answered a claim",
+            [([], claims)],
+        )?;
+        metrics.histograms(
+            "hourhand_store_round_trip_seconds",
+            "Time until the store answered a heartbeat",
+            [([], heartbeats)],
+        )?;
+        metrics.gauge(
+            "hourhand_jobs_due_together",
+            "Largest number of jobs that were due in the same millisecond, in the last one to two minutes. \
+             Such jobs start one after another, so spread their due times",
+            due_together.clone().most(monotonic()),
+        )
+    }
+
+    /// What became of jobs.
+    fn encode_jobs(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let Recorded {
+            kinds, reclaimed, ..
+        } = &self.recorded;
+        let ran = || kinds.iter().filter(|(_, counts)| counts.run.count() > 0);
+        metrics.histograms(
+            "hourhand_start_delay_seconds",
+            "Time from a job's due time to its start, counted when the run ends",
+            ran().map(|(kind, counts)| ([("kind", kind)], &counts.start_delay)),
+        )?;
+        metrics.histograms(
+            "hourhand_run_duration_seconds",
+            "Duration of a run of a job",
+            ran().map(|(kind, counts)| ([("kind", kind)], &counts.run)),
+        )?;
+        let outcomes = kinds.iter().flat_map(|(kind, counts)| {
+            let of_kind = OUTCOMES
+                .into_iter()
+                .chain(STEP_OUTCOMES)
+                .zip(counts.outcomes);
+            let of_kind = of_kind.filter(|(outcome, jobs)| *jobs > 0 || OUTCOMES.contains(outcome));
+            of_kind.map(move |(outcome, jobs)| ([("kind", kind), ("outcome", outcome)], jobs))
+        });
+        metrics.counters(
+            "hourhand_outcomes",
+            "Outcomes of claimed jobs that the store has written. `conflict` means that the job runs again, \
+             because state that it read has changed",
+            outcomes,
+        )?;
+        metrics.counters(
+            "hourhand_expired_jobs",
+            "Jobs that this runner has cancelled, because it was too late to start them",
+            kinds
+                .iter()
+                .map(|(kind, counts)| ([("kind", kind)], counts.expired)),
+        )?;
+        let reclaimed = [
+            ("ready", reclaimed.ready),
+            ("dead", reclaimed.dead),
+            ("cancelled", reclaimed.cancelled),
+        ];
+        metrics.counters(
+            "hourhand_reclaimed_jobs",
+            "Jobs that this runner has reclaimed from lost runners. Three crashes in a row make a job `dead`",
+            reclaimed.map(|(outcome, jobs)| ([("outcome", outcome)], jobs)),
+        )?;
+        metrics.counters(
+            "hourhand_rejected_enqueues",
+            "Requests to enqueue that this runner has rejected. `spooled` counts jobs from the spool that \
+             the store has refused",
+            self.recorded.rejected().map(|(reason, times)| ([("reason", reason)], times)),
+        )
+    }
+
+    /// The HTTP connections of handlers.
+    fn encode_connections(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let Some(HttpConnections {
+            opened,
+            reused,
+            resumed,
+            idle,
+        }) = self.connections
+        else {
+            return Ok(());
+        };
+        for (name, help, count) in [
+            (
+                "hourhand_http_connections_opened",
+                "Connections opened for HTTP requests of handlers. If few are reused, turn on keep-alive in the \
+             servers that handlers call",
+                opened,
+            ),
+            (
+                "hourhand_http_connections_reused",
+                "Requests of handlers sent on a pooled connection",
+                reused,
+            ),
+            (
+                "hourhand_http_connections_resumed",
+                "Connections opened with a resumed TLS session",
+                resumed,
+            ),
+        ] {
+            metrics.counters(name, help, [([], count)])?;
+        }
+        metrics.gauge(
+            "hourhand_http_connections_idle",
+            "Connections of handlers that wait in the pool",
+            idle,
+        )
+    }
+
+    /// The databases of handlers.
+    fn encode_databases(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let mut gauge = |name, help, value: fn(&DatabaseSample) -> usize| {
+            let samples = self
+                .databases
+                .iter()
+                .map(|one| ([("database", one.name.as_str())], value(one) as u64));
+            metrics.gauges(name, help, samples)
+        };
+        gauge(
+            "hourhand_database_up",
+            "0 while a kind of this runner waits because the database is unavailable, else 1",
+            |one| one.is_up.into(),
+        )?;
+        gauge(
+            "hourhand_database_connections_max",
+            "Connections that this runner may have. It is below the setting `connections` while the server \
+             refuses more",
+            |one| one.usage.max,
+        )?;
+        gauge(
+            "hourhand_database_connections_open",
+            "Connections that this runner has",
+            |one| one.usage.open,
+        )?;
+        gauge(
+            "hourhand_database_connections_busy",
+            "Connections in use. If all are busy while jobs are late, shorten the transactions or raise \
+             `connections`",
+            |one| one.usage.busy,
+        )?;
+        gauge(
+            "hourhand_database_waiting_attempts",
+            "Running attempts that wait for a connection. Jobs with `write` access are not claimed without a \
+             connection, so they count as overdue instead",
+            |one| one.usage.waiting,
+        )
+    }
+
+    /// The outbox tables. One that cannot be read has no age and no number of refused rows.
+    fn encode_outboxes(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let all = || {
+            self.outboxes
+                .iter()
+                .map(|(name, report, _)| ([("database", name.as_str())], report))
+        };
+        metrics.gauges(
+            "hourhand_outbox_up",
+            "1 if this runner can read the outbox table, else 0. At 0, the age and the number of refused \
+             rows are missing",
+            all().map(|(labels, report)| (labels, u64::from(report.is_readable))),
+        )?;
+        let readable = all().filter(|(_, report)| report.is_readable);
+        metrics.gauges(
+            "hourhand_outbox_oldest_row_age_seconds",
+            "Age of the oldest waiting row of the outbox table; 0 if none waits. It also grows while the \
+             store is unavailable",
+            readable.map(|(labels, report)| (labels, report.waited().as_secs_f64())),
+        )?;
+        metrics.gauges(
+            "hourhand_outbox_refused_rows",
+            "Refused rows in the outbox table, counted up to 100,000",
+            all().filter_map(|(labels, report)| Some((labels, report.refused?))),
+        )?;
+        let drained = self.outboxes.iter().flat_map(|(name, _, rows)| {
+            [
+                ("sent", rows.sent),
+                ("refused", rows.refused),
+                ("resent", rows.resent),
+            ]
+            .map(|(result, rows)| ([("database", name.as_str()), ("result", result)], rows))
+        });
+        metrics.counters(
+            "hourhand_outbox_rows",
+            "Rows of the outbox table that this runner has drained. `resent` counts sent rows that wait \
+             again because the store has lost data",
+            drained,
+        )?;
+        let ignored = self.outboxes.iter().flat_map(|(name, _, rows)| {
+            let labels =
+                RowResult::IGNORED.map(|it| [("database", name.as_str()), ("result", it.as_str())]);
+            labels.into_iter().zip(rows.ignored)
+        });
+        let help = "Sent rows that had no effect. `kept` counts enqueues that made no job, because the id was taken";
+        metrics.counters("hourhand_outbox_ignored_rows", help, ignored)
+    }
+
+    /// What this runner runs with.
+    fn encode_pool(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+        let Recorded {
+            modules_loaded,
+            modules_failed,
+            ..
+        } = self.recorded;
+        metrics.counters(
+            "hourhand_handler_loads",
+            "Versions of handler modules that were loaded, or failed to load",
+            [
+                ([("outcome", "loaded")], modules_loaded),
+                ([("outcome", "failed")], modules_failed),
+            ],
+        )?;
+        metrics.counters(
+            "hourhand_canary_decisions",
+            "Decisions of this runner about canaries of handlers",
+            What::ALL
+                .into_iter()
+                .zip(self.recorded.canaries)
+                .map(|(what, times)| ([("decision", what.as_str())], times)),
+        )?;
+        metrics.gauges(
+            "hourhand_canary_share_ratio",
+            "Share of a kind's jobs that its candidate runs, 0 to 1",
+            self.recorded
+                .canary_shares
+                .iter()
+                .map(|(kind, share)| ([("kind", kind.as_str())], *share)),
+        )?;
+        let Some(Slots {
+            all,
+            running,
+            prefetched,
+        }) = self.slots
+        else {
+            return Ok(());
+        };
+        metrics.gauge(
+            "hourhand_slots",
+            "Jobs that this runner may run at once",
+            all as u64,
+        )?;
+        metrics.gauge(
+            "hourhand_slots_busy",
+            "Jobs that run in this runner. If all slots are busy, add runners or raise `concurrency`",
+            running as u64,
+        )?;
+        metrics.gauge(
+            "hourhand_prefetched_jobs",
+            "Jobs that this runner has claimed a moment before they are due",
+            prefetched as u64,
+        )
+    }
+}
+
+/// What every runner of a store shows alike.
+fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
+    let StoreSample {
+        queues,
+        others,
+        runners,
+        differences,
+        quarantined,
+    } = store;
+    let own = queues
+        .iter()
+        .map(|(queue, sample)| (queue.as_str(), sample));
+    let all: Vec<(&str, &QueueSample)> = own
+        .chain(others.iter().map(|sample| (OTHERS, sample)))
+        .collect();
+    let by_queue = |value: fn(&QueueSample) -> u64| {
+        all.iter()
+            .map(move |(queue, sample)| ([("queue", *queue)], value(sample)))
+    };
+    let by_state = all.iter().flat_map(|(queue, sample)| {
+        let jobs = STATES.into_iter().zip(sample.jobs);
+        jobs.map(move |(state, jobs)| ([("queue", *queue), ("state", state)], jobs))
+    });
+    metrics.gauges("hourhand_jobs", "Jobs in the store", by_state)?;
+    metrics.gauges(
+        "hourhand_overdue_jobs",
+        "Jobs that have been due for a second or longer and have not started, including those that wait \
+             for a limit of their kind",
+        by_queue(|sample| sample.overdue),
+    )?;
+    let ages = all
+        .iter()
+        .map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_ms as f64 / 1e3));
+    metrics.gauges(
+        "hourhand_oldest_due_age_seconds",
+        "Time since the oldest overdue job was due; 0 if there is none. Jobs of a paused queue count, \
+             but jobs that wait for a rate, a key or a limit in [fleet] don't. Use it for autoscaling",
+        // An autoscaler needs a value before the first queue exists.
+        ages.chain(all.is_empty().then_some(([("queue", OTHERS)], 0.0))),
+    )?;
+    metrics.gauges(
+        "hourhand_unserved_queues",
+        "1 if the queue has overdue jobs and no live runner serves any of its kinds",
+        by_queue(|sample| sample.unserved),
+    )?;
+    metrics.gauges(
+        "hourhand_paused_queues",
+        "1 if the queue is paused",
+        by_queue(|sample| sample.paused),
+    )?;
+    metrics.gauge(
+        "hourhand_runners",
+        "Runners with a heartbeat in the last 10 s",
+        *runners,
+    )?;
+    metrics.gauges(
+        "hourhand_version_differences",
+        "Differences in the versions that live runners serve, as in `hourhand runner list`. Kinds that \
+             differ in the same way count once",
+        differences.map(|(what, count)| ([("what", what.as_str())], count)),
+    )?;
+    metrics.gauge(
+        "hourhand_quarantined_entries",
+        "Damaged index entries that the store has quarantined. Run `hourhand doctor` if there are any",
+        *quarantined,
+    )
+}

@@ -1,0 +1,74 @@
+//! A page with a series of every metric. docs/reference/metrics.md is generated from it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_fleet::differences::What;
+
+use super::{
+    DatabaseSample, MetricsPage, OutboxReport, Page, ProblemSample, Recorded, Sample, Slots,
+    StoreSample,
+};
+use crate::verdict::State;
+
+impl MetricsPage {
+    /// The text of a runner that uses every feature. `placeholder` stands for each name, and for the cause of a problem.
+    ///
+    /// # Panics
+    /// If `placeholder` is not a valid name.
+    #[doc(hidden)]
+    pub fn specimen(placeholder: &'static str) -> String {
+        let name = || Name::new(placeholder).expect("a valid name");
+        let mut recorded = Recorded::default();
+        recorded.kinds.others.run.observe(Duration::ZERO);
+        recorded.kinds.others.outcomes.fill(1);
+        recorded.canary_shares.push((name(), 0.0));
+        let mut problems = ProblemSample::default();
+        for state in State::ALL {
+            let labels = (
+                state,
+                placeholder,
+                placeholder.to_owned(),
+                placeholder.to_owned(),
+            );
+            problems.series.insert(labels, (0, Some(Duration::ZERO)));
+        }
+        let store = StoreSample {
+            queues: vec![(name(), Default::default())],
+            others: None,
+            runners: 0,
+            differences: What::ALL.map(|what| (what, 0)),
+            quarantined: 0,
+        };
+        let outbox = OutboxReport {
+            is_readable: true,
+            waited_ms: 0,
+            refused: Some(0),
+            obstacle: None,
+        };
+        let page = Page {
+            recorded,
+            slots: Some(Slots {
+                all: 0,
+                running: 0,
+                prefetched: 0,
+            }),
+            connections: Some(Default::default()),
+            databases: vec![DatabaseSample {
+                name: name(),
+                is_up: true,
+                usage: Default::default(),
+            }],
+            outboxes: vec![(name(), outbox, Default::default())],
+            spans: Some([0, 0]),
+            since_claim: Duration::ZERO,
+            sample: Arc::new(Sample {
+                problems,
+                is_up: true,
+                store: Some(store),
+            }),
+        };
+        page.text()
+    }
+}

@@ -1,0 +1,94 @@
+//! The problem for each [`Trouble`] that runners report.
+
+use hourhand_core::troubles::Trouble;
+use hourhand_core::words::named;
+use hourhand_fleet::delay::Delay;
+
+use super::{Problem, State};
+
+impl Problem {
+    /// Whether it stands for this trouble.
+    pub fn is_trouble(&self, trouble: Trouble) -> bool {
+        self.cause == Delay::Trouble && self.name.as_deref() == Some(trouble.as_str())
+    }
+}
+
+/// A runner of a later version may report a word that is unknown here.
+pub(super) fn problem(word: &str) -> Problem {
+    let (summary, next) = named(&Trouble::ALL, Trouble::as_str, word).map_or(
+        ("a runner has trouble", "read its log"),
+        summary_and_next_step,
+    );
+    Problem::new(State::Broken, Delay::Trouble, summary.to_owned()).next(next)
+}
+
+fn summary_and_next_step(trouble: Trouble) -> (&'static str, &'static str) {
+    use Trouble::*;
+    match trouble {
+        AlertWebhook => (
+            "alerts don’t reach the webhook",
+            "repair it, and run `hourhand alerts test`",
+        ),
+        Api => (
+            "the HTTP API can’t use its settings",
+            "correct its address, or its certificate's files",
+        ),
+        CacheDir => (
+            "a runner can’t write its cache",
+            "make `cache_dir` writable, and restart the runner",
+        ),
+        HandlersDir => (
+            "a handlers directory can’t be read",
+            "restore it before its runner restarts",
+        ),
+        NoSteps => (
+            "open runs wait for a version with steps",
+            "deploy such a version, or cancel the runs",
+        ),
+        OldRunner => (
+            "an old runner would repeat the steps of runs",
+            "stop or upgrade that runner",
+        ),
+        Receipts => (
+            "old receipts can’t be deleted",
+            "check the runner's rights on `hourhand_receipts`",
+        ),
+        Resources => (
+            "a runner is at a system limit",
+            "raise that `ulimit`, or lower `concurrency`",
+        ),
+        Restart => ("changed settings are not in effect", "restart the runner"),
+        Secrets => (
+            "a new secret can’t be used",
+            "repair its file, or let the server accept its value; the runner uses the old value",
+        ),
+        Settings => (
+            "new settings are invalid",
+            "correct them, and send SIGHUP; a restart would fail",
+        ),
+        SharedOutbox => (
+            "outbox rows are sent repeatedly",
+            "let only one store drain the table",
+        ),
+        Spool => (
+            "jobs are stuck in a spool",
+            "run `hourhand spool list` on that runner's machine",
+        ),
+        Stalled => (
+            "a loop of a runner has stalled",
+            "check its disks and mounts, then restart it",
+        ),
+        StateDir => (
+            "a runner can’t write its state",
+            "make `state_dir` writable, and restart the runner",
+        ),
+        StoreCalls => (
+            "some calls to the store fail",
+            "run `hourhand doctor` with that runner's settings",
+        ),
+        Traces => (
+            "spans of traces are dropped",
+            "check the collector, or sample less",
+        ),
+    }
+}

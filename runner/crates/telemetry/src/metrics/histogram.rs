@@ -1,0 +1,66 @@
+//! Durations, counted by size.
+
+use std::time::Duration;
+
+use hourhand_store::records::minutes::{BUCKETS, LIMITS_US, bucket_of};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Histogram {
+    /// How many durations are at most as long as each limit, and longer than the one before. The last are longer than all.
+    counts: [u64; BUCKETS],
+    sum_us: u64,
+}
+
+impl Histogram {
+    pub fn observe(&mut self, duration: Duration) {
+        self.observe_us(duration.as_micros() as u64);
+    }
+
+    pub(super) fn observe_us(&mut self, us: u64) {
+        self.counts[bucket_of(us)] += 1;
+        self.sum_us = self.sum_us.saturating_add(us);
+    }
+
+    /// How many durations there were.
+    pub fn count(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    /// All of them together, in seconds.
+    pub fn sum(&self) -> f64 {
+        seconds(self.sum_us)
+    }
+
+    /// Each limit in seconds, with its own count.
+    pub fn buckets(&self) -> Vec<(f64, u64)> {
+        let limits = LIMITS_US.into_iter().map(seconds).chain([f64::INFINITY]);
+        limits.zip(self.counts).collect()
+    }
+}
+
+fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_counts_at_the_first_limit_that_it_does_not_exceed() {
+        let mut histogram = Histogram::default();
+        for us in [0, 1_000, 1_001, 1_800_000_000, 1_800_000_001] {
+            histogram.observe_us(us);
+        }
+        let counted: Vec<(f64, u64)> = histogram
+            .buckets()
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .collect();
+        assert_eq!(
+            counted,
+            [(0.001, 2), (0.0025, 1), (1_800.0, 1), (f64::INFINITY, 1)]
+        );
+        assert_eq!((histogram.count(), histogram.sum()), (5, 3_600.002_002));
+    }
+}

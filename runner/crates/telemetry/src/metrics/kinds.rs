@@ -1,0 +1,78 @@
+//! What became of jobs, by kind.
+
+use std::collections::BTreeMap;
+
+use hourhand_core::names::Name;
+use hourhand_core::outcome::{Outcome, Reason};
+use hourhand_store::records::minutes::{OUTCOMES, STEP_OUTCOMES, outcome_place};
+use hourhand_store::{Settled, Settlement};
+
+use super::histogram::Histogram;
+
+/// Most kinds with series of their own.
+const KINDS_MAX: usize = 100;
+
+/// Counts of each kind that has or had a handler here. They stay when it is removed: counters never go down.
+#[derive(Debug, Clone, Default)]
+pub struct Kinds {
+    own: BTreeMap<Name, KindCounts>,
+    pub others: KindCounts,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct KindCounts {
+    /// In the order of [`OUTCOMES`] and [`STEP_OUTCOMES`].
+    pub outcomes: [u64; OUTCOMES.len() + STEP_OUTCOMES.len()],
+    /// How many of the cancelled jobs had expired.
+    pub expired: u64,
+    /// Time from when jobs were due to when they started.
+    pub start_delay: Histogram,
+    /// Time that runs took.
+    pub run: Histogram,
+}
+
+impl Kinds {
+    /// Counts these by themselves from now on, and shows them before their first job: Prometheus misses the first step
+    /// of a counter that does not begin at 0.
+    pub(super) fn serve(&mut self, kinds: &[Name]) {
+        for kind in kinds {
+            if self.own.len() < KINDS_MAX && !self.own.contains_key(kind) {
+                self.own.insert(kind.clone(), KindCounts::default());
+            }
+        }
+    }
+
+    /// Counts one outcome, if the store has written it.
+    pub(super) fn settled(&mut self, settlement: &Settlement, answer: Settled) {
+        let Some(place) = outcome_place(settlement, answer) else {
+            return;
+        };
+        let kind = settlement.lane.served_kind();
+        if settlement.run.is_some() {
+            // It has a handler, which may be so new that the runner has not announced it yet.
+            self.serve(std::slice::from_ref(&*kind));
+        }
+        let counts = self.own.get_mut(&*kind).unwrap_or(&mut self.others);
+        counts.outcomes[place] += 1;
+        counts.expired += u64::from(matches!(
+            settlement.outcome,
+            Outcome::NotStarted {
+                reason: Reason::Expired,
+                ..
+            }
+        ));
+        if let Some(run) = &settlement.run {
+            counts.start_delay.observe_us(run.lateness_us);
+            counts.run.observe_us(run.duration_us);
+        }
+    }
+
+    /// The counts of each kind, then those of all others.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &KindCounts)> {
+        let own = self
+            .own
+            .iter()
+            .map(|(kind, counts)| (kind.as_str(), counts));
+        own.chain([(super::OTHERS, &self.others)])
+    }
+}

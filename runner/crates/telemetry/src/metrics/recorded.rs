@@ -1,0 +1,76 @@
+//! The numbers behind [`Metrics`](super::Metrics).
+
+use hourhand_core::names::Name;
+use hourhand_core::spelled;
+use hourhand_handlers::canary::What;
+use hourhand_store::Reclaimed;
+use http::StatusCode;
+
+use super::due_together::DueTogether;
+use super::histogram::Histogram;
+use super::kinds::Kinds;
+
+#[derive(Debug, Clone, Default)]
+pub struct Recorded {
+    /// Time until the store answered a claim.
+    pub claims: Histogram,
+    /// Time until it answered a heartbeat.
+    pub heartbeats: Histogram,
+    pub due_together: DueTogether,
+    pub kinds: Kinds,
+    pub reclaimed: Reclaimed,
+    pub modules_loaded: u64,
+    pub modules_failed: u64,
+    /// Decisions about canaries, in the order of [`What::ALL`].
+    pub canaries: [u64; What::ALL.len()],
+    /// The share of each candidate that runs jobs.
+    pub canary_shares: Vec<(Name, f64)>,
+    /// In the order of [`Rejection::ALL`].
+    rejected: [u64; Rejection::ALL.len()],
+}
+
+spelled! {
+    /// Why a job was not enqueued.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(super) enum Rejection {
+        /// The request is wrong.
+        Invalid = "invalid",
+        /// Another job has the id.
+        Conflict = "conflict",
+        /// The token may not do it.
+        Denied = "denied",
+        /// There were too many requests, or too large ones.
+        Limit = "limit",
+        /// The store did not take it.
+        Unavailable = "unavailable",
+        /// The spool had taken it, and the store refused it later.
+        Spooled = "spooled",
+    }
+}
+
+impl Rejection {
+    /// What an HTTP answer says.
+    pub(super) fn of(answer: StatusCode) -> Self {
+        match answer {
+            StatusCode::CONFLICT => Self::Conflict,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::Denied,
+            StatusCode::PAYLOAD_TOO_LARGE | StatusCode::TOO_MANY_REQUESTS => Self::Limit,
+            answer if answer.is_server_error() => Self::Unavailable,
+            _ => Self::Invalid,
+        }
+    }
+}
+
+impl Recorded {
+    pub(super) fn reject(&mut self, why: Rejection, times: u64) {
+        self.rejected[why as usize] += times;
+    }
+
+    /// How many were rejected, by reason.
+    pub fn rejected(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        Rejection::ALL
+            .into_iter()
+            .map(Rejection::as_str)
+            .zip(self.rejected)
+    }
+}

@@ -1,0 +1,137 @@
+//! What may be seen of a runner from its start to its end, also while it waits for its store.
+
+use std::sync::{Arc, OnceLock};
+
+use hourhand_config::SpoolSettings;
+use hourhand_fleet::reporter::Reporter;
+use hourhand_handlers::{Registry, Snapshot};
+use hourhand_store::Store;
+use tokio::sync::watch;
+
+use crate::metrics::Metrics;
+use crate::traces::SpanCounts;
+
+mod claim_health;
+mod ends;
+
+pub use claim_health::{ClaimHealth, NotReady, READY_FOR};
+pub use ends::Ends;
+
+type Readiness = Box<dyn Fn() -> Result<(), NotReady> + Send + Sync>;
+
+/// Made before the runner starts. Clones show the same runner.
+#[derive(Clone)]
+pub struct RunnerStatus {
+    /// How its claims fare.
+    pub claims: Arc<ClaimHealth>,
+    /// What it has measured.
+    pub metrics: Arc<Metrics>,
+    /// Whether it reports what is wrong with the store.
+    pub reporter: Arc<Reporter>,
+    /// Signals the ends of jobs to requests that wait for them.
+    pub ends: Arc<Ends>,
+    /// What became of its spans, if it exports traces.
+    pub spans: Arc<OnceLock<Arc<SpanCounts>>>,
+    /// The settings of the spool, once they were read again.
+    pub spool: watch::Sender<Option<SpoolSettings>>,
+    /// Its store, once that is opened, and a runtime on which its calls run.
+    opened: watch::Sender<Option<Opened>>,
+    registry: Arc<OnceLock<Registry>>,
+    /// Set when the handlers of its start are loaded.
+    of_handlers: Arc<OnceLock<Readiness>>,
+    /// False in a process that only looks at a store.
+    pub runs_jobs: bool,
+}
+
+/// The store of a runner. It need not have answered yet.
+#[derive(Clone)]
+pub struct Opened {
+    /// The store.
+    pub store: Arc<dyn Store>,
+    /// Where the runner's own loops run.
+    pub io: tokio::runtime::Handle,
+}
+
+impl Default for RunnerStatus {
+    fn default() -> Self {
+        Self {
+            claims: Arc::default(),
+            metrics: Arc::default(),
+            reporter: Arc::default(),
+            ends: Arc::default(),
+            spans: Arc::default(),
+            spool: watch::Sender::new(None),
+            opened: watch::Sender::new(None),
+            registry: Arc::default(),
+            of_handlers: Arc::default(),
+            runs_jobs: true,
+        }
+    }
+}
+
+impl RunnerStatus {
+    /// That of a process without a runner.
+    pub fn without_runner() -> Self {
+        Self {
+            runs_jobs: false,
+            ..Self::default()
+        }
+    }
+
+    pub fn has_opened(&self, store: Arc<dyn Store>) {
+        self.opened.send_replace(Some(Opened {
+            store,
+            io: tokio::runtime::Handle::current(),
+        }));
+    }
+
+    pub fn has_handlers(&self, registry: &Registry) {
+        let _ = self.registry.set(registry.clone());
+    }
+
+    pub fn has_loaded(
+        &self,
+        of_handlers: impl Fn() -> Result<(), NotReady> + Send + Sync + 'static,
+    ) {
+        let _ = self.of_handlers.set(Box::new(of_handlers));
+    }
+
+    /// Whether the runner would start a job that is due now.
+    ///
+    /// # Errors
+    /// Why it would not.
+    pub fn ready(&self) -> Result<(), NotReady> {
+        self.claims.ready()?;
+        self.of_handlers
+            .get()
+            .map_or(Err(NotReady::Loading), |ready| ready())
+    }
+
+    /// What serves now; `None` while the runner starts.
+    pub fn handlers(&self) -> Option<Arc<Snapshot>> {
+        self.registry.get().map(Registry::snapshot)
+    }
+
+    /// Where the runner's loops run; `None` while it starts.
+    pub fn io(&self) -> Option<tokio::runtime::Handle> {
+        self.opened
+            .borrow()
+            .as_ref()
+            .map(|opened| opened.io.clone())
+    }
+
+    /// Waits until the store is opened. That may never happen: a runner that cannot open it ends.
+    pub async fn opened(&self) -> Opened {
+        let mut opened = self.opened.subscribe();
+        // The sender lives as long as `self`.
+        match opened
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|opened| opened.clone())
+        {
+            Some(opened) => opened,
+            None => std::future::pending().await,
+        }
+    }
+}

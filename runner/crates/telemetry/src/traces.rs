@@ -1,0 +1,222 @@
+//! Traces of attempts, for a collector of OpenTelemetry. docs/operate/traces.md lists the spans and their attributes.
+//!
+//! A guest's thread encodes the spans of an attempt and adds them to a bounded queue. One task sends them, and nothing
+//! waits for it.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use hourhand_config::RunSettings;
+use hourhand_core::job::{Job, facts};
+use hourhand_core::outcome::Outcome;
+use hourhand_sandbox::{Attribute, JobLog, OwnClient, Span, Trace};
+use hourhand_store::{ClaimedJob, Settlement};
+use tokio::task::JoinHandle;
+
+use self::exporter::Exporter;
+use self::queue::SpanQueue;
+use self::settings::{Sampler, Settings};
+
+mod exporter;
+mod otlp;
+mod queue;
+mod settings;
+
+pub use hourhand_sandbox::TraceContext;
+
+/// A job that is due so long after its enqueue, or later, counts as delayed. In milliseconds.
+const DELAYED_FROM_MS: u64 = 1_000;
+/// A job that has waited so long starts a trace of its own, in milliseconds.
+const JOINS_WITHIN_MS: u64 = 5 * 60_000;
+/// The most jobs in a row, each enqueued by the one before, that share a trace.
+const GENERATIONS_MAX: u64 = 16;
+/// An attempt's span id has its place in that row above so many random bits. So the count needs no room in the store.
+const RANDOM_BITS: u32 = 59;
+/// How long a runner that stops waits for the collector.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+/// What became of the spans of a runner.
+#[derive(Debug, Default)]
+pub struct SpanCounts {
+    pub exported: AtomicU64,
+    pub dropped: AtomicU64,
+}
+
+/// Makes the spans of attempts.
+pub struct Tracer {
+    sampler: Sampler,
+    queue: Arc<SpanQueue>,
+}
+
+/// The task that sends spans.
+pub struct Exporting {
+    queue: Arc<SpanQueue>,
+    task: JoinHandle<()>,
+}
+
+/// Starts to export on this runtime, if the environment names a collector. No value of a variable is an error, because the
+/// variables may be meant for other programs.
+pub fn start(
+    runner: &RunSettings,
+    counts: &OnceLock<Arc<SpanCounts>>,
+) -> Option<(Tracer, Exporting)> {
+    let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
+    let (settings, problems) = Settings::read(&variable);
+    if !problems.is_empty() {
+        let (traces, problems) = (
+            if settings.is_some() { "on" } else { "off" },
+            problems.join("; "),
+        );
+        tracing::warn!(
+            traces,
+            problems,
+            "cannot use some settings of OpenTelemetry"
+        );
+    }
+    let settings = settings?;
+    tracing::info!(
+        collector = settings.url.origin().ascii_serialization(),
+        "exporting traces"
+    );
+    let mut resource = settings.resource.clone();
+    for (key, value) in [
+        ("service.name", "hourhand"),
+        ("service.version", env!("CARGO_PKG_VERSION")),
+        ("service.instance.id", &runner.name),
+        ("host.name", &runner.host),
+    ] {
+        resource
+            .entry(key.to_owned())
+            .or_insert_with(|| value.to_owned());
+    }
+    let queue = Arc::new(SpanQueue::new(Arc::clone(counts.get_or_init(Arc::default))));
+    let tracer = Tracer {
+        sampler: settings.sampler,
+        queue: Arc::clone(&queue),
+    };
+    let exporter = Exporter::new(
+        OwnClient::new(runner.proxy.clone()),
+        settings,
+        otlp::head(&resource),
+        Arc::clone(&queue),
+    );
+    Some((
+        tracer,
+        Exporting {
+            queue,
+            task: tokio::spawn(exporter.run()),
+        },
+    ))
+}
+
+impl Exporting {
+    /// Sends the spans that wait, for at most [`FLUSH_MAX`].
+    pub async fn flush(self) {
+        self.queue.close(FLUSH_MAX);
+        let _ = self.task.await;
+    }
+}
+
+/// The context of the program that enqueued the job.
+fn creator(job: &Job) -> Option<TraceContext> {
+    let texts = [
+        job.traceparent.as_deref(),
+        facts::value(&job.meta, TraceContext::NAME),
+    ];
+    texts.into_iter().flatten().find_map(TraceContext::parse)
+}
+
+impl Tracer {
+    /// The trace of an attempt that begins at `now_ms`, on the store's clock. `None` if the system has no random numbers.
+    ///
+    /// Only a job that runs at once joins the trace of its creator. Otherwise traces would last for hours. A chain of jobs
+    /// may never end, so it is cut into several traces, and each of them is sampled anew.
+    pub fn begin(&self, claimed: &ClaimedJob, now_ms: u64) -> Option<Arc<Trace>> {
+        let mut random = [[0; 8]; 3];
+        getrandom::fill(random.as_flattened_mut()).ok()?;
+        let [span_id, high, low] = random.map(u64::from_le_bytes);
+        let (creator, enqueued_ms) = (creator(&claimed.job), claimed.job.enqueued_ms);
+        let is_child = claimed.job.facts().parent().is_some();
+        let generation = creator
+            .filter(|_| is_child)
+            .map_or(0, |it| (it.span_id >> RANDOM_BITS) % GENERATIONS_MAX + 1);
+        let joins = claimed.attempt == 1
+            && generation < GENERATIONS_MAX
+            && claimed.due_ms.saturating_sub(enqueued_ms) < DELAYED_FROM_MS
+            && now_ms.saturating_sub(enqueued_ms) < JOINS_WITHIN_MS;
+        let new_id = (u128::from(high) << 64 | u128::from(low)).max(1);
+        let parent = creator.filter(|_| joins);
+        let trace_id = parent.map_or(new_id, |parent| parent.trace_id);
+        Some(Arc::new(Trace::begin(TraceContext {
+            trace_id,
+            span_id: parent.map_or(0, |_| generation << RANDOM_BITS)
+                | (span_id % (1 << RANDOM_BITS)),
+            is_sampled: self
+                .sampler
+                .samples(trace_id, if is_child { parent } else { creator }),
+            is_random: parent.is_some_and(|parent| parent.is_random),
+        })))
+    }
+
+    /// Queues the spans of an attempt that has ended, and adds the trace's id to its log.
+    pub fn end(&self, trace: &Trace, claimed: &ClaimedJob, log: &JobLog, settlement: &Settlement) {
+        let Settlement { outcome, run, .. } = settlement;
+        let has_not_started = run.is_none() && matches!(outcome, Outcome::Released { .. });
+        if !trace.context.is_sampled || has_not_started {
+            return;
+        }
+        // An empty log stays empty, which saves the job a write to the store.
+        if log.version() > 0 {
+            log.line("INFO", &format!("trace_id={:032x}", trace.context.trace_id));
+        }
+        let (job, (calls, left_out)) = (&claimed.job, trace.take_calls(&log.scrub()));
+        let mut attributes = vec![
+            ("messaging.system", Attribute::text("hourhand")),
+            ("messaging.operation.name", Attribute::text("process")),
+            ("messaging.operation.type", Attribute::text("process")),
+            (
+                "messaging.destination.name",
+                Attribute::text(job.queue.as_str()),
+            ),
+            ("messaging.message.id", Attribute::text(job.id.as_str())),
+            ("hourhand.kind", Attribute::text(job.kind.as_str())),
+            (
+                "hourhand.attempt",
+                Attribute::Number(claimed.attempt.into()),
+            ),
+            ("hourhand.outcome", Attribute::text(settlement.word())),
+        ];
+        if let Some(run) = run {
+            attributes.push(("hourhand.handler", Attribute::text(&*run.handler)));
+            attributes.push((
+                "hourhand.start_delay_us",
+                Attribute::Number(run.lateness_us),
+            ));
+        }
+        attributes.extend(
+            settlement
+                .step()
+                .map(|step| ("hourhand.step", Attribute::text(&*step.name))),
+        );
+        attributes.extend(
+            (left_out > 0).then_some(("hourhand.calls_left_out", Attribute::Number(left_out))),
+        );
+        let error = match outcome {
+            Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
+                Some(reason.to_string())
+            }
+            _ => None,
+        };
+        let attempt = Span {
+            id: trace.context.span_id,
+            name: format!("process {}", job.kind),
+            start_ns: trace.start_ns,
+            end_ns: trace.now_ns(),
+            attributes,
+            error,
+        };
+        let json = otlp::spans(trace.context.trace_id, creator(job), &attempt, &calls);
+        self.queue.push(&json, 1 + calls.len() as u64);
+    }
+}
