@@ -23,6 +23,7 @@ tests:
       - { eval_time: 20m, alertname: HourhandPausedQueueHasDueJobs }
       - { eval_time: 20m, alertname: HourhandKindFailing }
       - { eval_time: 20m, alertname: HourhandDoesNotLoad }
+      - { eval_time: 20m, alertname: HourhandJobsUnserved }
       - { eval_time: 20m, alertname: HourhandNeedsRepair }
       - { eval_time: 20m, alertname: HourhandQueueWithoutHandler }
       - { eval_time: 20m, alertname: HourhandNoClaims }
@@ -159,6 +160,20 @@ tests:
             exp_annotations:
               summary: 'Queue orders has late jobs, and no runner has a handler for them'
               description: '`hourhand doctor` names their kinds. `hourhand handler list` on a runner shows modules that do not load.'
+
+  - name: jobs without a handler that are due later
+    interval: 1m
+    input_series:
+      - { series: 'hourhand_problem_size{job="hourhand", instance="a", state="held", cause="no_handler", queue="orders"}', values: '4x1' }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: HourhandQueueWithoutHandler }
+      - eval_time: 1m
+        alertname: HourhandJobsUnserved
+        exp_alerts:
+          - exp_labels: { severity: warning, job: hourhand, queue: orders }
+            exp_annotations:
+              summary: 'No runner has a handler for jobs of queue orders that are due later'
+              description: '`hourhand stats` names their kinds.'
 
   - name: a store that answers only in part
     interval: 1m
@@ -376,7 +391,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: hourhand, name: sms }
             exp_annotations:
-              summary: 'Most jobs of kind sms expire'
+              summary: 'Jobs of kind sms expire'
               description: 'They were cancelled. `hourhand stats` has the next step.'
 
   - name: a database that is down

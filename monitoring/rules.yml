@@ -40,13 +40,22 @@ groups:
 
       - alert: HourhandQueueWithoutHandler
         # The second metric also counts a kind without a handler in a queue whose other kinds have one.
-        expr: max by (job, queue) (hourhand_unserved_queues or hourhand_problem_size{cause="no_handler"}) > 0
+        expr: max by (job, queue) (hourhand_unserved_queues or hourhand_problem_size{state="late", cause="no_handler"}) > 0
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: 'Queue {{ $labels.queue }} has late jobs, and no runner has a handler for them'
           description: '`hourhand doctor` names their kinds. `hourhand handler list` on a runner shows modules that do not load.'
+
+      - alert: HourhandJobsUnserved
+        expr: max by (job, queue) (hourhand_problem_size{state="held", cause="no_handler"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'No runner has a handler for jobs of queue {{ $labels.queue }} that are due later'
+          description: '`hourhand stats` names their kinds.'
 
       - alert: HourhandNoClaims
         # A runner whose slots are all busy claims nothing, and is well.
@@ -162,7 +171,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: 'Most jobs of kind {{ $labels.name }} expire'
+          summary: 'Jobs of kind {{ $labels.name }} expire'
           description: 'They were cancelled. `hourhand stats` has the next step.'
 
       - alert: HourhandDatabaseDown

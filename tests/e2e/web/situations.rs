@@ -1,13 +1,13 @@
-//! One table of situations, set up with real runners. For each, the overview, `stats`, `doctor`, the metrics and the
-//! alerts name the same state, cause and size. Each view must show the problems of the table and no other, so healthy
-//! situations stay quiet.
+//! Shows that snapshots are true: each fact that the verdict reads has a situation here, set up with real runners. The
+//! overview, `stats`, `doctor`, the metrics and the alerts must show its problems, and no other.
+//!
+//! The rules have their own table, without servers: `monitor/verdict/situations.rs`.
 
 mod events;
 mod outages;
 mod redis_days;
 mod scene;
 mod table;
-mod uneven;
 mod views;
 
 use std::io::{BufRead, BufReader, Write};
@@ -35,7 +35,7 @@ const LONG: Duration = Duration::from_secs(240);
 /// `watch` sends the alerts, so that one process sees all phases.
 const NO_ALERTS: [&str; 2] = ["--alert-after", "off"];
 /// Queues whose jobs start while `watch` looks. They are really late for a moment if the machine stalls.
-const MOVING: [&str; 6] = ["charge", "quote", "greet", "import", "snooze", "track"];
+const MOVING: [&str; 3] = ["charge", "greet", "snooze"];
 
 on_both_stores! {
     five_views_agree_on_each_situation
@@ -86,10 +86,15 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
     let (watch, webhook) = watch(here);
 
     let (dashboard, api) = dashboard_with_api(here);
-    for phase in [Phase::Unattended, Phase::Stranded] {
-        set_up(phase);
-        all_show(here, &api, &webhook, &problems(phase));
-    }
+    set_up(Phase::Unattended);
+    all_show(here, &api, &webhook, &problems(Phase::Unattended));
+    set_up(Phase::Stranded);
+    // The first alert has not ended when jobs fall due.
+    alerts_are_open(
+        &webhook,
+        &[Phase::Unattended, Phase::Stranded].map(problems).concat(),
+    );
+    four_show(here, &api, &problems(Phase::Stranded));
     drop(dashboard);
 
     set_up(Phase::Idle);
@@ -109,7 +114,6 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
     });
     watch.signal(libc::SIGCONT);
     all_show(here, &api, &webhook, &problems(Phase::Busy));
-    // The alert `versions` has come, which takes ten times as long as the others. A false one would have come before it.
     no_other_alert_came(&webhook, &wanted(&table), &MOVING);
 
     // The metric for autoscalers has the age of late jobs, also where older ones wait for a rate.
@@ -140,11 +144,7 @@ fn five_views_agree_on_each_situation(on: StoreKind) {
         (oldest_due("mail") - late).abs() < 0.001 && late < at_rate,
         "{page}"
     );
-    assert_eq!(
-        ["export", "notify", "crawl"].map(oldest_due),
-        [0.0; 3],
-        "{page}"
-    );
+    assert_eq!(["export", "notify"].map(oldest_due), [0.0; 2], "{page}");
 
     scene.take(table.iter().flat_map(|one| one.mend));
     let left: Vec<_> = of_phase(&table, Phase::Busy)
@@ -205,7 +205,7 @@ fn five_views_agree_without_redis(
     let (table, mut redis) = (table(), RedisServer::start_with_aof());
     let problems = wanted(of_phase(&table, phase));
     let here = Hourhand::patient(&redis.url(), &["echo"]);
-    here.ok(&["enqueue", "remind", "--delay", "1h"]);
+    here.ok(&["enqueue", "echo", "--delay", "1h"]);
     let (_runner, api) = runner_with_api(&here, &NO_ALERTS);
     let (_watch, webhook) = watch(&here);
     let browser = Browser::sign_in(&api);

@@ -198,13 +198,6 @@ impl Runner {
             () = signals.first() => return Ok(RunnerEnd::Clean),
             () = &mut stop => return Ok(RunnerEnd::Clean),
         };
-        if warns {
-            liveness::data_loss::compare_with_last_start(
-                &settings,
-                store.clone(),
-                started.identity.clone(),
-            );
-        }
         let (registry, io) = (started.registry.clone(), Handle::current());
         status.has_handlers(&registry);
         let given = Parts {
@@ -226,6 +219,11 @@ impl Runner {
             &status,
             &loops,
         )?;
+        if warns {
+            core.heartbeat
+                .losses
+                .open_file(&settings, &*core.link.store);
+        }
         tokio::select! {
             () = known::read_first(&core.link, &core.executor.served) => {}
             () = signals.first() => return Ok(RunnerEnd::Clean),

@@ -78,8 +78,8 @@ struct OutboxDrainer {
     turns: Turns,
     link: Arc<StoreLink>,
     heartbeat: Arc<Heartbeat>,
-    /// Whether the store has failed since this drainer last sent a heartbeat.
-    has_store_failed: bool,
+    /// Set at the start and after a failure of the store: only a heartbeat shows whether data was lost meanwhile.
+    needs_heartbeat: bool,
     losses: LossWatch,
     watch: Arc<OutboxWatch>,
     /// False while the table is known to have no row that the store lacks.
@@ -113,7 +113,7 @@ impl OutboxDrainer {
             ),
             link: Arc::clone(link),
             heartbeat: Arc::clone(heartbeat),
-            has_store_failed: false,
+            needs_heartbeat: true,
             losses: LossWatch::new(Arc::clone(heartbeat), settings.store.url.is_cluster()),
             watch: link.metrics.outboxes.watch(&name),
             may_have_rows: Arc::new(AtomicBool::new(true)),
@@ -170,7 +170,7 @@ impl OutboxDrainer {
                 }
                 Err(stop) => {
                     let (why, is_database) = (stop.to_string(), matches!(stop, Stop::Database(_)));
-                    self.has_store_failed |= matches!(stop, Stop::Store(_));
+                    self.needs_heartbeat |= matches!(stop, Stop::Store(_));
                     if is_database {
                         self.check_at = monotonic();
                     }
@@ -213,12 +213,12 @@ impl OutboxDrainer {
             drop(tokio::time::timeout(COUNT_EVERY / 3, self.record_terms()).await);
         }
         let may_have_work = oldest.is_some() || self.losses.is_in_doubt();
-        if may_have_work && (self.has_store_failed || self.link.health.is_failing()) {
+        if may_have_work && (self.needs_heartbeat || self.link.health.is_failing()) {
             // The store may be back with a loss, which a heartbeat shows. And a runner that is cut off from the store must not
             // keep the others from their turns while it waits.
             self.may_have_rows.store(true, SeqCst);
             self.heartbeat.send(None).await?;
-            self.has_store_failed = false;
+            self.needs_heartbeat = false;
         }
         self.losses.look(&self.link, &self.name).await;
         // A row without a valid time has the age 0.

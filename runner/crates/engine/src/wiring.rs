@@ -358,6 +358,7 @@ impl Core {
             ..
         } = self;
         Stopping {
+            heartbeat: self.heartbeat.clone(),
             link: link.clone(),
             lock: lock.clone(),
             executor: executor.clone(),

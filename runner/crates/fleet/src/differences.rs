@@ -6,12 +6,11 @@ use std::collections::BTreeMap;
 use hourhand_core::names::Name;
 use hourhand_core::spelled;
 use hourhand_store::RunnerInfo;
-use hourhand_store::store_view::Seen;
 use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::report::{LiveRunner, Progress, Refused, Report, live};
+use crate::report::{LiveRunner, Progress, Refused, Report};
 
 /// Most kinds, versions or runners in one list of a message.
 const NAMED_MAX: usize = 5;
@@ -83,11 +82,6 @@ impl Difference {
 
 /// A runner that reports its versions.
 type Known<'a> = (&'a RunnerInfo, &'a Report);
-
-/// The differences in a reading of the store.
-pub fn of_seen(seen: &Seen) -> Vec<Difference> {
-    differences(&live(&seen.sessions, &seen.reports, seen.counts.now_ms))
-}
 
 /// Where these runners differ, faults first. Those that still load their first handlers don't count.
 pub fn differences(live: &[LiveRunner]) -> Vec<Difference> {

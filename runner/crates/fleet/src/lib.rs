@@ -8,6 +8,7 @@ pub mod liveness;
 pub mod open_alert;
 pub mod origin_wait;
 pub mod outbox_report;
+pub mod peer_reports;
 pub mod release_event;
 pub mod report;
 pub mod reporter;

@@ -26,7 +26,7 @@ spelled! {
         Versions = "versions",
         /// `hourhand alerts test` tries the webhook.
         Test = "test",
-        /// A dead letter holds the key of due jobs.
+        /// A dead letter holds the key of due jobs, or no runner serves jobs that are due later.
         Held = "held",
         /// Attempts of a kind fail, retries delay its jobs, or a database is unavailable.
         Failing = "failing",

@@ -336,29 +336,6 @@ struct Short {
     rest: Report,
 }
 
-/// The sessions, each without the kinds whose databases are unavailable to its runner. Each runner calls this after every
-/// heartbeat, so it reads only that part of the reports.
-pub fn with_runnable_kinds(sessions: &[SessionSeen], reports: &Reports) -> Vec<SessionSeen> {
-    #[derive(Deserialize)]
-    struct Part {
-        #[serde(default)]
-        databases: Vec<DatabaseWait>,
-    }
-    let mut sessions = sessions.to_vec();
-    for SessionSeen { session, info, .. } in &mut sessions {
-        let part = reports
-            .get(session)
-            .and_then(|report| serde_json::from_str(report.get()).ok());
-        let (Some(info), Some(Part { databases })) = (info, part) else {
-            continue;
-        };
-        for wait in databases.iter().filter(|wait| wait.is_unavailable()) {
-            info.kinds.retain(|kind| !wait.kinds.contains(kind));
-        }
-    }
-    sessions
-}
-
 impl Report {
     /// The kinds and the report of a heartbeat. Each is useless with those of another moment.
     pub fn write(mut self) -> (Vec<Name>, Box<RawValue>) {
@@ -431,38 +408,6 @@ mod tests {
     use crate::database_wait::DatabaseState;
     use crate::outbox_report::Culprit;
     use crate::samples::{name, session, wait};
-
-    #[test]
-    fn only_an_unavailable_database_takes_kinds_from_a_runner() {
-        let databases = vec![
-            wait("shop", DatabaseState::Unavailable, &["a"]),
-            wait("logs", DatabaseState::Busy, &["b"]),
-        ];
-        let down = session(&["a", "b", "c"], 0);
-        let reports = [(
-            down.session.clone(),
-            Report {
-                databases,
-                ..Report::default()
-            }
-            .write()
-            .1,
-        )]
-        .into();
-        let well = SessionSeen {
-            session: SessionId("s2".into()),
-            ..down.clone()
-        };
-        let kinds = |seen: SessionSeen| seen.info.expect("info").kinds;
-        let found: Vec<_> = with_runnable_kinds(&[down, well], &reports)
-            .into_iter()
-            .map(kinds)
-            .collect();
-        assert_eq!(
-            found,
-            [&["b", "c"].map(name)[..], &["a", "b", "c"].map(name)]
-        );
-    }
 
     #[test]
     fn databases_and_outboxes_survive_a_heartbeat_of_0_3() {

@@ -25,6 +25,7 @@ mod lasting;
 mod ledger;
 mod message;
 mod outboxes;
+mod outlet;
 mod overdue;
 mod post;
 mod queues;

@@ -1,5 +1,12 @@
-//! Judges a fleet, and reports its problems as alerts and metrics.
+//! Judges a fleet, and reports its problems.
+//!
+//! [`snapshot`] reads the facts from the store, and [`verdict`] judges them without IO. [`verdicts`] shares the latest result
+//! among [`alerts`], the [`metrics_page`], commands and the dashboard.
 
 pub mod alerts;
 pub mod metrics_page;
+#[cfg(test)]
+mod scene;
+pub mod snapshot;
 pub mod verdict;
+pub mod verdicts;

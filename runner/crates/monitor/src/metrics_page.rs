@@ -29,7 +29,8 @@ use prometheus_client::registry::Registry;
 use self::problems::ProblemSample;
 use self::queues::{QueueSample, STATES, ShownQueues, StoreSample};
 use self::writer::Writer;
-use crate::verdict::{Verdict, Verdicts};
+use crate::verdict::Verdict;
+use crate::verdicts::Verdicts;
 
 mod problems;
 mod queues;

@@ -21,7 +21,7 @@ pub use self::operate::batches::{
 };
 pub use self::operate::change::Change;
 pub use self::operate::counts::{
-    Backlog, Backlogs, Counted, Counts, LISTED_MAX, Pile, QueueCounts,
+    Backlog, Backlogs, Counted, Counts, LISTED_MAX, LaneCounts, Pile, QueueCounts, WaitingJobs,
 };
 pub use self::operate::edit::{Amendment, Edit};
 pub use self::operate::keys::{HELD_KEYS_MAX, JobKeys, KeyRef, KeySeen, KeyWait};

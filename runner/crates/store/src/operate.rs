@@ -14,8 +14,8 @@ use hourhand_core::names::{JobId, Name};
 
 use crate::{
     Amendment, Backlogs, BatchDeleted, BatchQuery, BatchSeen, Change, Counted, Counts, Edit,
-    JobKeys, JobRef, KeptId, Life, ListQuery, Page, Purged, Retention, RunnerSessions, StoreError,
-    Verdict,
+    JobKeys, JobRef, KeptId, LaneCounts, Life, ListQuery, Page, Purged, Retention, RunnerSessions,
+    StoreError, Verdict,
 };
 
 /// The role of a store for operators: it finds, counts and changes jobs, and lists runners.
@@ -194,11 +194,17 @@ pub trait CountJobs: Send + Sync {
 
     /// Counts of some queues.
     async fn counts_of(&self, queues: Counted<'_>) -> Result<Counts, StoreError> {
-        Ok(self.counts_by_lane(queues).await?.0)
+        Ok(self.count_lanes(queues).await?.counts)
     }
 
     /// Counts of some queues, and the backlogs of their lanes at the same moment.
-    async fn counts_by_lane(&self, queues: Counted<'_>) -> Result<(Counts, Backlogs), StoreError>;
+    async fn counts_by_lane(&self, queues: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+        let lanes = self.count_lanes(queues).await?;
+        Ok((lanes.counts, lanes.backlogs))
+    }
+
+    /// Counts of some queues, and all counts of their lanes at the same moment.
+    async fn count_lanes(&self, queues: Counted<'_>) -> Result<LaneCounts, StoreError>;
 
     /// Fails if the store would refuse any enqueue now, as a full one does. Writes nothing.
     async fn takes_jobs(&self) -> Result<(), StoreError>;

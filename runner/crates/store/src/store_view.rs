@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     Backlogs, Counted, Counts, KindMinute, Operate, Registered, Reports, SessionSeen, Store,
-    StoreError,
+    StoreError, WaitingJobs,
 };
 
 /// The shortest time between two readings.
@@ -38,6 +38,15 @@ pub struct Seen {
     pub took: Duration,
 }
 
+/// A reading, with the waiting jobs of the same moment.
+#[derive(Debug)]
+pub struct SeenWithLanes {
+    /// The counts and the runners.
+    pub seen: Arc<Seen>,
+    /// The waiting jobs of each lane.
+    pub waiting: Arc<WaitingJobs>,
+}
+
 /// What ran in the last 60 minutes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LastHour {
@@ -61,7 +70,7 @@ struct HourReadings {
 /// A store that several viewers look at.
 pub struct StoreView {
     store: Arc<dyn Store>,
-    last: Mutex<Option<Reading<Seen>>>,
+    last: Mutex<Option<Reading<SeenWithLanes>>>,
     hour: Mutex<HourReadings>,
 }
 
@@ -85,6 +94,14 @@ impl StoreView {
     /// # Errors
     /// When the store failed at the last reading.
     pub async fn look(&self) -> Result<Arc<Seen>, StoreError> {
+        Ok(Arc::clone(&self.look_with_lanes().await?.seen))
+    }
+
+    /// Like [`look`](Self::look), with the waiting jobs of each lane.
+    ///
+    /// # Errors
+    /// When the store failed at the last reading.
+    pub async fn look_with_lanes(&self) -> Result<Arc<SeenWithLanes>, StoreError> {
         let mut last = self.last.lock().await;
         if let Some((until, seen)) = &*last
             && monotonic() < *until
@@ -94,8 +111,9 @@ impl StoreView {
         let began = monotonic();
         let seen = read(&*self.store, began).await.map(Arc::new);
         // One slow reading is a hiccup, and no reason to look away.
-        let took =
-            |seen: &Result<Arc<Seen>, _>| seen.as_ref().map_or(Duration::ZERO, |seen| seen.took);
+        let took = |read: &Result<Arc<SeenWithLanes>, _>| {
+            read.as_ref().map_or(Duration::ZERO, |read| read.seen.took)
+        };
         let before = last.as_ref().map_or(Duration::ZERO, |(_, seen)| took(seen));
         let pause = (took(&seen).min(before) * 100).clamp(READ_EVERY, READ_AT_LEAST_EVERY);
         *last = Some((monotonic() + pause, seen.clone()));
@@ -153,14 +171,19 @@ impl StoreView {
     }
 }
 
-async fn read(store: &dyn Operate, began: Monotonic) -> Result<Seen, StoreError> {
+async fn read(store: &dyn Operate, began: Monotonic) -> Result<SeenWithLanes, StoreError> {
     let Registered { sessions, reports } = store.registered().await?;
-    let (counts, backlogs) = store.counts_by_lane(Counted::Busy).await?;
-    Ok(Seen {
-        counts,
-        backlogs,
+    let lanes = store.count_lanes(Counted::Busy).await?;
+
+    let seen = Seen {
+        counts: lanes.counts,
+        backlogs: lanes.backlogs,
         sessions,
         reports,
         took: monotonic().saturating_duration_since(began),
+    };
+    Ok(SeenWithLanes {
+        seen: Arc::new(seen),
+        waiting: Arc::new(lanes.waiting),
     })
 }

@@ -28,9 +28,13 @@ fn escape_with(text: &str, escape: impl Fn(char) -> String) -> Cow<'_, str> {
     Cow::Owned(safe)
 }
 
+/// Whether a character is a control character, or changes the direction of the text after it.
+pub fn is_control_or_bidi(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 fn is_unsafe(c: char) -> bool {
-    matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-        || c.is_control() && !matches!(c, '\n' | '\t')
+    is_control_or_bidi(c) && !matches!(c, '\n' | '\t')
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use hourhand_client::{Client, Spool};
 use hourhand_config::{DeploySettings, HttpSettings, RetentionSettings};
 use hourhand_monitor::metrics_page::MetricsPage;
-use hourhand_monitor::verdict::Verdicts;
+use hourhand_monitor::verdicts::Verdicts;
 use hourhand_store::Store;
 use hourhand_store::store_view::StoreView;
 use hourhand_telemetry::status::RunnerStatus;

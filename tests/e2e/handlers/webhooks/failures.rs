@@ -40,10 +40,11 @@ fn a_runner_that_fails_alone_is_named(on: StoreKind) {
     let job = |n: u32| json!({"kind": "hook", "queue": if n % 10 < 3 { "b" } else { "a" }, "delay": format!("{}s", n / 10 * 50)});
     enqueue(&here, (0..50).map(job));
     let text = eventually("r2 stands out", LONG, || {
-        stats_with(&here, "next step: stop r2, or compare")
+        stats_with(&here, "commonest error: ")
+            .filter(|text| text.contains("reason is error; 100 % fail on r2\n"))
     });
     assert!(
-        text.contains(": 100 % fail on r2\n") && !text.contains("All on time"),
+        text.contains("401") && !text.contains("All on time"),
         "{text}"
     );
     eventually("the list shows it", LONG, || {

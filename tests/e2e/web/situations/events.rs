@@ -1,4 +1,4 @@
-//! The situations that the verdict learns from the list of events.
+//! The situations that the verdict learns from records of the past: events, and the counts of runs.
 
 use std::fs;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::scene::Scene;
-use super::table::{Phase, table};
-use super::views::{messages, of_json, shows, wanted};
+use super::table::{Alert, Phase, Step, problem, table};
+use super::views::{alerts_are_open, messages, of_json, shows, wanted};
 use super::{LONG, NO_ALERTS, all_show, answer, four_show, of_phase, watch};
 use hourhand_harness::api::runner_with_api;
 use hourhand_harness::backing::{StoreKind, on_both_stores};
@@ -21,6 +21,7 @@ use hourhand_harness::waiting::eventually;
 on_both_stores! {
     five_views_agree_on_lost_runners_skipped_schedules_and_refused_enqueues
     a_problem_names_the_release_that_changed_its_kind
+    a_job_that_fails_and_expires_raises_an_alert_after_its_runner_has_stopped
 }
 
 fn latest(here: &Hourhand, sort: &str) -> Value {
@@ -197,4 +198,53 @@ fn a_problem_names_the_release_that_changed_its_kind(on: StoreKind) {
     since_release();
     here.ok(&["deploy", "rollback", "--to", "1"]);
     assert_eq!(dead_letters()["release"], json!(null));
+}
+
+fn a_job_that_fails_and_expires_raises_an_alert_after_its_runner_has_stopped(on: StoreKind) {
+    let scene = Scene::new(on);
+    let here = &scene.here;
+    scene.take(&[Step::Handler("nightly", "retry.base = '1h'")]);
+    let mut runner = here.runner(&NO_ALERTS);
+
+    // On a slow machine, a job can expire before its first attempt.
+    let mut expired = 0;
+    eventually("a job fails, then expires", LONG, || {
+        expired += 1;
+        let id = format!("night-{expired}");
+        here.ok(&["enqueue", "nightly", "500", "--id", &id, "--deadline", "1s"]);
+        here.job_in(&id, "cancelled", LONG);
+        (answer(here, "stats")["queues"][0]["failed_total"] == 1).then_some(())
+    });
+    let problem = problem("failing expired nightly", expired, Alert::Calm("failing"))
+        .saying("1 job had failed");
+    let problems = [("a nightly job", &problem)];
+    shows("stats", &problems, || of_json(&answer(here, "stats")));
+
+    runner.stop();
+    let (_watch, webhook) = watch(here);
+    alerts_are_open(&webhook, &problems);
+}
+
+#[test]
+fn a_restore_while_all_runners_are_down_is_lost_data() {
+    let mut redis = RedisServer::start_with(&["--replicaof", "no", "one"]);
+    let here = Hourhand::patient(&redis.url(), &["echo"]);
+    let run_a_job = |id| {
+        let runner = here.runner(&NO_ALERTS);
+        here.ok(&["enqueue", "echo", "--id", id]);
+        here.job_in(id, "completed", LONG);
+        runner
+    };
+
+    run_a_job("saved").stop();
+    redis.ask(&["SAVE"]);
+    run_a_job("lost").stop();
+    assert_eq!(latest(&here, "data_lost"), Value::Null);
+
+    redis.kill();
+    redis.restart();
+    let _runner = here.runner(&NO_ALERTS);
+    shows("stats", &wanted(of_phase(&table(), Phase::Emptied)), || {
+        of_json(&answer(&here, "stats"))
+    });
 }

@@ -84,10 +84,6 @@ impl Scene {
                     }
                 }
                 Step::Command(words) => drop(here.ok(&split_command(words))),
-                Step::Running(kind) => {
-                    here.ok(&["enqueue", kind, "--id", kind]);
-                    here.job_in(kind, "running", LONG);
-                }
                 Step::Redis(_) => panic!("only the phase Ailing has a server for each situation"),
                 Step::OldDeadLetter(kind) => self.old_dead_letter(kind),
             }

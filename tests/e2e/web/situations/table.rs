@@ -2,11 +2,9 @@
 
 use Alert::{Calm, Silent, Urgent};
 use Phase::{
-    Ailing, Busy, Emptied, Eventful, Frozen, Idle, Killed, Released, Stranded, Unattended, Uneven,
+    Ailing, Busy, Emptied, Eventful, Frozen, Idle, Killed, Released, Stranded, Unattended,
 };
-use Step::{
-    Command, Elsewhere, File, Handler, Jobs, Module, OldDeadLetter, Redis, Running, Sql, Waves,
-};
+use Step::{Command, Elsewhere, File, Handler, Jobs, Module, OldDeadLetter, Redis, Sql, Waves};
 
 use super::outages::outages;
 use super::redis_days::{restore_backup, use_memory};
@@ -25,8 +23,6 @@ pub enum Phase {
     Busy,
     /// A runner has crashed, and the application posts with a revoked token.
     Eventful,
-    /// Three runners take different queues.
-    Uneven,
     /// The runner serves a release.
     Released,
     /// Redis answers, but has a fault. Each of these situations has its own server.
@@ -57,8 +53,6 @@ pub enum Step {
     /// So many equal jobs, again and again: the number of times, and the milliseconds between them.
     Waves(usize, &'static str, (u64, u64)),
     Command(&'static str),
-    /// A job of this kind that has started, and hangs.
-    Running(&'static str),
     /// A change of the Redis server.
     Redis(fn(&mut RedisServer, &Hourhand)),
     /// A job of this kind that died an hour ago.
@@ -161,12 +155,6 @@ fn own() -> Vec<Situation> {
         row(Busy, "full runners",
             &[Elsewhere("render", ""), Jobs(6, r#"{"kind":"render","payload":"hang"}"#)],
             [problem("late full_runners render", 5, Urgent("overdue"))]),
-        row(Uneven, "a hanging kind fills the runner of another kind",
-            &[Elsewhere("close", ""), Elsewhere("thank", ""), Running("close"), Jobs(3, r#"{"kind":"thank","payload":200}"#)],
-            [problem("late full_runners thank", 3, Urgent("overdue")).saying("--kind close` hang")]),
-        row(Busy, "a runner's own concurrency",
-            &[Handler("resize", "concurrency = 1"), Jobs(7, r#"{"kind":"resize","payload":"hang"}"#)],
-            [problem("late limit resize", 6, Urgent("overdue"))]),
         row(Busy, "an unavailable database",
             &[File("report.toml", "allow.sql.gone = 'read'"), File("report.sql", "select 1;"), Jobs(2, r#"{"kind":"report"}"#)],
             [problem("late unavailable_database report", 2, Urgent("overdue")), problem("failing unavailable_database gone", 1, Calm("failing"))]),
@@ -184,21 +172,12 @@ fn own() -> Vec<Situation> {
             [problem("late limit mail", 3, Urgent("overdue")), problem("waiting rate mail", 20, Silent)]),
 
         // Waiting on purpose.
-        row(Busy, "a backlog at its kind's rate",
-            &[Handler("import", "fleet.rate = '10/m'\nfleet.burst = 1"), Jobs(300, r#"{"kind":"import","payload":200}"#)],
-            [Wanted { sizes: (100..300).collect(), ..problem("waiting rate import", 0, Silent) }]),
         row(Busy, "a backlog at a key's rate",
             &[Handler("notify", "fleet.key.rate = '1/h'"), Jobs(12, r#"{"kind":"notify","payload":200,"limit_key":"acme"}"#)],
             [problem("waiting key notify", 11, Silent)]),
         row(Busy, "a backlog at the fleet's concurrency",
             &[Handler("export", "fleet.concurrency = 2"), Jobs(10, r#"{"kind":"export","payload":"hang"}"#)],
             [problem("waiting fleet_limit export", 8, Silent)]),
-        row(Busy, "a backlog behind a limit key",
-            &[Handler("crawl", "fleet.key.concurrency = 2"), Jobs(100, r#"{"kind":"crawl","payload":"hang","limit_key":"acme"}"#)],
-            [problem("waiting key crawl", 98, Silent)]),
-        row(Busy, "a backlog behind an ordering key",
-            &[Handler("ship", ""), Jobs(10, r#"{"kind":"ship","payload":"hang","ordering_key":"order-7"}"#)],
-            [problem("waiting key ship", 9, Silent)]),
         row(Busy, "the last job of a batch",
             &[Handler("part", ""), Jobs(2, r#"{"kind":"part","payload":"hang","batch":"b"}"#),
               Handler("total", ""), Jobs(1, r#"{"kind":"total","after_batch":"b"}"#)],
@@ -207,9 +186,6 @@ fn own() -> Vec<Situation> {
             &[Handler("bill", ""), Command("queue pause bill"), Jobs(5, r#"{"kind":"bill","payload":200}"#)],
             [problem("waiting paused_queue bill", 5, Calm("overdue"))])
             .mended_by(&[Command("queue resume bill")], []),
-        row(Busy, "a paused queue without due jobs",
-            &[Handler("archive", ""), Command("queue pause archive"), Jobs(2, r#"{"kind":"archive","delay":"1h"}"#)],
-            [problem("waiting paused_queue archive", 2, Silent)]),
 
         // Held for good.
         row(Busy, "200 jobs behind a dead letter that holds their key",
@@ -223,35 +199,22 @@ fn own() -> Vec<Situation> {
             .mended_by(&[Command("outbox delete shop --all")], []),
         row(Unattended, "no runner, and jobs are due later",
             &[Handler("remind", ""), Jobs(2, r#"{"kind":"remind","delay":"1h"}"#)],
-            [problem("held no_runner", 2, Silent)]),
+            [problem("held no_runner", 2, Calm("held"))]),
+        row(Busy, "a mistyped kind that is due later, in a served queue",
+            &[Jobs(3, r#"{"kind":"remnid","queue":"remind","delay":"1h"}"#)],
+            [problem("held no_handler remind", 3, Calm("held")).saying("handler for remnid,")])
+            .mended_by(&[Handler("remnid", "")], []),
 
         // Failing.
         // Failures count for one to two minutes. Only a slow machine gets to see the later waves, or a part of one.
         row(Busy, "15 of 16 payments fail",
             &[Handler("charge", "retry.base = '1h'"), Waves(1, r#"{"kind":"charge","payload":200}"#, (12, 50_000)),
               Waves(15, r#"{"kind":"charge","payload":503}"#, (12, 50_000))],
-            [Wanted { sizes: (3..=180).collect(), ..problem("failing failing charge", 0, Calm("failing")) }]),
-        row(Busy, "40 % of a kind's attempts fail",
-            &[Handler("quote", "retry.base = '1h'"), Waves(30, r#"{"kind":"quote","payload":200}"#, (12, 50_000)),
-              Waves(20, r#"{"kind":"quote","payload":500}"#, (12, 50_000))],
-            [Wanted { sizes: (3..=240).collect(), ..problem("failing failing quote", 0, Calm("failing")) }]),
-        row(Uneven, "the application refuses one runner",
-            &[Handler("hook", "retry.base = '1h'"), Waves(7, r#"{"kind":"hook","queue":"east","payload":200}"#, (12, 50_000)),
-              Elsewhere("hook", "retry.base = '1h'"), Waves(3, r#"{"kind":"hook","queue":"west","payload":401}"#, (12, 50_000))],
-            [Wanted { sizes: (1..=36).collect(), ..problem("failing failing hook", 0, Calm("failing")).saying("stop r2") }]),
+            [Wanted { sizes: (3..=180).collect(), ..problem("failing failing charge", 0, Calm("failing")).saying("reason is error") }]),
         row(Ailing, "Redis uses 95 % of its memory", &[Redis(|redis, here| use_memory(redis, here, 95))],
             [problem("failing store_at_risk memory", 1, Calm("failing")).saying("maxmemory")]),
-        row(Busy, "both jobs of a nightly kind wait for a long retry",
-            &[Handler("closing", "retry.base = '1h'"), Jobs(2, r#"{"kind":"closing","payload":500}"#)],
-            [Wanted { sizes: vec![1, 2], ..problem("failing retrying closing", 0, Calm("failing")) }]),
-        row(Busy, "new dead letters among many successes",
-            &[Handler("refund", ""), Jobs(8, r#"{"kind":"refund","payload":200}"#), Jobs(3, r#"{"kind":"refund","payload":422}"#)],
-            [problem("failing dead_letters refund", 3, Calm("dead_letters"))]),
 
         // Broken.
-        row(Busy, "a module that doesn't load",
-            &[File("invoice.wasm", "no module")],
-            [problem("broken broken_module invoice", 1, Calm("broken"))]),
         row(Busy, "a module that doesn't load, and has due jobs",
             &[File("scan.wasm", "no module"), Jobs(2, r#"{"kind":"scan"}"#)],
             [problem("broken broken_module scan", 1, Calm("broken")), problem("late no_handler scan", 2, Urgent("overdue"))]),
@@ -273,9 +236,6 @@ fn own() -> Vec<Situation> {
         row(Released, "a release calls a private host by its name, which the ceiling doesn't allow",
             &[File("call.toml", "[webhook]\nurl = 'http://localhost:1'\nsecret = 'app'"), Command("deploy handlers")],
             [problem("broken not_granted call", 1, Calm("broken")).saying("[ceiling] private")]),
-        row(Busy, "runners on different versions",
-            &[Handler("label", ""), Elsewhere("label", "weight = 2")],
-            [problem("broken versions label", 2, Calm("versions"))]),
 
         // Known from events.
         row(Emptied, "Redis restarts empty", &[], [problem("failing data_lost store", 1, Urgent("data_lost"))]),
@@ -287,11 +247,6 @@ fn own() -> Vec<Situation> {
         row(Eventful, "a hanging job blocks its schedule",
             &[Handler("poll", ""), File("schedules.toml", "[poll]\ncron = '* * * * * *'\noverlap = 'skip'")],
             [Wanted { sizes: (3..=100).collect(), ..problem("failing skipped_schedule poll", 0, Calm("failing")) }]),
-        row(Released, "a job that waits for its retry blocks its schedule",
-            &[File("tally.toml", "allow.sql.shop = 'read'\nretry.base = '1h'"), File("tally.sql", "select * from missing;"),
-              File("schedules.toml", "[tally]\ncron = '* * * * * *'\noverlap = 'skip'"), Command("deploy handlers")],
-            [Wanted { sizes: (3..=100).collect(), ..problem("failing skipped_schedule tally", 0, Calm("failing")) },
-             problem("failing retrying tally", 1, Calm("failing"))]),
 
         // Unknown.
         row(Killed, "Redis is killed under an open overview", &[], [problem("unknown unavailable_store", 1, Urgent("store"))]),
@@ -301,10 +256,6 @@ fn own() -> Vec<Situation> {
         row(Idle, "idle runners", &[], []),
         row(Idle, "an old dead letter", &[OldDeadLetter("legacy")], []),
         row(Busy, "jobs that are due later", &[Handler("expire", ""), Jobs(50, r#"{"kind":"expire","delay":"1h"}"#)], []),
-        row(Busy, "a steady flow", &[Handler("track", ""), Waves(1, r#"{"kind":"track","payload":200}"#, (120, 1_000))], []),
-        row(Busy, "a burst that has passed", &[Handler("flood", ""), Jobs(200, r#"{"kind":"flood","payload":200}"#)], []),
-        row(Busy, "one retry among many successes",
-            &[Handler("sync", "retry.base = '1h'"), Jobs(9, r#"{"kind":"sync","payload":200}"#), Jobs(1, r#"{"kind":"sync","payload":503}"#)], []),
         row(Busy, "a few expired jobs", &[Handler("ping", ""), Jobs(5, r#"{"kind":"ping","expires_in":"1ms"}"#)],
             [problem("waiting expired ping", 5, Silent)]),
         row(Busy, "a job that keeps snoozing",

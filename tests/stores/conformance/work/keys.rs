@@ -206,6 +206,15 @@ pub async fn a_dead_letter_lets_the_next_job_go_or_keeps_the_key<B: Fixture>(fix
             .counts_by_lane(Counted::One(&name(kind)))
             .await
             .expect("counts");
+        let lanes = store
+            .count_lanes(Counted::One(&name(kind)))
+            .await
+            .expect("counts");
+        let lane = Lane {
+            queue: name(kind),
+            kind: name(kind),
+        };
+        assert_eq!(lanes.waiting.0, [(lane, 1)].into());
         let Backlog {
             overdue,
             blocked,

@@ -2,7 +2,8 @@
 
 use hourhand_admin::json::stats_out::{StatsOut, by_attention};
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
-use hourhand_monitor::verdict::{Problem, Verdicts};
+use hourhand_monitor::verdict::Problem;
+use hourhand_monitor::verdicts::Verdicts;
 use serde::Serialize;
 
 use super::queue::queue_table;

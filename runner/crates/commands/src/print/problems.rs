@@ -1,6 +1,7 @@
 //! The list of problems, as `stats` and the doctor show it.
 
-use hourhand_monitor::verdict::{Problem, Retrying, Verdict};
+use hourhand_monitor::snapshot::retries::Retrying;
+use hourhand_monitor::verdict::{Problem, Verdict};
 use serde::Serialize;
 
 use super::output::{Out, plain};
@@ -31,6 +32,9 @@ impl ProblemsOut {
                 problem.state.as_str(),
                 plain(&problem.text())
             ));
+            if let Some(error) = &problem.commonest_error {
+                out.line(&format!("  commonest error: {}", plain(error)));
+            }
             out.line(&format!("  next step: {}", plain(&problem.next_step)));
         }
         if self.more_problems > 0 {

@@ -9,7 +9,8 @@ use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
 use hourhand_core::names::Name;
 use hourhand_fleet::delay::Delay;
-use hourhand_monitor::verdict::{Problem, State, Verdicts};
+use hourhand_monitor::verdict::{EXPIRED_MIN, Problem, State};
+use hourhand_monitor::verdicts::Verdicts;
 use hourhand_store::maintain::examination::{Facts, Value};
 use hourhand_store::{
     Counted, Examination, Finding, Maintain, SetAside, Severity, Store, StoreError,
@@ -196,6 +197,7 @@ fn fails_strict(problem: &Problem) -> bool {
         (_, Delay::NoRunner | Delay::NoHandler | Delay::Versions | Delay::LostRunner) => false,
         // A healthy fleet gets bad jobs too.
         (_, Delay::DeadLetters | Delay::RefusedRows) => false,
+        (_, Delay::Expired) if problem.size < EXPIRED_MIN => false,
         (State::Late, _) => problem.age >= Some(LATE_MAX),
         (state, _) => state != State::Waiting,
     }

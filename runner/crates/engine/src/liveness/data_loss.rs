@@ -1,58 +1,203 @@
 //! Records that the store has lost data, also if that happened while this runner was down.
+//!
+//! A reboot can empty Redis, or set it back to its snapshot, and restart all its runners. So each machine keeps a
+//! [`Checkpoint`] in its state directory, and a runner compares it with the reply to its first heartbeat.
 
 use std::fs;
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hourhand_config::RunSettings;
+use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_fleet::events::{self, Event, Sort};
 use hourhand_handlers::sha256_of;
-use hourhand_store::{Counted, Store};
+use hourhand_store::{Away, Pulse, Store};
 use hourhand_util::own_dir;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 const RETRY: Duration = Duration::from_secs(2);
+const SAVE_EVERY: Duration = Duration::from_secs(5);
 
-/// Records a loss, and retries until the store takes the event. The store was whole at `whole_ms`, on its clock.
-pub(crate) async fn report(store: Arc<dyn Store>, why: &str, whole_ms: u64) {
-    let text = format!("the store has lost writes in a restart, a failover or a restore ({why})");
-    let event = Event::new(Sort::DataLost, "store", text).after(whole_ms);
-    while events::record(&*store, event.clone()).await.is_err() {
-        tokio::time::sleep(RETRY).await;
+/// How far the store had come at a heartbeat.
+#[derive(Serialize, Deserialize)]
+struct Checkpoint {
+    identity: String,
+    /// The time of the heartbeat, on the store's clock.
+    beat_ms: u64,
+    /// `None` in the file of 0.4: a list of the first two fields, whose time is not that of a heartbeat.
+    #[serde(default)]
+    sequence: Option<u64>,
+}
+
+impl Checkpoint {
+    fn of(pulse: &Pulse) -> Self {
+        Self {
+            identity: pulse.identity.clone(),
+            beat_ms: pulse.now_us / 1_000,
+            sequence: Some(pulse.mark),
+        }
+    }
+
+    /// The evidence that the store has lost data since this checkpoint. `gap` is its last period without heartbeats.
+    fn loss_until(&self, now: &Self, gap: Option<Away>) -> Option<&'static str> {
+        if now.identity != self.identity {
+            return Some("it is another store than at a runner's last start");
+        }
+
+        // New enqueues can advance the sequence past the checkpoint, but they don't close the gap.
+        let is_behind = now.sequence? <= self.sequence?;
+        let is_in_gap =
+            gap.is_some_and(|gap| gap.from_ms < self.beat_ms && self.beat_ms < gap.to_ms);
+        (is_behind || is_in_gap).then_some("it lacks the last heartbeats of an earlier runner")
     }
 }
 
-/// Compares a Redis store's identity with that at the last start on this machine: a reboot can empty Redis and restart all its
-/// runners. An embedded store is empty only if a user has deleted it.
-pub(crate) fn compare_with_last_start(
-    settings: &RunSettings,
-    store: Arc<dyn Store>,
-    identity: String,
-) {
-    if settings.store.url.file().is_some() {
-        return;
-    }
-    let dir = settings.state_dir.join("stores");
-    let file = dir.join(&sha256_of(store.describe().as_bytes())[..16]);
-    let last = fs::read(&file)
-        .ok()
-        .and_then(|bytes| serde_json::from_slice::<(String, u64)>(&bytes).ok());
-    tokio::spawn(async move {
-        if let Some((_, whole_ms)) = last.filter(|(known, _)| *known != identity) {
-            report(
-                store.clone(),
-                "it is another store than at a runner's last start",
-                whole_ms,
-            )
-            .await;
+/// Keeps this machine's checkpoint, and records losses as events.
+#[derive(Default)]
+pub(crate) struct LossRecorder {
+    file: OnceLock<PathBuf>,
+    state: Mutex<RecorderState>,
+    /// Allows one write of the file at a time.
+    saving: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct RecorderState {
+    /// That of the last heartbeat, or that of the file before the first one.
+    checkpoint: Option<Checkpoint>,
+    /// `None` before the first heartbeat.
+    next_save: Option<Monotonic>,
+    /// The losses that have no event yet. The file is their evidence, so it stays as it is meanwhile.
+    unrecorded: usize,
+}
+
+impl LossRecorder {
+    /// Reads the checkpoint's file, and keeps it current from now on. Call it before the first heartbeat.
+    pub(crate) fn open_file(&self, settings: &RunSettings, store: &dyn Store) {
+        // An embedded store goes back only if a user replaces its file.
+        if settings.store.url.file().is_some() {
+            return;
         }
-        let Ok(counts) = store.counts_of(Counted::None).await else {
+
+        let name = &sha256_of(store.describe().as_bytes())[..16];
+        let file = self
+            .file
+            .get_or_init(|| settings.state_dir.join("stores").join(name));
+        self.state.lock().checkpoint =
+            serde_json::from_slice(&fs::read(file).unwrap_or_default()).ok();
+    }
+
+    pub(crate) fn has_file(&self) -> bool {
+        self.file.get().is_some()
+    }
+
+    /// For the reply to the first heartbeat: the evidence that the store lost data before this runner started.
+    pub(crate) fn loss_before_start(&self, pulse: &Pulse) -> Option<&'static str> {
+        let state = self.state.lock();
+        let saved = state
+            .checkpoint
+            .as_ref()
+            .filter(|_| state.next_save.is_none())?;
+        saved.loss_until(&Checkpoint::of(pulse), pulse.away)
+    }
+
+    /// Records a loss since the last checkpoint in the background, and retries until the store takes the event.
+    pub(crate) fn record(self: &Arc<Self>, store: Arc<dyn Store>, why: &str) {
+        let mut state = self.state.lock();
+        state.unrecorded += 1;
+
+        let whole_ms = state.checkpoint.as_ref().map_or(0, |last| last.beat_ms);
+        let text =
+            format!("the store has lost writes in a restart, a failover or a restore ({why})");
+        let event = Event::new(Sort::DataLost, "store", text).after(whole_ms);
+
+        let recorder = Arc::clone(self);
+        tokio::spawn(async move {
+            while events::record(&*store, event.clone()).await.is_err() {
+                tokio::time::sleep(RETRY).await;
+            }
+            recorder.state.lock().unrecorded -= 1;
+        });
+    }
+
+    /// Makes a heartbeat the checkpoint, and saves it in the background if that is due.
+    pub(crate) fn advance(self: &Arc<Self>, pulse: &Pulse) {
+        let mut state = self.state.lock();
+        state.checkpoint = Some(Checkpoint::of(pulse));
+
+        if state.next_save.is_none_or(|due| due <= monotonic()) {
+            state.next_save = Some(monotonic() + SAVE_EVERY);
+            let recorder = Arc::clone(self);
+            tokio::spawn(async move { recorder.save().await });
+        }
+    }
+
+    /// Writes the checkpoint to its file.
+    pub(crate) async fn save(&self) {
+        let _alone = self.saving.lock().await;
+        let Some(file) = self.file.get().cloned() else {
             return;
         };
-        let text = serde_json::json!([identity, counts.now_ms]).to_string();
+        let text = {
+            let state = self.state.lock();
+            if state.unrecorded > 0 {
+                return;
+            }
+            serde_json::json!(state.checkpoint).to_string()
+        };
+
         // The session's lock reports a state directory that can't be written.
-        tokio::task::spawn_blocking(move || {
-            own_dir::make(&dir)
-                .and_then(|_| own_dir::write_whole(&file, text.as_bytes(), fs::File::sync_all))
-        });
-    });
+        let _ = tokio::task::spawn_blocking(move || {
+            own_dir::make(file.parent().expect("it is in the state directory"))?;
+            own_dir::write_whole(&file, text.as_bytes(), fs::File::sync_all)
+        })
+        .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_that_lacks_the_checkpoint_has_lost_data() {
+        let saved = r#"{"identity":"a","beat_ms":5000,"sequence":70}"#;
+        let of_0_4 = r#"["a",5000]"#;
+
+        for (case, file, identity, sequence, last_beat_ms, is_loss) in [
+            ("a restart", saved, "a", 71, 5_000, false),
+            ("a crash before the next save", saved, "a", 75, 8_000, false),
+            ("an empty store", saved, "b", 99, 0, true),
+            ("a restore", saved, "a", 70, 5_000, true),
+            (
+                "a restore, then many enqueues",
+                saved,
+                "a",
+                999,
+                4_000,
+                true,
+            ),
+            ("an upgrade", of_0_4, "a", 71, 4_000, false),
+            ("an upgrade and an empty store", of_0_4, "b", 71, 0, true),
+        ] {
+            let saved: Checkpoint = serde_json::from_str(file).unwrap();
+            let now = Checkpoint {
+                identity: identity.to_owned(),
+                beat_ms: 90_000,
+                sequence: Some(sequence),
+            };
+            let gap = Away {
+                from_ms: last_beat_ms,
+                to_ms: now.beat_ms,
+            };
+
+            assert_eq!(
+                saved.loss_until(&now, Some(gap)).is_some(),
+                is_loss,
+                "{case}"
+            );
+        }
+    }
 }

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use hourhand_config::RunSettings;
 use hourhand_core::clock::monotonic;
 use hourhand_fleet::liveness::is_live;
-use hourhand_fleet::report::{Report, with_runnable_kinds};
+use hourhand_fleet::peer_reports::{self, with_runnable_kinds};
+use hourhand_fleet::report::Report;
 use hourhand_fleet::reporter::Reporter;
 use hourhand_store::records::own::{self, OutboxTerms};
 use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
@@ -17,7 +18,7 @@ use hourhand_util::loop_monitor::MonitoredLoop;
 use serde_json::value::RawValue;
 use tokio::sync::{Notify, watch};
 
-use super::data_loss;
+use super::data_loss::LossRecorder;
 use super::rollback::RollbackGuard;
 use super::session::Session;
 use super::store_link::StoreLink;
@@ -47,6 +48,7 @@ pub(crate) struct Heartbeat {
     reporter: Arc<Reporter>,
     pub(crate) share: Arc<FleetShare>,
     pub(crate) rollback: RollbackGuard,
+    pub(crate) losses: Arc<LossRecorder>,
     older_peers: OlderPeers,
     /// The store's identity. A store that has lost its identity gets a new one.
     store_name: watch::Sender<String>,
@@ -99,6 +101,7 @@ impl Heartbeat {
             reporter,
             share: Arc::new(FleetShare::new(settings.share)),
             rollback: RollbackGuard::default(),
+            losses: Arc::default(),
             older_peers: OlderPeers::default(),
             store_name: watch::Sender::new(store_name),
             sending: tokio::sync::Mutex::default(),
@@ -135,14 +138,15 @@ impl Heartbeat {
         let reply = store
             .exchange_reports(&self.session.id, said, before.beat, &lanes)
             .await;
-        let (pulse, reports) = reply.inspect_err(|_| holds.interrupt())?;
+        let (mut pulse, reports) = reply.inspect_err(|_| holds.interrupt())?;
         self.link
             .metrics
             .heartbeat(monotonic().duration_since(asked));
         self.link.read_clock(pulse.now_us, asked);
         self.reporter
             .choose(&self.session.id, &pulse.sessions, pulse.now_us / 1_000);
-        let fleet = with_runnable_kinds(&pulse.sessions, &reports);
+        let peers = peer_reports::parse(&reports);
+        let fleet = with_runnable_kinds(&pulse.sessions, &peers);
         self.share
             .look_around((&self.session.id, &info), &fleet, pulse.now_us / 1_000);
         self.next_due
@@ -162,7 +166,7 @@ impl Heartbeat {
             .learn(self.link.store.clone(), about, &fleet, now_ms);
         // A period that ends in the future is from before the store's clock was set back.
         let away = pulse.away.filter(|away| away.to_ms <= now_ms);
-        let last = self.schedules.send_replace(SchedulesSeen {
+        self.schedules.send_replace(SchedulesSeen {
             now_ms,
             wake_ms: pulse.schedules_ms,
             away,
@@ -179,15 +183,20 @@ impl Heartbeat {
                 .set_doubtful(!self.in_flight.is_empty());
         };
         let was_restoring = self.rollback.is_pending();
+        if let Some(why) = self.losses.loss_before_start(&pulse) {
+            self.rollback.note_loss(why);
+        }
         if let Some(why) = self.rollback.check(before, &pulse, forgotten) {
             holds.interrupt();
             if !was_restoring {
-                tokio::spawn(data_loss::report(self.link.store.clone(), why, last.now_ms));
+                self.losses.record(self.link.store.clone(), why);
             }
             let identity = self
                 .rollback
                 .restore(store, &self.in_flight, why, monitored)
                 .await?;
+            // An emptied store had no identity at the heartbeat.
+            pulse.identity.clone_from(&identity);
             self.store_name.send_if_modified(|known| {
                 let is_new = *known != identity;
                 *known = identity;
@@ -196,13 +205,21 @@ impl Heartbeat {
             // The store may have lost lanes, and gained new ones.
             self.next_due.look_at_all();
         }
-        for database in holds.beat(&pulse, &reports) {
+        self.losses.advance(&pulse);
+        for database in holds.beat(&pulse, &peers) {
             // The setting may have been removed. A drainer writes the record again.
             drop(own::delete(store, OutboxTerms(&database)).await);
         }
         // This wakes the claimer, also for the jobs that were held.
         self.next_due.watched(&lanes, &pulse);
         Ok(pulse)
+    }
+
+    /// Saves a checkpoint that covers all that the store has now, if this runner keeps one.
+    pub(crate) async fn save_checkpoint(&self) {
+        if self.losses.has_file() && self.send(None).await.is_ok() {
+            self.losses.save().await;
+        }
     }
 
     /// Requests a heartbeat now: an operator has recalled a job, or there is something new to report.

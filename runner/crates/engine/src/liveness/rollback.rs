@@ -77,6 +77,11 @@ impl RollbackGuard {
         state.lost
     }
 
+    /// Takes in a loss from before this runner's start.
+    pub(crate) fn note_loss(&self, why: &'static str) {
+        self.state.lock().lost = Some(why);
+    }
+
     /// Whether a loss is known, and the jobs in flight are not restored yet.
     pub(crate) fn is_pending(&self) -> bool {
         self.state.lock().lost.is_some()

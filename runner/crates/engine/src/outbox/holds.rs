@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::is_live;
-use hourhand_fleet::outbox_report::{Hold, OutboxReport};
+use hourhand_fleet::outbox_report::Hold;
+use hourhand_fleet::peer_reports::PeerReports;
 use hourhand_sql::outbox::Outbox;
 use hourhand_store::records::own::{self, OutboxTerms};
-use hourhand_store::{HandlerState, Pulse, Reports, StoreError};
+use hourhand_store::{HandlerState, Pulse, StoreError};
 use parking_lot::Mutex;
-use serde::Deserialize;
 
 /// How far a table may be behind. A report takes two heartbeats to reach another runner, each up to a second.
 pub(super) const BEHIND_MS_MAX: u64 = 3_000;
@@ -41,14 +41,6 @@ struct State {
     beat_ms: u64,
 }
 
-/// A part of a heartbeat's report.
-#[derive(Deserialize)]
-struct Drainer {
-    outboxes: BTreeMap<Name, OutboxReport>,
-    #[serde(default)]
-    holds: BTreeMap<Name, Hold>,
-}
-
 impl State {
     /// The time up to which a table must be drained.
     fn needed_ms(&self, now_ms: u64) -> u64 {
@@ -58,40 +50,31 @@ impl State {
     }
 
     /// Takes in the reports of the live drainers. Returns their tables.
-    fn learn(&mut self, pulse: &Pulse, reports: &Reports) -> BTreeSet<Name> {
+    fn learn(&mut self, pulse: &Pulse, reports: &PeerReports) -> BTreeSet<Name> {
         let mut drained = self.own.clone();
         for seen in pulse
             .sessions
             .iter()
             .filter(|seen| is_live(seen, pulse.now_us / 1_000))
         {
-            let text = reports
-                .get(&seen.session)
-                .map(|it| it.get())
-                .filter(|it| it.contains("outboxes"));
-            let Some(Ok(Drainer {
-                outboxes,
-                mut holds,
-            })) = text.map(serde_json::from_str)
-            else {
+            let Some(peer) = reports.get(&seen.session) else {
                 continue;
             };
-            for (name, report) in outboxes {
-                let (hold, theirs) = (
-                    self.tables.entry(name.clone()).or_default(),
-                    holds.remove(&name),
-                );
+            for (name, report) in &peer.outboxes {
+                let hold = self.tables.entry(name.clone()).or_default();
+                let theirs = peer.holds.get(name);
                 // Version 0.3 reports only the age of the oldest row.
                 let by_age = report
                     .behind_ms()
                     .map_or(0, |ms| seen.beat_ms.saturating_sub(ms));
                 hold.drained_ms = hold
                     .drained_ms
-                    .max(theirs.as_ref().map_or(by_age, |it| it.drained_ms));
-                if let Some(theirs) = theirs.filter(|_| !self.own.contains(&name)) {
-                    (hold.kinds, hold.max_ms) = (theirs.kinds, theirs.max_ms);
+                    .max(theirs.map_or(by_age, |it| it.drained_ms));
+                if let Some(theirs) = theirs.filter(|_| !self.own.contains(name)) {
+                    hold.kinds.clone_from(&theirs.kinds);
+                    hold.max_ms = theirs.max_ms;
                 }
-                drained.insert(name);
+                drained.insert(name.clone());
             }
         }
         drained
@@ -163,7 +146,7 @@ impl Holds {
     }
 
     /// Takes in the reply to a heartbeat. Returns the tables whose hold has just expired without a live drainer.
-    pub(crate) fn beat(&self, pulse: &Pulse, reports: &Reports) -> Vec<Name> {
+    pub(crate) fn beat(&self, pulse: &Pulse, reports: &PeerReports) -> Vec<Name> {
         let (mut state, now_ms, mut abandoned) =
             (self.state.lock(), pulse.now_us / 1_000, Vec::new());
         let last_ms = Some(std::mem::replace(&mut state.beat_ms, now_ms)).filter(|ms| *ms > 0);

@@ -11,6 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinHandle;
 
 use crate::RunnerEnd;
+use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_link::StoreLink;
 use crate::run::executor::Executor;
 use crate::shared::run_counts::fold_runs;
@@ -22,7 +23,7 @@ use crate::upkeep::session_lock::SessionLock;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Extra time after the grace period for stopped guests to end and for their outcomes to be written.
 const AFTER_GRACE: Duration = Duration::from_secs(2);
-/// How long the last report of counts may take.
+/// How long the last report of counts may take, and the last checkpoint.
 const LAST_REPORT_MAX: Duration = Duration::from_millis(500);
 /// How often a runner that stops folds the counts, at most.
 const LAST_FOLDS_MAX: usize = 3;
@@ -33,6 +34,7 @@ const SAME_SIGNAL_WITHIN: Duration = Duration::from_secs(1);
 
 pub(crate) struct Stopping {
     pub(crate) link: Arc<StoreLink>,
+    pub(crate) heartbeat: Arc<Heartbeat>,
     pub(crate) lock: Arc<SessionLock>,
     pub(crate) executor: Arc<Executor>,
     pub(crate) shutdown: Arc<Shutdown>,
@@ -146,6 +148,7 @@ impl Stopping {
         if !self.link.health.is_failing() {
             let report = self.link.runs.report(&*self.link.store, &session.id);
             let _ = tokio::time::timeout(LAST_REPORT_MAX, report).await;
+            let _ = tokio::time::timeout(LAST_REPORT_MAX, self.heartbeat.save_checkpoint()).await;
         }
         let ended = tokio::time::timeout(patience, self.link.store.end_session(&session.id)).await;
         let error = match ended {

@@ -269,9 +269,13 @@ impl Completer {
         let answers = answers?;
         self.link.metrics.settled(settlements, &answers);
         if let Some(now_ms) = self.link.now_ms() {
+            let has_failed = |settlement: &Settlement| {
+                let job = self.executor.in_flight.get(settlement.lease.token);
+                job.is_some_and(|job| job.attempt > 1)
+            };
             self.link
                 .runs
-                .settled(settlements, &answers, now_ms / 60_000);
+                .settled(settlements, &answers, now_ms / 60_000, has_failed);
             self.link.slots.settled(settlements, &answers, now_ms);
         }
         self.executor.log_dead_letters(settlements, &answers);

@@ -40,7 +40,7 @@ pub(crate) struct RunCounts {
     arrived: Notify,
     /// The reported counts of the last minutes, by minute and kind.
     reported: Mutex<BTreeMap<(u64, String), Runs>>,
-    /// The expired jobs, by minute and kind. The store counts them as cancelled.
+    /// The expired jobs, by minute and kind, for heartbeats.
     expired: Mutex<BTreeMap<(u64, Name), u64>>,
     /// Runs that count for canaries too.
     pub(crate) of_canaries: CanaryRuns,
@@ -58,8 +58,6 @@ struct Waiting {
     /// How many there are in `own`.
     len: usize,
     others: Vec<KindMinute>,
-    /// The expired jobs of each kind, for the log.
-    expired: BTreeMap<Name, u64>,
 }
 
 /// The last report.
@@ -71,31 +69,34 @@ struct Report {
 }
 
 impl RunCounts {
-    /// Counts these settled outcomes under `minute`.
-    pub(crate) fn settled(&self, settlements: &[Settlement], answers: &[Settled], minute: u64) {
+    /// Counts these settled outcomes under `minute`. `has_failed` returns whether an earlier attempt of the job has failed.
+    pub(crate) fn settled(
+        &self,
+        settlements: &[Settlement],
+        answers: &[Settled],
+        minute: u64,
+        has_failed: impl Fn(&Settlement) -> bool,
+    ) {
         let mut waiting = self.waiting.lock();
         for (settlement, answer) in settlements.iter().zip(answers) {
-            let kind = settlement.lane.served_kind();
             if *answer != Settled::Stale {
+                let kind = settlement.lane.served_kind();
                 let handler = settlement.run.as_ref().map_or("", |run| &run.handler);
                 waiting.of(minute, &kind, handler, |counts| {
-                    counts.settled(settlement, *answer)
-                });
-                if matches!(
-                    settlement.outcome,
-                    Outcome::NotStarted {
-                        reason: Reason::Expired,
-                        ..
+                    counts.settled(settlement, *answer);
+                    match settlement.outcome {
+                        Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
+                            counts.count_reason(reason)
+                        }
+                        Outcome::NotStarted {
+                            reason: Reason::Expired,
+                            ..
+                        } => counts.count_expired(has_failed(settlement)),
+                        _ => {}
                     }
-                ) {
-                    *self
-                        .expired
-                        .lock()
-                        .entry((minute, Name::clone(&kind)))
-                        .or_default() += 1;
-                    *waiting.expired.entry(Name::clone(&kind)).or_default() += 1;
-                }
+                });
             }
+
             if let Some((counted_as, ends)) = self.of_canaries.settled(settlement, *answer) {
                 for end in ends {
                     waiting.of(minute, &counted_as.kind, &counted_as.name, |counts| {
@@ -134,16 +135,29 @@ impl RunCounts {
         Work::new(kinds, slots, expired)
     }
 
+    /// Logs the expired jobs among new counts, and keeps their number for heartbeats.
+    fn note_expired(&self, new: &[KindMinute]) {
+        for counts in new.iter().filter(|counts| counts.expired() > 0) {
+            let jobs = counts.expired();
+            tracing::warn!(kind = %counts.kind, jobs, "jobs expired");
+            if let Ok(kind) = Name::new(&counts.kind) {
+                *self
+                    .expired
+                    .lock()
+                    .entry((counts.minute, kind))
+                    .or_default() += jobs;
+            }
+        }
+    }
+
     /// Sends the unreported counts to the store.
     pub(crate) async fn report(&self, store: &dyn MinuteCounts, session: &SessionId) {
         let mut report = self.report.lock().await;
         loop {
             if report.counts.is_empty() {
                 let waiting = std::mem::take(&mut *self.waiting.lock());
-                for (kind, jobs) in &waiting.expired {
-                    tracing::warn!(%kind, jobs, "jobs expired");
-                }
                 report.counts = waiting.into_counts();
+                self.note_expired(&report.counts);
                 if report.counts.is_empty() {
                     return;
                 }
@@ -308,8 +322,9 @@ mod tests {
             &batch,
             &[Settled::Done, Settled::Stale, Settled::Conflict],
             7,
+            |_| false,
         );
-        counts.settled(&batch[..1], &[Settled::Done], 8);
+        counts.settled(&batch[..1], &[Settled::Done], 8, |_| false);
         let waiting = std::mem::take(&mut *counts.waiting.lock()).into_counts();
         let seen: Vec<_> = waiting
             .iter()
@@ -331,7 +346,7 @@ mod tests {
             let batch: Vec<Settlement> = (0..20)
                 .map(|n| settlement(&format!("kind{n}"), "one"))
                 .collect();
-            counts.settled(&batch, &[Settled::Done; 20], minute);
+            counts.settled(&batch, &[Settled::Done; 20], minute, |_| false);
         }
         let waiting = std::mem::take(&mut *counts.waiting.lock()).into_counts();
         assert_eq!(waiting.len(), WAITING_MAX + MINUTES_KEPT as usize);

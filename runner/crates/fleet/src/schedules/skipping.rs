@@ -19,7 +19,7 @@ pub struct Skipping {
     pub kind: Name,
     /// The job that blocks it.
     pub job: JobId,
-    since_ms: u64,
+    pub since_ms: u64,
     pub skipped: usize,
 }
 

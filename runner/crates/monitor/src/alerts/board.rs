@@ -53,6 +53,8 @@ struct Alert {
     known: Option<Open>,
     /// Why the latest call has failed.
     error: Option<String>,
+    /// Since when each look has found its problem gone.
+    good_since: Option<Monotonic>,
 }
 
 impl Board {
@@ -136,6 +138,33 @@ impl Board {
         if let Some(open) = self.firing(&key) {
             self.put(Message::end_of(open.to_open(), key, text, &context));
         }
+    }
+
+    /// Takes in a look at the problem of an alert. Resolves the alert with `end` once all looks have been good for `recovery`.
+    pub(super) fn track_recovery(
+        &self,
+        end: Message,
+        is_good: bool,
+        now: Monotonic,
+        recovery: Duration,
+    ) {
+        let good_since = self.open.lock().get_mut(&end.key).and_then(|alert| {
+            let is_recovering = is_good && alert.message.status == Status::Firing;
+            alert.good_since = is_recovering.then(|| alert.good_since.unwrap_or(now));
+            alert.good_since
+        });
+
+        if good_since.is_some_and(|since| since + recovery <= now) {
+            self.resolve(end);
+        }
+    }
+
+    /// Whether an open alert is about to end.
+    pub(super) fn has_recovering_alert(&self) -> bool {
+        self.open
+            .lock()
+            .values()
+            .any(|alert| alert.good_since.is_some())
     }
 
     /// Another runner reports what is wrong with the store from now on, and finds the open alerts there.
@@ -231,6 +260,7 @@ impl Board {
                 send_at: Some(monotonic()),
                 known,
                 error,
+                good_since: None,
             },
         );
         self.changed.notify_one();

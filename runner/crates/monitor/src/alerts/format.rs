@@ -10,6 +10,7 @@ use bytes::Bytes;
 use hourhand_config::alerts::{Format, Webhook};
 use hourhand_core::hex;
 use hourhand_fleet::open_alert::Subject;
+use hourhand_util::terminal::escaped;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, StatusCode};
 use ring::hmac;
@@ -126,7 +127,7 @@ fn own(message: &Message) -> Vec<u8> {
         Subject::Held | Subject::Failing | Subject::Broken | Subject::Versions => {
             chat::inert(&message.text, usize::MAX)
         }
-        _ => message.text.clone(),
+        _ => escaped(&message.text).into_owned(),
     };
     serde_json::to_vec(&Message {
         text: format!("{begin}: {text}"),

@@ -11,7 +11,7 @@ use hourhand_fleet::open_alert::Subject;
 use hourhand_util::phrases::listed;
 
 use super::message::Message;
-use super::outboxes::Outlet;
+use super::outlet::Outlet;
 use crate::verdict::{Problem, State};
 
 /// Most problems of one cause with an alert of their own. The others share one while they wait for a place.
@@ -20,6 +20,7 @@ const ALERTS_MAX: usize = 10;
 const FAILURES_OVER: u32 = 10;
 /// An open alert has news of its cause or its members at most once in this multiple of `alert_after`.
 pub(super) const NEWS_AFTER: u32 = 10;
+const EXPIRED_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Lasting {
     after: Duration,
@@ -61,7 +62,7 @@ fn what(problem: &Problem) -> &str {
 /// The subject of a problem's alert; `None` if other rules decide about it.
 fn subject(problem: &Problem) -> Option<Subject> {
     match (problem.state, problem.cause) {
-        (State::Held, Delay::HeldKey) => Some(Subject::Held),
+        (State::Held, Delay::HeldKey | Delay::NoHandler | Delay::NoRunner) => Some(Subject::Held),
         (_, Delay::DataLost) => Some(Subject::DataLost),
         (_, Delay::LostRunner | Delay::SkippedSchedule | Delay::RefusedEnqueues) => {
             Some(Subject::Failing)
@@ -120,11 +121,17 @@ impl Lasting {
             } else {
                 (outlet.key(&format!("more-{}", cause.as_str())), None)
             };
+            // Expired jobs are a problem only for some minutes, which `alert_after` can exceed.
+            let wait = if cause == Delay::Expired {
+                self.after.min(EXPIRED_WAIT_MAX)
+            } else {
+                self.after
+            };
             let new = Known {
                 subject,
                 cause,
                 what,
-                next: now + self.after,
+                next: now + wait,
                 seen: now,
                 told: BTreeSet::new(),
             };
@@ -133,7 +140,7 @@ impl Lasting {
         }
         self.known.retain(|key, known| {
             let Some(problems) = alerts.get_mut(key) else {
-                if unjudged.contains(&known.cause) {
+                if unjudged.contains(&known.cause) || has_become_late(known, problems) {
                     known.seen = now;
                 }
                 let lasts =
@@ -159,6 +166,20 @@ impl Lasting {
             true
         });
     }
+}
+
+/// Whether the unserved jobs of an alert are due now. The alert `overdue` adds the urgency, and this one has not ended.
+fn has_become_late(known: &Known, problems: &[Problem]) -> bool {
+    let is_same_queue = |problem| {
+        known
+            .what
+            .as_ref()
+            .is_none_or(|queue| queue.is_empty() || queue == what(problem))
+    };
+    known.subject == Subject::Held
+        && problems.iter().any(|problem| {
+            problem.is_overdue() && problem.cause == known.cause && is_same_queue(problem)
+        })
 }
 
 /// The alert for these problems, of which the first is news.
@@ -195,6 +216,8 @@ fn end(Known { cause, what, .. }: &Known) -> String {
     };
     match cause {
         Delay::HeldKey => format!("no dead letter holds jobs of queue {what} any more"),
+        Delay::NoHandler => format!("no job of queue {what} lacks a handler any more"),
+        Delay::NoRunner => "no job lacks a runner any more".to_owned(),
         Delay::DataLost => "the events have no unacknowledged loss of data any more".to_owned(),
         Delay::LostRunner => "lost runners are no longer reported".to_owned(),
         Delay::SkippedSchedule => {
@@ -228,7 +251,36 @@ mod tests {
     use super::*;
     use crate::alerts::board::Board;
     use crate::alerts::message::Context;
-    use crate::verdict::tests::late_by;
+    use crate::scene::{Scene, late_by};
+
+    #[test]
+    fn the_alert_about_unserved_jobs_ends_only_when_they_are_served() {
+        let board = Board::new(false);
+        let outlet = Outlet {
+            board: &board,
+            context: &Context::default(),
+            store: "s",
+        };
+        let mut lasting = Lasting::new(Duration::from_secs(1));
+        let mut now = monotonic();
+
+        for (scene, urgent) in [
+            (Scene::new().scheduled("typo", 1), None),
+            (Scene::new().scheduled("typo", 1), Some(false)),
+            (Scene::without_runners().scheduled("typo", 1), Some(false)),
+            (Scene::new().overdue_of("typo", 1, 9_000), Some(false)),
+            (Scene::new(), None),
+        ] {
+            now += Duration::from_secs(2);
+            let verdict = scene.verdict();
+            lasting.look(&verdict.problems, &verdict.unjudged, now, &outlet);
+
+            assert_eq!(
+                board.firing("s/no_handler/q").map(|alert| alert.urgent),
+                urgent
+            );
+        }
+    }
 
     #[test]
     fn problems_without_a_place_share_an_alert_that_names_new_ones_now_and_then() {

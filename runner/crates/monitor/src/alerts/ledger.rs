@@ -22,7 +22,7 @@ use serde_json::{Map, Value, json};
 use super::board::{Board, Changes};
 use super::lasting::quiet;
 use super::message::Message;
-use super::outboxes::Outlet;
+use super::outlet::Outlet;
 use crate::verdict::{Problem, State, Verdict};
 
 /// When a write that has failed is tried again.
@@ -210,7 +210,7 @@ pub(super) fn is_about(key: &str, open: &Open, problem: &Problem, after: Duratio
 mod tests {
     use super::*;
     use crate::alerts::message::{Context, Message};
-    use crate::verdict::tests::late_by;
+    use crate::scene::late_by;
 
     #[test]
     fn a_shared_alert_lasts_while_any_problem_of_its_sort_does() {

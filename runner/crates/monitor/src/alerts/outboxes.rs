@@ -9,9 +9,9 @@ use hourhand_fleet::delay::Delay;
 use hourhand_fleet::open_alert::Subject;
 use hourhand_fleet::outbox_report::{OutboxReport, refused_rows};
 
-use super::board::Board;
 use super::dead_letters::PERIOD;
-use super::message::{Context, Message};
+use super::message::Message;
+use super::outlet::Outlet;
 use crate::verdict;
 
 /// The outbox tables at the last looks.
@@ -29,20 +29,7 @@ struct Table {
     next_refused: Monotonic,
 }
 
-/// Where the messages of one look go.
-pub(super) struct Outlet<'a> {
-    pub(super) board: &'a Board,
-    pub(super) context: &'a Context,
-    /// The store's name, which begins the keys.
-    pub(super) store: &'a str,
-}
-
 impl Outlet<'_> {
-    /// The key of an alert about the store: the same from every process that watches it.
-    pub(super) fn key(&self, what: &str) -> String {
-        format!("{}/{what}", self.store)
-    }
-
     fn message(&self, alert: Subject, database: &Name, text: String) -> Message {
         let key = self.key(&format!("{}/{database}", alert.as_str()));
         Message {
@@ -121,12 +108,17 @@ impl Table {
             report.waited(),
         );
         let message = |text| outlet.message(Subject::Outbox, database, text);
-        if report.is_readable && waited < after / 2 {
-            outlet.board.resolve(message(format!(
-                "the outbox of database {database} is on time again"
-            )));
-        } else if waited >= after && before >= after / 2 && waited > before {
-            let problem = verdict::stuck_outbox(database, report);
+
+        let is_on_time = report.is_readable && waited < after / 2;
+        let end = message(format!(
+            "the outbox of database {database} is on time again"
+        ));
+        outlet
+            .board
+            .track_recovery(end, is_on_time, self.reported, after);
+
+        if waited >= after && before >= after / 2 && waited > before {
+            let problem = verdict::runners::stuck_outbox(database, report);
             let message = Message {
                 late_seconds: Some(waited.as_secs()),
                 ..message(format!(
@@ -160,7 +152,7 @@ impl Table {
                 "the outbox of database {database} has {}: `hourhand outbox list {database}` shows why",
                 refused_rows(rows)
             );
-            let problem = verdict::refusing_outbox(database, rows);
+            let problem = verdict::runners::refusing_outbox(database, rows);
             outlet.board.raise(Message {
                 refused: Some(rows),
                 ..message(text).about(&problem)
@@ -177,6 +169,8 @@ mod tests {
     use hourhand_fleet::samples::name;
 
     use super::*;
+    use crate::alerts::board::Board;
+    use crate::alerts::message::Context;
 
     /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the
     /// open alert after each report.
@@ -214,13 +208,27 @@ mod tests {
 
     #[test]
     fn only_rows_that_stay_old_raise_an_alert() {
-        let stuck = |ages: [u64; 5]| open(Subject::Outbox, &ages.map(|age| Some((age, 0))));
+        let stuck = |ages: &[u64]| {
+            open(
+                Subject::Outbox,
+                &Vec::from_iter(ages.iter().map(|age| Some((*age, 0)))),
+            )
+        };
         assert_eq!(
-            stuck([20, 30, 40, 15, 14]),
-            [None, Some(30), Some(30), Some(30), None]
+            stuck(&[20, 30, 14, 15, 14, 0, 0, 0]),
+            [
+                None,
+                Some(30),
+                Some(30),
+                Some(30),
+                Some(30),
+                Some(30),
+                Some(30),
+                None
+            ]
         );
         assert_eq!(
-            stuck([0, 600, 600, 400, 0]),
+            stuck(&[0, 600, 600, 400, 0]),
             [None; 5],
             "an old row passes through"
         );

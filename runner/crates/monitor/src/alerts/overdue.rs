@@ -39,7 +39,7 @@ pub(super) struct Found<'a> {
 
 /// Whether its jobs keep to a limit over all runners.
 pub(super) fn is_limited(problem: &Problem) -> bool {
-    matches!(problem.cause, Delay::Rate | Delay::FleetLimit)
+    problem.is_calm() && matches!(problem.cause, Delay::Rate | Delay::FleetLimit)
 }
 
 fn lanes(problem: &Problem) -> impl Iterator<Item = (Name, Name)> {
@@ -162,7 +162,7 @@ mod tests {
     use hourhand_fleet::samples::name;
 
     use super::*;
-    use crate::verdict::tests::late_by;
+    use crate::scene::late_by;
 
     /// How late the queue is at each look, ten seconds apart, and whether it is found.
     fn found(late_s: &[u64]) -> Vec<bool> {

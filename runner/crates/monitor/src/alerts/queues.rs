@@ -9,15 +9,16 @@ use hourhand_core::names::Name;
 use hourhand_fleet::delay::Delay;
 use hourhand_fleet::liveness::{is_live, serving};
 use hourhand_fleet::open_alert::Subject;
-use hourhand_store::SessionSeen;
-use hourhand_store::store_view::Seen;
+use hourhand_fleet::why_waiting::why_waiting;
+use hourhand_store::{Lane, SessionSeen};
 use hourhand_util::phrases::{jobs, listed, span};
 
 use super::lasting::NEWS_AFTER;
 use super::message::Message;
-use super::outboxes::Outlet;
+use super::outlet::Outlet;
 use super::overdue::{Found, LateQueues};
-use crate::verdict::{Problem, START_A_RUNNER};
+use crate::verdict::Verdict;
+use crate::verdict::unserved::START_A_RUNNER;
 
 /// Most queues with an alert of their own. Paused queues take no place from urgent ones.
 const QUEUES_MAX: usize = 10;
@@ -57,11 +58,19 @@ impl Queues {
     /// Takes in the latest reading, which a runner or `watch` has made.
     pub(super) fn look(
         &mut self,
-        (problems, seen): (&[Problem], &Seen),
+        verdict: &Verdict,
         is_runner: bool,
         now: Monotonic,
         outlet: &Outlet<'_>,
     ) {
+        let Verdict {
+            problems,
+            seen: Some(seen),
+            ..
+        } = verdict
+        else {
+            return;
+        };
         // A large store's reading serves several looks. Compared with itself, a queue that catches up would seem stuck.
         if self.read_ms.replace(seen.counts.now_ms) == Some(seen.counts.now_ms) {
             return;
@@ -76,7 +85,7 @@ impl Queues {
             return;
         }
         let was_dead = board.is_open(&outlet.key("runners"));
-        self.resolve(is_dead, outlet);
+        self.resolve(verdict, is_dead, now, outlet);
         if is_dead && !was_dead && !found.is_empty() {
             found.sort_by_key(|one| !one.problem.is_urgent());
             board.raise(shared(
@@ -87,7 +96,7 @@ impl Queues {
             ));
         }
         if is_dead || was_dead {
-            // A new runner has until the next look to catch up.
+            // A new runner has until the end of that alert to catch up.
             return;
         }
         let own: Vec<_> = board
@@ -177,26 +186,46 @@ impl Queues {
         }
     }
 
-    /// Resolves alerts about queues that are on time again.
-    fn resolve(&mut self, is_dead: bool, outlet: &Outlet<'_>) {
-        let Self { late, sharing, .. } = self;
-        sharing.retain(|queue, _| late.has(queue));
+    /// Resolves the alerts about queues that have been on time for as long as an alert takes to fire.
+    fn resolve(&mut self, verdict: &Verdict, is_dead: bool, now: Monotonic, outlet: &Outlet<'_>) {
+        let is_late = |queue: &Name| self.late.has(queue) || is_probing(queue, verdict);
+        self.sharing.retain(|queue, _| is_late(queue));
+
         for open in outlet.board.open(Subject::Overdue) {
-            let text = match (&open.queue, open.cause) {
-                (Some(queue), _) if !late.has(queue) => format!("queue {queue} is on time again"),
-                (None, Some(_)) if !is_dead => "a runner is live again".to_owned(),
-                (None, Some(_)) if late.is_empty() => "no queue is late any more".to_owned(),
-                (None, None) if sharing.is_empty() => "no other queue is late any more".to_owned(),
-                _ => continue,
+            let (is_good, text) = match (&open.queue, open.cause) {
+                (Some(queue), _) => (!is_late(queue), format!("queue {queue} is on time again")),
+                (None, Some(_)) if !is_dead => (true, "a runner is live again".to_owned()),
+                (None, Some(_)) => (self.late.is_empty(), "no queue is late any more".to_owned()),
+                (None, None) => (
+                    self.sharing.is_empty(),
+                    "no other queue is late any more".to_owned(),
+                ),
             };
-            outlet.board.resolve(Message::new(
-                Subject::Overdue,
-                open.key.clone(),
-                text,
-                outlet.context,
-            ));
+            let end = Message::new(Subject::Overdue, open.key.clone(), text, outlet.context);
+            outlet.board.track_recovery(end, is_good, now, self.after);
         }
     }
+}
+
+/// Whether a running job of this queue only checks if its application is back. That job is still late.
+fn is_probing(queue: &Name, verdict: &Verdict) -> bool {
+    let mut queues = verdict.seen.iter().flat_map(|seen| &seen.counts.queues);
+    let Some(counts) = queues.find(|counts| counts.running > 0 && counts.queue == *queue) else {
+        return false;
+    };
+
+    counts.kinds.iter().any(|kind| {
+        let lane = Lane {
+            queue: queue.clone(),
+            kind: kind.clone(),
+        };
+        let is_running = verdict
+            .runners
+            .iter()
+            .filter_map(|runner| runner.work())
+            .any(|work| work.slots.contains_key(kind));
+        is_running && why_waiting(&lane, None, &verdict.runners).delay() == Delay::UnavailableOrigin
+    })
 }
 
 fn alone(
@@ -267,43 +296,62 @@ fn has_started(session: &SessionSeen, now_ms: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use hourhand_core::clock::monotonic;
-    use hourhand_fleet::samples::{NOW, counts, session};
-    use hourhand_store::{Backlogs, Counts, Reports};
+    use hourhand_fleet::samples::{NOW, session};
 
     use super::*;
     use crate::alerts::board::Board;
     use crate::alerts::message::Context;
-    use crate::verdict::tests::late_by;
+    use crate::scene::Scene;
+
+    /// Whether the alert is open after each look, ten seconds apart. The queue is `L`ate, on time (`.`), or its only job is
+    /// `P`robing. `=` repeats a late reading.
+    fn open_after(looks: &str) -> String {
+        let board = Board::new(false);
+        let outlet = Outlet {
+            board: &board,
+            context: &Context::default(),
+            store: "s",
+        };
+        let start = monotonic();
+        let mut queues = Queues::new(Duration::from_secs(30), start);
+        let mut now_ms = NOW;
+
+        let mut open = String::new();
+        for (index, look) in (0..).zip(looks.chars()) {
+            now_ms += u64::from(look != '=');
+            let scene = match look {
+                '.' => Scene::new(),
+                'P' => Scene::new().running(1, 3).application_down(),
+                _ => Scene::new().overdue(1, 90_000),
+            };
+            queues.look(
+                &scene.at(now_ms).verdict(),
+                true,
+                start + Duration::from_secs(10 * index),
+                &outlet,
+            );
+            open.push(if board.is_open("s/overdue/q") {
+                '!'
+            } else {
+                '.'
+            });
+        }
+        open
+    }
 
     #[test]
     fn only_a_second_reading_confirms_a_late_queue() {
-        let (board, context, start) = (Board::new(false), Context::default(), monotonic());
-        let outlet = Outlet {
-            board: &board,
-            context: &context,
-            store: "s",
-        };
-        let mut queues = Queues::new(Duration::from_secs(30), start);
-        let look = |(second, now_ms)| {
-            let seen = Seen {
-                counts: Counts { now_ms, ..counts() },
-                backlogs: Backlogs::default(),
-                sessions: vec![session(&["k"], 0)],
-                reports: Reports::default(),
-                took: Duration::ZERO,
-            };
-            queues.look(
-                (&late_by(90_000), &seen),
-                true,
-                start + Duration::from_secs(second),
-                &outlet,
-            );
-            board.is_open("s/overdue/q")
-        };
-        assert_eq!(
-            [(0, NOW), (10, NOW), (20, NOW + 1)].map(look),
-            [false, false, true]
-        );
+        assert_eq!(open_after("L=L"), "..!");
+    }
+
+    #[test]
+    fn overdue_ends_after_thirty_good_seconds_in_a_row() {
+        assert_eq!(open_after("LL...L...."), ".!!!!!!!!.");
+    }
+
+    #[test]
+    fn overdue_stays_open_while_the_only_job_probes_its_application() {
+        assert_eq!(open_after("LLPPPPP...."), ".!!!!!!!!!.");
     }
 
     #[test]

@@ -10,8 +10,8 @@ use hourhand_fleet::open_alert::Subject;
 use hourhand_util::phrases::span;
 
 use super::message::Message;
-use super::outboxes::Outlet;
-use crate::verdict::of_difference;
+use super::outlet::Outlet;
+use crate::verdict::runners::of_difference;
 
 /// A difference is reported once it has lasted, without progress, so many times the age that makes a job late.
 const LASTS: u32 = 10;

@@ -7,9 +7,9 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_fleet::liveness::serving;
 use hourhand_fleet::open_alert::Subject;
-use hourhand_fleet::report::{live, outboxes};
+use hourhand_fleet::report::{LiveRunner, outboxes};
 use hourhand_handlers::canary::Event;
-use hourhand_store::store_view::{Seen, StoreView};
+use hourhand_store::store_view::StoreView;
 use hourhand_store::{Store, StoreError};
 use hourhand_telemetry::status::{NotReady, READY_FOR, RunnerStatus};
 use hourhand_util::phrases::span;
@@ -20,11 +20,13 @@ use super::dead_letters::{DeadLetters, News, PERIOD};
 use super::lasting::Lasting;
 use super::ledger::Ledger;
 use super::message::{Context, Message};
-use super::outboxes::{Outboxes, Outlet};
+use super::outboxes::Outboxes;
+use super::outlet::Outlet;
 use super::overdue::is_limited;
 use super::queues::Queues;
 use super::versions::Versions;
-use crate::verdict::{self, Verdicts};
+use crate::verdict;
+use crate::verdicts::Verdicts;
 
 /// The longest time between two looks while something is late, and while nothing is.
 const LOOK_EVERY: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(30)];
@@ -116,7 +118,7 @@ impl Watcher {
                 if reported {
                     board.hand_over();
                 }
-            } else if self.store.next_look <= began {
+            } else if self.store.next_look <= began || board.has_recovering_alert() {
                 let looked = self.look_at_store(board).await;
                 self.look_at_error(looked.err(), board);
             }
@@ -144,26 +146,25 @@ impl Watcher {
                 &self.context,
             )
         };
-        match runner.claims.ready() {
-            Err(ref why @ NotReady::NoClaim { since, ref error })
-                if since >= self.after.max(READY_FOR) =>
-            {
-                let problem = match error {
-                    Some(error @ (StoreError::Unreachable(_) | StoreError::NotReady(_))) => {
-                        verdict::unknown(error)
-                    }
-                    _ => verdict::failing_claims(),
-                };
-                let message =
-                    message(format!("runner {name} starts no jobs: {why}")).about(&problem);
-                if !board.is_open(&message.key) {
-                    board.raise(message);
+
+        let readiness = runner.claims.ready();
+        let is_good = matches!(readiness, Ok(()) | Err(NotReady::Full { .. }));
+        let end = message(format!("runner {name} claims jobs again"));
+        board.track_recovery(end, is_good, monotonic(), self.after);
+
+        if let Err(ref why @ NotReady::NoClaim { since, ref error }) = readiness
+            && since >= self.after.max(READY_FOR)
+        {
+            let problem = match error {
+                Some(error @ (StoreError::Unreachable(_) | StoreError::NotReady(_))) => {
+                    verdict::unknown(error)
                 }
+                _ => verdict::runners::failing_claims(),
+            };
+            let message = message(format!("runner {name} starts no jobs: {why}")).about(&problem);
+            if !board.is_open(&message.key) {
+                board.raise(message);
             }
-            Ok(()) | Err(NotReady::Full { .. }) => {
-                board.resolve(message(format!("runner {name} claims jobs again")))
-            }
-            Err(_) => {}
         }
     }
 
@@ -175,9 +176,12 @@ impl Watcher {
         let name = &self.context.runner;
         let message =
             |text| Message::new(Subject::Store, format!("store/{name}"), text, &self.context);
+        let end = message(format!("{name} can read the store again"));
+        board.track_recovery(end, error.is_none(), monotonic(), self.after);
+
         let Some(error) = error else {
             self.failing = None;
-            return board.resolve(message(format!("{name} can read the store again")));
+            return;
         };
         let since =
             monotonic().saturating_duration_since(*self.failing.get_or_insert_with(monotonic));
@@ -210,7 +214,7 @@ impl Watcher {
         if self.runner.is_none() {
             self.context.round_trip_ms = Some(seen.took.as_millis() as u64);
         }
-        self.look_at_outboxes(board, Some(&seen));
+        self.look_at_outboxes(board, Some(&verdict.runners));
         let outlet = Outlet {
             board,
             context: &self.context,
@@ -237,12 +241,9 @@ impl Watcher {
         {
             report_canary(&kind, &event, &outlet);
         }
-        self.store.queues.look(
-            (&verdict.problems, &seen),
-            self.runner.is_some(),
-            began,
-            &outlet,
-        );
+        self.store
+            .queues
+            .look(&verdict, self.runner.is_some(), began, &outlet);
         if let Some(ledger) = &mut self.ledger {
             ledger.end_left(&verdict, began, &outlet);
         }
@@ -261,7 +262,7 @@ impl Watcher {
     }
 
     /// Without a reading of the store, a runner still has its own reports.
-    fn look_at_outboxes(&mut self, board: &Board, seen: Option<&Seen>) {
+    fn look_at_outboxes(&mut self, board: &Board, runners: Option<&[LiveRunner]>) {
         let Some(store) = &self.store.name else {
             return;
         };
@@ -273,7 +274,7 @@ impl Watcher {
                 store,
             },
         );
-        let Some(seen) = seen else {
+        let Some(runners) = runners else {
             let own = self
                 .runner
                 .iter()
@@ -281,8 +282,7 @@ impl Watcher {
                 .collect();
             return self.store.outboxes.look(own, now, &outlet);
         };
-        let runners = live(&seen.sessions, &seen.reports, seen.counts.now_ms);
-        self.store.outboxes.look(outboxes(&runners), now, &outlet);
+        self.store.outboxes.look(outboxes(runners), now, &outlet);
         if !runners.is_empty() {
             self.store.outboxes.forget_unreported(now, &outlet);
         }
@@ -336,7 +336,7 @@ fn report_dead(kind: Name, news: &News, outlet: &Outlet<'_>) {
             outlet.board.raise(Message {
                 dead: Some(count),
                 reason: Some(reason),
-                ..message(text).about(&verdict::dead_letters(&kind, count))
+                ..message(text).about(&verdict::failures::dead_letters(kind.as_str(), count))
             });
         }
         News::Over => {

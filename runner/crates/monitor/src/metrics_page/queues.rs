@@ -75,6 +75,7 @@ impl ShownQueues {
     /// What to show of a verdict; `None` if the store doesn't answer.
     pub(super) fn sample(&mut self, verdict: &Verdict, now: Monotonic) -> Option<StoreSample> {
         let seen = verdict.seen.as_deref()?;
+        let overdue_ages = verdict.overdue_ages();
         self.choose(verdict, seen, now);
         // One that is at rest may be missing among the counts. It is still shown.
         let mut queues: HashMap<&Name, QueueSample> = self
@@ -87,7 +88,8 @@ impl ShownQueues {
             let sample = queues
                 .get_mut(&counts.queue)
                 .unwrap_or_else(|| others.get_or_insert_with(Default::default));
-            sample.add(counts, seen, verdict.late_ms(&counts.queue));
+            let late = overdue_ages.get(&counts.queue).copied().unwrap_or_default();
+            sample.add(counts, seen, late.as_millis() as u64);
         }
         let mut queues: Vec<_> = queues
             .into_iter()

@@ -17,7 +17,9 @@ use hourhand_telemetry::status::RunnerStatus;
 use super::problems::{NAMES_MAX, ProblemSample};
 use super::queues::{QUEUES_MAX, ShownQueues};
 use super::*;
-use crate::verdict::{Known, Problem, Verdict, Verdicts, judge};
+use crate::scene::Scene;
+use crate::verdict::{Problem, Verdict};
+use crate::verdicts::Verdicts;
 
 fn queue(queue: &str, late_ms: u64) -> QueueCounts {
     QueueCounts {
@@ -56,16 +58,9 @@ fn seen(queues: Vec<QueueCounts>) -> Verdict {
         reports: Default::default(),
         took: Duration::ZERO,
     };
-    judge(&Known {
-        seen: seen.into(),
-        hour: Ok(Default::default()),
-        held: Ok(Vec::new()),
-        happened: Ok(Default::default()),
-        retries: Ok(Default::default()),
-        refusal: None,
-        own_claims: None,
-        risks: Vec::new(),
-    })
+    Scene::without_runners()
+        .seen(|empty| *empty = seen)
+        .verdict()
 }
 
 fn settlement(kind: &str, outcome: Outcome, run: Option<RunFacts>) -> Settlement {

@@ -1,195 +1,162 @@
-//! The problems of kinds: attempts fail on all runners or on some, or jobs have failed for good or expired.
+//! The problems of kinds: attempts fail, retries delay jobs, or jobs have died or expired.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
+use hourhand_core::outcome::Reason;
 use hourhand_fleet::delay::Delay;
-use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::work::{EXPIRED_LATELY, LATELY, Runs};
-use hourhand_store::Pile;
-use hourhand_store::store_view::{LastHour, Seen};
-use hourhand_util::phrases::listed;
+use hourhand_store::KindMinute;
+use hourhand_util::phrases::{jobs, listed, span};
 use hourhand_util::units::counted;
 
+use super::kind_history::{KindHistories, KindHistory};
 use super::{Problem, State};
+use crate::snapshot::Snapshot;
+use crate::snapshot::retries::{LONG_MS, Retry};
 
-/// Failures that are a problem at once: at least this many attempts, and more than this percentage.
-const ACUTE: [(u64, u64); 2] = [(3, 50), (20, 10)];
-/// A kind is failing from this number of expired jobs on, if more expire than complete.
-const EXPIRED_MIN: u64 = 20;
+/// Jobs can expire on purpose. Without a failure, a kind is failing from this number on, if more expire than complete.
+pub const EXPIRED_MIN: u64 = 20;
 /// Up to this percentage, failures are occasional. A minute with more is bad.
 const OCCASIONAL_PERCENT: u64 = 1;
 /// Failures last if half of this many minutes with runs are bad, and so is their sum.
 const LASTING_MINUTES: usize = 10;
 /// Lasting failures are over after this many good minutes with runs.
 const RECOVERY_MINUTES: usize = 3;
-/// Runners are the likely cause if their failure rate is this multiple of the rate of the others.
-const STANDS_OUT: u64 = 4;
+/// From this number on, one job's failures are not occasional.
+const REPEATED: u32 = 3;
+/// After this many milliseconds, the counts of runs include the jobs that ran beside a failed one.
+const COUNTED_MS: u64 = 15_000;
 
 /// The runs of a kind, by minute since 1970.
 type Minutes = BTreeMap<u64, Runs>;
 
+/// Whether failures are a problem at once.
 fn is_acute(runs: Runs) -> bool {
-    ACUTE
-        .iter()
-        .any(|&(failed, percent)| runs.failed >= failed && runs.percent() > percent)
+    runs.failed >= 3 && runs.percent() > 50 || runs.failed >= 20 && runs.percent() > 10
 }
 
-fn is_bad(runs: Runs) -> bool {
+pub(super) fn is_bad(runs: Runs) -> bool {
     runs.percent() > OCCASIONAL_PERCENT
 }
 
-/// The runs of each kind in the last [`LATELY`] minutes.
-pub fn lately(hour: &LastHour) -> BTreeMap<&str, Runs> {
-    runs_since(hour, (hour.minute + 1).saturating_sub(LATELY))
-}
+/// `of_queues` are the problems of queues.
+pub(super) fn problems(
+    snapshot: &Snapshot,
+    kinds: &KindHistories<'_>,
+    of_queues: &[Problem],
+) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for (kind, history) in kinds {
+        let attempts = failing(kind, history, snapshot)
+            .or_else(|| retrying(kind, history, snapshot, of_queues));
+        if let Some(mut problem) = attempts {
+            problem.commonest_error = commonest_error(&history.retries);
+            problems.push(problem);
+        }
 
-pub(super) fn runs_since(hour: &LastHour, minute: u64) -> BTreeMap<&str, Runs> {
-    let mut kinds: BTreeMap<&str, Runs> = BTreeMap::new();
-    for counts in hour.counts.iter().filter(|counts| counts.minute >= minute) {
-        kinds.entry(&counts.kind).or_default().add(Runs::of(counts));
+        let dead = history.new_dead;
+        if dead.jobs > 0 {
+            problems.push(dead_letters(kind, dead.jobs).aged(snapshot.age(dead.since_ms)));
+        }
+        problems.extend(expired(kind, history));
     }
-    kinds
+    problems
 }
 
-pub(super) fn problems(seen: &Seen, hour: &LastHour, runners: &[LiveRunner]) -> Vec<Problem> {
-    let mut kinds: BTreeMap<&str, Minutes> = BTreeMap::new();
-    for counts in &hour.counts {
-        kinds
-            .entry(&counts.kind)
-            .or_default()
+fn of_kind(kind: &str, cause: Delay, size: u64, summary: &str) -> Problem {
+    Problem::new(State::Failing, cause, format!("{kind}: {summary}"))
+        .about(kind, size)
+        .affecting(&Name::new(kind))
+}
+
+/// The command that lists the jobs of a kind. The label of the kinds that are counted together is no filter.
+fn job_list(filter: &str, kind: &str) -> String {
+    match Name::new(kind) {
+        Ok(_) => format!("`hourhand job list {filter} --kind {kind}`"),
+        Err(_) => format!("`hourhand job list {filter}`"),
+    }
+}
+
+/// The problem of a kind whose failures last, or are acute in the fleet or on any runner.
+fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option<Problem> {
+    let mut minutes = Minutes::new();
+    for counts in &history.counts {
+        minutes
             .entry(counts.minute)
             .or_default()
             .add(Runs::of(counts));
     }
-    let now_ms = seen.counts.now_ms.max(hour.minute * 60_000);
-    let mut problems: Vec<Problem> = kinds
-        .iter()
-        .filter_map(|(kind, minutes)| failing(kind, minutes, runners, now_ms))
-        .collect();
-    let mut dead: BTreeMap<&Name, Pile> = BTreeMap::new();
-    for (lane, backlog) in seen
-        .backlogs
-        .0
-        .iter()
-        .filter(|(_, backlog)| backlog.new_dead.jobs > 0)
-    {
-        dead.entry(&lane.kind).or_default().add(backlog.new_dead);
-    }
-    for (kind, Pile { jobs, since_ms }) in dead {
-        let age = since_ms
-            .map(|since_ms| Duration::from_millis(seen.counts.now_ms.saturating_sub(since_ms)));
-        problems.push(Problem {
-            age,
-            ..dead_letters(kind, jobs)
-        });
-    }
-    problems.extend(expired(hour, runners));
-    problems
-}
 
-fn expired(hour: &LastHour, runners: &[LiveRunner]) -> Vec<Problem> {
-    let mut kinds: BTreeMap<&Name, u64> = BTreeMap::new();
-    for (kind, jobs) in runners
-        .iter()
-        .filter_map(|runner| runner.work())
-        .flat_map(|work| &work.expired)
-    {
-        *kinds.entry(kind).or_default() += jobs;
-    }
-    let runs = runs_since(hour, (hour.minute + 1).saturating_sub(EXPIRED_LATELY));
-    let completed = |kind: &Name| runs.get(kind.as_str()).map_or(0, |runs| runs.completed);
-    let problem = |(kind, jobs): (&Name, u64)| {
-        let state = if jobs >= EXPIRED_MIN && jobs > completed(kind) {
-            State::Failing
-        } else {
-            State::Waiting
-        };
-        let summary = format!(
-            "{kind}: {} expired in the last {EXPIRED_LATELY} minutes",
-            counted(jobs, "job")
-        );
-        let list = format!("`hourhand job list --state cancelled --kind {kind}`");
-        let problem = Problem::new(state, Delay::Expired, summary)
-            .about(kind.as_str(), jobs as usize)
-            .next(format!(
-                "{list} lists them; remove the cause of their delay, or give them more time"
-            ));
-        Problem {
-            kinds: vec![kind.clone()],
-            ..problem
+    let lately = history.runs_in_last(LATELY);
+    let mut is_acute_now = is_acute(lately);
+    let mut rates = Vec::new();
+    for runner in &snapshot.runners {
+        for (name, runs) in runner.work().iter().flat_map(|work| &work.failing) {
+            if name.as_str() == kind && is_bad(*runs) {
+                is_acute_now |= lately.failed > 0 && is_acute(*runs);
+                rates.push(format!("{} % fail on {}", runs.percent(), runner.info.name));
+            }
         }
-    };
-    kinds.into_iter().map(problem).collect()
-}
+    }
 
-/// The problem of a kind whose failures last, or are acute in the fleet or on any runner.
-fn failing(kind: &str, minutes: &Minutes, runners: &[LiveRunner], now_ms: u64) -> Option<Problem> {
-    let (name, minute) = (Name::new(kind).ok(), now_ms / 60_000);
-    let of_last = |count: u64| {
-        Runs::sum(
-            minutes
-                .range((minute + 1).saturating_sub(count)..)
-                .map(|(_, runs)| *runs),
-        )
-    };
-    let on_runners: Vec<(&str, Runs)> = runners
-        .iter()
-        .filter_map(|runner| {
-            Some((
-                &*runner.info.name,
-                *runner.work()?.failing.get(name.as_ref()?)?,
-            ))
-        })
-        .filter(|(_, runs)| is_bad(*runs))
-        .collect();
-    let (fleet, worst) = (
-        of_last(LATELY),
-        Vec::from_iter(on_runners.iter().filter(|(_, runs)| is_acute(*runs))),
-    );
-    let window = if is_acute(fleet) || fleet.failed > 0 && !worst.is_empty() {
+    let window = if is_acute_now {
         LATELY
     } else {
-        lasting(minutes, minute)?
+        lasting(&minutes, history.minute)?
     };
-    let (failed, percent) = (of_last(window).failed, of_last(window).percent());
-    let only = name
-        .as_ref()
-        .map(|kind| format!(" --kind {kind}"))
-        .unwrap_or_default();
-    let mut next = format!("`hourhand job list --retrying{only}` shows the errors");
-    if stands_out(Runs::sum(worst.iter().map(|(_, runs)| *runs)), fleet) {
-        let names = listed(worst.iter().map(|(runner, _)| runner));
-        next = format!(
-            "stop {names}, or compare secrets, settings and network with the other runners; {next}"
-        );
+    let counts = history.last(window);
+    let runs = Runs::of(&counts);
+    let reason = commonest_reason(&counts);
+
+    let mut causes =
+        Vec::from_iter(reason.map(|reason| format!("the commonest reason is {reason}")));
+    if snapshot.runners.len() > 1 && !rates.is_empty() {
+        causes.push(listed(rates));
     }
+    let remedy = match reason {
+        Some(Reason::Timeout) => "; find what is slow, or raise `timeout`",
+        Some(Reason::Memory) => "; use less memory, or raise `memory`",
+        _ => "",
+    };
+    let filter = if counts.dead() * 2 > runs.failed {
+        "--state dead"
+    } else {
+        "--retrying"
+    };
+
     // Runners report their counts a few seconds later.
     let summary = format!(
-        "{kind}: at least {failed} attempts ({percent} %) failed in the last {window} minutes"
+        "at least {} attempts ({} %) failed in the last {window} minutes",
+        runs.failed,
+        runs.percent()
     );
-    let problem = Problem::new(State::Failing, Delay::Failing, summary)
-        .about(kind, failed as usize)
-        .because(listed(on_runners.iter().map(|(runner, runs)| {
-            format!("{} % fail on {runner}", runs.percent())
-        })))
-        .next(next);
-    Some(Problem {
-        kinds: name.into_iter().collect(),
-        age: failing_for(minutes, now_ms),
-        ..problem
-    })
+    let problem = of_kind(kind, Delay::Failing, runs.failed, &summary)
+        .aged(failing_for(&minutes, snapshot.now_ms()))
+        .because(causes.join("; "))
+        .next(format!(
+            "{} shows the errors{remedy}",
+            job_list(filter, kind)
+        ));
+    Some(problem)
 }
 
-/// Whether the runners with these runs fail much more often than the rest of the fleet.
-fn stands_out(own: Runs, fleet: Runs) -> bool {
-    let others = Runs {
-        completed: fleet.completed.saturating_sub(own.completed),
-        failed: fleet.failed.saturating_sub(own.failed),
-        all: fleet.all.saturating_sub(own.all),
-    };
-    others.completed > 0 && own.percent() > STANDS_OUT * others.percent()
+/// `None` if no reason is recorded, as by runners of 0.4.
+fn commonest_reason(counts: &KindMinute) -> Option<Reason> {
+    let reason = Reason::ALL
+        .into_iter()
+        .max_by_key(|reason| counts.failed_with(*reason))?;
+    (counts.failed_with(reason) > 0).then_some(reason)
+}
+
+fn commonest_error(retries: &[&Retry]) -> Option<String> {
+    let mut errors: BTreeMap<&String, usize> = BTreeMap::new();
+    for retry in retries {
+        *errors.entry(&retry.error).or_default() += 1;
+    }
+    let (error, _) = errors.into_iter().max_by_key(|(_, jobs)| *jobs)?;
+    Some(error.clone())
 }
 
 /// If a kind's failures last, the number of minutes that show it, up to the minute `now`.
@@ -210,27 +177,6 @@ fn lasting(minutes: &Minutes, now: u64) -> Option<u64> {
         .then(|| now + 1 - first)
 }
 
-pub(crate) fn dead_letters(kind: &Name, count: u64) -> Problem {
-    let letters = if count == 1 {
-        "dead letter"
-    } else {
-        "dead letters"
-    };
-    let problem = Problem::new(
-        State::Failing,
-        Delay::DeadLetters,
-        format!("{kind}: {count} new {letters}"),
-    )
-    .about(kind.as_str(), count as usize)
-    .next(format!(
-        "`hourhand dead list --kind {kind} --by message` shows why; then retry or delete them"
-    ));
-    Problem {
-        kinds: vec![kind.clone()],
-        ..problem
-    }
-}
-
 /// The time since the end of the first minute of the last row of bad minutes. `None` while that minute lasts.
 fn failing_for(minutes: &Minutes, now_ms: u64) -> Option<Duration> {
     let mut first = None;
@@ -243,4 +189,94 @@ fn failing_for(minutes: &Minutes, now_ms: u64) -> Option<Duration> {
     now_ms
         .checked_sub((first? + 1) * 60_000)
         .map(Duration::from_millis)
+}
+
+/// The problem of a kind whose jobs have more than an occasional retry.
+fn retrying(
+    kind: &str,
+    history: &KindHistory<'_>,
+    snapshot: &Snapshot,
+    of_queues: &[Problem],
+) -> Option<Problem> {
+    let now_ms = snapshot.now_ms();
+    let hour = history.runs_in_last(60);
+
+    let mut stuck = history.retries.clone();
+    stuck.retain(|retry| {
+        let keeps_failing = retry.attempt >= REPEATED && now_ms >= retry.failed_ms + LONG_MS;
+        let waits_long = retry.due_ms >= retry.failed_ms + LONG_MS;
+        let few_complete = hour.completed <= hour.failed && now_ms >= retry.failed_ms + COUNTED_MS;
+        let may_block = retry.has_ordering_key
+            && of_queues.iter().any(|problem| {
+                problem.cause == Delay::Key && problem.queue.as_ref() == Some(&retry.queue)
+            });
+        keeps_failing || waits_long && (few_complete || may_block)
+    });
+    let oldest = stuck.iter().min_by_key(|retry| retry.failed_ms)?;
+
+    let size = stuck.len() as u64;
+    let wait = span(Duration::from_millis(oldest.due_ms.saturating_sub(now_ms)));
+    let key = if oldest.has_ordering_key {
+        "; it holds its ordering key"
+    } else {
+        ""
+    };
+    let detail = format!(
+        "job {} has failed attempt {} of {}, and runs again in {wait}{key}",
+        oldest.id, oldest.attempt, oldest.max_attempts
+    );
+    let problem = of_kind(
+        kind,
+        Delay::Retrying,
+        size,
+        &format!("{} delayed by retries", jobs(size)),
+    )
+    .aged(snapshot.age(Some(oldest.failed_ms)))
+    .because(detail)
+    .next(job_list("--retrying", kind) + " shows the errors; then retry or cancel the jobs");
+    Some(problem)
+}
+
+pub(crate) fn dead_letters(kind: &str, count: u64) -> Problem {
+    of_kind(
+        kind,
+        Delay::DeadLetters,
+        count,
+        &counted(count, "new dead letter"),
+    )
+    .next(format!(
+        "`hourhand dead list --kind {kind} --by message` shows why; then retry or delete them"
+    ))
+}
+
+/// A job that fails and then expires counts like a dead letter: one is enough.
+fn expired(kind: &str, history: &KindHistory<'_>) -> Option<Problem> {
+    let counts = history.last(EXPIRED_LATELY);
+    let size = counts.expired();
+    if size == 0 {
+        return None;
+    }
+
+    let summary = format!(
+        "{} expired in the last {EXPIRED_LATELY} minutes",
+        jobs(size)
+    );
+    let mut problem = of_kind(kind, Delay::Expired, size, &summary);
+    let list = job_list("--state cancelled", kind);
+
+    let failed = counts.expired_after_failure();
+    if failed > 0 {
+        let problem = problem.because(format!(
+            "{} had failed, and got no retry in time",
+            jobs(failed)
+        ));
+        return Some(problem.next(list + " lists them, and `hourhand job show` has their errors"));
+    }
+
+    if size < EXPIRED_MIN || size <= counts.succeeded() {
+        problem.state = State::Waiting;
+    }
+    Some(
+        problem.next(list + " lists them; remove the cause of their delay, or give them more time"),
+    )
 }

@@ -6,7 +6,7 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_core::spelled;
 use hourhand_core::troubles::Trouble;
 use hourhand_fleet::delay::Delay;
-use hourhand_util::phrases::span;
+use hourhand_util::phrases::{NAMED_MAX, span};
 use serde::{Serialize, Serializer};
 
 spelled! {
@@ -28,7 +28,7 @@ spelled! {
     }
 }
 
-/// Something that is wrong, or waits. It has no payload, key or text of a handler.
+/// Something that is wrong, or waits. Only `commonest_error` can have a payload, a key or text of a handler.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Problem {
     /// Its sort.
@@ -56,6 +56,9 @@ pub struct Problem {
     pub detail: String,
     /// What an operator should do.
     pub next_step: String,
+    /// The commonest error among its retrying jobs. Alerts and JSON leave it out.
+    #[serde(skip)]
+    pub commonest_error: Option<String>,
 }
 
 fn seconds<S: Serializer>(age: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -63,31 +66,49 @@ fn seconds<S: Serializer>(age: &Option<Duration>, serializer: S) -> Result<S::Ok
 }
 
 impl Problem {
-    pub(super) fn new(state: State, cause: Delay, summary: String) -> Self {
-        let (detail, next_step) = (String::new(), String::new());
-        let kinds = Vec::new();
+    pub(super) fn new(state: State, cause: Delay, summary: impl Into<String>) -> Self {
         Self {
             state,
             cause,
             queue: None,
             name: None,
-            kinds,
+            kinds: Vec::new(),
             job: None,
             release: None,
             size: 1,
             age: None,
-            summary,
-            detail,
-            next_step,
+            summary: summary.into(),
+            detail: String::new(),
+            next_step: String::new(),
+            commonest_error: None,
         }
     }
 
-    pub(super) fn about(self, name: &str, size: usize) -> Self {
+    pub(super) fn about(self, name: &str, size: u64) -> Self {
         Self {
             name: Some(name.to_owned()),
-            size: size as u64,
+            size,
             ..self
         }
+    }
+
+    pub(super) fn in_queue(self, queue: &Name, size: u64) -> Self {
+        Self {
+            queue: Some(queue.clone()),
+            size,
+            ..self
+        }
+    }
+
+    pub(super) fn affecting<'a>(self, kinds: impl IntoIterator<Item = &'a Name>) -> Self {
+        Self {
+            kinds: kinds.into_iter().take(NAMED_MAX).cloned().collect(),
+            ..self
+        }
+    }
+
+    pub(super) fn aged(self, age: Option<Duration>) -> Self {
+        Self { age, ..self }
     }
 
     pub(super) fn because(self, detail: impl Into<String>) -> Self {
@@ -127,14 +148,13 @@ impl Problem {
         self.state == State::Waiting && !self.is_overdue() && self.cause != Delay::Expired
     }
 
-    /// Its age for people. Only the last minutes of failures are known.
+    /// Its age for people. Failures are counted by minute, and only their last minutes are known.
     pub fn lasted(&self) -> Option<String> {
-        let least = if self.state == State::Failing {
-            "at least "
-        } else {
-            ""
-        };
-        Some(format!("{least}{}", span(self.age?)))
+        let age = self.age?;
+        match self.state {
+            State::Failing => (age.as_secs() >= 60).then(|| format!("at least {}", span(age))),
+            _ => Some(span(age)),
+        }
     }
 
     /// Its summary, age and detail in one line.

@@ -19,7 +19,7 @@ pub(super) fn problem(word: &str) -> Problem {
         ("a runner has trouble", "read its log"),
         summary_and_next_step,
     );
-    Problem::new(State::Broken, Delay::Trouble, summary.to_owned()).next(next)
+    Problem::new(State::Broken, Delay::Trouble, summary).next(next)
 }
 
 fn summary_and_next_step(trouble: Trouble) -> (&'static str, &'static str) {

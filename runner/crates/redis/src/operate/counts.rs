@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    Backlog, Backlogs, CountJobs, Counted, Counts, Lane, Pile, QueueCounts, StoreError,
+    Backlog, Backlogs, CountJobs, Counted, Counts, Lane, LaneCounts, Pile, QueueCounts, StoreError,
+    WaitingJobs,
 };
 
 use crate::RedisStore;
@@ -18,7 +19,7 @@ const LANES_STEP: usize = 150;
 
 #[async_trait]
 impl CountJobs for RedisStore {
-    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+    async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
         self.counts_with(which, &[]).await
     }
 
@@ -32,12 +33,12 @@ impl CountJobs for RedisStore {
 }
 
 impl RedisStore {
-    /// Like `counts_by_lane`, but also treats the queues in `busy` as busy.
+    /// Like `count_lanes`, but also treats the queues in `busy` as busy.
     pub(crate) async fn counts_with(
         &self,
         which: Counted<'_>,
         busy: &[Name],
-    ) -> Result<(Counts, Backlogs), StoreError> {
+    ) -> Result<LaneCounts, StoreError> {
         let (mut lanes, left_out) = match which {
             Counted::All | Counted::One(_) => (self.all_lanes().await?, false),
             Counted::Busy => (self.listed_lanes().await?, self.has_unlisted_lanes().await?),
@@ -93,7 +94,9 @@ impl RedisStore {
             .chunks(LANES_STEP)
             .map(|step| Lanes::of(step.iter().cloned()))
             .collect();
-        let (mut seen, mut backlogs) = (HashSet::new(), Backlogs::default());
+        let mut seen = HashSet::new();
+        let mut backlogs = Backlogs::default();
+        let mut waiting = WaitingJobs::default();
         if steps.is_empty() {
             steps.push(Lanes::default());
         }
@@ -121,14 +124,18 @@ impl RedisStore {
                 if known.contains(lane) {
                     queue.add_kind(&lane.kind);
                 }
-                backlogs.add(
-                    lane,
-                    add_lane(queue, &mut items, seen.insert(lane.queue.clone()))?,
-                );
+                let jobs = items.number()?;
+                let is_first = seen.insert(lane.queue.clone());
+                waiting.add(lane, jobs);
+                backlogs.add(lane, add_lane(queue, jobs, &mut items, is_first)?);
             }
         }
         counts.queues = queues.into_values().collect();
-        Ok((counts, backlogs))
+        Ok(LaneCounts {
+            counts,
+            backlogs,
+            waiting,
+        })
     }
 
     pub(crate) async fn paused_queues(&self) -> Result<Vec<Name>, StoreError> {
@@ -163,10 +170,11 @@ impl RedisStore {
 /// is true for the first lane of a queue.
 fn add_lane(
     queue: &mut QueueCounts,
+    waiting: u64,
     items: &mut Items,
     first: bool,
 ) -> Result<Backlog, StoreError> {
-    let (waiting, ready): (u64, u64) = (items.number()?, items.number()?);
+    let ready: u64 = items.number()?;
     let (overdue, blocked, held): (u64, u64, u64) =
         (items.number()?, items.number()?, items.number()?);
     let oldest: Option<u64> = items.text()?.parse().ok();

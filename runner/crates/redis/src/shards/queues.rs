@@ -5,34 +5,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::{
-    Backlogs, CountJobs, Counted, Counts, ManageQueues, Purged, QueueCounts, StoreError,
+    Backlogs, CountJobs, Counted, Counts, LaneCounts, ManageQueues, Purged, QueueCounts,
+    StoreError, WaitingJobs,
 };
 
 use super::{ClusterStore, HOME, each};
 
 #[async_trait]
 impl CountJobs for ClusterStore {
-    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
-        let mut shards = self.in_all(|shard| shard.counts_by_lane(which)).await?;
+    async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
+        let mut shards = self.in_all(|shard| shard.count_lanes(which)).await?;
         if which == Counted::Busy
             && shards.len() > 1
-            && shards.iter().any(|(counts, _)| counts.left_out)
+            && shards.iter().any(|shard| shard.counts.left_out)
         {
             // A queue that is busy in one shard may be idle in another, which leaves it out but holds part of its totals.
             // So count again.
             let busy: Vec<Name> = shards
                 .iter()
-                .flat_map(|(counts, _)| &counts.queues)
+                .flat_map(|shard| &shard.counts.queues)
                 .map(|it| it.queue.clone())
                 .collect();
             shards = self.in_all(|shard| shard.counts_with(which, &busy)).await?;
         }
-        let (shards, parts): (Vec<Counts>, Vec<Backlogs>) = shards.into_iter().unzip();
+
         let mut backlogs = Backlogs::default();
-        parts
-            .iter()
-            .flat_map(|part| &part.0)
-            .for_each(|(lane, backlog)| backlogs.add(lane, *backlog));
+        let mut waiting = WaitingJobs::default();
+        for shard in &shards {
+            for (lane, backlog) in &shard.backlogs.0 {
+                backlogs.add(lane, *backlog);
+            }
+            for (lane, jobs) in &shard.waiting.0 {
+                waiting.add(lane, *jobs);
+            }
+        }
+
+        let shards: Vec<Counts> = shards.into_iter().map(|shard| shard.counts).collect();
         let mut queues: BTreeMap<&Name, QueueCounts> = BTreeMap::new();
         for queue in shards.iter().flat_map(|counts| &counts.queues) {
             queues
@@ -49,7 +57,11 @@ impl CountJobs for ClusterStore {
             quarantined: sum(|counts| counts.quarantined),
             left_out: shards.iter().any(|counts| counts.left_out),
         };
-        Ok((counts, backlogs))
+        Ok(LaneCounts {
+            counts,
+            backlogs,
+            waiting,
+        })
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {

@@ -6,7 +6,8 @@ use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::operate::counts::{NEW_DEAD_MS, OVERDUE_MS};
 use hourhand_store::{
-    Backlog, Backlogs, CountJobs, Counted, Counts, Lane, Pile, QueueCounts, StoreError,
+    Backlog, Backlogs, CountJobs, Counted, Counts, Lane, LaneCounts, Pile, QueueCounts, StoreError,
+    WaitingJobs,
 };
 use rusqlite::ToSql;
 
@@ -17,7 +18,7 @@ use crate::tables::lanes::{all_lanes, busy_lanes, has_many_lanes, named, read_la
 
 #[async_trait]
 impl CountJobs for SqliteStore {
-    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+    async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
         let (all, wanted) = match which {
             Counted::All => (true, Wanted::All),
             Counted::Busy => (true, Wanted::Busy),
@@ -42,7 +43,7 @@ enum Wanted {
 }
 
 /// Counts the wanted queues. With `None`, returns only the namespace-wide counts.
-fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<(Counts, Backlogs), StoreError> {
+fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError> {
     let aside = |what: &str| {
         tx.number(
             "SELECT count(*) FROM aside WHERE ns = ?1 AND what = ?2",
@@ -58,14 +59,14 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<(Counts, Backlogs), Sto
         left_out: false,
     };
     let mut backlogs = Backlogs::default();
+    let mut waiting = WaitingJobs::default();
     let Some(wanted) = wanted else {
-        return Ok((
-            Counts {
-                left_out: true,
-                ..counts
-            },
+        counts.left_out = true;
+        return Ok(LaneCounts {
+            counts,
             backlogs,
-        ));
+            waiting,
+        });
     };
     let (lanes, one) = match wanted {
         Wanted::Busy if has_many_lanes(tx)? => {
@@ -91,10 +92,13 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<(Counts, Backlogs), Sto
             continue;
         };
         counts.add_kind(&kind);
-        let (overdue, blocked) = count_lane(tx, lane, counts)?;
+        let jobs = tx.number("SELECT max(jobs, 0) FROM lanes WHERE lane = ?1", [lane])?;
+        let (overdue, blocked) = count_lane(tx, lane, jobs, counts)?;
         let new_dead = count_finished(tx, lane, counts)?;
+        let named = Lane { queue, kind };
+        waiting.add(&named, jobs);
         backlogs.add(
-            &Lane { queue, kind },
+            &named,
             Backlog {
                 overdue,
                 blocked,
@@ -109,7 +113,11 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<(Counts, Backlogs), Sto
         .into_values()
         .filter(|q| q.paused || !q.kinds.is_empty())
         .collect();
-    Ok((counts, backlogs))
+    Ok(LaneCounts {
+        counts,
+        backlogs,
+        waiting,
+    })
 }
 
 /// The totals of all queues, or of one.
@@ -144,6 +152,7 @@ fn queues(tx: &Tx<'_>, one: Option<&Name>) -> Result<BTreeMap<Name, QueueCounts>
 fn count_lane(
     tx: &Tx<'_>,
     lane: i64,
+    waiting: u64,
     counts: &mut QueueCounts,
 ) -> Result<(Pile, Pile), StoreError> {
     let (mut due, mut late, mut blocked) = (0, Pile::default(), Pile::default());
@@ -197,9 +206,7 @@ fn count_lane(
         counts.blocked += blocked.jobs;
         due += blocked.jobs;
     }
-    counts.scheduled += tx
-        .number("SELECT max(jobs, 0) FROM lanes WHERE lane = ?1", [lane])?
-        .saturating_sub(due);
+    counts.scheduled += waiting.saturating_sub(due);
     Ok((late, blocked))
 }
 

@@ -67,6 +67,30 @@ impl Backlogs {
     }
 }
 
+/// The counts of some queues and of their lanes, from one moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LaneCounts {
+    /// The counts by queue.
+    pub counts: Counts,
+    /// The jobs that may need attention.
+    pub backlogs: Backlogs,
+    /// All waiting jobs.
+    pub waiting: WaitingJobs,
+}
+
+/// The number of waiting jobs in each lane that has any, whenever they are due. Each includes its lane for keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WaitingJobs(pub BTreeMap<Lane, u64>);
+
+impl WaitingJobs {
+    /// Adds the jobs of a lane, or of its part in one shard.
+    pub fn add(&mut self, lane: &Lane, jobs: u64) {
+        if jobs > 0 {
+            *self.0.entry(lane.clone().served()).or_default() += jobs;
+        }
+    }
+}
+
 /// Counts of one queue. The totals never decrease; the other counts are current values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueCounts {

@@ -1,7 +1,7 @@
-//! Counts of runs by minute, kind and handler: they feed charts of the last hour.
+//! Counts of runs by minute, kind and handler: they feed the charts and the verdict.
 //!
 //! Runners report new counts every few seconds, and the store sums them. A store keeps one text for each minute
-//! ([`Minute`]), which is limited in size and expires automatically. Nothing else depends on these counts.
+//! ([`Minute`]), which is limited in size and expires automatically. No job depends on these counts.
 
 use std::fmt::Write as _;
 
@@ -9,6 +9,8 @@ use hourhand_core::names::Name;
 
 use crate::checks::check_session;
 use crate::{SessionId, Settled, Settlement, StoreError};
+
+mod causes;
 
 /// The outcome of a run whose writes conflict with a concurrent change of state. The job runs again.
 const CONFLICT: &str = "conflict";
@@ -95,7 +97,7 @@ pub struct KindMinute {
     /// Histogram of run durations.
     pub run: [u64; BUCKETS],
     /// For canary counts: histograms of the durations and the peak memory of completed runs. Other counts begin it with the
-    /// numbers of [`STEP_OUTCOMES`], where earlier versions don't read.
+    /// numbers of [`STEP_OUTCOMES`], and end it with the causes of failures, where earlier versions don't read.
     pub fine: Option<Box<FineCounts>>,
 }
 
@@ -192,11 +194,14 @@ impl KindMinute {
 
     /// How many attempts failed, with a retry or as a dead letter.
     pub fn failed(&self) -> u64 {
-        let failed = OUTCOMES
-            .iter()
-            .zip(self.outcomes)
-            .filter(|(word, _)| ["retry", "dead"].contains(word));
-        failed.map(|(_, count)| count).sum()
+        let [_completed, retry, dead, ..] = self.outcomes;
+        retry.saturating_add(dead)
+    }
+
+    /// How many attempts made their job a dead letter.
+    pub fn dead(&self) -> u64 {
+        let [_completed, _retry, dead, ..] = self.outcomes;
+        dead
     }
 
     /// The numbers of [`STEP_OUTCOMES`].
@@ -458,7 +463,7 @@ fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
             *known = count;
         }
     }
-    if !read.is_of_canary() && read.steps_and_events() == [0; 2] {
+    if !read.is_of_canary() && read.fine.as_deref() == Some(&NO_FINE_COUNTS) {
         read.fine = None;
     }
     Some(read)

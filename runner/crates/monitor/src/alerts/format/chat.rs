@@ -1,6 +1,7 @@
 //! Messages for chat programs. Names and errors in them stay text.
 
 use hourhand_core::outcome::capped;
+use hourhand_util::terminal::is_control_or_bidi;
 use serde_json::{Value, json};
 
 use crate::alerts::message::{Message, Status};
@@ -43,7 +44,7 @@ pub(super) fn inert(text: &str, bytes_max: usize) -> String {
             .iter()
             .any(|link| part.to_ascii_lowercase().ends_with(link));
         part.replace("://", if is_link { "[:]//" } else { "://" })
-            .replace(char::is_control, " ")
+            .replace(is_control_or_bidi, " ")
     };
     let line: String = text.split_inclusive("://").map(unlinked).collect();
     capped(
@@ -94,6 +95,11 @@ mod tests {
 
     use super::*;
     use crate::alerts::message::Context;
+
+    #[test]
+    fn no_character_reverses_the_text_after_it() {
+        assert_eq!(inert("a\u{202e}b", 100), "a b");
+    }
 
     #[test]
     fn only_links_are_defused() {

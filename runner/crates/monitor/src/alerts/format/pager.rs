@@ -3,6 +3,7 @@
 use hourhand_core::outcome::capped;
 use hourhand_fleet::open_alert::Subject;
 use hourhand_sandbox::sha256_of;
+use hourhand_util::terminal::escaped;
 use hourhand_util::units::rfc3339;
 use serde_json::{Map, Value, json};
 
@@ -40,7 +41,7 @@ pub(super) fn pagerduty(message: &Message, routing_key: &str) -> Value {
         return json!({"routing_key": routing_key, "dedup_key": key, "event_action": "resolve"});
     }
     let payload = json!({
-        "summary": capped(format!("Hourhand: {}", message.text), 1_024),
+        "summary": capped(format!("Hourhand: {}", escaped(&message.text)), 1_024),
         "source": message.context.runner,
         "severity": severity(message),
         "timestamp": message.at,
@@ -67,7 +68,7 @@ pub(super) fn alertmanager(message: &Message, now_ms: u64) -> Value {
         )
     };
     let mut annotations: Map<String, Value> = details(message).into_iter().map(as_text).collect();
-    annotations.insert("summary".to_owned(), message.text.clone().into());
+    annotations.insert("summary".to_owned(), escaped(&message.text).into());
     // Most templates show this one.
     annotations.extend(
         annotations

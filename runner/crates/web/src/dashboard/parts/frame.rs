@@ -1,7 +1,8 @@
 //! What surrounds each page, and pages that only say something.
 
 use axum::body::Body;
-use hourhand_monitor::verdict::{Retrying, Verdict};
+use hourhand_monitor::snapshot::retries::Retrying;
+use hourhand_monitor::verdict::Verdict;
 use hourhand_store::Counts;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};

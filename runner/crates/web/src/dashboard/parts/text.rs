@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_admin::operate::dead::headline;
 use hourhand_core::job::JobView;
-use hourhand_monitor::verdict::Retrying;
+use hourhand_monitor::snapshot::retries::Retrying;
 use hourhand_store::JobRef;
 use hourhand_util::phrases::span;
 use hourhand_util::units::rfc3339;

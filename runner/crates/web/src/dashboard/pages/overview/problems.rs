@@ -2,8 +2,11 @@
 
 use hourhand_fleet::delay::Delay;
 use hourhand_fleet::events::Sort;
-use hourhand_monitor::verdict::{Problem, Retries, Retrying, State, Verdict};
+use hourhand_monitor::snapshot::retries::{Retries, Retrying};
+use hourhand_monitor::verdict::{Problem, State, Verdict};
 use hourhand_store::{Counts, QueueCounts};
+use hourhand_util::phrases::jobs;
+use hourhand_util::units::counted;
 use maud::{Markup, html};
 
 use crate::api::access::tokens::Caller;
@@ -71,7 +74,7 @@ impl<'a> Problems<'a> {
     /// The title of the page.
     pub(crate) fn title(&self) -> String {
         self.first()
-            .map_or_else(|| self.retrying().on_time(), sentence)
+            .map_or_else(|| self.retrying().on_time(), headline)
     }
 
     /// The headline, with the other problems below.
@@ -100,8 +103,11 @@ impl<'a> Problems<'a> {
             p.sr #announce role="status" { (spoken) }
             section.now.(first.map_or("", class)) #now {
                 @if let Some(first) = first {
-                    h1 data-state=(first.state.as_str()) data-cause=(first.cause.as_str()) { (summary(first)) }
-                    p { (self.explanation(first)) }
+                    h1 data-state=(first.state.as_str()) data-cause=(first.cause.as_str()) { (with_bold_name(&headline(first), first)) }
+                    p.details {
+                        @if headline(first) != sentence(first) { span { (sentence(first)) ". " } }
+                        (self.explanation(first))
+                    }
                     p.row {
                         @for (path, text) in self.links(first) { a.button href=(path) { (text) } " " }
                         @if let Some(text) = retrying.text() { a href=(retries) { (capital(&text)) } }
@@ -136,7 +142,7 @@ impl<'a> Problems<'a> {
     fn item(&self, problem: &Problem) -> Markup {
         html! {
             li data-state=(problem.state.as_str()) data-cause=(problem.cause.as_str()) {
-                span.(class(problem)) { (summary(problem)) }
+                span.(class(problem)) { (with_bold_name(&sentence(problem), problem)) }
                 @for (path, text) in self.links(problem) { " " a href=(path) { (text) } }
                 small { (self.explanation(problem)) }
             }
@@ -149,9 +155,17 @@ impl<'a> Problems<'a> {
         let parts = problem.next_step.split('`').enumerate();
         html! {
             @if let Some(age) = problem.lasted() { "It has lasted " (age) ". " }
-            @if !is_bound && !problem.detail.is_empty() { "Cause: " (problem.detail.trim_end_matches('.')) ". " }
             @if !is_bound {
-                "Next step: " @for (place, part) in parts { @if place % 2 == 1 { code { (part) } } @else { (part) } } "."
+                @if !problem.detail.is_empty() {
+                    span.line { b { "Cause: " } (problem.detail.trim_end_matches('.')) ". " }
+                }
+                @if let Some(error) = problem.commonest_error.as_ref().filter(|_| self.caller.payloads) {
+                    span.line { b { "Commonest error: " } bdi { (error) } " " }
+                }
+                span.line {
+                    b { "Next step: " }
+                    @for (index, part) in parts { @if index % 2 == 1 { code { (part) } } @else { (part) } } "."
+                }
             }
         }
     }
@@ -194,6 +208,10 @@ impl<'a> Problems<'a> {
                         "Show them",
                     )]
                 }
+                Delay::Expired => vec![(
+                    link("/jobs", &[("state", "cancelled"), ("kind", name)]),
+                    "Show them",
+                )],
                 Delay::BrokenModule | Delay::Versions | Delay::NotGranted => {
                     vec![handlers()]
                 }
@@ -230,6 +248,13 @@ impl<'a> Problems<'a> {
                 (link("/batches", &[]), "Show the batches"),
             ],
             (Delay::PausedQueue, _) => vec![(format!("#queue-{}", queue.1), "Go to the queue")],
+            (Delay::NoHandler, _) if problem.state == State::Held => {
+                let kind = problem.kinds.first().map_or("", |kind| kind.as_str());
+                vec![(
+                    link("/jobs", &[queue, ("state", "scheduled"), ("kind", kind)]),
+                    "Show the jobs",
+                )]
+            }
             (Delay::NoHandler, _) if !is_bound => vec![handlers(), due],
             (Delay::Failing, _) => vec![(link("/retries", &[queue]), "Show the retries"), due],
             _ => vec![due],
@@ -262,6 +287,7 @@ pub(super) fn class(problem: &Problem) -> &'static str {
         _ if problem.is_calm() => "calm",
         State::Late | State::Broken | State::Waiting => "late",
         State::Failing if problem.cause == Delay::DeadLetters => "late",
+        State::Held if problem.cause == Delay::NoHandler => "late",
         State::Unknown | State::Held | State::Failing => "bad",
     }
 }
@@ -286,9 +312,33 @@ fn sentence(problem: &Problem) -> String {
     }
 }
 
-/// The same, with its name in bold.
-fn summary(problem: &Problem) -> Markup {
-    let (text, name) = (sentence(problem), name(problem));
+/// The few words for the top of the page. The summary follows below them if it has more.
+fn headline(problem: &Problem) -> String {
+    let name = name(problem);
+    let jobs = jobs(problem.size);
+
+    match problem.cause {
+        _ if problem.state == State::Late && problem.queue.is_some() => {
+            format!("{name}: {jobs} late")
+        }
+        Delay::HeldKey => format!("{name}: {jobs} held"),
+        Delay::NoHandler => format!("{name}: no handler"),
+        Delay::PausedQueue => format!("{name}: paused"),
+        Delay::Failing => format!("{name}: attempts fail"),
+        Delay::Retrying => format!("{name}: {jobs} retrying"),
+        Delay::Expired => format!("{name}: {jobs} expired"),
+        Delay::DeadLetters => format!("{name}: {}", counted(problem.size, "new dead letter")),
+        Delay::SkippedSchedule => format!("Schedule {name} is blocked"),
+        Delay::NotGranted => format!("Handler {name} lacks a grant"),
+        Delay::Outbox => format!("The outbox of {name} is behind"),
+        Delay::UnavailableOrigin => "An application is unavailable".to_owned(),
+        Delay::DataLost => "The store lost data".to_owned(),
+        _ => sentence(problem),
+    }
+}
+
+fn with_bold_name(text: &str, problem: &Problem) -> Markup {
+    let name = name(problem);
     let parts = text
         .strip_prefix(&format!("{name}:"))
         .map(|rest| (String::new(), format!(":{rest}")));

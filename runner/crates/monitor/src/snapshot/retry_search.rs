@@ -10,7 +10,7 @@ use hourhand_core::names::Name;
 use hourhand_store::store_view::LastHour;
 use hourhand_store::{Counts, FindJobs, ListQuery, StoreError};
 
-use super::{LONG_MS, Retries, Retry};
+use super::retries::{LONG_MS, Retries, Retry};
 
 /// A queue with more waiting jobs is large: it is searched only for kinds that have failed.
 const SMALL_MAX: u64 = 2_000;

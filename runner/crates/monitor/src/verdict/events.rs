@@ -11,6 +11,7 @@ use hourhand_util::phrases::listed;
 use hourhand_util::units::{counted, rfc3339};
 
 use super::{Problem, State};
+use crate::snapshot::Snapshot;
 
 /// How long a lost runner is a problem. After that the fleet is taken to be smaller on purpose.
 const MISSED_FOR_MS: u64 = 3_600_000;
@@ -20,18 +21,15 @@ const CRASHES_MIN: u64 = 3;
 const REFUSED_MIN: u64 = 5;
 const REFUSED_FOR_MS: u64 = 8_000;
 
-/// The list of events, and what is needed to judge it.
-#[derive(Debug, Clone, Default)]
-pub struct Happened {
-    pub(super) events: Vec<Event>,
-    pub(super) skipping: Vec<Skipping>,
-}
+pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
+    let Snapshot {
+        events,
+        skipping,
+        runners,
+        ..
+    } = snapshot;
+    let now_ms = snapshot.now_ms();
 
-pub(super) fn problems(
-    Happened { events, skipping }: &Happened,
-    runners: &[LiveRunner],
-    now_ms: u64,
-) -> Vec<Problem> {
     let losses = events.iter().find(|event| event.needs_acknowledgement());
     let mut problems = Vec::from_iter(losses.map(lost_data));
     problems.extend(lost_runners(events, runners, now_ms));
@@ -64,7 +62,7 @@ fn lost_data(
         String::new()
     };
     Problem::new(State::Failing, Delay::DataLost, format!("the store lost data at {}{again}", moment(*first_ms)))
-        .about("store", *count as usize)
+        .about("store", *count)
         .because(text)
         .next(format!(
             "enqueue the lost jobs again unless their work is done, and check tokens, schedules, pauses and cancels; then run `hourhand events ack {id}`"
@@ -160,16 +158,13 @@ fn skipping_schedule(
         "schedule {schedule} has skipped at least {}",
         counted(*skipped as u64, "time")
     );
-    let problem = Problem::new(State::Failing, Delay::SkippedSchedule, summary)
-        .about(schedule.as_str(), *skipped)
+    Problem::new(State::Failing, Delay::SkippedSchedule, summary)
+        .about(schedule.as_str(), *skipped as u64)
         .because(format!("its job {job} has not ended"))
         .next(format!(
             "`hourhand job show {job}` shows why; cancel the job if it hangs"
-        ));
-    Problem {
-        kinds: vec![kind.clone()],
-        ..problem
-    }
+        ))
+        .affecting([kind])
 }
 
 fn refused_enqueues(
@@ -191,13 +186,10 @@ fn refused_enqueues(
         Delay::RefusedEnqueues,
         format!("{count} enqueues were refused"),
     )
-    .about(name, *count as usize)
+    .about(name, *count)
     .because(text)
     .next(
         "read the answers in the application's log, remove the cause, and enqueue those jobs again",
     );
-    Some(Problem {
-        age: Some(Duration::from_millis(lasted_ms)),
-        ..problem
-    })
+    Some(problem.aged(Some(Duration::from_millis(lasted_ms))))
 }

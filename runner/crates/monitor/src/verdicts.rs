@@ -1,21 +1,18 @@
-//! Reads what a verdict needs from a store, once for all who look. A slow store is told from a silent one.
+//! The latest verdict of a store, which all viewers share. It tells a slow store from a silent one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_fleet::events;
-use hourhand_fleet::schedules::skipping::Skipping;
 use hourhand_store::store_view::{Seen, StoreView};
 use hourhand_store::{Counted, Store, StoreError};
 use hourhand_telemetry::status::ClaimHealth;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::retries::search::RetrySearch;
-use super::risks::Risks;
-use super::{Happened, Known, Verdict, judge};
+use crate::snapshot::reader::SnapshotReader;
+use crate::verdict::{Verdict, judge};
 
 /// After so long without a reading, a look asks whether the store answers at all.
 const READ_WITHIN: Duration = Duration::from_secs(1);
@@ -38,7 +35,7 @@ struct Shared {
     view: Arc<StoreView>,
     claims: Option<Arc<ClaimHealth>>,
     /// Allows one reading at a time.
-    reading: tokio::sync::Mutex<(Risks, RetrySearch)>,
+    reader: tokio::sync::Mutex<SnapshotReader>,
     last: Mutex<Option<Last>>,
     /// When the store last answered a reading or a probe.
     answered: Mutex<Option<Monotonic>>,
@@ -60,7 +57,7 @@ impl Verdicts {
         Self(Arc::new(Shared {
             view,
             claims,
-            reading: tokio::sync::Mutex::default(),
+            reader: tokio::sync::Mutex::default(),
             last: Mutex::default(),
             answered: Mutex::default(),
             outage: Mutex::default(),
@@ -148,12 +145,14 @@ impl Verdicts {
         let Shared {
             view,
             claims,
-            reading,
+            reader,
             last,
             ..
         } = &*self.0;
-        let seen = view.look().await?;
-        let (risks, retry_search) = &mut *reading.lock().await;
+        let reading = view.look_with_lanes().await?;
+        let seen = reading.seen.clone();
+
+        let mut reader = reader.lock().await;
         if let Some(Last { verdict, .. }) = &*last.lock()
             && verdict
                 .seen
@@ -162,55 +161,15 @@ impl Verdicts {
         {
             return Ok((Arc::clone(verdict), seen));
         }
-        let may_be_held = seen
-            .counts
-            .queues
-            .iter()
-            .any(|queue| queue.blocked > 0 && queue.dead > 0);
-        let held = async {
-            if may_be_held {
-                view.store().held_keys().await
-            } else {
-                Ok(Vec::new())
-            }
-        };
-        let happened = async {
-            let events = events::list(&**view.store()).await?;
-            let skipping = Skipping::still(&**view.store(), &events, seen.counts.now_ms).await?;
-            Ok(Happened { events, skipping })
-        };
-        let (hour, held, happened, takes_jobs) =
-            tokio::join!(view.last_hour(), held, happened, view.store().takes_jobs());
-        let refusal = match takes_jobs {
-            Err(error @ (StoreError::Full(_) | StoreError::NotReady(_))) => Some(error),
-            Err(error @ StoreError::Unreachable(_)) => return Err(error),
-            // Other errors are about the rights of this user.
-            _ => None,
-        };
-        let risks = risks.read(&**view.store(), &seen).await;
-        let retries = retry_search
-            .read(
-                &**view.store(),
-                &seen.counts,
-                &hour.clone().unwrap_or_default(),
-            )
-            .await;
-        let own_claims = claims
+
+        let own_claim_error = claims
             .as_ref()
             .filter(|claims| claims.since_good() >= CLAIMS_FAIL_AFTER)
             .and_then(|claims| claims.error());
+        let snapshot = reader.read(view, &reading, own_claim_error).await?;
+
         // A hundred thousand queues take their time.
-        let known = Known {
-            seen: Arc::clone(&seen),
-            hour,
-            held,
-            happened,
-            retries,
-            refusal,
-            own_claims,
-            risks,
-        };
-        let judged = tokio::task::spawn_blocking(move || judge(&known)).await;
+        let judged = tokio::task::spawn_blocking(move || judge(snapshot)).await;
         let verdict = Arc::new(judged.map_err(|error| StoreError::Refused(error.to_string()))?);
         *last.lock() = Some(Last {
             verdict: Arc::clone(&verdict),

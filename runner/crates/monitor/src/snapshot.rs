@@ -1,0 +1,82 @@
+//! The facts about a fleet at one moment: all that a verdict follows from.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hourhand_core::names::Name;
+use hourhand_fleet::events::Event;
+use hourhand_fleet::report::LiveRunner;
+use hourhand_fleet::schedules::skipping::Skipping;
+use hourhand_store::store_view::{LastHour, Seen};
+use hourhand_store::{Finding, KeySeen, Lane, QueueCounts, StoreError, WaitingJobs};
+
+pub(crate) mod reader;
+pub mod retries;
+mod retry_search;
+
+use retries::Retries;
+
+pub(crate) struct Snapshot {
+    pub seen: Arc<Seen>,
+    pub waiting: Arc<WaitingJobs>,
+    pub runners: Vec<LiveRunner>,
+    pub hour: Arc<LastHour>,
+    /// The ordering keys that dead letters hold.
+    pub held_keys: Vec<KeySeen>,
+    /// The latest comes first.
+    pub events: Vec<Event>,
+    pub skipping: Vec<Skipping>,
+    pub retries: Arc<Retries>,
+    /// The schedules that will fire again. They are read only if a lane has no runner.
+    pub schedules: Vec<(Name, Lane)>,
+    /// The doctor's quick checks of the store.
+    pub findings: Vec<Finding>,
+    /// Why the store would refuse an enqueue.
+    pub enqueue_error: Option<StoreError>,
+    /// Why the claims of the runner in this process fail. Its heartbeats may fail too, and then can't report that.
+    pub own_claim_error: Option<StoreError>,
+    /// The parts that are empty because reading them failed.
+    pub unreadable: Vec<(SnapshotPart, StoreError)>,
+}
+
+/// A part whose reading can fail alone.
+#[derive(Clone, Copy)]
+pub(crate) enum SnapshotPart {
+    Events,
+    RunCounts,
+    HeldKeys,
+    Retries,
+}
+
+impl Snapshot {
+    /// The store's clock, in milliseconds since 1970.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.seen.counts.now_ms
+    }
+
+    /// The time since a timestamp of the store's clock.
+    pub(crate) fn age(&self, since_ms: Option<u64>) -> Option<Duration> {
+        Some(Duration::from_millis(
+            self.now_ms().saturating_sub(since_ms?),
+        ))
+    }
+
+    pub(crate) fn queue(&self, name: &Name) -> Option<&QueueCounts> {
+        let queues = &self.seen.counts.queues;
+        queues.get(
+            queues
+                .binary_search_by_key(&name, |counts| &counts.queue)
+                .ok()?,
+        )
+    }
+
+    /// Why no runner may be able to claim. Such runners can't send heartbeats either, and soon look lost.
+    pub(crate) fn claim_error(&self) -> Option<&StoreError> {
+        // A full store still lets jobs run.
+        let write_error = self
+            .enqueue_error
+            .as_ref()
+            .filter(|error| !matches!(error, StoreError::Full(_)));
+        self.own_claim_error.as_ref().or(write_error)
+    }
+}

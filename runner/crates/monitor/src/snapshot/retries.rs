@@ -1,0 +1,113 @@
+//! The jobs that wait for a retry.
+
+use std::collections::BTreeSet;
+
+use hourhand_admin::operate::dead::error_group;
+use hourhand_core::job::{JobView, Key};
+use hourhand_core::names::{JobId, Name};
+
+/// Retries are long if they delay a job by this many milliseconds. The default retries end earlier.
+pub(crate) const LONG_MS: u64 = 300_000;
+
+/// The retrying jobs that a search has found.
+#[derive(Debug, Default)]
+pub struct Retries {
+    pub(crate) found: Vec<Retry>,
+    /// The queues that may have more.
+    pub(crate) partial: BTreeSet<Name>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Retry {
+    pub queue: Name,
+    pub kind: Name,
+    pub id: JobId,
+    pub attempt: u32,
+    pub max_attempts: u32,
+    pub has_ordering_key: bool,
+    /// Its first failure and its next attempt, in milliseconds since 1970.
+    pub failed_ms: u64,
+    pub due_ms: u64,
+    /// Its last error, with ids and numbers as `#`.
+    pub error: String,
+}
+
+/// A number of retrying jobs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+pub struct Retrying {
+    /// How many were found.
+    pub jobs: u64,
+    /// Whether the search ended early where more are likely.
+    #[serde(rename = "partial")]
+    pub is_partial: bool,
+}
+
+impl Retrying {
+    /// The words beside a headline; `None` if no job is retrying.
+    pub fn text(self) -> Option<String> {
+        let least = if self.is_partial { "at least " } else { "" };
+        match self.jobs {
+            0 => self
+                .is_partial
+                .then(|| "some jobs may be retrying".to_owned()),
+            1 => Some(format!("{least}1 job is retrying")),
+            jobs => Some(format!("{least}{jobs} jobs are retrying")),
+        }
+    }
+
+    /// The headline if all problems are calm.
+    pub fn on_time(self) -> String {
+        self.text().map_or_else(
+            || "All on time".to_owned(),
+            |text| format!("All on time, but {text}"),
+        )
+    }
+}
+
+impl Retries {
+    /// Counts the jobs of the wanted queues.
+    pub fn count(&self, is_wanted: impl Fn(&Name) -> bool) -> Retrying {
+        let jobs = self
+            .found
+            .iter()
+            .filter(|retry| is_wanted(&retry.queue))
+            .count() as u64;
+        Retrying {
+            jobs,
+            is_partial: self.partial.iter().any(is_wanted),
+        }
+    }
+
+    /// Counts the jobs of one queue.
+    pub fn of_queue(&self, queue: &Name) -> Retrying {
+        self.count(|other| other == queue)
+    }
+}
+
+impl Retry {
+    pub(crate) fn new(view: JobView) -> Self {
+        // A job that has snoozed had recovered from its earlier failures.
+        let history = view
+            .history
+            .rsplit(|event| event.event == "snoozed")
+            .next()
+            .unwrap_or_default();
+        let failures = || history.iter().filter(|event| event.reason.is_some());
+        // An operator's retry of a dead letter starts at attempt 1 again.
+        let first = failures()
+            .rfind(|event| event.attempt == 1)
+            .or_else(|| failures().next());
+
+        Self {
+            error: error_group(&view),
+            has_ordering_key: matches!(view.job.key(), Some(Key::Ordering(_))),
+            failed_ms: first.map_or(view.due_ms, |event| event.at_us / 1_000),
+            due_ms: view.due_ms,
+            attempt: view.attempt,
+            max_attempts: view.max_attempts,
+            queue: view.job.queue,
+            kind: view.job.kind,
+            id: view.job.id,
+        }
+    }
+}
