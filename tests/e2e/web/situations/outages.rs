@@ -1,9 +1,9 @@
 //! The situations that come from public reports about other job queues and schedulers.
 
 use super::redis_days::{demote, evict, fail_to_save, use_memory};
-use super::table::Alert::{Calm, Silent, Urgent};
+use super::table::Alert::{Calm, Urgent};
 use super::table::Phase::{Ailing, Busy};
-use super::table::Step::{Command, File, Handler, Jobs, Module, Redis, Sql};
+use super::table::Step::{Handler, Jobs, Redis};
 use super::table::{Situation, problem, row};
 
 #[rustfmt::skip]

@@ -12,7 +12,7 @@ use hourhand_util::phrases::listed;
 
 use super::message::Message;
 use super::outlet::Outlet;
-use crate::verdict::{Problem, State};
+use crate::verdict::{Problem, State, Verdict};
 
 /// Most problems of one cause with an alert of their own. The others share one while they wait for a place.
 const ALERTS_MAX: usize = 10;
@@ -24,6 +24,8 @@ const EXPIRED_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Lasting {
     after: Duration,
+    /// The store's time of the last reading.
+    read_ms: Option<u64>,
     /// By the key of its alert.
     known: BTreeMap<String, Known>,
 }
@@ -90,6 +92,7 @@ impl Lasting {
     pub(super) fn new(after: Duration) -> Self {
         Self {
             after,
+            read_ms: None,
             known: BTreeMap::new(),
         }
     }
@@ -99,14 +102,18 @@ impl Lasting {
         self.known.values().all(|known| !known.told.is_empty())
     }
 
-    /// Takes in the problems of a new reading. Alerts with an `unjudged` cause stay open.
-    pub(super) fn look(
-        &mut self,
-        problems: &[Problem],
-        unjudged: &[Delay],
-        now: Monotonic,
-        outlet: &Outlet<'_>,
-    ) {
+    /// Takes in a verdict. Alerts with a cause that it couldn't judge stay open.
+    pub(super) fn look(&mut self, verdict: &Verdict, now: Monotonic, outlet: &Outlet<'_>) {
+        // One reading can serve several looks, but shows neither that a problem lasts nor that it stays away.
+        if let Some(seen) = &verdict.seen
+            && self.read_ms.replace(seen.counts.now_ms) == Some(seen.counts.now_ms)
+        {
+            return;
+        }
+        let Verdict {
+            problems, unjudged, ..
+        } = verdict;
+
         let mut alerts: BTreeMap<String, Vec<&Problem>> = BTreeMap::new();
         for (subject, problem) in problems.iter().filter_map(|one| Some((subject(one)?, one))) {
             let cause = problem.cause;
@@ -246,7 +253,7 @@ fn end(Known { cause, what, .. }: &Known) -> String {
 #[cfg(test)]
 mod tests {
     use hourhand_core::clock::monotonic;
-    use hourhand_fleet::samples::name;
+    use hourhand_fleet::samples::{NOW, name};
 
     use super::*;
     use crate::alerts::board::Board;
@@ -266,14 +273,22 @@ mod tests {
 
         for (scene, urgent) in [
             (Scene::new().scheduled("typo", 1), None),
-            (Scene::new().scheduled("typo", 1), Some(false)),
-            (Scene::without_runners().scheduled("typo", 1), Some(false)),
-            (Scene::new().overdue_of("typo", 1, 9_000), Some(false)),
-            (Scene::new(), None),
+            // The same reading.
+            (Scene::new().scheduled("typo", 1), None),
+            (Scene::new().scheduled("typo", 1).at(NOW + 1), Some(false)),
+            (
+                Scene::without_runners().scheduled("typo", 1).at(NOW + 2),
+                Some(false),
+            ),
+            (
+                Scene::new().overdue_of("typo", 1, 9_000).at(NOW + 3),
+                Some(false),
+            ),
+            (Scene::new().at(NOW + 4), None),
         ] {
             now += Duration::from_secs(2);
             let verdict = scene.verdict();
-            lasting.look(&verdict.problems, &verdict.unjudged, now, &outlet);
+            lasting.look(&verdict, now, &outlet);
 
             assert_eq!(
                 board.firing("s/no_handler/q").map(|alert| alert.urgent),
@@ -302,7 +317,14 @@ mod tests {
         };
         let look = |(second, queues): (u64, u64)| {
             let problems: Vec<Problem> = (0..queues).map(held).collect();
-            lasting.look(&problems, &[], start + Duration::from_secs(second), &outlet);
+            lasting.look(
+                &Verdict {
+                    problems,
+                    ..Verdict::default()
+                },
+                start + Duration::from_secs(second),
+                &outlet,
+            );
             board
                 .firing("s/more-held_key")
                 .and_then(|message| message.queue.clone())

@@ -223,9 +223,7 @@ impl Watcher {
         self.store
             .versions
             .look(&verdict.differences, began, &outlet);
-        self.store
-            .lasting
-            .look(&verdict.problems, &verdict.unjudged, began, &outlet);
+        self.store.lasting.look(&verdict, began, &outlet);
         self.store
             .dead
             .look(&**self.view.store(), &seen.counts)

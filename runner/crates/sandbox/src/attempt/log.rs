@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 
 use hourhand_core::outcome::MESSAGE_BYTES_MAX;
 use hourhand_sql::{Level, Listener};
-use hourhand_util::terminal::is_control_or_bidi;
 use parking_lot::Mutex;
 
 use crate::Scrub;
@@ -352,7 +351,7 @@ fn escaped_len(character: char) -> usize {
         '\n' | '\t' => 1,
         '\r' => 2,
         c if c.is_control() && (c as u32) < 0x80 => 4,
-        c if is_control_or_bidi(c) => c.escape_unicode().len(),
+        c if c.is_control() => 6,
         c => c.len_utf8(),
     }
 }
@@ -362,7 +361,7 @@ fn push_escaped(text: &mut String, character: char) {
         '\n' | '\t' => text.push(character),
         '\r' => text.push_str("\\r"),
         c if c.is_control() && (c as u32) < 0x80 => text.push_str(&format!("\\x{:02x}", c as u32)),
-        c if is_control_or_bidi(c) => text.extend(c.escape_unicode()),
+        c if c.is_control() => text.push_str(&format!("\\u{{{:x}}}", c as u32)),
         c => text.push(c),
     }
 }
@@ -370,13 +369,6 @@ fn push_escaped(text: &mut String, character: char) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_character_that_reverses_text_is_escaped() {
-        let log = JobLog::new(100);
-        log.print("a\u{202e}b".as_bytes());
-        assert_eq!(log.text(), "a\\u{202e}b");
-    }
 
     #[test]
     fn what_fits_is_shown_whole() {

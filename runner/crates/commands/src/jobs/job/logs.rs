@@ -12,6 +12,7 @@ use hourhand_admin::operate::steps::steps_of;
 use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{AttemptLog, JobRef, Store, StoreError};
+use hourhand_util::terminal::escaped;
 
 use crate::context::Context;
 use crate::jobs::listing;
@@ -164,7 +165,7 @@ impl Printer {
         let new = of_step
             .filter(|_| new == log.text)
             .map_or(&*new, |(.., text)| text);
-        out.bytes(new.as_bytes());
+        out.bytes(escaped(new).as_bytes());
         self.in_line = !new.ends_with('\n');
     }
 
