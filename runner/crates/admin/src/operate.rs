@@ -14,6 +14,7 @@ pub mod follow;
 pub mod open_runs;
 pub mod queues;
 pub mod releases;
+mod removal;
 pub mod schedules;
 pub mod search;
 pub mod since;

@@ -63,8 +63,6 @@ pub struct Slots<'a> {
     pub runners: Vec<&'a LiveRunner>,
     pub busy: u64,
     pub all: u64,
-    /// Whether all these runners report their limits, which those of 0.1 and 0.2 don't.
-    pub are_limits_known: bool,
 }
 
 impl<'a> Slots<'a> {
@@ -124,12 +122,11 @@ impl Why<'_> {
     ) -> Self {
         match self {
             // The next job of a key has been due for long, and starts a moment after the end of the one before.
-            Self::Turn(Slots {
-                busy,
-                all,
-                are_limits_known: true,
-                ..
-            }) if blocked.jobs > 0 && overdue.jobs <= all - busy => self,
+            Self::Turn(Slots { busy, all, .. })
+                if blocked.jobs > 0 && overdue.jobs <= all - busy =>
+            {
+                self
+            }
             Self::Limit(_) | Self::Turn(_) if runs.failed > runs.completed => Self::Failing(runs),
             Self::Turn(_) => Self::TooSlow,
             _ => self,
@@ -188,7 +185,6 @@ pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner])
         return why;
     }
     let lacks_room = obstacles().flatten().any(|met| met.no_room.contains(kind));
-    let are_limits_known = obstacles().all(|met| met.is_some());
     let busy = runners
         .iter()
         .map(|runner| u64::from(runner.info.running))
@@ -197,15 +193,10 @@ pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner])
         .iter()
         .map(|runner| u64::from(runner.info.concurrency))
         .sum();
-    let slots = Slots {
-        runners,
-        busy,
-        all,
-        are_limits_known,
-    };
+    let slots = Slots { runners, busy, all };
     if busy >= all {
         Why::Full(slots)
-    } else if lacks_room || !are_limits_known && busy * 2 < all {
+    } else if lacks_room {
         Why::Limit(slots)
     } else {
         Why::Turn(slots)

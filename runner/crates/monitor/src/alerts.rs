@@ -23,6 +23,7 @@ mod format;
 mod history;
 mod lasting;
 mod ledger;
+mod matching;
 mod message;
 mod outboxes;
 mod outlet;

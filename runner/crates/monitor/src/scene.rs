@@ -273,9 +273,11 @@ impl Scene {
             has_ordering_key: false,
             failed_ms: NOW - 20_000,
             due_ms: NOW + 3_600_000,
-            error: "error: status 500".to_owned(),
+            error: "status 500".to_owned(),
+            error_group: String::new(),
         };
         change(&mut retry);
+        retry.error_group.clone_from(&retry.error);
         self.with(|snapshot| {
             Arc::get_mut(&mut snapshot.retries)
                 .unwrap()

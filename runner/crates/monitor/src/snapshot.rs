@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::names::Name;
+use hourhand_fleet::delay::Delay;
 use hourhand_fleet::events::Event;
+use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::schedules::skipping::Skipping;
 use hourhand_store::store_view::{LastHour, Seen};
@@ -36,16 +38,14 @@ pub(crate) struct Snapshot {
     /// Why the claims of the runner in this process fail. Its heartbeats may fail too, and then can't report that.
     pub own_claim_error: Option<StoreError>,
     /// The parts that are empty because reading them failed.
-    pub unreadable: Vec<(SnapshotPart, StoreError)>,
+    pub unreadable: Vec<UnreadablePart>,
 }
 
-/// A part whose reading can fail alone.
-#[derive(Clone, Copy)]
-pub(crate) enum SnapshotPart {
-    Events,
-    RunCounts,
-    HeldKeys,
-    Retries,
+pub(crate) struct UnreadablePart {
+    pub name: &'static str,
+    pub error: StoreError,
+    /// The causes that can't be judged without it.
+    pub causes: &'static [Delay],
 }
 
 impl Snapshot {
@@ -68,6 +68,20 @@ impl Snapshot {
                 .binary_search_by_key(&name, |counts| &counts.queue)
                 .ok()?,
         )
+    }
+
+    pub(crate) fn is_paused(&self, queue: &Name) -> bool {
+        self.queue(queue).is_some_and(|counts| counts.paused)
+    }
+
+    /// Whether no runner is left. One that is stopping still ends its jobs.
+    pub(crate) fn has_no_runner(&self) -> bool {
+        self.claim_error().is_none()
+            && !self
+                .seen
+                .sessions
+                .iter()
+                .any(|session| is_live(session, self.now_ms()))
     }
 
     /// Why no runner may be able to claim. Such runners can't send heartbeats either, and soon look lost.

@@ -73,7 +73,10 @@ pub(crate) fn judge(snapshot: Snapshot) -> Verdict {
     }
     problems.sort_by_key(rank);
 
-    let mut unjudged = store::unjudged(&snapshot);
+    let mut unjudged = Vec::new();
+    for part in &snapshot.unreadable {
+        unjudged.extend(part.causes);
+    }
     if !unserved::are_handlers_known(&snapshot) {
         unjudged.extend([Delay::NoHandler, Delay::UnservedSchedule]);
     }
@@ -114,7 +117,6 @@ impl Verdict {
     pub(crate) fn without_store(error: &StoreError, age: Duration) -> Self {
         Self {
             problems: vec![unknown(error).aged(Some(age))],
-            unjudged: Delay::ALL.to_vec(),
             ..Self::default()
         }
     }

@@ -18,7 +18,7 @@ use crate::verdict::{Verdict, judge};
 const READ_WITHIN: Duration = Duration::from_secs(1);
 /// How long the store may take for that answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// After so long without an answer of the store, a look doesn't rely on the last reading alone.
+/// After so long, a look doesn't rely on the last reading alone.
 const CONFIRM_AFTER: Duration = Duration::from_secs(2);
 /// How long a verdict may stand in while a store that answers is still being read.
 const STANDS_IN_FOR: Duration = Duration::from_secs(60);
@@ -37,8 +37,6 @@ struct Shared {
     /// Allows one reading at a time.
     reader: tokio::sync::Mutex<SnapshotReader>,
     last: Mutex<Option<Last>>,
-    /// When the store last answered a reading or a probe.
-    answered: Mutex<Option<Monotonic>>,
     /// The first and the latest failure of the last outage.
     outage: Mutex<Option<(Monotonic, Monotonic)>>,
 }
@@ -59,7 +57,6 @@ impl Verdicts {
             claims,
             reader: tokio::sync::Mutex::default(),
             last: Mutex::default(),
-            answered: Mutex::default(),
             outage: Mutex::default(),
         }))
     }
@@ -91,7 +88,15 @@ impl Verdicts {
                 },
             };
             match read {
-                Ok(Ok((verdict, _))) => match self.confirm().await {
+                Ok(Ok((verdict, _)))
+                    if self
+                        .last_read()
+                        .is_some_and(|at| monotonic() < at + CONFIRM_AFTER) =>
+                {
+                    return verdict;
+                }
+                // A store that is large or far away is read only every few seconds.
+                Ok(Ok((verdict, _))) => match self.probe().await {
                     Ok(()) => return verdict,
                     Err(error) => break error,
                 },
@@ -99,7 +104,7 @@ impl Verdicts {
                 Err(error) => break StoreError::Refused(error.to_string()),
             }
         };
-        let read = self.0.last.lock().as_ref().map(|last| last.at);
+        let read = self.last_read();
         let (now, mut outage) = (monotonic(), self.0.outage.lock());
         let goes_on = |(since, at): &(_, _)| read < Some(*since) && began < *at + SAME_OUTAGE;
         let since = outage.filter(goes_on).map_or(began, |(since, _)| since);
@@ -110,23 +115,14 @@ impl Verdicts {
         ))
     }
 
+    fn last_read(&self) -> Option<Monotonic> {
+        Some(self.0.last.lock().as_ref()?.at)
+    }
+
     /// Whether a verdict from that time may stand in for a new one.
     fn stands_in(&self, at: Monotonic) -> bool {
         monotonic() < at + STANDS_IN_FOR
             && self.0.outage.lock().is_none_or(|(_, failed)| failed < at)
-    }
-
-    /// Whether the store still answers. One that is large or far away is read only every few seconds.
-    async fn confirm(&self) -> Result<(), StoreError> {
-        if self
-            .0
-            .answered
-            .lock()
-            .is_some_and(|at| monotonic() < at + CONFIRM_AFTER)
-        {
-            return Ok(());
-        }
-        self.probe().await
     }
 
     /// Makes a call that costs the store next to nothing.
@@ -136,7 +132,6 @@ impl Verdicts {
         timeout(ANSWER_WITHIN, self.0.view.store().counts_of(Counted::None))
             .await
             .map_err(silent)??;
-        *self.0.answered.lock() = Some(monotonic());
         Ok(())
     }
 
@@ -175,7 +170,6 @@ impl Verdicts {
             verdict: Arc::clone(&verdict),
             at: monotonic(),
         });
-        *self.0.answered.lock() = Some(monotonic());
         Ok((verdict, seen))
     }
 }

@@ -18,13 +18,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::actions;
-use super::bulk::removal::{self, Ties, removes};
 use super::exit::{ActionError, ExitCode};
 use super::find::{
     locate, not_found, removed_job, removed_jobs, removed_text, state_word, still_follows,
     superseded,
 };
 use super::follow::find_same;
+use super::removal::{self, Ties, removes};
 
 mod deadline;
 mod reschedule;

@@ -16,12 +16,11 @@ use hourhand_store::{
 
 use self::order::{Listed, change_step, drop_expired, drop_outdated, steps, sure};
 use super::act::requeues;
-use super::actions;
 use super::exit::ActionError;
 use super::search::Wanted;
+use super::{actions, removal};
 
 pub mod order;
-pub(super) mod removal;
 
 /// How many jobs that [held their keys](Listed::held_key) a retry keeps in memory.
 const HOLDERS_MAX: usize = 100_000;

@@ -43,7 +43,7 @@ impl Checkpoint {
     /// The evidence that the store has lost data since this checkpoint. `gap` is its last period without heartbeats.
     fn loss_until(&self, now: &Self, gap: Option<Away>) -> Option<&'static str> {
         if now.identity != self.identity {
-            return Some("it is another store than at a runner's last start");
+            return Some("it is another store than at a runner's last heartbeat");
         }
 
         // New enqueues can advance the sequence past the checkpoint, but they don't close the gap.
@@ -67,7 +67,8 @@ pub(crate) struct LossRecorder {
 struct RecorderState {
     /// That of the last heartbeat, or that of the file before the first one.
     checkpoint: Option<Checkpoint>,
-    /// `None` before the first heartbeat.
+    /// Whether the checkpoint is still that of the file.
+    is_from_file: bool,
     next_save: Option<Monotonic>,
     /// The losses that have no event yet. The file is their evidence, so it stays as it is meanwhile.
     unrecorded: usize,
@@ -85,8 +86,9 @@ impl LossRecorder {
         let file = self
             .file
             .get_or_init(|| settings.state_dir.join("stores").join(name));
-        self.state.lock().checkpoint =
-            serde_json::from_slice(&fs::read(file).unwrap_or_default()).ok();
+        let mut state = self.state.lock();
+        state.is_from_file = true;
+        state.checkpoint = serde_json::from_slice(&fs::read(file).unwrap_or_default()).ok();
     }
 
     pub(crate) fn has_file(&self) -> bool {
@@ -96,10 +98,7 @@ impl LossRecorder {
     /// For the reply to the first heartbeat: the evidence that the store lost data before this runner started.
     pub(crate) fn loss_before_start(&self, pulse: &Pulse) -> Option<&'static str> {
         let state = self.state.lock();
-        let saved = state
-            .checkpoint
-            .as_ref()
-            .filter(|_| state.next_save.is_none())?;
+        let saved = state.checkpoint.as_ref().filter(|_| state.is_from_file)?;
         saved.loss_until(&Checkpoint::of(pulse), pulse.away)
     }
 
@@ -126,6 +125,7 @@ impl LossRecorder {
     pub(crate) fn advance(self: &Arc<Self>, pulse: &Pulse) {
         let mut state = self.state.lock();
         state.checkpoint = Some(Checkpoint::of(pulse));
+        state.is_from_file = false;
 
         if state.next_save.is_none_or(|due| due <= monotonic()) {
             state.next_save = Some(monotonic() + SAVE_EVERY);

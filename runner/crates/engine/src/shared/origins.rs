@@ -187,7 +187,9 @@ impl Origins {
                 let (state, why) = match server.outage_cause(&handler.name).or(kind.stuck_job(now))
                 {
                     Some(why) => (State::Unavailable, why),
-                    None if kind.refused.is_some_and(|at| now < at + BUSY_FOR) => {
+                    None if server.keeps_refusing()
+                        || kind.refused.is_some_and(|at| now < at + BUSY_FOR) =>
+                    {
                         (State::Busy, &*busy)
                     }
                     None => continue,

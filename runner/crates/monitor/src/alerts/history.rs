@@ -6,7 +6,7 @@ use std::time::Duration;
 use hourhand_fleet::events::{Event, Sort};
 use hourhand_fleet::open_alert::Open;
 
-use super::ledger::is_about;
+use super::matching::is_about;
 use super::message::{Message, Status};
 use crate::verdict::Verdict;
 

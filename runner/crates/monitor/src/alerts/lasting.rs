@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_core::troubles::Trouble;
+use hourhand_core::troubles;
 use hourhand_fleet::delay::Delay;
 use hourhand_fleet::open_alert::Subject;
 use hourhand_util::phrases::listed;
@@ -63,27 +63,15 @@ fn what(problem: &Problem) -> &str {
 
 /// The subject of a problem's alert; `None` if other rules decide about it.
 fn subject(problem: &Problem) -> Option<Subject> {
+    use Delay::*;
     match (problem.state, problem.cause) {
-        (State::Held, Delay::HeldKey | Delay::NoHandler | Delay::NoRunner) => Some(Subject::Held),
-        (_, Delay::DataLost) => Some(Subject::DataLost),
-        (_, Delay::LostRunner | Delay::SkippedSchedule | Delay::RefusedEnqueues) => {
-            Some(Subject::Failing)
-        }
-        (
-            State::Failing,
-            Delay::Failing
-            | Delay::Retrying
-            | Delay::UnavailableDatabase
-            | Delay::UnavailableOrigin
-            | Delay::RefusingStore,
-        ) => Some(Subject::Failing),
-        (State::Broken, Delay::BrokenModule | Delay::BrokenSchedule) => Some(Subject::Broken),
         // Its alert could only arrive once it is over.
-        _ if problem.is_trouble(Trouble::AlertWebhook) => None,
-        (_, Delay::Trouble | Delay::IgnoredFile | Delay::NotGranted | Delay::UnservedSchedule) => {
-            Some(Subject::Broken)
-        }
-        (_, Delay::StoreAtRisk) | (State::Failing, Delay::Expired) => Some(Subject::Failing),
+        _ if problem.is_trouble(troubles::Trouble::AlertWebhook) => None,
+        (State::Held, HeldKey | NoHandler | NoRunner) => Some(Subject::Held),
+        (_, DataLost) => Some(Subject::DataLost),
+        (_, DeadLetters | FailingClaims | Versions) => None,
+        (State::Failing, _) => Some(Subject::Failing),
+        (State::Broken, _) => Some(Subject::Broken),
         _ => None,
     }
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use hourhand_config::alerts::{Format, Webhook};
 use hourhand_core::clock::Monotonic;
 use hourhand_core::troubles::Trouble;
-use hourhand_fleet::delay::Delay;
 use hourhand_fleet::open_alert::{Open, Subject};
 use hourhand_sandbox::sha256_of;
 use hourhand_store::records::own::{self, ALERTS_MAX, FormerOpenAlerts, OpenAlerts};
@@ -21,9 +20,10 @@ use serde_json::{Map, Value, json};
 
 use super::board::{Board, Changes};
 use super::lasting::quiet;
+use super::matching::is_about;
 use super::message::Message;
 use super::outlet::Outlet;
-use crate::verdict::{Problem, State, Verdict};
+use crate::verdict::Verdict;
 
 /// When a write that has failed is tried again.
 const RETRY: Duration = Duration::from_secs(10);
@@ -186,95 +186,4 @@ pub async fn open_keys(store: &dyn Store) -> Result<BTreeSet<String>, StoreError
         .flat_map(|(_, record)| parsed(record))
         .map(|(key, _)| key)
         .collect())
-}
-
-/// The key of a shared alert names no queue, kind or file. Its members are not kept, so each problem of its sort counts.
-pub(super) fn is_about(key: &str, open: &Open, problem: &Problem, after: Duration) -> bool {
-    let is_shared = open.alert != Subject::Store && key.matches('/').count() == 1;
-    let is_same = is_shared || (&open.queue, &open.name) == (&problem.queue, &problem.name);
-    let has_cause = open.cause.as_deref() == Some(problem.cause.as_str());
-    match open.alert {
-        Subject::Claims => problem.cause == Delay::FailingClaims,
-        Subject::Overdue | Subject::Outbox if problem.age < Some(after / 2) => false,
-        Subject::Overdue if open.cause.is_none() => {
-            problem.is_overdue() && (problem.is_urgent() || !open.urgent)
-        }
-        Subject::Overdue | Subject::Outbox => {
-            is_same && (has_cause || !is_shared && problem.state == State::Late)
-        }
-        _ => is_same && has_cause,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::alerts::message::{Context, Message};
-    use crate::scene::late_by;
-
-    #[test]
-    fn a_shared_alert_lasts_while_any_problem_of_its_sort_does() {
-        let late = Problem {
-            cause: Delay::NoHandler,
-            ..late_by(60_000).remove(0)
-        };
-        let paused = Problem {
-            state: State::Held,
-            cause: Delay::PausedQueue,
-            ..late.clone()
-        };
-        let differs = Problem {
-            state: State::Broken,
-            cause: Delay::Versions,
-            ..late.clone()
-        };
-        for (key, subject, cause, urgent, expected) in [
-            (
-                "s/more-queues",
-                Subject::Overdue,
-                None,
-                true,
-                [true, false, false],
-            ),
-            (
-                "s/more-queues",
-                Subject::Overdue,
-                None,
-                false,
-                [true, true, false],
-            ),
-            (
-                "s/runners",
-                Subject::Overdue,
-                Some(Delay::NoRunner),
-                true,
-                [false; 3],
-            ),
-            (
-                "s/overdue/other",
-                Subject::Overdue,
-                Some(Delay::NoHandler),
-                true,
-                [false; 3],
-            ),
-            (
-                "s/versions",
-                Subject::Versions,
-                Some(Delay::Versions),
-                false,
-                [false, false, true],
-            ),
-        ] {
-            let message = Message::new(subject, key.to_owned(), String::new(), &Context::default());
-            let open = Message::to_open(&Message {
-                cause,
-                urgent,
-                name: Some("other".to_owned()),
-                ..message
-            });
-            let found = [&late, &paused, &differs]
-                .map(|one| is_about(key, &open, one, Duration::from_secs(30)));
-            assert_eq!(found, expected, "{key}");
-        }
-    }
 }

@@ -9,8 +9,9 @@ use hourhand_core::names::Name;
 use hourhand_fleet::delay::Delay;
 use hourhand_fleet::liveness::{is_live, serving};
 use hourhand_fleet::open_alert::Subject;
-use hourhand_fleet::why_waiting::why_waiting;
-use hourhand_store::{Lane, SessionSeen};
+use hourhand_fleet::report::LiveRunner;
+use hourhand_fleet::work::LATELY;
+use hourhand_store::SessionSeen;
 use hourhand_util::phrases::{jobs, listed, span};
 
 use super::lasting::NEWS_AFTER;
@@ -188,8 +189,8 @@ impl Queues {
 
     /// Resolves the alerts about queues that have been on time for as long as an alert takes to fire.
     fn resolve(&mut self, verdict: &Verdict, is_dead: bool, now: Monotonic, outlet: &Outlet<'_>) {
-        let is_late = |queue: &Name| self.late.has(queue) || is_probing(queue, verdict);
-        self.sharing.retain(|queue, _| is_late(queue));
+        let is_late = |queue: &Name| self.late.has(queue) || waits_for_application(queue, verdict);
+        self.sharing.retain(|queue, _| self.late.has(queue));
 
         for open in outlet.board.open(Subject::Overdue) {
             let (is_good, text) = match (&open.queue, open.cause) {
@@ -207,25 +208,31 @@ impl Queues {
     }
 }
 
-/// Whether a running job of this queue only checks if its application is back. That job is still late.
-fn is_probing(queue: &Name, verdict: &Verdict) -> bool {
-    let mut queues = verdict.seen.iter().flat_map(|seen| &seen.counts.queues);
-    let Some(counts) = queues.find(|counts| counts.running > 0 && counts.queue == *queue) else {
+/// Whether the application of a kind in this queue takes no jobs. A job that tries it runs or snoozes, but is still late.
+fn waits_for_application(queue: &Name, verdict: &Verdict) -> bool {
+    let Verdict {
+        seen,
+        hour,
+        runners,
+        ..
+    } = verdict;
+    let mut queues = seen.iter().flat_map(|seen| &seen.counts.queues);
+    let Some(counts) = queues.find(|counts| counts.queue == *queue) else {
         return false;
     };
 
-    counts.kinds.iter().any(|kind| {
-        let lane = Lane {
-            queue: queue.clone(),
-            kind: kind.clone(),
-        };
-        let is_running = verdict
-            .runners
-            .iter()
-            .filter_map(|runner| runner.work())
-            .any(|work| work.slots.contains_key(kind));
-        is_running && why_waiting(&lane, None, &verdict.runners).delay() == Delay::UnavailableOrigin
-    })
+    let has_completed = |kind: &Name| {
+        hour.counts.iter().any(|runs| {
+            runs.minute + LATELY > hour.minute && runs.kind == kind.as_str() && runs.succeeded() > 0
+        })
+    };
+    let mut waiting = runners
+        .iter()
+        .flat_map(LiveRunner::origin_waits)
+        .flat_map(|wait| &wait.kinds);
+
+    counts.scheduled + counts.ready + counts.running > 0
+        && waiting.any(|kind| counts.kinds.contains(kind) && !has_completed(kind))
 }
 
 fn alone(
@@ -304,7 +311,7 @@ mod tests {
     use crate::scene::Scene;
 
     /// Whether the alert is open after each look, ten seconds apart. The queue is `L`ate, on time (`.`), or its only job is
-    /// `P`robing. `=` repeats a late reading.
+    /// `P`robing or `S`noozing. `=` repeats a late reading.
     fn open_after(looks: &str) -> String {
         let board = Board::new(false);
         let outlet = Outlet {
@@ -321,6 +328,7 @@ mod tests {
             now_ms += u64::from(look != '=');
             let scene = match look {
                 '.' => Scene::new(),
+                'S' => Scene::new().scheduled("k", 1).application_down(),
                 'P' => Scene::new().running(1, 3).application_down(),
                 _ => Scene::new().overdue(1, 90_000),
             };
@@ -351,7 +359,7 @@ mod tests {
 
     #[test]
     fn overdue_stays_open_while_the_only_job_probes_its_application() {
-        assert_eq!(open_after("LLPPPPP...."), ".!!!!!!!!!.");
+        assert_eq!(open_after("LLPPPPSSSS...."), ".!!!!!!!!!!!!.");
     }
 
     #[test]

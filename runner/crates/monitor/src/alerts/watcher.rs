@@ -13,6 +13,7 @@ use hourhand_store::store_view::StoreView;
 use hourhand_store::{Store, StoreError};
 use hourhand_telemetry::status::{NotReady, READY_FOR, RunnerStatus};
 use hourhand_util::phrases::span;
+use hourhand_util::units::counted;
 
 use super::board::Board;
 use super::canaries::{self, CanaryEvents};
@@ -323,14 +324,8 @@ fn report_dead(kind: Name, news: &News, outlet: &Outlet<'_>) {
             reason,
         } => {
             let least = if more { "at least " } else { "" };
-            let letters = if count == 1 {
-                "dead letter"
-            } else {
-                "dead letters"
-            };
-            let text = format!(
-                "{least}{count} new {letters} of kind {kind}; the commonest reason: {reason}"
-            );
+            let letters = counted(count, "new dead letter");
+            let text = format!("{least}{letters} of kind {kind}; the commonest reason: {reason}");
             outlet.board.raise(Message {
                 dead: Some(count),
                 reason: Some(reason),

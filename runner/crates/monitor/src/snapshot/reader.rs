@@ -5,6 +5,7 @@ use std::time::Duration;
 use hourhand_admin::operate::schedules;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
+use hourhand_fleet::delay::Delay::{self, *};
 use hourhand_fleet::events;
 use hourhand_fleet::liveness::is_lane_served;
 use hourhand_fleet::report::live;
@@ -13,7 +14,7 @@ use hourhand_store::store_view::{SeenWithLanes, StoreView};
 use hourhand_store::{Finding, Lane, Store, StoreError};
 
 use super::retry_search::RetrySearch;
-use super::{Snapshot, SnapshotPart};
+use super::{Snapshot, UnreadablePart};
 
 /// Findings and schedules change slowly. Between these pauses, reading them takes a hundredth of the time.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
@@ -70,8 +71,13 @@ impl SnapshotReader {
         }
 
         let mut unreadable = Vec::new();
-        let (events, skipping) = or_empty(events, SnapshotPart::Events, &mut unreadable);
-        let hour = or_empty(hour, SnapshotPart::RunCounts, &mut unreadable);
+        let (events, skipping) = or_empty(
+            events,
+            "events",
+            &[DataLost, LostRunner, SkippedSchedule, RefusedEnqueues],
+            &mut unreadable,
+        );
+        let hour = or_empty(hour, "counts of runs", &[Failing, Expired], &mut unreadable);
         let retries = self.retry_search.read(store, counts, &hour).await;
 
         Ok(Snapshot {
@@ -79,10 +85,10 @@ impl SnapshotReader {
             waiting: reading.waiting.clone(),
             runners: live(&seen.sessions, &seen.reports, counts.now_ms),
             hour,
-            held_keys: or_empty(held_keys, SnapshotPart::HeldKeys, &mut unreadable),
+            held_keys: or_empty(held_keys, "keys", &[HeldKey], &mut unreadable),
             events,
             skipping,
-            retries: or_empty(retries, SnapshotPart::Retries, &mut unreadable),
+            retries: or_empty(retries, "retries", &[Retrying], &mut unreadable),
             schedules: self.schedules.clone(),
             findings: self.findings.clone(),
             enqueue_error,
@@ -126,10 +132,17 @@ impl SnapshotReader {
 
 fn or_empty<T: Default>(
     result: Result<T, StoreError>,
-    part: SnapshotPart,
-    unreadable: &mut Vec<(SnapshotPart, StoreError)>,
+    name: &'static str,
+    causes: &'static [Delay],
+    unreadable: &mut Vec<UnreadablePart>,
 ) -> T {
     result
-        .map_err(|error| unreadable.push((part, error)))
+        .map_err(|error| {
+            unreadable.push(UnreadablePart {
+                name,
+                error,
+                causes,
+            })
+        })
         .unwrap_or_default()
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use hourhand_admin::operate::dead::error_group;
+use hourhand_admin::operate::dead::{error_group, headline};
 use hourhand_core::job::{JobView, Key};
 use hourhand_core::names::{JobId, Name};
+use hourhand_util::problems::cut_short;
 
 /// Retries are long if they delay a job by this many milliseconds. The default retries end earlier.
 pub(crate) const LONG_MS: u64 = 300_000;
@@ -29,6 +30,8 @@ pub(crate) struct Retry {
     pub failed_ms: u64,
     pub due_ms: u64,
     /// Its last error, with ids and numbers as `#`.
+    pub error_group: String,
+    /// The first line of that error.
     pub error: String,
 }
 
@@ -77,11 +80,6 @@ impl Retries {
             is_partial: self.partial.iter().any(is_wanted),
         }
     }
-
-    /// Counts the jobs of one queue.
-    pub fn of_queue(&self, queue: &Name) -> Retrying {
-        self.count(|other| other == queue)
-    }
 }
 
 impl Retry {
@@ -99,7 +97,10 @@ impl Retry {
             .or_else(|| failures().next());
 
         Self {
-            error: error_group(&view),
+            error_group: error_group(&view),
+            error: cut_short(headline(
+                view.error.as_ref().map_or("", |error| &error.message),
+            )),
             has_ordering_key: matches!(view.job.key(), Some(Key::Ordering(_))),
             failed_ms: first.map_or(view.due_ms, |event| event.at_us / 1_000),
             due_ms: view.due_ms,

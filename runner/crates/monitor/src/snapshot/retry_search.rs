@@ -20,8 +20,9 @@ const SMALL_PAGE: usize = 10;
 const PLACES_SURE: usize = 20;
 /// The search of a place ends after this many retries.
 const FOUND_MAX: usize = 1_000;
-/// The pause after a search, as a multiple of its duration, and at most.
-const PAUSE: (u32, Duration) = (100, Duration::from_secs(120));
+/// The pause after a search, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// Where retries may wait. The order of the fields is the order of the search.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +54,7 @@ impl RetrySearch {
     ) -> Result<Arc<Retries>, StoreError> {
         let (places, began) = (self.places_of(counts, hour), monotonic());
         let is_quiet = self.last.found.is_empty() && places == self.places;
-        let pause = if is_quiet { PAUSE.1 } else { self.pause };
+        let pause = if is_quiet { PAUSE_MAX } else { self.pause };
         if !places.is_empty() && self.began.is_some_and(|then| began < then + pause) {
             return Ok(Arc::clone(&self.last));
         }
@@ -77,9 +78,9 @@ impl RetrySearch {
         let took = monotonic().saturating_duration_since(began);
         // One slow search of small queues is no reason for a long pause.
         let pause = if is_costly {
-            PAUSE.1
+            PAUSE_MAX
         } else {
-            (took.min(self.took) * PAUSE.0).min(PAUSE.1)
+            (took.min(self.took) * PAUSE_FACTOR).min(PAUSE_MAX)
         };
         *self = Self {
             last: Arc::new(retries),
@@ -150,17 +151,17 @@ impl Place {
             limit,
             ..ListQuery::default()
         };
-        let (wanted, mut found) = (
-            Wanted {
-                retrying: true,
-                ..Wanted::default()
-            },
-            Vec::new(),
-        );
+        let wanted = Wanted {
+            retrying: true,
+            ..Wanted::default()
+        };
+
+        let mut found = Vec::new();
         loop {
             let page = wanted.list(store, &query, |_| true).await?;
             // Pages grow among retries, where the store skips few jobs.
-            (query.cursor, query.limit) = (page.cursor, FOUND_MAX.min(limit + page.items.len()));
+            query.limit = FOUND_MAX.min(limit + page.items.len());
+            query.cursor = page.cursor;
             found.extend(page.items.into_iter().map(Retry::new));
             if query.cursor.is_none() || found.len() >= FOUND_MAX || monotonic() >= deadline {
                 return Ok((found, query.cursor.is_none()));

@@ -115,11 +115,6 @@ fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option
     if snapshot.runners.len() > 1 && !rates.is_empty() {
         causes.push(listed(rates));
     }
-    let remedy = match reason {
-        Some(Reason::Timeout) => "; find what is slow, or raise `timeout`",
-        Some(Reason::Memory) => "; use less memory, or raise `memory`",
-        _ => "",
-    };
     let filter = if counts.dead() * 2 > runs.failed {
         "--state dead"
     } else {
@@ -135,10 +130,7 @@ fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option
     let problem = of_kind(kind, Delay::Failing, runs.failed, &summary)
         .aged(failing_for(&minutes, snapshot.now_ms()))
         .because(causes.join("; "))
-        .next(format!(
-            "{} shows the errors{remedy}",
-            job_list(filter, kind)
-        ));
+        .next(format!("{} shows the errors", job_list(filter, kind)));
     Some(problem)
 }
 
@@ -151,12 +143,14 @@ fn commonest_reason(counts: &KindMinute) -> Option<Reason> {
 }
 
 fn commonest_error(retries: &[&Retry]) -> Option<String> {
-    let mut errors: BTreeMap<&String, usize> = BTreeMap::new();
+    let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for retry in retries {
-        *errors.entry(&retry.error).or_default() += 1;
+        groups
+            .entry(&retry.error_group)
+            .or_default()
+            .push(&retry.error);
     }
-    let (error, _) = errors.into_iter().max_by_key(|(_, jobs)| *jobs)?;
-    Some(error.clone())
+    Some(groups.into_values().max_by_key(Vec::len)?[0].to_owned())
 }
 
 /// If a kind's failures last, the number of minutes that show it, up to the minute `now`.
@@ -266,10 +260,7 @@ fn expired(kind: &str, history: &KindHistory<'_>) -> Option<Problem> {
 
     let failed = counts.expired_after_failure();
     if failed > 0 {
-        let problem = problem.because(format!(
-            "{} had failed, and got no retry in time",
-            jobs(failed)
-        ));
+        let problem = problem.because(format!("{} had failed before", jobs(failed)));
         return Some(problem.next(list + " lists them, and `hourhand job show` has their errors"));
     }
 

@@ -152,7 +152,8 @@ impl Problem {
     pub fn lasted(&self) -> Option<String> {
         let age = self.age?;
         match self.state {
-            State::Failing => (age.as_secs() >= 60).then(|| format!("at least {}", span(age))),
+            State::Failing if self.cause == Delay::Failing && age.as_secs() < 60 => None,
+            State::Failing => Some(format!("at least {}", span(age))),
             _ => Some(span(age)),
         }
     }

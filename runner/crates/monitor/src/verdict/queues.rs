@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hourhand_core::names::Name;
+use hourhand_core::outcome::Reason;
 use hourhand_fleet::delay::Delay;
-use hourhand_fleet::liveness::is_live;
 use hourhand_fleet::why_waiting::{Why, why_waiting};
 use hourhand_fleet::work::LATELY;
 use hourhand_store::operate::counts::OVERDUE_MS;
@@ -20,10 +20,8 @@ use super::{Problem, State};
 use crate::snapshot::Snapshot;
 
 const ADD_A_RUNNER: &str = "after a burst of jobs, wait; if the delay keeps growing, add a runner";
-/// Jobs that fill the runners for this many seconds may hang, and would then fill more runners too.
-const MAY_HANG_SECONDS: u64 = 5;
 /// A job hangs once it has run this multiple of the longest good run of its kind.
-const HANG_FACTOR: u64 = 10;
+const HANG_FACTOR: u32 = 10;
 const HANG_MIN: Duration = Duration::from_secs(30);
 
 /// The jobs of one queue that wait for the same cause.
@@ -99,8 +97,7 @@ pub(super) fn problems(snapshot: &Snapshot, kinds: &KindHistories<'_>) -> Vec<Pr
 
     for ((queue, cause), group) in groups {
         if group.pile.jobs > 0 {
-            let problem = hanging(queue, cause, &group, snapshot, kinds)
-                .unwrap_or_else(|| describe(queue, cause, &group, snapshot));
+            let problem = describe(queue, cause, &group, snapshot, kinds);
             problems.push(
                 problem
                     .in_queue(queue, group.pile.jobs)
@@ -113,12 +110,8 @@ pub(super) fn problems(snapshot: &Snapshot, kinds: &KindHistories<'_>) -> Vec<Pr
 }
 
 fn cause_of_overdue(lane: &Lane, why: &Why<'_>, snapshot: &Snapshot) -> Delay {
-    let is_paused = snapshot
-        .queue(&lane.queue)
-        .is_some_and(|queue| queue.paused);
-
     match why {
-        _ if is_paused && !why.is_unserved() => Delay::PausedQueue,
+        _ if snapshot.is_paused(&lane.queue) && !why.is_unserved() => Delay::PausedQueue,
         Why::NoRunner | Why::TooSlow if snapshot.claim_error().is_some() => Delay::FailingClaims,
         // The module has a problem of its own, with the cause `broken_module`.
         Why::Broken(..) => Delay::NoHandler,
@@ -128,86 +121,49 @@ fn cause_of_overdue(lane: &Lane, why: &Why<'_>, snapshot: &Snapshot) -> Delay {
     }
 }
 
-/// A lost runner's jobs hold their keys until another runner reclaims them. A runner that is stopping still ends its jobs.
+/// A lost runner's jobs hold their keys until another runner reclaims them.
 fn cause_of_blocked(queue: &Name, snapshot: &Snapshot) -> Delay {
     let has_running_jobs = snapshot
         .queue(queue)
         .is_some_and(|queue| queue.running > 0 && !queue.paused);
-    let has_runner = snapshot
-        .seen
-        .sessions
-        .iter()
-        .any(|session| is_live(session, snapshot.now_ms()));
 
-    if has_running_jobs && !has_runner && snapshot.claim_error().is_none() {
+    if has_running_jobs && snapshot.has_no_runner() {
         Delay::NoRunner
     } else {
         Delay::Key
     }
 }
 
-/// Jobs wait for a limit or a key on purpose only while the jobs ahead of them end in their usual time.
-fn hanging(
+/// How long the oldest running job of a kind has run, if a runner reports that.
+fn oldest_running(kind: &Name, snapshot: &Snapshot) -> Option<Duration> {
+    let ages = snapshot
+        .runners
+        .iter()
+        .filter_map(|runner| Some(runner.work()?.slots.get(kind)?.oldest_seconds));
+    ages.max().map(Duration::from_secs)
+}
+
+/// Whether no job of a kind completes any more, and one has timed out or runs far longer than the good runs did.
+fn hangs(history: &KindHistory<'_>, oldest: Option<Duration>) -> bool {
+    let good_minutes =
+        history.sum(|counts| counts.completed() > 0 && counts.failed_with(Reason::Timeout) == 0);
+    let Some(longest_us) = quantile_us(&good_minutes.run, 1.0) else {
+        return false;
+    };
+    let limit = HANG_MIN.max(Duration::from_micros(longest_us) * HANG_FACTOR);
+
+    let lately = history.last(LATELY);
+    lately.succeeded() == 0 && (oldest >= Some(limit) || lately.failed_with(Reason::Timeout) > 0)
+}
+
+/// The state and the texts of a group's problem.
+fn describe(
     queue: &Name,
     cause: Delay,
     group: &WaitGroup<'_>,
     snapshot: &Snapshot,
-    kinds: &KindHistories<'_>,
-) -> Option<Problem> {
-    if !matches!(cause, Delay::FleetLimit | Delay::Key) {
-        return None;
-    }
-    let (kind, oldest) = oldest_running(group, snapshot)?;
-    if oldest < hangs_after(&kinds[kind.as_str()])?.max(HANG_MIN) {
-        return None;
-    }
-
-    let summary = format!(
-        "{queue}: {} late because the jobs ahead hang",
-        jobs(group.pile.jobs)
-    );
-    let problem = Problem::new(State::Late, cause, summary)
-        .because(format!(
-            "a job of {kind} has run for {}, far longer than any in the last hour",
-            span(oldest)
-        ))
-        .next(check_for_hangs(kind));
-    Some(problem)
-}
-
-/// The kind and the age of the oldest running job among the group's kinds.
-fn oldest_running<'a>(
-    group: &WaitGroup<'_>,
-    snapshot: &'a Snapshot,
-) -> Option<(&'a Name, Duration)> {
-    let slots = snapshot
-        .runners
-        .iter()
-        .filter_map(|runner| runner.work())
-        .flat_map(|work| &work.slots);
-    let (kind, used) = slots
-        .filter(|(kind, _)| group.kinds.contains(kind))
-        .max_by_key(|(_, used)| used.oldest_seconds)?;
-    Some((kind, Duration::from_secs(used.oldest_seconds)))
-}
-
-/// `None` while other jobs of the kind complete, or if no good run shows how long they take.
-fn hangs_after(history: &KindHistory<'_>) -> Option<Duration> {
-    let good_minutes = history.sum(|counts| counts.failed() == 0);
-    let longest_us = quantile_us(&good_minutes.run, 1.0)?;
-    let is_stalled = history.runs_in_last(LATELY).completed == 0;
-
-    is_stalled.then_some(Duration::from_micros(
-        longest_us.saturating_mul(HANG_FACTOR),
-    ))
-}
-
-fn check_for_hangs(kind: &Name) -> String {
-    format!("check whether the jobs of `hourhand job list --state running --kind {kind}` hang")
-}
-
-/// The state and the texts of a group's problem.
-fn describe(queue: &Name, cause: Delay, group: &WaitGroup<'_>, snapshot: &Snapshot) -> Problem {
+    histories: &KindHistories<'_>,
+) -> Problem {
     let size = jobs(group.pile.jobs);
     let kinds = listed(&group.kinds);
     let late = |why: &str| {
@@ -225,6 +181,28 @@ fn describe(queue: &Name, cause: Delay, group: &WaitGroup<'_>, snapshot: &Snapsh
         )
     };
 
+    let age_of_oldest = |kind| {
+        let age = oldest_running(kind, snapshot)
+            .map(|age| format!("; a job of {kind} has run for {}", span(age)));
+        age.unwrap_or_default()
+    };
+
+    // Jobs wait for a limit or a key on purpose only while the jobs ahead of them end in their usual time.
+    if matches!(cause, Delay::FleetLimit | Delay::Key) && !snapshot.is_paused(queue) {
+        for kind in &group.kinds {
+            if hangs(&histories[kind.as_str()], oldest_running(kind, snapshot)) {
+                return late("the jobs ahead hang")
+                    .because(format!(
+                        "attempts time out, or take far longer than before{}",
+                        age_of_oldest(kind)
+                    ))
+                    .next(format!(
+                        "check the jobs of `hourhand job list --state running --kind {kind}`"
+                    ));
+            }
+        }
+    }
+
     match (cause, &group.why) {
         (Delay::NoRunner, _) => late("no runner is live").next(START_A_RUNNER),
         (Delay::NoHandler, Some(why)) => {
@@ -238,9 +216,7 @@ fn describe(queue: &Name, cause: Delay, group: &WaitGroup<'_>, snapshot: &Snapsh
         )),
         (Delay::FleetLimit, _) => {
             let mut detail = format!("the limits of {kinds} over all runners are used up");
-            if let Some((_, oldest)) = oldest_running(group, snapshot) {
-                detail += &format!("; the oldest job has run for {}", span(oldest));
-            }
+            detail.extend(group.kinds.first().copied().map(age_of_oldest));
             waiting("for a limit")
                 .because(detail)
                 .next("wait, or raise them in `[fleet]` of the manifest")
@@ -285,15 +261,13 @@ fn describe(queue: &Name, cause: Delay, group: &WaitGroup<'_>, snapshot: &Snapsh
                 .next("wait, or raise `rate` or `burst` in `[fleet]` of the manifest")
         }
         (_, Some(Why::Full(slots))) => {
-            let next_step = match slots.main_kind() {
-                Some((kind, used))
-                    if used.jobs * 2 >= slots.all && used.oldest_seconds >= MAY_HANG_SECONDS =>
-                {
-                    check_for_hangs(kind)
-                        + "; `concurrency` in their manifest keeps slots free for other kinds"
-                }
-                _ => format!("{ADD_A_RUNNER}, or raise `concurrency`"),
-            };
+            let mut next_step = format!("{ADD_A_RUNNER}, or raise `concurrency`");
+            if let Some((kind, _)) = slots.main_kind() {
+                next_step += &format!(
+                    ". If the jobs of `hourhand job list --state running --kind {kind}` hang, \
+                     `concurrency` in their manifest keeps slots free for other kinds"
+                );
+            }
             late("its runners are full")
                 .because(format!(
                     "all {} slots of its runners are busy{}",

@@ -14,7 +14,7 @@ use hourhand_store::{BrokenModule, Finding, KeyRef, KeySeen, Severity, StoreErro
 
 use super::Problem;
 use crate::scene::{Scene, lane};
-use crate::snapshot::SnapshotPart;
+use crate::snapshot::UnreadablePart;
 
 /// The texts of a situation's problems.
 struct Texts(String);
@@ -125,7 +125,7 @@ fn unserved_work_is_a_problem_and_urgent_once_it_is_due() {
     check("behind the job of a lost runner", nobody().blocked(19).queue(|queue| queue.running = 1), "late no_runner 19!");
     check("behind a job that isn't due", nobody().blocked(19), "held no_runner 19, waiting key 19");
     check("behind the job of a stopping runner", fleet().blocked(19).running(1, 1).info(|info| info.stopping = true),
-        "held no_runner 20, waiting key 19");
+        "waiting key 19");
 }
 
 #[test]
@@ -175,6 +175,10 @@ fn jobs_behind_a_hanging_job_are_late() {
     let limited = |seconds| due(16).using_limit(of_four_places(4)).running(4, seconds);
     check("jobs of one second hang", limited(150).ran(3, 40, 0), "late fleet_limit 16!").with("has run for 2 min");
     check("one of them holds a key", fleet().blocked(9).running(1, 150).ran(3, 40, 0), "late key 9!");
+    check("one good run failed", limited(150).ran(3, 40, 1), "late fleet_limit 16!");
+    check("the next attempt follows a timeout", limited(2).ran(3, 40, 0).failed(1, Reason::Timeout), "late fleet_limit 16!");
+    check("the queue is paused", fleet().blocked(9).running(1, 150).ran(3, 40, 0).queue(|queue| queue.paused = true), "waiting key 9");
+    check("the only short run was a snooze", limited(150).ran(3, 0, 0).counts(|counts| counts.run[0] = 1), "waiting fleet_limit 16");
     check("they have just started", limited(20).ran(3, 40, 0), "waiting fleet_limit 16");
     check("others complete", limited(150).ran(0, 40, 0), "waiting fleet_limit 16");
     check("their usual time is unknown", limited(150), "waiting fleet_limit 16").with("has run for 2 min");
@@ -196,7 +200,7 @@ fn jobs_behind_a_dead_letter_are_held() {
 fn failures_have_their_recorded_cause() {
     check("15 of 16 payments fail", fleet().ran(0, 1, 0).failed(12, Reason::Panic).failed(3, Reason::Timeout).reporting_runs(1, 15),
         "failing failing 15").with("the commonest reason is panic").without("fail on r1").without("timeout");
-    check("40 % time out", fleet().ran(0, 30, 0).failed(20, Reason::Timeout), "failing failing 20").with("raise `timeout`");
+    check("40 % time out", fleet().ran(0, 30, 0).failed(20, Reason::Timeout), "failing failing 20").with("reason is timeout");
     check("a runner of 0.4 records no reason", fleet().ran(0, 0, 9), "failing failing 9").without("reason");
     check("one of two runners fails", fleet().ran(0, 7, 3).with_runner("r2").reporting_runs(0, 3), "failing failing 3")
         .with("100 % fail on r2");
@@ -272,7 +276,7 @@ fn the_faults_of_the_store_come_first() {
     check("it has lost data", due(5).event(Event::new(Sort::DataLost, "store", ""), 9_000), "failing data_lost 1!, late too_slow 5!");
 
     let refused = StoreError::Refused("NOPERM".to_owned());
-    check("a part is unreadable", fleet().with(|it| it.unreadable.push((SnapshotPart::HeldKeys, refused))), "unknown unavailable_store 1!");
+    check("a part is unreadable", fleet().with(|it| it.unreadable.push(UnreadablePart { name: "keys", error: refused, causes: &[] })), "unknown unavailable_store 1!");
 
     let warning = |check| fleet().with(|it| it.findings = vec![Finding::around(check, Severity::Warning, "", "", ""); 2]);
     check("two shards are nearly full", warning("memory"), "failing store_at_risk 1");

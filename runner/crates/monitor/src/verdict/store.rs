@@ -6,15 +6,14 @@ use hourhand_fleet::delay::Delay;
 use hourhand_store::{Severity, StoreError};
 
 use super::{Problem, State};
-use crate::snapshot::{Snapshot, SnapshotPart};
+use crate::snapshot::{Snapshot, UnreadablePart};
 
 /// The doctor's checks whose warnings count. Its other warnings are about choices, such as a Redis without persistence.
 const WORSENING: [&str; 5] = ["clients", "disk", "log-size", "memory", "replication"];
 
 pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (part, error) in &snapshot.unreadable {
-        let (name, _) = name_and_causes(*part);
+    for UnreadablePart { name, error, .. } in &snapshot.unreadable {
         problems.push(Problem {
             summary: format!("the store’s {name} can’t be read"),
             ..unknown(error).about(name, 1)
@@ -53,32 +52,6 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
         }
     }
     problems
-}
-
-/// The causes that can't be judged, because a part of the snapshot is unreadable.
-pub(super) fn unjudged(snapshot: &Snapshot) -> Vec<Delay> {
-    snapshot
-        .unreadable
-        .iter()
-        .flat_map(|(part, _)| name_and_causes(*part).1)
-        .collect()
-}
-
-fn name_and_causes(part: SnapshotPart) -> (&'static str, Vec<Delay>) {
-    match part {
-        SnapshotPart::Events => (
-            "events",
-            vec![
-                Delay::DataLost,
-                Delay::LostRunner,
-                Delay::SkippedSchedule,
-                Delay::RefusedEnqueues,
-            ],
-        ),
-        SnapshotPart::RunCounts => ("counts of runs", vec![Delay::Failing, Delay::Expired]),
-        SnapshotPart::HeldKeys => ("keys", vec![Delay::HeldKey]),
-        SnapshotPart::Retries => ("retries", vec![Delay::Retrying]),
-    }
 }
 
 /// The problem of a store that doesn't answer.

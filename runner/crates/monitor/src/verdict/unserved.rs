@@ -95,8 +95,9 @@ fn no_runner(snapshot: &Snapshot, late: &[Problem]) -> Option<Problem> {
     let size = queues
         .map(|queue| queue.scheduled + queue.ready + queue.blocked + queue.running)
         .sum();
-    let may_have_runners = !snapshot.runners.is_empty() || snapshot.claim_error().is_some();
-    if size == 0 || may_have_runners || late.iter().any(|problem| problem.cause == Delay::NoRunner)
+    if size == 0
+        || !snapshot.has_no_runner()
+        || late.iter().any(|problem| problem.cause == Delay::NoRunner)
     {
         return None;
     }

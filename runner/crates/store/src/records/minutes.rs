@@ -198,6 +198,11 @@ impl KindMinute {
         retry.saturating_add(dead)
     }
 
+    /// How many jobs completed.
+    pub fn completed(&self) -> u64 {
+        self.outcomes[0]
+    }
+
     /// How many attempts made their job a dead letter.
     pub fn dead(&self) -> u64 {
         let [_completed, _retry, dead, ..] = self.outcomes;

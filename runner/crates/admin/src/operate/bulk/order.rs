@@ -7,9 +7,9 @@ use hourhand_core::job::{JobView, State};
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{BATCH_MAX, Change, Counted, JobRef, Operate, StoreError, Verdict};
 
-use super::removal::{self, Ties, removes};
 use crate::json::job_out::finished_us;
 use crate::operate::act::{change_released_all, requeues};
+use crate::operate::removal::{self, Ties, removes};
 
 /// A job of a list, with what decides its turn.
 pub struct Listed {

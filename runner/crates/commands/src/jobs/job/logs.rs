@@ -225,6 +225,20 @@ mod tests {
     }
 
     #[test]
+    fn a_pipe_gets_no_character_that_reverses_text() {
+        let (mut out, captured) = captured(false, None);
+        let log = AttemptLog {
+            attempt: 1,
+            text: "a\u{202e}b".to_owned(),
+            life: 1,
+        };
+
+        Printer::default().print(&mut out, &log, false);
+        out.flush();
+        assert_eq!(captured.text(), "a\\u{202e}b");
+    }
+
+    #[test]
     fn attempts_get_headings_and_start_on_their_own_line() {
         let (mut out, captured) = captured(false, None);
         let mut printer = Printer::default();

@@ -102,6 +102,11 @@ impl Server {
         self.outages.get(manifest)?.reported_cause()
     }
 
+    /// Whether the receiver has answered `busy` so often in a row that jobs snooze.
+    pub(super) fn keeps_refusing(&self) -> bool {
+        self.lone_refusals >= LONE_REFUSALS_MIN
+    }
+
     /// The next time at which a pause ends.
     pub(super) fn opens_at(&self, now: Monotonic) -> Option<Monotonic> {
         let checks = self.outages.values().map(|outage| outage.check_at);
@@ -244,7 +249,7 @@ impl Server {
         };
 
         self.update_outage(request, end, now);
-        self.lone_refusals >= LONE_REFUSALS_MIN && self.lone_refusals.is_power_of_two()
+        self.keeps_refusing() && self.lone_refusals.is_power_of_two()
     }
 
     fn update_outage(&mut self, request: &Request, end: End, now: Monotonic) {

@@ -226,7 +226,7 @@ impl View<'_> {
         let counts = &self.outlook.seen.counts.queues[place];
         let (queue, name) = (&counts.queue, counts.queue.as_str());
         let problem = self.problems.of_queue(counts);
-        let retrying = self.problems.retries.of_queue(queue);
+        let retrying = self.problems.retries.count(|other| other == queue);
         let (class, state) = match problem.map(|problem| (problem.state, problem)) {
             _ if counts.paused => ("late", "paused".to_owned()),
             Some((State::Late, problem)) => (
