@@ -18,6 +18,8 @@ use crate::verdict::{Problem, State, Verdict};
 const ALERTS_MAX: usize = 10;
 /// The alert `failing` is resolved after this multiple of `alert_after` without its problem: retries come in waves.
 const FAILURES_OVER: u32 = 10;
+/// The same for another process's alert `dead_letters`. While that process lives, it keeps the alert open for ten minutes.
+const DEAD_LETTERS_OVER: u32 = 20;
 /// An open alert has news of its cause or its members at most once in this multiple of `alert_after`.
 pub(super) const NEWS_AFTER: u32 = 10;
 const EXPIRED_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -44,12 +46,11 @@ struct Known {
 
 /// How long the problem of an alert has to be gone. A runner that restarts reports nothing for a moment.
 pub(super) fn quiet(subject: Subject, after: Duration) -> Duration {
-    after
-        * if subject == Subject::Failing {
-            FAILURES_OVER
-        } else {
-            1
-        }
+    match subject {
+        Subject::Failing => after * FAILURES_OVER,
+        Subject::DeadLetters => after * DEAD_LETTERS_OVER,
+        _ => after,
+    }
 }
 
 fn what(problem: &Problem) -> &str {

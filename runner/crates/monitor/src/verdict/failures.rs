@@ -197,9 +197,10 @@ fn retrying(
 
     let mut stuck = history.retries.clone();
     stuck.retain(|retry| {
-        let keeps_failing = retry.attempt >= REPEATED && now_ms >= retry.failed_ms + LONG_MS;
         let waits_long = retry.due_ms >= retry.failed_ms + LONG_MS;
         let few_complete = hour.completed <= hour.failed && now_ms >= retry.failed_ms + COUNTED_MS;
+        let keeps_failing =
+            retry.attempt >= REPEATED && (few_complete || now_ms >= retry.failed_ms + LONG_MS);
         let may_block = retry.has_ordering_key
             && of_queues.iter().any(|problem| {
                 problem.cause == Delay::Key && problem.queue.as_ref() == Some(&retry.queue)

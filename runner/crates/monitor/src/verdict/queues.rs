@@ -6,6 +6,7 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Reason;
 use hourhand_fleet::delay::Delay;
+use hourhand_fleet::events::{Event, Sort};
 use hourhand_fleet::why_waiting::{Why, why_waiting};
 use hourhand_fleet::work::LATELY;
 use hourhand_store::operate::counts::OVERDUE_MS;
@@ -203,6 +204,10 @@ fn describe(
         }
     }
 
+    let is_loss_since_due = |event: &Event| {
+        event.sort == Sort::RunnerLost && Some(event.last_ms) >= group.pile.since_ms
+    };
+
     match (cause, &group.why) {
         (Delay::NoRunner, _) => late("no runner is live").next(START_A_RUNNER),
         (Delay::NoHandler, Some(why)) => {
@@ -291,6 +296,11 @@ fn describe(
             .next(format!(
                 "`hourhand job list --retrying --queue {queue}` shows the errors"
             )),
+        _ if snapshot.events.iter().any(is_loss_since_due) => late("a runner was lost")
+            .because(
+                "a runner vanished while they were due; after two crashes, jobs run one at a time",
+            )
+            .next("`hourhand events` names the runner; read its machine's log"),
         _ => late("its runners lag behind")
             .because("jobs became due faster than its runners start them")
             .next(ADD_A_RUNNER),

@@ -12,8 +12,7 @@ use hourhand_util::phrases::listed;
 use super::{Problem, State, troubles};
 use crate::snapshot::Snapshot;
 
-pub(super) const REPAIR_ORIGIN: &str =
-    "start or repair the application; its jobs wait, and use no attempts";
+pub(super) const REPAIR_ORIGIN: &str = "start or repair the application";
 
 pub(super) const DRAIN_IT: &str = "check that a runner with the setting `outbox` runs, and read its log; after a bulk insert, wait";
 

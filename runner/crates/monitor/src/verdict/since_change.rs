@@ -22,31 +22,20 @@ pub(super) fn name_change(problem: &mut Problem, snapshot: &Snapshot, kinds: &Ki
     if problem.state == State::Waiting || !can_come_from_handlers(problem.cause) {
         return;
     }
-    let current = snapshot
-        .runners
-        .iter()
-        .filter_map(|runner| runner.report.as_ref()?.release.as_ref()?.current)
-        .max();
-    // A rollback of a release names no kinds, and may have undone any earlier release.
-    let releases =
-        latest_releases(&snapshot.events, current).take_while(|event| !event.kinds.is_empty());
-    let reloads = snapshot
+
+    let changes = snapshot
         .events
         .iter()
-        .filter(|event| event.sort == Sort::Reload);
-    let latest = releases
-        .chain(reloads)
-        .enumerate()
-        .find_map(|(index, event)| {
-            Some((
-                index,
-                event,
-                event
-                    .kinds
-                    .iter()
-                    .find(|kind| problem.kinds.contains(kind))?,
-            ))
-        });
+        .filter(|event| matches!(event.sort, Sort::Release | Sort::Reload))
+        // A rollback of a release names no kinds, and may have undone any earlier release.
+        .take_while(|event| !event.kinds.is_empty());
+    let latest = changes.enumerate().find_map(|(index, event)| {
+        let kind = event
+            .kinds
+            .iter()
+            .find(|kind| problem.kinds.contains(kind))?;
+        Some((index, event, kind))
+    });
     let Some((index, change, kind)) = latest else {
         return;
     };
@@ -109,21 +98,6 @@ fn began_with(
         && history.sum(clears_change).runs() == 0
 }
 
-/// The events of releases, newest first, up to a release without one: a command of 0.3 records none.
-fn latest_releases(events: &[Event], current: Option<u64>) -> impl Iterator<Item = &Event> {
-    let releases = events.iter().filter(|event| event.sort == Sort::Release);
-    releases.scan(current.unwrap_or(0), |expected, event| {
-        // The first number can be higher, because heartbeats lag.
-        let number: u64 = event
-            .name
-            .parse()
-            .ok()
-            .filter(|number| *number >= *expected)?;
-        *expected = number.saturating_sub(1);
-        Some(event)
-    })
-}
-
 fn can_come_from_handlers(cause: Delay) -> bool {
     use Delay::*;
     matches!(
@@ -147,17 +121,4 @@ fn serves(counts: &KindMinute, kind: &Name, snapshot: &Snapshot) -> bool {
         .iter()
         .filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
     versions.any(|serving| serving.version.starts_with(&counts.handler))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_release_without_an_event_hides_the_earlier_ones() {
-        let events = ["5", "4", "2"].map(|number| Event::new(Sort::Release, number, ""));
-        let known = [None, Some(4), Some(5), Some(6)]
-            .map(|current| latest_releases(&events, current).count());
-        assert_eq!(known, [2, 2, 2, 0]);
-    }
 }

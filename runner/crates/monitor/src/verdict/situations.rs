@@ -132,6 +132,9 @@ fn unserved_work_is_a_problem_and_urgent_once_it_is_due() {
 #[rustfmt::skip]
 fn late_jobs_have_the_cause_that_runners_report() {
     check("a burst", due(500).ran(0, 9, 3), "late too_slow 500!");
+    let lost = |seconds_ago| due(4).event(Event::new(Sort::RunnerLost, "r1", ""), seconds_ago);
+    check("their runner crashed", lost(5), "late too_slow 4!").with("a runner was lost").without("add a runner");
+    check("it crashed before they were due", lost(60), "late too_slow 4!").with("add a runner");
     check("most attempts fail", due(500).ran(0, 3, 9), "late failing 500!, failing failing 9");
     check("full runners", due(5).running(128, 1), "late full_runners 5!").with("add a runner");
     check("a hanging kind fills the runners", due(5).running(128, 60), "late full_runners 5!").with("--kind k` hang");

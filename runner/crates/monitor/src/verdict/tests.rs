@@ -160,6 +160,14 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
         ),
         ("a quick retry", 2, 20, 30, rare, false),
         ("one long retry among successes", 1, 400, 600, busy, false),
+        (
+            "the default retries of a nightly job",
+            3,
+            100,
+            60,
+            rare,
+            true,
+        ),
         ("the default retries", 4, 200, 20, busy, false),
         ("a job that keeps failing", 3, 400, 20, busy, true),
     ] {

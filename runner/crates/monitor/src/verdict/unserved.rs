@@ -12,8 +12,7 @@ use hourhand_util::phrases::{jobs, listed};
 use super::{Problem, State};
 use crate::snapshot::Snapshot;
 
-pub(crate) const START_A_RUNNER: &str =
-    "start a runner with `hourhand run`; if one is running, read its log";
+pub(crate) const START_A_RUNNER: &str = "start a runner with `hourhand run`; if one is running, read its log, and run `hourhand doctor`";
 
 /// Whether runners are live, and have loaded all their handlers.
 pub(super) fn are_handlers_known(Snapshot { runners, .. }: &Snapshot) -> bool {
