@@ -62,14 +62,14 @@ pub(crate) const MANIFESTS: Target = Target {
         )
     },
     texts: &[
-        "record = 'all'\nrecord_without = [«'/a/::',»]\n[canary]\nramp = [1, 50, 100]\ndwell = '1m'\n[fleet]\nrate = '5/s'\n\
+        "record = 'all'\nrecord_without = [«'/a/§',»]\n[canary]\nramp = [1, 50, 100]\ndwell = '1m'\n[fleet]\nrate = '5/s'\n\
          burst = 2\non_dead = 'hold'\n[fleet.key]\nfrom = '/id'\nconcurrency = 1\n",
-        "[allow]\nhttp = ['https://*.a.test', «'https://::.a.test', »]\n[allow.secrets]\n\
-         «s:: = { to = 'https://*.a.test', header = 'x-key' }\n»",
-        "[allow]\ndirs = [«{ host = '/a', guest = '/in/a/long/path/::' },\n»]\n",
-        "kinds = [«'k::',»]",
-        "«key:: = 1\n»",
-        "«a::.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a=1\n»",
+        "[allow]\nhttp = ['https://*.a.test', «'https://§.a.test', »]\n[allow.secrets]\n\
+         «s§ = { to = 'https://*.a.test', header = 'x-key' }\n»",
+        "[allow]\ndirs = [«{ host = '/a', guest = '/in/a/long/path/§' },\n»]\n",
+        "kinds = [«'k§',»]",
+        "«key§ = 1\n»",
+        "«a§.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a=1\n»",
         "«key» = 1\nrecord = '«x»'\nweight = 1«0»",
         "a = «{a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a.a=»1«}»",
     ],
@@ -87,11 +87,11 @@ pub(crate) const SCHEDULE_FILES: Target = Target {
         }
     },
     texts: &[
-        "«[s::]\ncron = '0 2 * * *'\ntz = 'Europe/Berlin'\nkind = 'k'\nmissed = 'all'\njitter = '30s'\n\
+        "«[s§]\ncron = '0 2 * * *'\ntz = 'Europe/Berlin'\nkind = 'k'\nmissed = 'all'\njitter = '30s'\n\
          until = '2030-01-01 00:00'\npayload = { all = true, days = [1, 0x10], rate = 0.5, at = 07:32:00 }\n»",
-        "«s::.tz = 'Berlin'\n»",
-        "«s::.cron = '0 0 30 2 *'\n»",
-        "«s::.cron = '0 0 29 2 +1'\n»",
+        "«s§.tz = 'Berlin'\n»",
+        "«s§.cron = '0 0 30 2 *'\n»",
+        "«s§.cron = '0 0 29 2 +1'\n»",
         "[s]\ncron = '@daily'\npayload = «[{a.b=»1«}]»",
     ],
     micros: 300,
@@ -123,11 +123,11 @@ pub(crate) const SETTINGS: Target = Target {
         checked.map_err(|problems| problems.to_string())
     },
     texts: &[
-        "store = 'redis://one.invalid/1'\nhttp = 'localhost:7676'\nhttp_hosts = [«'h::.test',»]\nhttp_rate = 10\n\
+        "store = 'redis://one.invalid/1'\nhttp = 'localhost:7676'\nhttp_hosts = [«'h§.test',»]\nhttp_rate = 10\n\
          share = '50%'\nalert_after = '1m'\n",
-        "[secrets]\n«s:: = { file = '/run/secrets/key' }\n\n\n»",
-        "lease = '«9»'\nname = '«x»'\nlog = '«a::=debug,»info'\nstore = '«x»'\nhttp = '«x»'",
-        "«key:: = 1\n»",
+        "[secrets]\n«s§ = { file = '/run/secrets/key' }\n\n\n»",
+        "lease = '«9»'\nname = '«x»'\nlog = '«a§=debug,»info'\nstore = '«x»'\nhttp = '«x»'",
+        "«key§ = 1\n»",
     ],
     files: &[include_bytes!(
         "../../../tests/released/2dd5fd4/files/hourhand.toml"
@@ -143,7 +143,7 @@ pub(crate) const MODULES: Target = Target {
         "\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\
          \x02\x3e\x02\x16wasi_snapshot_preview1\x09proc_exit\0\0\x13wasi:cli/exit@0.2.0\x03foo\0\0\
          \x07\x0a\x01\x06_start\0\0«\0\x1e\x09producers\x01\x08language\x01\x04Rust\x03one»",
-        "\0asm\x01\0\0\0«\0\x24\x11hourhand.handlers{\"kind\":\"k::\"}»",
+        "\0asm\x01\0\0\0«\0\x24\x11hourhand.handlers{\"kind\":\"k§\"}»",
         // A component with many core modules.
         "\0asm\x0d\0\x01\0«\x01\x08\0asm\x01\0\0\0»\x0b\x18\x01\0\x12wasi:cli/run@0.2.0\x05\0\0",
     ],
@@ -165,7 +165,7 @@ pub(crate) const SQL_FILES: Target = Target {
     parse: |input| check_script(input).map_err(|error| error.to_string()),
     texts: &[
         "«-- it's\r\n»update \"t\" set a = 'b''«c\\\\»' /* «;» */ where id = :order.id::int and d = $e$«$»$e$;\n(select a[1:n])",
-        "«select :k::, :hourhand.job_id;»",
+        "«select :k§, :hourhand.job_id;»",
         "select «(»«1,»:«a.»é«)»",
         "select «$a»«$ »«/**/»«;»",
         "«# it's\n»DELIMITER $$\ncreate procedure `p`() begin «do 'a\\'';» end$$",
@@ -198,7 +198,7 @@ pub(crate) const HANDLER_SECTIONS: Target = Target {
         )
     },
     texts: &[
-        "«{\"kind\":\"k::\",\"timeout_ms\":3000,\"max_attempts\":2,\"backoff\":{\"base_ms\":1,\"max_ms\":9,\"jitter\":0.5},\
+        "«{\"kind\":\"k§\",\"timeout_ms\":3000,\"max_attempts\":2,\"backoff\":{\"base_ms\":1,\"max_ms\":9,\"jitter\":0.5},\
          \"memory_bytes\":1048576,\"http\":[\"https://*.example.com\",\"http://[2001:db8::1]:80\"],\"env\":[\"MODE\"],\
          \"secrets\":[\"api_key\"],\"state\":true,\"enqueue\":[\"order_*\"],\"cron\":\"0 2 * * *\",\"tz\":\"Asia/Tokyo\"}\n»",
         r#"{"kind":"k","cron":"@daily","tz":"UTC«x»"}"#,

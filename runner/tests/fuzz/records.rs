@@ -46,7 +46,7 @@ pub(crate) const JOBS: Target = Target {
         )
     },
     texts: &[
-        "5\x1fq\x1fk\x1fid\x1f12345678\x1f100\x1fph\x1et3000\x1em[«[\"k::\",\"v\"],»[\"k\",\"v\"]]\x1escli\x1fpayload\
+        "5\x1fq\x1fk\x1fid\x1f12345678\x1f100\x1fph\x1et3000\x1em[«[\"k§\",\"v\"],»[\"k\",\"v\"]]\x1escli\x1fpayload\
          |s 3 1 5 0 1700000000000 7 1700000000001 m q k n 40 id|s 3 1 1700000000000000 50 half|",
         "\x1fq\x1f\x1f\x1eabc\x1f1\x1f\x1f\x1f|||d 2 5 0 1 7 90 0 0 s 3 2\n2:ok,\
          «31:R1\x1f9\x1f2\x1f3\x1fr\x1fh\x1ffailed\x1ftimeout\x1fm-m,24:E1\x1f99\x1freclaimed\x1fr\x1flost\x1fm,»",
@@ -67,8 +67,8 @@ pub(crate) const RUNNERS: Target = Target {
         readable(seen.info.is_some() || !minute.into_kinds().is_empty())
     },
     texts: &[
-        r#"{"name":"h:7","host":"h","pid":7,"version":"0.2.0","started_ms":1,"concurrency":128,"running":2,"held":1,"kinds":[«"k::",»"k"],"stopping":false,"share":50,"lease_ms":5000}"#,
-        "s1 4 s2 9\n«k:: 0123456789ab 0:5 1:2 30:7\n»k c3 0:1 120:1\n",
+        r#"{"name":"h:7","host":"h","pid":7,"version":"0.2.0","started_ms":1,"concurrency":128,"running":2,"held":1,"kinds":[«"k§",»"k"],"stopping":false,"share":50,"lease_ms":5000}"#,
+        "s1 4 s2 9\n«k§ 0123456789ab 0:5 1:2 30:7\n»k c3 0:1 120:1\n",
         "\n«k c1\n»",
     ],
     // A line of a minute has hundreds of counters.
@@ -116,7 +116,7 @@ pub(crate) const CANARIES: Target = Target {
         Ok(())
     },
     texts: &[
-        r#"{"kinds":{"k":{"stable":"aa","candidate":"bb","state":"running","ramp":{"steps":[1,100],"dwell_ms":1000},"step":0,"since_ms":1,"count":{"number":1,"minute":2,"sides":{"stable":{"runs":9,"failed":1,"duration":[«4,»5]},"candidate":{"runs":1,"failed":0}},"usual":[3,4],"before":{"stable":{"runs":0,"failed":0},"candidate":{"runs":0,"failed":0}}},"events":[{"at_ms":1,"candidate":"bb","what":"started","percent":1,"why":"w"}]}},"tried":{«"k::":["cc"],»"k":[]}}"#,
+        r#"{"kinds":{"k":{"stable":"aa","candidate":"bb","state":"running","ramp":{"steps":[1,100],"dwell_ms":1000},"step":0,"since_ms":1,"count":{"number":1,"minute":2,"sides":{"stable":{"runs":9,"failed":1,"duration":[«4,»5]},"candidate":{"runs":1,"failed":0}},"usual":[3,4],"before":{"stable":{"runs":0,"failed":0},"candidate":{"runs":0,"failed":0}}},"events":[{"at_ms":1,"candidate":"bb","what":"started","percent":1,"why":"w"}]}},"tried":{«"k§":["cc"],»"k":[]}}"#,
         r#"{"kinds":"«x»"}"#,
     ],
     micros: 30,
@@ -131,8 +131,8 @@ pub(crate) const TOKENS: Target = Target {
         }))
     },
     texts: &[
-        r#"{"roles":["enqueue","read"],"queues":[«"q::",»"q"],"payloads":true,"sha256":"00ff","created_ms":1,"created_by":"cli"}"#,
-        r#"{"with_kinds":{"roles":["enqueue"],"kinds":[«"k::",»"k"],"sha256":"","created_ms":1,"created_by":""}}"#,
+        r#"{"roles":["enqueue","read"],"queues":[«"q§",»"q"],"payloads":true,"sha256":"00ff","created_ms":1,"created_by":"cli"}"#,
+        r#"{"with_kinds":{"roles":["enqueue"],"kinds":[«"k§",»"k"],"sha256":"","created_ms":1,"created_by":""}}"#,
     ],
     words: &["\"admin\""],
     ..USUAL
@@ -150,7 +150,7 @@ pub(crate) const COPIES: Target = Target {
         _ = stretches.number_in_source(stretches.place(50));
         Ok(())
     },
-    texts: &["100 10 0 «1:: 20 »100 500", "1 60 18446744073709551615"],
+    texts: &["100 10 0 «1§ 20 »100 500", "1 60 18446744073709551615"],
     ..USUAL
 };
 
@@ -171,7 +171,7 @@ pub(crate) const JOURNALS: Target = Target {
         Ok(())
     },
     texts: &[
-        r#"{"format":1,"module":"ab","duration_us":1,"memory_bytes":2,"left_out":[],"job":{"id":"1","kind":"k","queue":"q","attempt":1,"max_attempts":5,"enqueued_ms":1,"due_ms":2,"meta":[["k","v"]],"facts":[],"payload":{"base64":"/w=="},"run":[1,"s",2]},"given":{"seed":"00ff","deadline_ms":3,"wall":[«4,»4],"monotonic":[5],"answers":[«{"status":200,"headers":[],"body":"b","failure":null,"unfinished":false},»{"status":0,"headers":[],"body":"","failure":null,"unfinished":true}],"state":[{"key":"n","value":"1","version":1,"entries":1,"bytes":2}]},"did":{"end":"completed","reason":null,"message":null,"after_ms":null,"result":"r","requests":[«{"method":"GET","url":"http://a.test/::","headers":[],"body":""},»{"method":"PUT","url":"","headers":[],"body":""}],"jobs":[{"kind":"k","queue":"q","id":"2","payload":"","how":[]}],"state":[["n",{"added":1}]]}}"#,
+        r#"{"format":1,"module":"ab","duration_us":1,"memory_bytes":2,"left_out":[],"job":{"id":"1","kind":"k","queue":"q","attempt":1,"max_attempts":5,"enqueued_ms":1,"due_ms":2,"meta":[["k","v"]],"facts":[],"payload":{"base64":"/w=="},"run":[1,"s",2]},"given":{"seed":"00ff","deadline_ms":3,"wall":[«4,»4],"monotonic":[5],"answers":[«{"status":200,"headers":[],"body":"b","failure":null,"unfinished":false},»{"status":0,"headers":[],"body":"","failure":null,"unfinished":true}],"state":[{"key":"n","value":"1","version":1,"entries":1,"bytes":2}]},"did":{"end":"completed","reason":null,"message":null,"after_ms":null,"result":"r","requests":[«{"method":"GET","url":"http://a.test/§","headers":[],"body":""},»{"method":"PUT","url":"","headers":[],"body":""}],"jobs":[{"kind":"k","queue":"q","id":"2","payload":"","how":[]}],"state":[["n",{"added":1}]]}}"#,
         r#"{"job":{"payload":«[»«]»}}"#,
         r#"{"format":"«x»"}"#,
     ],

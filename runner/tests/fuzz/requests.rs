@@ -11,7 +11,7 @@ use crate::{NOW_MS, Target, USUAL, text};
 pub(crate) const JOBS: Target = Target {
     parse: |input| job_in::parse(input, NOW_MS, "fuzz").map(drop),
     texts: &[
-        r#"{"kind":"a","queue":"q","id":"i","on_conflict":"replace","priority":"high","timeout":"3s","max_attempts":2,"delay":"1h30m","expires_in":"2h","id_until":"5m","at_latest":"1d","meta":{«"k::":"v",»"k":"v"},"payload":{"n":[1,2.5]}}"#,
+        r#"{"kind":"a","queue":"q","id":"i","on_conflict":"replace","priority":"high","timeout":"3s","max_attempts":2,"delay":"1h30m","expires_in":"2h","id_until":"5m","at_latest":"1d","meta":{«"k§":"v",»"k":"v"},"payload":{"n":[1,2.5]}}"#,
         r#"{"kind":"a","at":"2030-01-01T09:00:00+02:00","ordering_key":"k","batch":"b","payload_base64":"«AAAA»"}"#,
         r#"{"kind":"a","limit_key":"k","traceparent":"00-«0af7651916cd43dd»-b7ad6b7169203331-01"}"#,
         r#"{"kind":"a","after_batch":"b«b»","meta":{"hourhand.expires_in":"1000","hourhand.depth":"2"}}"#,
@@ -19,7 +19,7 @@ pub(crate) const JOBS: Target = Target {
         r#"{"kind":"a","meta":{"k«k»":1,"hourhand.«k»":"«v»"}}"#,
         r#"{"kind":"a","delay":"1«0»s"}"#,
         r#"{"kind":"a","expires_in":"«9»"}"#,
-        r#"{«"key::":1,»"kind":"a"}"#,
+        r#"{«"key§":1,»"kind":"a"}"#,
         r#""«text»""#,
     ],
     words: &[
@@ -39,7 +39,7 @@ pub(crate) const JOBS: Target = Target {
 pub(crate) const NDJSON: Target = Target {
     parse: |input| hourhand_commands::jobs::enqueue::lines::count_jobs(input, NOW_MS).map(drop),
     texts: &[
-        "«{\"kind\":\"a\",\"id\":\"::\",\"delay\":\"3s\",\"payload\":\"}\\\"\"}\r\n\n»",
+        "«{\"kind\":\"a\",\"id\":\"§\",\"delay\":\"3s\",\"payload\":\"}\\\"\"}\r\n\n»",
         "\u{feff}[«{\"kind\":\"a\",\"payload\":[{}]},\n»{\"kind\":\"b\"}]\n",
         "{\n  \"kind\": \"a\",\n  \"payload\": [\n«    {},\n»    1\n  ]\n}\n",
         "[{\"kind\":\"a\"},{\"kind\":\"a\",\"payload\":\"«}»\"}]",
@@ -164,8 +164,8 @@ pub(crate) const STORE_URLS: Target = Target {
     texts: &[
         "redis://user:p%40ss«word»@one.invalid:6379/2?protocol=resp3",
         "rediss://[2001:db8::1]:6380",
-        "redis+sentinel://u:p@«s::.invalid:26379,»s.invalid/main/1?sentinel_user=u&sentinel_password=«secret»",
-        "rediss+cluster://:«secret»@«n::.invalid,»[2001:db8::2]:7000",
+        "redis+sentinel://u:p@«s§.invalid:26379,»s.invalid/main/1?sentinel_user=u&sentinel_password=«secret»",
+        "rediss+cluster://:«secret»@«n§.invalid,»[2001:db8::2]:7000",
         "redis://one.invalid«\\»",
         "sqlite://«dir/»hourhand.db",
     ],

@@ -50,7 +50,7 @@ fn check(situation: &str, scene: Scene, expected: &str) -> Texts {
         expected,
         "{situation}"
     );
-    Texts(format!("{situation}: {problems:?}"))
+    Texts(format!("{problems:?}"))
 }
 
 fn fleet() -> Scene {
