@@ -136,7 +136,7 @@ impl Lasting {
         }
         self.known.retain(|key, known| {
             let Some(problems) = alerts.get_mut(key) else {
-                if unjudged.contains(&known.cause) || has_become_late(known, problems) {
+                if unjudged.contains(&known.cause) || has_successor(known, problems) {
                     known.seen = now;
                 }
                 let lasts =
@@ -164,17 +164,19 @@ impl Lasting {
     }
 }
 
-/// Whether the unserved jobs of an alert are due now. The alert `overdue` adds the urgency, and this one has not ended.
-fn has_become_late(known: &Known, problems: &[Problem]) -> bool {
-    let is_same_queue = |problem| {
-        known
-            .what
-            .as_ref()
-            .is_none_or(|queue| queue.is_empty() || queue == what(problem))
-    };
-    known.subject == Subject::Held
-        && problems.iter().any(|problem| {
-            problem.is_overdue() && problem.cause == known.cause && is_same_queue(problem)
+/// Whether the problem of an alert goes on as another: unserved jobs have fallen due, or failed jobs wait for their retries.
+fn has_successor(known: &Known, problems: &[Problem]) -> bool {
+    let subject = known.what.as_deref().unwrap_or_default();
+
+    problems
+        .iter()
+        .filter(|problem| subject.is_empty() || subject == what(problem))
+        .any(|problem| match known.cause {
+            Delay::NoHandler | Delay::NoRunner => {
+                problem.is_overdue() && problem.cause == known.cause
+            }
+            Delay::Failing => problem.cause == Delay::Retrying,
+            _ => false,
         })
 }
 
@@ -248,6 +250,30 @@ mod tests {
     use crate::alerts::board::Board;
     use crate::alerts::message::Context;
     use crate::scene::{Scene, late_by};
+
+    #[test]
+    fn the_alert_about_failures_stays_open_while_their_jobs_wait_for_retries() {
+        let board = Board::new(false);
+        let outlet = Outlet {
+            board: &board,
+            context: &Context::default(),
+            store: "s",
+        };
+        let mut lasting = Lasting::new(Duration::from_secs(1));
+        let mut now = monotonic();
+
+        for (scene, is_open) in [
+            (Scene::new().ran(0, 0, 3), false),
+            (Scene::new().ran(0, 0, 3).at(NOW + 1), true),
+            (Scene::new().long_retry(|_| ()).at(NOW + 2), true),
+            (Scene::new().at(NOW + 3), false),
+        ] {
+            now += Duration::from_secs(20);
+            lasting.look(&scene.verdict(), now, &outlet);
+
+            assert_eq!(board.is_open("s/failing/k"), is_open);
+        }
+    }
 
     #[test]
     fn the_alert_about_unserved_jobs_ends_only_when_they_are_served() {

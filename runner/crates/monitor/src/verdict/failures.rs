@@ -123,8 +123,8 @@ fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option
 
     // Runners report their counts a few seconds later.
     let summary = format!(
-        "at least {} attempts ({} %) failed in the last {window} minutes",
-        runs.failed,
+        "at least {} ({} %) failed in the last {window} minutes",
+        counted(runs.failed, "attempt"),
         runs.percent()
     );
     let problem = of_kind(kind, Delay::Failing, runs.failed, &summary)

@@ -148,13 +148,13 @@ fn oldest_running(kind: &Name, snapshot: &Snapshot) -> Option<Duration> {
 fn hangs(history: &KindHistory<'_>, oldest: Option<Duration>) -> bool {
     let good_minutes =
         history.sum(|counts| counts.completed() > 0 && counts.failed_with(Reason::Timeout) == 0);
-    let Some(longest_us) = quantile_us(&good_minutes.run, 1.0) else {
-        return false;
-    };
-    let limit = HANG_MIN.max(Duration::from_micros(longest_us) * HANG_FACTOR);
+    let is_too_long =
+        |longest_us| oldest >= Some(HANG_MIN.max(Duration::from_micros(longest_us) * HANG_FACTOR));
 
     let lately = history.last(LATELY);
-    lately.succeeded() == 0 && (oldest >= Some(limit) || lately.failed_with(Reason::Timeout) > 0)
+    let has_timed_out = lately.failed_with(Reason::Timeout) > 0;
+    lately.succeeded() == 0
+        && (has_timed_out || quantile_us(&good_minutes.run, 1.0).is_some_and(is_too_long))
 }
 
 /// The state and the texts of a group's problem.
@@ -300,7 +300,7 @@ fn describe(
             .because(
                 "a runner vanished while they were due; after two crashes, jobs run one at a time",
             )
-            .next("`hourhand events` names the runner; read its machine's log"),
+            .next("`hourhand events` names the runner; read its machine's log, and replace it"),
         _ => late("its runners lag behind")
             .because("jobs became due faster than its runners start them")
             .next(ADD_A_RUNNER),

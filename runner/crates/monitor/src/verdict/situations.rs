@@ -179,7 +179,7 @@ fn jobs_behind_a_hanging_job_are_late() {
     check("jobs of one second hang", limited(150).ran(3, 40, 0), "late fleet_limit 16!").with("has run for 2 min");
     check("one of them holds a key", fleet().blocked(9).running(1, 150).ran(3, 40, 0), "late key 9!");
     check("one good run failed", limited(150).ran(3, 40, 1), "late fleet_limit 16!");
-    check("the next attempt follows a timeout", limited(2).ran(3, 40, 0).failed(1, Reason::Timeout), "late fleet_limit 16!");
+    check("the next attempt follows a timeout", limited(2).failed(1, Reason::Timeout), "late fleet_limit 16!");
     check("the queue is paused", fleet().blocked(9).running(1, 150).ran(3, 40, 0).queue(|queue| queue.paused = true), "waiting key 9");
     check("the only short run was a snooze", limited(150).ran(3, 0, 0).counts(|counts| counts.run[0] = 1), "waiting fleet_limit 16");
     check("they have just started", limited(20).ran(3, 40, 0), "waiting fleet_limit 16");

@@ -468,7 +468,7 @@ fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
             *known = count;
         }
     }
-    if !read.is_of_canary() && read.fine.as_deref() == Some(&NO_FINE_COUNTS) {
+    if !read.is_of_canary() && read.steps_and_events() == [0; 2] && !read.has_causes() {
         read.fine = None;
     }
     Some(read)

@@ -42,6 +42,10 @@ impl KindMinute {
         *self.bucket_mut(EXPIRED_AFTER_FAILURE) += u64::from(has_failed);
     }
 
+    pub(super) fn has_causes(&self) -> bool {
+        (EXPIRED..FINE_BUCKETS).any(|index| self.bucket(index) > 0)
+    }
+
     fn bucket(&self, index: usize) -> u64 {
         self.fine.as_ref().map_or(0, |fine| fine[MEMORY][index])
     }
