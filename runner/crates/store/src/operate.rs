@@ -194,17 +194,21 @@ pub trait CountJobs: Send + Sync {
 
     /// Counts of some queues.
     async fn counts_of(&self, queues: Counted<'_>) -> Result<Counts, StoreError> {
-        Ok(self.count_lanes(queues).await?.counts)
+        Ok(self.counts_by_lane(queues).await?.0)
     }
 
     /// Counts of some queues, and the backlogs of their lanes at the same moment.
-    async fn counts_by_lane(&self, queues: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
-        let lanes = self.count_lanes(queues).await?;
-        Ok((lanes.counts, lanes.backlogs))
-    }
+    async fn counts_by_lane(&self, queues: Counted<'_>) -> Result<(Counts, Backlogs), StoreError>;
 
-    /// Counts of some queues, and all counts of their lanes at the same moment.
-    async fn count_lanes(&self, queues: Counted<'_>) -> Result<LaneCounts, StoreError>;
+    /// The same, with the waiting jobs of each lane. The default, for a program's own store, lists none.
+    async fn count_lanes(&self, queues: Counted<'_>) -> Result<LaneCounts, StoreError> {
+        let (counts, backlogs) = self.counts_by_lane(queues).await?;
+        Ok(LaneCounts {
+            counts,
+            backlogs,
+            waiting: Default::default(),
+        })
+    }
 
     /// Fails if the store would refuse any enqueue now, as a full one does. Writes nothing.
     async fn takes_jobs(&self) -> Result<(), StoreError>;

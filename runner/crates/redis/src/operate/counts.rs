@@ -19,6 +19,11 @@ const LANES_STEP: usize = 150;
 
 #[async_trait]
 impl CountJobs for RedisStore {
+    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+        let lanes = self.count_lanes(which).await?;
+        Ok((lanes.counts, lanes.backlogs))
+    }
+
     async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
         self.counts_with(which, &[]).await
     }

@@ -13,6 +13,11 @@ use super::{ClusterStore, HOME, each};
 
 #[async_trait]
 impl CountJobs for ClusterStore {
+    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+        let lanes = self.count_lanes(which).await?;
+        Ok((lanes.counts, lanes.backlogs))
+    }
+
     async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
         let mut shards = self.in_all(|shard| shard.count_lanes(which)).await?;
         if which == Counted::Busy

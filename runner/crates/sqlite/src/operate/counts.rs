@@ -18,6 +18,11 @@ use crate::tables::lanes::{all_lanes, busy_lanes, has_many_lanes, named, read_la
 
 #[async_trait]
 impl CountJobs for SqliteStore {
+    async fn counts_by_lane(&self, which: Counted<'_>) -> Result<(Counts, Backlogs), StoreError> {
+        let lanes = self.count_lanes(which).await?;
+        Ok((lanes.counts, lanes.backlogs))
+    }
+
     async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
         let (all, wanted) = match which {
             Counted::All => (true, Wanted::All),
