@@ -301,6 +301,7 @@ mod tests {
             (State::Late, Delay::FullRunners, 2, false),
             (State::Late, Delay::NoRunner, 42, false),
             (State::Failing, Delay::Failing, 0, true),
+            (State::Failing, Delay::Expired, 0, false),
             (State::Held, Delay::HeldKey, 0, true),
             (State::Broken, Delay::Versions, 42, false),
             (State::Waiting, Delay::Rate, 42, false),

@@ -251,65 +251,69 @@ mod tests {
     use crate::alerts::message::Context;
     use crate::scene::{Scene, late_by};
 
-    #[test]
-    fn the_alert_about_failures_stays_open_while_their_jobs_wait_for_retries() {
+    /// Judges one scene each minute. Returns the urgency of the alert with this key after each, or `None` while it isn't open.
+    fn urgency_after<const N: usize>(
+        key: &str,
+        alert_after: Duration,
+        scenes: [Scene; N],
+    ) -> [Option<bool>; N] {
         let board = Board::new(false);
         let outlet = Outlet {
             board: &board,
             context: &Context::default(),
             store: "s",
         };
-        let mut lasting = Lasting::new(Duration::from_secs(1));
+        let mut lasting = Lasting::new(alert_after);
         let mut now = monotonic();
 
-        for (scene, is_open) in [
-            (Scene::new().ran(0, 0, 3), false),
-            (Scene::new().ran(0, 0, 3).at(NOW + 1), true),
-            (Scene::new().long_retry(|_| ()).at(NOW + 2), true),
-            (Scene::new().at(NOW + 3), false),
-        ] {
-            now += Duration::from_secs(20);
+        scenes.map(|scene| {
+            now += Duration::from_secs(60);
             lasting.look(&scene.verdict(), now, &outlet);
+            board.firing(key).map(|alert| alert.urgent)
+        })
+    }
 
-            assert_eq!(board.is_open("s/failing/k"), is_open);
-        }
+    #[test]
+    fn the_alert_about_failures_stays_open_while_their_jobs_wait_for_retries() {
+        let scenes = [
+            Scene::new().ran(0, 0, 3),
+            Scene::new().ran(0, 0, 3).at(NOW + 1),
+            Scene::new().long_retry(|_| ()).at(NOW + 2),
+            Scene::new().at(NOW + 3),
+        ];
+
+        assert_eq!(
+            urgency_after("s/failing/k", Duration::from_secs(3), scenes),
+            [None, Some(false), Some(false), None]
+        );
     }
 
     #[test]
     fn the_alert_about_unserved_jobs_ends_only_when_they_are_served() {
-        let board = Board::new(false);
-        let outlet = Outlet {
-            board: &board,
-            context: &Context::default(),
-            store: "s",
-        };
-        let mut lasting = Lasting::new(Duration::from_secs(1));
-        let mut now = monotonic();
-
-        for (scene, urgent) in [
-            (Scene::new().scheduled("typo", 1), None),
+        let scenes = [
+            Scene::new().scheduled("typo", 1),
             // The same reading.
-            (Scene::new().scheduled("typo", 1), None),
-            (Scene::new().scheduled("typo", 1).at(NOW + 1), Some(false)),
-            (
-                Scene::without_runners().scheduled("typo", 1).at(NOW + 2),
-                Some(false),
-            ),
-            (
-                Scene::new().overdue_of("typo", 1, 9_000).at(NOW + 3),
-                Some(false),
-            ),
-            (Scene::new().at(NOW + 4), None),
-        ] {
-            now += Duration::from_secs(2);
-            let verdict = scene.verdict();
-            lasting.look(&verdict, now, &outlet);
+            Scene::new().scheduled("typo", 1),
+            Scene::new().scheduled("typo", 1).at(NOW + 1),
+            Scene::without_runners().scheduled("typo", 1).at(NOW + 2),
+            Scene::new().overdue_of("typo", 1, 9_000).at(NOW + 3),
+            Scene::new().at(NOW + 4),
+        ];
 
-            assert_eq!(
-                board.firing("s/no_handler/q").map(|alert| alert.urgent),
-                urgent
-            );
-        }
+        assert_eq!(
+            urgency_after("s/no_handler/q", Duration::from_secs(30), scenes),
+            [None, None, Some(false), Some(false), Some(false), None]
+        );
+    }
+
+    #[test]
+    fn an_expired_job_alerts_after_a_minute_however_long_alert_after_is() {
+        let scenes = [NOW, NOW + 1].map(|now_ms| Scene::new().expired(0, 1, true).at(now_ms));
+
+        assert_eq!(
+            urgency_after("s/expired/k", Duration::from_secs(3_600), scenes),
+            [None, Some(false)]
+        );
     }
 
     #[test]

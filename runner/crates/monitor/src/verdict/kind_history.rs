@@ -56,7 +56,7 @@ impl KindHistory<'_> {
         sum
     }
 
-    /// The sum of so many minutes, up to the current one.
+    /// Sums the counts of the last `minutes` minutes, including the current one.
     pub(super) fn last(&self, minutes: u64) -> KindMinute {
         self.sum(|counts| counts.minute + minutes > self.minute)
     }

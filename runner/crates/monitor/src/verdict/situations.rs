@@ -101,9 +101,9 @@ fn healthy_days_have_no_problem() {
 #[test]
 #[rustfmt::skip]
 fn unserved_work_is_a_problem_and_urgent_once_it_is_due() {
-    let nobody = Scene::without_runners;
-    check("no runner, later", nobody().scheduled("k", 2), "held no_runner 2");
-    check("no runner, due", nobody().scheduled("k", 2).overdue(3, 9_000), "late no_runner 3!");
+    let no_runners = Scene::without_runners;
+    check("no runner, later", no_runners().scheduled("k", 2), "held no_runner 2");
+    check("no runner, due", no_runners().scheduled("k", 2).overdue(3, 9_000), "late no_runner 3!");
 
     let typo = || fleet().scheduled("k", 90).scheduled("typo", 4);
     check("a mistyped kind, later", typo(), "held no_handler 4").with("handler for typo,");
@@ -122,8 +122,8 @@ fn unserved_work_is_a_problem_and_urgent_once_it_is_due() {
     check("a new queue, later", other_queue().scheduled("k", 80), "held no_handler 80").with("add q to the setting `queues`");
     check("a new queue, due", other_queue().overdue(80, 9_000), "late no_handler 80!").with("add q to the setting `queues`");
 
-    check("behind the job of a lost runner", nobody().blocked(19).queue(|queue| queue.running = 1), "late no_runner 19!");
-    check("behind a job that isn't due", nobody().blocked(19), "held no_runner 19, waiting key 19");
+    check("behind the job of a lost runner", no_runners().blocked(19).queue(|queue| queue.running = 1), "late no_runner 19!");
+    check("behind a job that isn't due", no_runners().blocked(19), "held no_runner 19, waiting key 19");
     check("behind the job of a stopping runner", fleet().blocked(19).running(1, 1).info(|info| info.stopping = true),
         "waiting key 19");
 }
