@@ -19,8 +19,9 @@ use std::sync::Arc;
 
 use hourhand_core::effects::Effects;
 
-use self::http::GuestHttp;
+use self::http::{GuestHttp, StepGate};
 use self::jobs::EnqueuedJobs;
+use self::linkers::HostFunctionName;
 use self::outside::Outside;
 use self::state::StateBuffer;
 use crate::GuestJob;
@@ -67,13 +68,14 @@ pub(crate) struct Capabilities {
 
 impl Capabilities {
     pub(crate) fn new(outside: Arc<Outside>, mut http: GuestHttp, job: &GuestJob) -> Self {
-        let jobs = outside
-            .grants
-            .enqueue
-            .as_ref()
-            .map(|_| Box::new(EnqueuedJobs::of(job)));
+        let may_enqueue = outside.grants.enqueue.is_some();
+        let jobs = may_enqueue.then(|| Box::new(EnqueuedJobs::of(job)));
+
         let steps = steps::Position::at_the_top(job);
-        http.hooks.refused_outside_step = steps.is_some().then_some(false);
+        if steps.is_some() {
+            http.hooks.step_gate = StepGate::Closed;
+        }
+
         Self {
             outside,
             calls: 0,
@@ -90,7 +92,7 @@ impl Capabilities {
         &self.outside.grants
     }
 
-    /// Whether a grant lets the host hold much for the attempt. Objects of `wasi:http` need no grant.
+    /// Whether a grant lets the attempt use much host memory. Objects of `wasi:http` need no grant.
     pub(crate) fn may_hold_much(&self) -> bool {
         let grants = self.grants();
         !grants.dirs.is_empty()
@@ -113,7 +115,9 @@ impl Capabilities {
 
     /// Takes the jobs and state to commit with the job's completion; `None` if there are none.
     pub(crate) fn take_effects(&mut self) -> Option<Box<Effects>> {
-        let (enqueued_jobs, state_buffer) = (self.jobs.take(), self.state.take());
+        let enqueued_jobs = self.jobs.take();
+        let state_buffer = self.state.take();
+
         let effects = Effects {
             children: enqueued_jobs
                 .map(|jobs| jobs.into_jobs())
@@ -123,15 +127,16 @@ impl Capabilities {
         (!effects.is_empty()).then(|| Box::new(effects))
     }
 
-    fn admit_call(&mut self, (interface, function): (&str, &str)) -> wasmtime::Result<()> {
+    /// Counts a host call. Traps if the rules of steps or the limit of calls forbid it.
+    fn admit_call(&mut self, name: HostFunctionName) -> wasmtime::Result<()> {
         if let Some(steps) = &self.steps {
-            steps.admit(interface, function)?;
+            steps.admit(name.interface, name.function)?;
         }
+
         self.calls += 1;
         if self.calls > HOST_CALLS_MAX {
-            Err(TooManyCalls.into())
-        } else {
-            Ok(())
+            return Err(TooManyCalls.into());
         }
+        Ok(())
     }
 }

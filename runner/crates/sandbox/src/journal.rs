@@ -26,12 +26,15 @@ mod steps;
 pub(crate) use blob::Blob;
 pub(super) use clocks::{RecordedMonotonic, RecordedWall};
 pub use outputs::Outputs;
+pub(crate) use outputs::first_mismatch;
 pub use recorder::Recorder;
 pub(super) use seeded_rng::SeededRng;
 pub(crate) use steps::RecordedStep;
 
 /// The format of stored journals.
 const FORMAT: u32 = 1;
+/// The hex digits of a module's hash that name its version.
+const VERSION_DIGITS: usize = 12;
 
 /// The recorded inputs and outputs of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -115,6 +118,7 @@ impl Journal {
         let journal: Self = serde_json::from_slice(bytes)
             .map_err(|error| hourhand_util::problems::cut_short(error.to_string()))
             .map_err(|error| format!("the journal cannot be read by this version: {error}"))?;
+
         if journal.format != FORMAT {
             return Err(format!(
                 "expected a journal of format {FORMAT}, got {}",
@@ -126,7 +130,7 @@ impl Journal {
 
     /// The first digits of the module's hash.
     pub fn version(&self) -> &str {
-        self.module.get(..12).unwrap_or(&self.module)
+        self.module.get(..VERSION_DIGITS).unwrap_or(&self.module)
     }
 
     /// The approximate memory use, in bytes.
@@ -155,6 +159,7 @@ impl Journal {
         let job = self.job.clone();
         let (record, session, token) = job.run;
         let done = job.steps.into_iter().map(RecordedStep::restored);
+
         GuestJob {
             id: job.id,
             kind: job.kind,
@@ -188,6 +193,8 @@ impl RecordedJob {
             session,
             token,
         } = &job.run_id;
+        let done = job.steps.iter().flat_map(|run| run.done.iter());
+
         Self {
             id: job.id.clone(),
             kind: job.kind.clone(),
@@ -201,12 +208,7 @@ impl RecordedJob {
             payload: Blob::of(&job.payload),
             run: (*record, session.to_string(), *token),
             run_key: job.steps.as_ref().map(|run| run.key.clone()),
-            steps: job
-                .steps
-                .iter()
-                .flat_map(|run| run.done.iter())
-                .map(RecordedStep::of)
-                .collect(),
+            steps: done.map(RecordedStep::of).collect(),
         }
     }
 }
@@ -245,6 +247,7 @@ mod tests {
             {"failed": {"sqlstate": "23505", "code": 0, "message": "m", "constraint": null}},
             {"limit": "l"}, {"invalid": "i"}, "ends", "unfinished"
         ]);
+
         for stored in [stored, with_sql] {
             let journal = Journal::read(stored.to_string().as_bytes()).unwrap();
             assert_eq!(

@@ -57,10 +57,13 @@ impl Scrub {
             .flat_map(|grants| &grants.hidden)
             .cloned()
             .collect();
+
         if secrets.is_empty() && pointers.is_empty() {
             return Self(None);
         }
-        let marks = RwLock::new(Marks::new(&secrets, !pointers.is_empty()));
+
+        let has_pointers = !pointers.is_empty();
+        let marks = RwLock::new(Marks::new(&secrets, has_pointers));
         Self(Some(Arc::new(Rules {
             secrets,
             pointers,
@@ -102,12 +105,13 @@ impl Scrub {
         let Some(mut json) = self.json(bytes) else {
             return;
         };
-        self.hide(
-            self.pointers()
-                .iter()
-                .filter_map(|pointer| json.pointer_mut(pointer).map(Value::take))
-                .collect(),
-        );
+
+        let hidden = self
+            .pointers()
+            .iter()
+            .filter_map(|pointer| json.pointer_mut(pointer).map(Value::take))
+            .collect();
+        self.hide(hidden);
     }
 
     /// Learns from the value of a step, and from each of its elements: a step may return rows.
@@ -115,24 +119,28 @@ impl Scrub {
         self.learn(bytes);
         let rows: Vec<&serde_json::value::RawValue> =
             serde_json::from_slice(bytes).unwrap_or_default();
-        rows.iter().for_each(|row| self.learn(row.get().as_bytes()));
+        for row in rows {
+            self.learn(row.get().as_bytes());
+        }
     }
 
     /// Learns all strings and numbers in these values.
-    pub(crate) fn hide(&self, mut open: Vec<Value>) {
+    pub(crate) fn hide(&self, mut pending: Vec<Value>) {
         let Some(rules) = &self.0 else { return };
+
         let mut values = Vec::new();
-        while let Some(value) = open.pop() {
+        while let Some(value) = pending.pop() {
             match value {
                 // Marks for these would make other JSON invalid.
                 Value::String(text) if matches!(&*text, "true" | "false" | "null") => {}
                 Value::String(text) => values.push(text),
                 Value::Number(number) => values.push(number.to_string()),
-                Value::Array(items) => open.extend(items),
-                Value::Object(fields) => open.extend(fields.into_values()),
+                Value::Array(items) => pending.extend(items),
+                Value::Object(fields) => pending.extend(fields.into_values()),
                 Value::Null | Value::Bool(_) => {}
             }
         }
+
         if !values.is_empty() {
             rules.marks.write().hide(values);
         }
@@ -148,14 +156,16 @@ impl Scrub {
         self.mark_text(text, Parts::AlsoCut);
     }
 
-    fn mark_text(&self, text: &mut String, parts: Parts) {
-        if let Some(marked) = self
-            .0
-            .as_ref()
-            .and_then(|it| it.marks.read().put(text.as_bytes(), parts))
-        {
+    fn mark_text(&self, text: &mut String, mode: Parts) {
+        if let Some(marked) = self.replace_values(text.as_bytes(), mode) {
             *text = String::from_utf8_lossy(&marked).into_owned();
         }
+    }
+
+    /// `bytes` with a mark in place of each value; `None` if they contain no value.
+    fn replace_values(&self, bytes: &[u8], mode: Parts) -> Option<Vec<u8>> {
+        let rules = self.0.as_ref()?;
+        rules.marks.read().put(bytes, mode)
     }
 
     /// A message with its marks, cut to `bytes_max`. The marks come first, so that the cut splits no value.
@@ -168,20 +178,17 @@ impl Scrub {
 
     /// Like [`Self::mark_message`], for output that may be no UTF-8.
     pub(crate) fn mark_output(&self, bytes: &mut Vec<u8>) {
-        if let Some(marked) = self
-            .0
-            .as_ref()
-            .and_then(|it| it.marks.read().put(bytes, Parts::AlsoCut))
-        {
+        if let Some(marked) = self.replace_values(bytes, Parts::AlsoCut) {
             *bytes = marked;
         }
     }
 
     /// The marks that these bytes would get.
     pub(crate) fn marks_for(&self, bytes: &[u8]) -> Vec<Arc<str>> {
-        self.0
-            .as_ref()
-            .map_or_else(Vec::new, |rules| rules.marks.read().wanted(bytes))
+        match &self.0 {
+            Some(rules) => rules.marks.read().wanted(bytes),
+            None => Vec::new(),
+        }
     }
 
     /// The most bytes that one value can take up in a text.
@@ -193,23 +200,24 @@ impl Scrub {
 
     /// Replaces the mark of each secret with the secret.
     pub(crate) fn unmark(&self, text: &mut String) {
-        for SecretGrant {
-            name,
-            value: SecretText(value),
-            ..
-        } in self.secrets()
-        {
-            let mark = SecretText::stand_in(name).0;
-            if value.len() >= BYTES_MIN && text.contains(&mark) {
-                let json = Value::from(value.as_str()).to_string();
-                let in_json = text.replace(&mark, &json[1..json.len() - 1]);
-                let is_json = serde_json::from_str::<serde::de::IgnoredAny>(&in_json).is_ok();
-                *text = if is_json {
-                    in_json
-                } else {
-                    text.replace(&mark, value)
-                };
+        for secret in self.secrets() {
+            let SecretText(value) = &secret.value;
+            let SecretText(mark) = SecretText::stand_in(&secret.name);
+            if value.len() < BYTES_MIN || !text.contains(&mark) {
+                continue;
             }
+
+            // Inside JSON, the secret needs the escapes of a string.
+            let quoted = Value::from(value.as_str()).to_string();
+            let escaped = &quoted[1..quoted.len() - 1];
+            let as_json = text.replace(&mark, escaped);
+            let is_json = serde_json::from_str::<serde::de::IgnoredAny>(&as_json).is_ok();
+
+            *text = if is_json {
+                as_json
+            } else {
+                text.replace(&mark, value)
+            };
         }
     }
 }

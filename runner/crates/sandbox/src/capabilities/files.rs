@@ -31,26 +31,30 @@ pub(crate) fn give(wasi: &mut WasiCtxBuilder, grants: &Grants) -> Result<(), Str
 /// the directory itself since the operator allowed it. So it is opened once, and that same handle is both checked and
 /// given to the guest.
 fn give_dir(wasi: &mut WasiCtxBuilder, dir: &DirGrant) -> Result<(), String> {
-    let held = OpenOptions::new()
+    let handle = OpenOptions::new()
         .read(true)
         .custom_flags(libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC)
         .open(&dir.host)
         .map_err(|error| error.to_string())?;
-    let by_handle = PathBuf::from(format!("/proc/self/fd/{}", held.as_raw_fd()));
-    let real =
-        fs::read_link(&by_handle).map_err(|error| format!("{}: {error}", by_handle.display()))?;
-    if real != dir.host {
-        return Err(format!("it is a link to {}", real.display()));
+
+    let handle_path = PathBuf::from(format!("/proc/self/fd/{}", handle.as_raw_fd()));
+    let real_path = fs::read_link(&handle_path)
+        .map_err(|error| format!("{}: {error}", handle_path.display()))?;
+    if real_path != dir.host {
+        return Err(format!("it is a link to {}", real_path.display()));
     }
+
     let perms = if dir.writable {
         FsPerms::ReadWrite
     } else {
         FsPerms::ReadOnly
     };
-    let given = wasi.preopened_dir(&by_handle, &dir.guest, perms).map(drop);
+    let preopened = wasi
+        .preopened_dir(&handle_path, &dir.guest, perms)
+        .map(drop);
     // Keep the descriptor open until here, so that its number can't be reused earlier.
-    drop(held);
-    given.map_err(|error| format!("{error:#}"))
+    drop(handle);
+    preopened.map_err(|error| format!("{error:#}"))
 }
 
 #[cfg(test)]
@@ -65,30 +69,32 @@ mod tests {
         fs::create_dir(root.join("real")).unwrap();
         fs::write(root.join("file"), "").unwrap();
         std::os::unix::fs::symlink(root.join("other"), root.join("link")).unwrap();
-        let given = |below: &str, writable: bool| {
+
+        let preopen = |path: &str, writable: bool| {
             let dir = DirGrant {
-                host: root.join(below),
+                host: root.join(path),
                 guest: "/data".to_owned(),
                 writable,
             };
             give_dir(&mut WasiCtxBuilder::new(), &dir)
         };
-        assert_eq!(given("real", false), Ok(()));
-        assert_eq!(given("real", true), Ok(()));
+
+        assert_eq!(preopen("real", false), Ok(()));
+        assert_eq!(preopen("real", true), Ok(()));
         let other = root.join("other").display().to_string();
         assert_eq!(
-            given("link", false),
+            preopen("link", false),
             Err(format!("it is a link to {other}"))
         );
         assert_eq!(
-            given("link/x", false),
+            preopen("link/x", false),
             Err(format!("it is a link to {other}/x"))
         );
         assert!(
-            given("file", false)
+            preopen("file", false)
                 .unwrap_err()
                 .contains("Not a directory")
         );
-        assert!(given("none", false).unwrap_err().contains("No such file"));
+        assert!(preopen("none", false).unwrap_err().contains("No such file"));
     }
 }

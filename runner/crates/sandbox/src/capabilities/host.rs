@@ -7,7 +7,7 @@ use hourhand_core::effects::{PROGRESS_BYTES_MAX, Progress};
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, capped};
 use wasmtime::Result;
 
-use super::linkers::Linkers;
+use super::linkers::{HostFunctionName, Linkers};
 use super::outside::{Call, Live, Replay};
 use crate::attempt::bindings::hourhand::job::host::{self, Level};
 use crate::attempt::bindings::hourhand::job::types::Refusal;
@@ -63,7 +63,10 @@ fn report_panic(
 }
 
 fn is_cancelled(guest: &mut GuestState, (): ()) -> Result<(bool,)> {
-    guest.capabilities.admit_call(("host", "is-cancelled"))?;
+    guest.capabilities.admit_call(HostFunctionName {
+        interface: "host",
+        function: "is-cancelled",
+    })?;
     Ok((guest.stop.is_cancelled_asks_the_guest(),))
 }
 
@@ -78,19 +81,18 @@ async fn progress(guest: &mut GuestState, (percent, message): (u8, String)) {
         percent: percent.min(100),
         message,
     };
-    let Ok(()) = guest
-        .capabilities
-        .outside
-        .call(&mut ReportProgress, progress)
-        .await;
+
+    let gateway = &guest.capabilities.outside;
+    let Ok(()) = gateway.call(&mut ReportProgress, progress).await;
 }
 
 async fn secret(guest: &mut GuestState, (name,): (String,)) -> Result<String, Refusal> {
     let secrets = &guest.capabilities.outside.grants.secrets;
-    match secrets
+    let granted = secrets
         .iter()
-        .find(|secret| secret.name == name && secret.readable)
-    {
+        .find(|secret| secret.name == name && secret.readable);
+
+    match granted {
         Some(secret) => Ok(secret.value.0.clone()),
         None => Err(Refusal::Denied(format!(
             "reading the secret {0:?} needs {1}: [allow] secrets = [{0:?}]",

@@ -88,9 +88,25 @@ pub(crate) struct Hooks {
     deadline: Monotonic,
     log: Arc<JobLog>,
     /// Created at the first request: most jobs send none.
-    calls: Option<(Arc<JobRequests>, JoinSet<()>)>,
-    /// `Some` while a handler with steps is outside a step: whether it has tried a request. This hook can't end the attempt.
-    pub(super) refused_outside_step: Option<bool>,
+    calls: Option<StartedRequests>,
+    pub(super) step_gate: StepGate,
+}
+
+struct StartedRequests {
+    job: Arc<JobRequests>,
+    /// One task for each request of `wasi:http`. Dropping the set aborts them.
+    tasks: JoinSet<()>,
+}
+
+/// Denies requests of `wasi:http` while a handler with steps is outside a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StepGate {
+    /// The handler has no steps, or is inside one.
+    Open,
+    /// The handler is outside a step.
+    Closed,
+    /// The handler has tried a request outside a step. The hook can't trap, so the attempt fails later.
+    Violated,
 }
 
 impl GuestHttp {
@@ -103,6 +119,7 @@ impl GuestHttp {
     ) -> Self {
         let mut context = WasiHttpCtx::new();
         context.set_field_size_limit(FIELDS_BYTES_MAX);
+
         let hooks = Hooks {
             client: Arc::clone(client),
             io: (!outside.grants.dirs.is_empty()).then(|| client.io()),
@@ -111,7 +128,7 @@ impl GuestHttp {
             deadline,
             log: Arc::clone(log),
             calls: None,
-            refused_outside_step: None,
+            step_gate: StepGate::Open,
         };
         Self {
             context,
@@ -124,23 +141,19 @@ impl GuestHttp {
 
     /// Memory and connections that its requests hold.
     pub(crate) fn held(&self) -> Held {
+        let Some(requests) = &self.hooks.calls else {
+            return Held::default();
+        };
+
         let is_webhook = self.hooks.module.format() == Format::Webhook;
-        let connections_min = self
-            .concurrent
-            .open()
-            .max((is_webhook || self.current.is_under_way()).into());
-        self.hooks
-            .calls
-            .as_ref()
-            .map_or_else(Held::default, |(calls, _)| calls.held(connections_min))
+        let has_single_request = is_webhook || self.current.is_under_way();
+        let connections_min = self.concurrent.open().max(has_single_request.into());
+        requests.job.held(connections_min)
     }
 
     /// The message of the last denial, with the missing line of the manifest.
     pub(crate) fn denied(&self) -> Option<String> {
-        self.hooks
-            .calls
-            .as_ref()
-            .and_then(|(calls, _)| calls.denied())
+        self.hooks.calls.as_ref()?.job.denied()
     }
 }
 
@@ -149,18 +162,21 @@ impl Hooks {
         self.io.clone().unwrap_or_else(|| self.client.io())
     }
 
-    fn calls(&mut self) -> &mut (Arc<JobRequests>, JoinSet<()>) {
+    fn calls(&mut self) -> &mut StartedRequests {
         self.calls.get_or_insert_with(|| {
-            let (client, log) = (Arc::clone(&self.client), Arc::clone(&self.log));
             let manifest = self.outside.grants.manifest_of(self.module.name());
-            let calls = JobRequests::new(
-                client,
+            let job = JobRequests::new(
+                Arc::clone(&self.client),
                 Arc::clone(&self.outside),
                 manifest,
                 self.deadline,
-                log,
+                Arc::clone(&self.log),
             );
-            (Arc::new(calls), JoinSet::new())
+
+            StartedRequests {
+                job: Arc::new(job),
+                tasks: JoinSet::new(),
+            }
         })
     }
 }

@@ -14,6 +14,13 @@ pub(crate) struct Linkers {
     pub(crate) direct: wasmtime::Linker<GuestState>,
 }
 
+/// A function of `wit/job.wit`, without its package and version.
+#[derive(Clone, Copy)]
+pub(super) struct HostFunctionName {
+    pub(super) interface: &'static str,
+    pub(super) function: &'static str,
+}
+
 impl Linkers {
     /// Adds `async fn(&mut GuestState, (arguments,)) -> reply`. Each call counts against the attempt's limit.
     pub(super) fn add<A: Arguments, R: Reply>(
@@ -22,13 +29,19 @@ impl Linkers {
         name: &'static str,
         function: impl for<'a> HostFunction<'a, A, R>,
     ) -> Result<()> {
-        let (names, interface) = ((interface, name), full_name(interface));
+        let names = HostFunctionName {
+            interface,
+            function: name,
+        };
+        let interface = full_name(interface);
+
         self.component.instance(&interface)?.func_wrap_async(
             name,
             move |mut store, arguments| {
                 Box::new(async move { call(store.data_mut(), names, function, arguments).await })
             },
         )?;
+
         let (core, ty) = CoreFunction::of(self.direct.engine(), &interface, name)?;
         self.direct.func_new_async(
             &interface,
@@ -36,8 +49,8 @@ impl Linkers {
             ty,
             move |mut caller, arguments, results| {
                 Box::new(async move {
-                    let read = core.arguments(&caller, arguments)?;
-                    let reply = call(caller.data_mut(), names, function, read).await?;
+                    let lifted = core.arguments(&caller, arguments)?;
+                    let reply = call(caller.data_mut(), names, function, lifted).await?;
                     core.reply(caller, arguments, results, &reply).await
                 })
             },
@@ -53,20 +66,22 @@ impl Linkers {
         function: fn(&mut GuestState, A) -> Result<R>,
     ) -> Result<()> {
         let interface = full_name(interface);
-        let of_component = move |mut store: StoreContextMut<'_, GuestState>, arguments| {
+
+        let for_component = move |mut store: StoreContextMut<'_, GuestState>, arguments| {
             function(store.data_mut(), arguments)
         };
         self.component
             .instance(&interface)?
-            .func_wrap(name, of_component)?;
+            .func_wrap(name, for_component)?;
+
         let (core, ty) = CoreFunction::of(self.direct.engine(), &interface, name)?;
         self.direct.func_new(
             &interface,
             name,
             ty,
             move |mut caller: Caller<'_, _>, arguments, results| {
-                let read = core.arguments(&caller, arguments)?;
-                core.reply_flat(results, &function(caller.data_mut(), read)?)
+                let lifted = core.arguments(&caller, arguments)?;
+                core.reply_flat(results, &function(caller.data_mut(), lifted)?)
             },
         )?;
         Ok(())
@@ -79,7 +94,7 @@ fn full_name(interface: &str) -> String {
 
 async fn call<A, R: Reply>(
     guest: &mut GuestState,
-    names: (&str, &str),
+    names: HostFunctionName,
     function: impl for<'a> HostFunction<'a, A, R>,
     arguments: A,
 ) -> Result<R::Results> {
@@ -134,7 +149,8 @@ impl<T: Lower + ToGuest + 'static> Reply for Result<T, Refusal> {
     fn finish(self, guest: &mut GuestState) -> Result<(Self,)> {
         // The host may hold the arguments now.
         guest.usage.count_soon();
-        // It explains why the attempt fails, if it does.
+
+        // The refusal explains why the attempt fails, if it does.
         match &self {
             Err(Refusal::Denied(text)) => guest.capabilities.denial = Some(text.clone()),
             Err(Refusal::Limit(text)) => guest.capabilities.limit = Some(text.clone()),

@@ -120,14 +120,14 @@ pub(super) enum HttpPeer {
     Answers(Arc<dyn HttpAnswers>),
 }
 
-/// What a shadow or a replay has instead.
+/// The handles of a shadow or a replay.
 pub(super) struct Replay {
     pub(super) recorder: Arc<Recorder>,
     services: Option<Arc<dyn HostServices>>,
 }
 
 impl Outside {
-    /// The outside of a run with this access. A replay may write no files.
+    /// The gateway of a run with this access. A replay may write no files.
     pub(crate) fn new(access: HostAccess, network: &Arc<Network>) -> Arc<Self> {
         let HostAccess {
             mut grants,
@@ -136,29 +136,30 @@ impl Outside {
             sql,
             recorder,
         } = access;
+
         let mode = match recorder {
             Some(recorder) if recorder.is_replay() => {
                 if grants.dirs.iter().any(|dir| dir.writable) {
-                    Arc::make_mut(&mut grants)
-                        .dirs
-                        .iter_mut()
-                        .for_each(|dir| dir.writable = false);
+                    for dir in &mut Arc::make_mut(&mut grants).dirs {
+                        dir.writable = false;
+                    }
                 }
                 Mode::Replay(Replay { recorder, services })
             }
             recorder => {
-                let http = http_answers
-                    .map_or_else(|| HttpPeer::Network(Arc::clone(network)), HttpPeer::Answers);
-                Mode::Live(
-                    Live {
-                        services,
-                        http,
-                        sql,
-                    },
-                    recorder,
-                )
+                let http = match http_answers {
+                    Some(mock) => HttpPeer::Answers(mock),
+                    None => HttpPeer::Network(Arc::clone(network)),
+                };
+                let live = Live {
+                    services,
+                    http,
+                    sql,
+                };
+                Mode::Live(live, recorder)
             }
         };
+
         Arc::new(Self { grants, mode })
     }
 
@@ -184,6 +185,7 @@ impl Outside {
         request: C::Request,
     ) -> Result<C::Answer, C::Error> {
         call.admit(&request)?;
+
         match &self.mode {
             Mode::Live(live, None) => call.live(request, live).await,
             Mode::Live(live, Some(recorder)) => {

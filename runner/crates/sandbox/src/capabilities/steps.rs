@@ -15,6 +15,7 @@ use hourhand_core::steps::{
 };
 use wasmtime::{Error, Result};
 
+use super::http::StepGate;
 use super::{Capabilities, Linkers, jobs};
 use crate::attempt::bindings::hourhand::job::jobs::NewJob;
 use crate::attempt::bindings::hourhand::job::steps as wit;
@@ -25,6 +26,8 @@ use crate::attempt::guest::GuestState;
 use crate::{GuestJob, sha256_of};
 
 const REQUEST: &str = "an HTTP request";
+/// The length of a step's idempotency key, in hex digits.
+const STEP_KEY_DIGITS: usize = 32;
 
 /// What a handler with steps gets of its run.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -85,15 +88,8 @@ variant!(wit::Begun { Run(key), Value(json), Failed(message) });
 pub(super) fn link(linkers: &mut Linkers) -> Result<()> {
     linkers.add("steps", "begin", begin)?;
     linkers.add_sync("steps", "end", end)?;
-    linkers.add_sync("steps", "fail", |_, (why,)| {
-        Err::<(), _>(End::Failed(why).into())
-    })?;
-    linkers.add_sync("steps", "sleep", |guest, (name, ms)| {
-        position(guest)?
-            .find(asked(StepKind::Sleep, name, Some(ms)))?
-            .map(drop)
-            .ok_or_else(|| End::Made.into())
-    })?;
+    linkers.add_sync("steps", "fail", fail_step)?;
+    linkers.add_sync("steps", "sleep", sleep)?;
     linkers.add("steps", "wait", wait)?;
     linkers.add("steps", "wait-any", wait_any)?;
     linkers.add("steps", "changed", changed)?;
@@ -101,26 +97,30 @@ pub(super) fn link(linkers: &mut Linkers) -> Result<()> {
     linkers.add("steps", "call", call)
 }
 
+/// Returns the stored result of a finished step, or else the key with which the handler runs it.
 async fn begin(guest: &mut GuestState, (name, catches): (String, bool)) -> Result<wit::Begun> {
     let position = position(guest)?;
     let step = asked(StepKind::Step, name.clone(), None);
     if let Some(done) = position.find(step.clone())? {
-        return Ok(done
-            .error
-            .clone()
-            .map_or_else(|| wit::Begun::Value(json_of(done)), wit::Begun::Failed));
+        return Ok(match &done.error {
+            Some(message) => wit::Begun::Failed(message.clone()),
+            None => wit::Begun::Value(json_of(done)),
+        });
     }
-    position
-        .new
-        .iter_mut()
-        .for_each(|new| new.catches = catches);
-    // Not by its number: another version may add a step between two attempts of this one.
+
+    if let Some(new) = &mut position.new {
+        new.catches = catches;
+    }
+
+    // The key doesn't use the step's number: another version may add a step between two attempts.
     let uses = position.replay.uses_of(&step);
     let key = sha256_of(format!("{} {uses} {name}", position.run.key).as_bytes());
-    guest.capabilities.http.hooks.refused_outside_step = None;
-    Ok(wit::Begun::Run(key[..32].to_owned()))
+
+    guest.capabilities.http.hooks.step_gate = StepGate::Open;
+    Ok(wit::Begun::Run(key[..STEP_KEY_DIGITS].to_owned()))
 }
 
+/// Stores the value of the open step, and ends the attempt.
 fn end(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
     let position = position(guest)?;
     let new = position
@@ -133,12 +133,27 @@ fn end(guest: &mut GuestState, (value,): (String,)) -> Result<()> {
             value.len()
         )));
     }
+
     new.step.value = serde_json::from_str(&value)
         .map_err(|_| refused(format!("the value is not JSON: {value}")))?;
     position.check_size()?;
     Err(End::Made.into())
 }
 
+fn fail_step(_: &mut GuestState, (failure,): (Failure,)) -> Result<()> {
+    Err(End::Failed(failure).into())
+}
+
+/// Returns if the run has slept already. Otherwise the sleep is the new step, and ends the attempt.
+fn sleep(guest: &mut GuestState, (name, duration_ms): (String, u64)) -> Result<()> {
+    let step = asked(StepKind::Sleep, name, Some(duration_ms));
+    match position(guest)?.find(step)? {
+        Some(_) => Ok(()),
+        None => Err(End::Made.into()),
+    }
+}
+
+/// The failure reason of the step that was replayed last, and whether that step was refused.
 async fn caught(guest: &mut GuestState, (): ()) -> Result<(String, bool)> {
     let position = position(guest)?;
     let step = position.last_found.map(|index| &position.run.done[index]);
@@ -171,6 +186,8 @@ async fn wait(guest: &mut GuestState, (name, timeout_ms): (String, u64)) -> Resu
     Ok(event.map(|(_, json)| json))
 }
 
+/// The name and JSON of the event that ended a stored wait; `None` after its timeout. A new wait
+/// ends the attempt.
 async fn wait_any(
     guest: &mut GuestState,
     (names, timeout_ms): (Vec<String>, u64),
@@ -196,7 +213,10 @@ async fn wait_any(
         return Ok(None);
     }
 
-    let name = done.received.as_ref().map_or(&done.name, |it| &it.name);
+    let name = done
+        .received
+        .as_ref()
+        .map_or(&done.name, |event| &event.name);
     if !names.contains(name) {
         return Err(refused(format!(
             "the stored {done} has read \"{name}\", which the code no longer waits for: keep that name for open runs, and \
@@ -218,9 +238,9 @@ pub(super) fn admit_enqueue(guest: &mut GuestState, job: &NewJob) -> Result<Opti
     let has_own_id = *queue == position.queue && job.id.as_ref() == Some(&position.id);
 
     if position.new.is_some() {
-        let why =
+        let reason =
             "the run keeps its own id until it ends: enqueue that id outside a step, and return";
-        return Ok(has_own_id.then(|| Refusal::Invalid(why.to_owned())));
+        return Ok(has_own_id.then(|| Refusal::Invalid(reason.to_owned())));
     }
     if !has_own_id || position.has_handed_over {
         return Err(refused(outside_step("an enqueue or a send")));
@@ -239,13 +259,16 @@ pub(super) fn admit_enqueue(guest: &mut GuestState, job: &NewJob) -> Result<Opti
     Ok(None)
 }
 
+/// Returns the results of a finished call. A new call enqueues its children and ends the attempt.
 async fn call(
     guest: &mut GuestState,
     (name, jobs, timeout_ms): (String, Vec<NewJob>, u64),
 ) -> Result<String> {
-    if let Some(done) = position(guest)?.find(asked(StepKind::Call, name, Some(timeout_ms)))? {
+    let step = asked(StepKind::Call, name, Some(timeout_ms));
+    if let Some(done) = position(guest)?.find(step)? {
         return Ok(json_of(done));
     }
+
     if jobs.len() > CALL_JOBS_MAX {
         return Err(refused(format!(
             "{} children: expected at most {CALL_JOBS_MAX}. Use several calls",
@@ -253,24 +276,21 @@ async fn call(
         )));
     }
     for job in jobs {
-        if job.id.is_some()
-            || [META_BATCH, META_AFTER_BATCH, META_EVENT]
-                .iter()
-                .any(|key| value(&job.meta, key).is_some())
-        {
+        let has_reserved_meta = [META_BATCH, META_AFTER_BATCH, META_EVENT]
+            .iter()
+            .any(|key| value(&job.meta, key).is_some());
+        if job.id.is_some() || has_reserved_meta {
             return Err(refused(
                 "a call chooses the ids and the batch of its children: leave them out",
             ));
         }
         jobs::enqueue(guest, (job,))
             .await?
-            .map_err(|why| refused(jobs::refusal_text(why)))?;
+            .map_err(|reason| refused(jobs::refusal_text(reason)))?;
     }
-    if guest
-        .capabilities
-        .jobs
-        .as_ref()
-        .is_some_and(|jobs| jobs.wait_for_parent())
+
+    if let Some(children) = &guest.capabilities.jobs
+        && children.wait_for_parent()
     {
         return Err(refused(
             "a child with the run's queue and ordering key would wait for the run: give it another key",
@@ -280,9 +300,10 @@ async fn call(
 }
 
 fn position(guest: &mut GuestState) -> Result<&mut Position> {
-    if guest.capabilities.http.hooks.refused_outside_step == Some(true) {
+    if guest.capabilities.http.hooks.step_gate == StepGate::Violated {
         return Err(refused(outside_step(REQUEST)));
     }
+
     let position = guest.capabilities.steps.as_deref_mut();
     position
         .ok_or_else(|| refused("this handler has no steps: set steps to true in its declaration"))
@@ -331,7 +352,8 @@ impl Position {
             catches: false,
         }));
         admitted?;
-        self.check_size().map(|()| None)
+        self.check_size()?;
+        Ok(None)
     }
 
     fn admit_step(&self, step: &mut Step) -> Result<()> {
@@ -349,13 +371,8 @@ impl Position {
     }
 
     fn check_size(&self) -> Result<()> {
-        check_size(
-            self.run
-                .done
-                .iter()
-                .chain(self.new.iter().map(|new| &new.step)),
-        )
-        .map_err(refused)
+        let new_step = self.new.iter().map(|new| &new.step);
+        check_size(self.run.done.iter().chain(new_step)).map_err(refused)
     }
 
     /// Whether the handler may call this host function now.
@@ -370,6 +387,7 @@ impl Position {
             ("sql", _) => "a SQL statement",
             _ => return Ok(()),
         };
+
         if self.new.is_some() {
             Ok(())
         } else {
@@ -382,36 +400,43 @@ impl Capabilities {
     /// Turns the trap of a step into the handler's return, and takes the attempt's new step.
     pub(crate) fn end_step(&mut self, ended: Ended) -> (Ended, Option<Box<NewStep>>) {
         let mut new = self.steps.take().and_then(|position| position.new);
-        let end = match ended {
-            Ended::Called(_) if self.http.hooks.refused_outside_step == Some(true) => {
-                End::Refused(outside_step(REQUEST))
-            }
-            Ended::Called(called) => match called.map_err(Error::downcast::<End>) {
-                Err(Ok(end)) => end,
-                Err(Err(error))
-                    if new.is_none()
-                        || !matches!(error.downcast_ref(), Some(wasmtime_wasi::I32Exit(0))) =>
-                {
-                    return (Ended::Called(Err(error)), new);
-                }
-                Ok(returned) if new.is_none() || returned.is_err() => {
-                    return (Ended::Called(Ok(returned)), new);
-                }
-                _ => End::Refused(
-                    "the handler ended while this step was open: await each step".to_owned(),
-                ),
-            },
-            other => return (other, new),
+        let Ended::Called(called) = ended else {
+            return (ended, new);
         };
+
+        let end = if self.http.hooks.step_gate == StepGate::Violated {
+            End::Refused(outside_step(REQUEST))
+        } else if new.is_some() && is_success(&called) {
+            End::Refused("the handler ended while this step was open: await each step".to_owned())
+        } else {
+            let Err(trap) = called else {
+                return (Ended::Called(called), new);
+            };
+            match trap.downcast::<End>() {
+                Ok(end) => end,
+                Err(other_trap) => return (Ended::Called(Err(other_trap)), new),
+            }
+        };
+
         let returned = match end {
             End::Made => Ok(Vec::new()),
             End::Failed(failure) => Err(failure),
-            End::Refused(why) => {
-                new.iter_mut().for_each(|new| new.catches = false);
-                Err(Failure::Permanent(why))
+            End::Refused(reason) => {
+                if let Some(new) = &mut new {
+                    new.catches = false;
+                }
+                Err(Failure::Permanent(reason))
             }
         };
         (Ended::Called(Ok(returned)), new)
+    }
+}
+
+/// Whether the handler has returned a result, or exited with code 0.
+fn is_success(called: &Result<Result<Vec<u8>, Failure>>) -> bool {
+    match called {
+        Ok(returned) => returned.is_ok(),
+        Err(trap) => matches!(trap.downcast_ref(), Some(wasmtime_wasi::I32Exit(0))),
     }
 }
 
@@ -432,6 +457,6 @@ fn outside_step(effect: &str) -> String {
     format!("{effect} outside a step would repeat with each step: move it into a step")
 }
 
-fn refused(why: impl ToString) -> Error {
-    End::Refused(why.to_string()).into()
+fn refused(reason: impl ToString) -> Error {
+    End::Refused(reason.to_string()).into()
 }

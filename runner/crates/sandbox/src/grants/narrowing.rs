@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 use hourhand_core::names::Name;
 
-/// The notes for one handler.
+/// Applies the operator's limits to the grants of one handler, and collects notes about each cut.
 pub struct Narrowing<'a> {
     /// The name of the manifest in messages; `None` without a manifest.
     file: Option<&'a str>,
@@ -36,12 +36,12 @@ impl<'a> Narrowing<'a> {
 
     /// Notes what the module asks for and the manifest does not grant.
     pub fn ungranted(&mut self, key: &str, what: &str) {
-        let place = match self.file {
+        let reason = match self.file {
             Some(file) => format!("{file} does not grant it in {key}"),
             None => format!("it has no manifest that grants it in {key}"),
         };
         self.notes.push(format!(
-            "the module of {} asks for {what}: {place}",
+            "the module of {} asks for {what}: {reason}",
             self.kind
         ));
     }
@@ -53,54 +53,61 @@ impl<'a> Narrowing<'a> {
         asked: Option<u64>,
         default: u64,
         cap: Option<u64>,
-        shown: fn(u64) -> String,
+        format_value: fn(u64) -> String,
     ) -> u64 {
-        let most = cap.unwrap_or(u64::MAX);
-        if let Some(asked) = asked.filter(|asked| *asked > most) {
+        let max = cap.unwrap_or(u64::MAX);
+        if let Some(asked) = asked
+            && asked > max
+        {
             self.note(&format!(
                 "{key}: {} is more than the operator's limit of {}, which applies (see [ceiling] in \
                  hourhand.toml)",
-                shown(asked),
-                shown(most)
+                format_value(asked),
+                format_value(max)
             ));
         }
-        asked.unwrap_or(default).min(most)
+
+        asked.unwrap_or(default).min(max)
     }
 
     /// Like `limit`, for `u32`.
     pub fn count(&mut self, key: &str, asked: Option<u32>, default: u32, cap: Option<u32>) -> u32 {
-        let (asked, cap) = (asked.map(u64::from), cap.map(u64::from));
+        let asked = asked.map(u64::from);
+        let cap = cap.map(u64::from);
         self.limit(key, asked, default.into(), cap, |n| n.to_string()) as u32
     }
 
     /// The entries that the manifest grants, the operator allows and the module requests. Adds notes for entries that
-    /// the operator excludes or the manifest lacks. `what` formats a requested entry for its note.
+    /// the operator excludes or the manifest lacks. `describe` formats a requested entry for its note.
     pub(crate) fn entries<T: Clone + Eq + Hash + ToString>(
         &mut self,
         key: &str,
         granted: &[T],
-        of_operator: Option<&[T]>,
+        allowed: Option<&[T]>,
         asked: Option<&[T]>,
         covers: fn(&T, &T) -> bool,
-        what: fn(&T) -> String,
+        describe: fn(&T) -> String,
     ) -> Vec<T> {
         let mut entries = granted.to_vec();
-        if let Some(of_operator) = of_operator {
+
+        if let Some(allowed) = allowed {
             for entry in granted {
-                let left = common(std::slice::from_ref(entry), of_operator, covers);
-                if left != [entry.clone()] {
-                    let (entry, left) = (entry.to_string(), narrowed_to(&left));
+                let remaining = common(std::slice::from_ref(entry), allowed, covers);
+                if remaining != [entry.clone()] {
+                    let entry = entry.to_string();
+                    let remaining = narrowed_to(&remaining);
                     self.note(&format!(
-                        "allow.{key}: {entry} is not allowed by [ceiling.allow] {key}{left}"
+                        "allow.{key}: {entry} is not allowed by [ceiling.allow] {key}{remaining}"
                     ));
                 }
             }
-            entries = common(&entries, of_operator, covers);
+            entries = common(&entries, allowed, covers);
         }
+
         if let Some(asked) = asked {
             for entry in asked {
                 if common(granted, std::slice::from_ref(entry), covers).is_empty() {
-                    self.ungranted(&format!("allow.{key}"), &what(entry));
+                    self.ungranted(&format!("allow.{key}"), &describe(entry));
                 }
             }
             entries = common(&entries, asked, covers);
@@ -112,26 +119,28 @@ impl<'a> Narrowing<'a> {
 /// The intersection of two grant lists, without duplicates: each entry of `a` that `b` covers, or else the entries of `b`
 /// below it. `covers` returns whether its first argument grants everything that its second does.
 pub fn common<T: Clone + Eq + Hash>(a: &[T], b: &[T], covers: fn(&T, &T) -> bool) -> Vec<T> {
-    let mut all: Vec<&T> = Vec::new();
-    for a in a {
-        if b.iter().any(|b| covers(b, a)) {
-            all.push(a);
+    let mut shared: Vec<&T> = Vec::new();
+    for entry in a {
+        if b.iter().any(|other| covers(other, entry)) {
+            shared.push(entry);
         } else {
-            all.extend(b.iter().filter(|b| covers(a, b)));
+            shared.extend(b.iter().filter(|other| covers(entry, other)));
         }
     }
+
     let mut seen = HashSet::new();
-    all.into_iter()
+    shared
+        .into_iter()
         .filter(|entry| seen.insert(*entry))
         .cloned()
         .collect()
 }
 
-fn narrowed_to<T: ToString>(left: &[T]) -> String {
-    let left: Vec<String> = left.iter().map(ToString::to_string).collect();
-    if left.is_empty() {
+fn narrowed_to<T: ToString>(remaining: &[T]) -> String {
+    let remaining: Vec<String> = remaining.iter().map(ToString::to_string).collect();
+    if remaining.is_empty() {
         String::new()
     } else {
-        format!(", which leaves {}", left.join(", "))
+        format!(", which leaves {}", remaining.join(", "))
     }
 }

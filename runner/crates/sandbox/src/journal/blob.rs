@@ -57,8 +57,8 @@ impl Blob {
         match self {
             Self::Text(text) if text.is_empty() => "nothing".to_owned(),
             Self::Text(text) if text.chars().count() > SHOWN_MAX => {
-                let begin: String = text.chars().take(SHOWN_MAX).collect();
-                format!("{begin}... ({} bytes)", text.len())
+                let prefix: String = text.chars().take(SHOWN_MAX).collect();
+                format!("{prefix}... ({} bytes)", text.len())
             }
             Self::Text(text) => text.clone(),
             Self::Base64 { base64 } => format!("{} bytes that are not text", base64.len() / 4 * 3),

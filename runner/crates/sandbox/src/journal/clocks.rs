@@ -33,9 +33,9 @@ impl Readings {
         }
     }
 
-    pub(super) fn replay(differences: Vec<i64>) -> Self {
+    pub(super) fn replay(deltas_ns: Vec<i64>) -> Self {
         Self {
-            differences,
+            differences: deltas_ns,
             last: 0,
             given: Some(0),
             over: None,
@@ -46,34 +46,36 @@ impl Readings {
         self.differences.len() >= READINGS_MAX
     }
 
-    /// Records or replays one reading. `now` is the real clock value.
-    fn read(&mut self, now: u64) -> u64 {
-        let now = i64::try_from(now).unwrap_or(i64::MAX);
-        let Some(given) = &mut self.given else {
-            if self.differences.len() < READINGS_MAX {
-                self.differences.push(now - self.last);
+    /// Records or replays one reading. `now_ns` is the real clock value.
+    fn read(&mut self, now_ns: u64) -> u64 {
+        let now_ns = i64::try_from(now_ns).unwrap_or(i64::MAX);
+        let Some(replayed_count) = &mut self.given else {
+            if !self.is_full() {
+                self.differences.push(now_ns - self.last);
             }
-            self.last = now;
-            return now as u64;
+            self.last = now_ns;
+            return now_ns as u64;
         };
-        if let Some(difference) = self.differences.get(*given) {
-            *given += 1;
-            self.last += difference;
+
+        if let Some(delta_ns) = self.differences.get(*replayed_count) {
+            *replayed_count += 1;
+            self.last += delta_ns;
             return self.last.max(0) as u64;
         }
+
         // The replayed version reads the clock more often than the recorded one did.
-        let over = *self.over.get_or_insert_with(clock::monotonic);
-        let since = clock::monotonic()
-            .saturating_duration_since(over)
+        let exhausted_at = *self.over.get_or_insert_with(clock::monotonic);
+        let elapsed_ns = clock::monotonic()
+            .saturating_duration_since(exhausted_at)
             .as_nanos() as i64;
-        (self.last + since).max(0) as u64
+        (self.last + elapsed_ns).max(0) as u64
     }
 }
 
 /// The wall clock.
 pub(crate) struct RecordedWall(pub(crate) Arc<Recorder>);
 
-/// The monotonic clock.
+/// The monotonic clock, and the instant at which it reads zero.
 pub(crate) struct RecordedMonotonic(pub(crate) Arc<Recorder>, pub(crate) Monotonic);
 
 impl HostWallClock for RecordedWall {
@@ -82,7 +84,8 @@ impl HostWallClock for RecordedWall {
     }
 
     fn now(&self) -> Duration {
-        Duration::from_nanos(self.0.wall.lock().read(clock::wall_ns()))
+        let Self(recorder) = self;
+        Duration::from_nanos(recorder.wall.lock().read(clock::wall_ns()))
     }
 }
 
@@ -92,7 +95,8 @@ impl HostMonotonicClock for RecordedMonotonic {
     }
 
     fn now(&self) -> u64 {
-        let since = clock::monotonic().saturating_duration_since(self.1);
-        self.0.monotonic.lock().read(since.as_nanos() as u64)
+        let Self(recorder, started_at) = self;
+        let elapsed = clock::monotonic().saturating_duration_since(*started_at);
+        recorder.monotonic.lock().read(elapsed.as_nanos() as u64)
     }
 }

@@ -71,7 +71,8 @@ impl Outputs {
             statements,
             ..Self::default()
         };
-        let (word, reason, message) = match end {
+
+        let (outcome, reason, message) = match end {
             RunEnd::Completed(result) => {
                 outputs.result = Blob::of(result);
                 ("completed", None, None)
@@ -89,12 +90,15 @@ impl Outputs {
                 outputs.after_ms = Some(*ms);
                 ("snoozed", None, None)
             }
-            RunEnd::Released(why) | RunEnd::NoRoom(why) => ("released", None, Some(why)),
+            RunEnd::Released(message) | RunEnd::NoRoom(message) => {
+                ("released", None, Some(message))
+            }
             RunEnd::Cancelled => ("cancelled", None, None),
         };
-        outputs.end = word.to_owned();
-        (outputs.reason, outputs.message) =
-            (reason.map(|reason| reason.to_string()), message.cloned());
+        outputs.end = outcome.to_owned();
+        outputs.reason = reason.map(|reason| reason.to_string());
+        outputs.message = message.cloned();
+
         let Some(effects) = effects else {
             return outputs;
         };
@@ -118,11 +122,11 @@ impl Outputs {
 
     /// The outcome in one line.
     pub fn line(&self) -> String {
-        let parts = [self.reason.as_deref(), self.message.as_deref()];
-        parts
-            .into_iter()
-            .flatten()
-            .fold(self.end.clone(), |line, part| format!("{line}: {part}"))
+        let mut line = self.end.clone();
+        for part in self.reason.iter().chain(&self.message) {
+            line = format!("{line}: {part}");
+        }
+        line
     }
 
     /// Whether the run completed or snoozed.
@@ -132,119 +136,138 @@ impl Outputs {
 
     /// Describes the first difference between two runs: this run's value, then that of `other`. `None` if both did the same.
     pub fn difference(&self, other: &Self) -> Option<String> {
+        let difference = self.exact_difference(other)?;
+
         // A denial names the manifest, and a candidate's own one has another name.
-        let plain = |outputs| {
+        let normalised = |outputs| {
             serde_json::to_string(outputs)
                 .unwrap_or_default()
                 .replace(".next.toml", ".toml")
         };
-        self.exact_difference(other)
-            .filter(|_| plain(self) != plain(other))
+        (normalised(self) != normalised(other)).then_some(difference)
     }
 
     fn exact_difference(&self, other: &Self) -> Option<String> {
-        let texts = |what: &str, one: String, two: String| format!("{what}: {one}, then {two}");
-        let step = |of: &Self| {
-            of.step
-                .clone()
-                .unwrap_or_else(|| format!("none ({})", of.line()))
-        };
         if self.step != other.step {
-            return Some(texts("step", step(self), step(other)));
+            return Some(self.contrast(other, "step", |outputs| match &outputs.step {
+                Some(step) => step.clone(),
+                None => format!("none ({})", outputs.line()),
+            }));
         }
-        let (requests, statements) = (
-            [&self.requests, &other.requests],
-            [&self.statements, &other.statements],
-        );
-        let call = first_difference(
-            "request",
-            requests,
-            RecordedRequest::line,
-            RecordedRequest::difference,
-        )
-        .or_else(|| {
-            first_difference(
-                "statement",
-                statements,
-                RecordedStatement::line,
-                RecordedStatement::difference,
-            )
-        });
-        if call.is_some() {
-            return call;
+        if let Some(difference) = self.call_difference(other) {
+            return Some(difference);
         }
-        if (&self.end, &self.reason, self.after_ms) != (&other.end, &other.reason, other.after_ms)
-            || !is_same_message(self.message.as_deref(), other.message.as_deref())
-        {
-            return Some(texts("outcome", self.line(), other.line()));
+
+        let has_same_outcome = self.end == other.end
+            && self.reason == other.reason
+            && self.after_ms == other.after_ms
+            && is_same_message(self.message.as_deref(), other.message.as_deref());
+        if !has_same_outcome {
+            return Some(self.contrast(other, "outcome", Self::line));
         }
         if self.result != other.result {
-            return Some(texts("result", self.result.shown(), other.result.shown()));
+            return Some(self.contrast(other, "result", |outputs| outputs.result.shown()));
         }
-        let job = |jobs: &[JobMade], place: usize| {
-            jobs.get(place).map_or("none".to_owned(), JobMade::line)
-        };
-        let places = 0..self.jobs.len().max(other.jobs.len());
-        if let Some(place) = places
-            .clone()
-            .find(|place| self.jobs.get(*place) != other.jobs.get(*place))
-        {
-            let what = format!("job {} that it enqueued", place + 1);
-            return Some(texts(
-                &what,
-                job(&self.jobs, place),
-                job(&other.jobs, place),
-            ));
+
+        if let Some(index) = first_mismatch(&self.jobs, &other.jobs) {
+            let label = format!("job {} that it enqueued", index + 1);
+            let describe_job = |outputs: &Self| match outputs.jobs.get(index) {
+                Some(job) => job.line(),
+                None => "none".to_owned(),
+            };
+            return Some(self.contrast(other, &label, describe_job));
         }
-        let state = |state: &[(String, Changed)], place: usize| {
-            state.get(place).map_or("none".to_owned(), |(key, change)| {
-                format!("{key} {}", change.shown())
-            })
+
+        let index = first_mismatch(&self.state, &other.state)?;
+        let describe_change = |outputs: &Self| match outputs.state.get(index) {
+            Some((key, change)) => format!("{key} {}", change.shown()),
+            None => "none".to_owned(),
         };
-        let mut places = 0..self.state.len().max(other.state.len());
-        let place = places.find(|place| self.state.get(*place) != other.state.get(*place))?;
-        Some(texts(
-            "state",
-            state(&self.state, place),
-            state(&other.state, place),
-        ))
+        Some(self.contrast(other, "state", describe_change))
     }
+
+    /// Describes the first HTTP request that differs, or else the first such SQL statement.
+    fn call_difference(&self, other: &Self) -> Option<String> {
+        let request = first_difference(
+            "request",
+            &self.requests,
+            &other.requests,
+            RecordedRequest::line,
+            RecordedRequest::difference,
+        );
+        if request.is_some() {
+            return request;
+        }
+
+        first_difference(
+            "statement",
+            &self.statements,
+            &other.statements,
+            RecordedStatement::line,
+            RecordedStatement::difference,
+        )
+    }
+
+    /// Describes one output of both runs in a line.
+    fn contrast(&self, other: &Self, label: &str, describe: impl Fn(&Self) -> String) -> String {
+        let old = describe(self);
+        let new = describe(other);
+        format!("{label}: {old}, then {new}")
+    }
+}
+
+/// The first index at which two lists differ, or at which only one has an element.
+pub(crate) fn first_mismatch<T: PartialEq>(old: &[T], new: &[T]) -> Option<usize> {
+    (0..old.len().max(new.len())).find(|&index| old.get(index) != new.get(index))
 }
 
 /// Describes the first of two runs' calls that differs.
 fn first_difference<T>(
-    what: &str,
-    [was, now]: [&Vec<T>; 2],
-    line: fn(&T) -> String,
+    label: &str,
+    old: &[T],
+    new: &[T],
+    summary: fn(&T) -> String,
     difference: fn(&T, &T) -> Option<String>,
 ) -> Option<String> {
-    (0..was.len().max(now.len())).find_map(|place| {
-        let line = |call: Option<&T>| call.map_or("none".to_owned(), line);
-        let text = match (was.get(place), now.get(place)) {
-            (Some(was), Some(now)) => difference(was, now)?,
-            (was, now) => format!("{}, then {}", line(was), line(now)),
+    (0..old.len().max(new.len())).find_map(|index| {
+        let summary = |call: Option<&T>| call.map_or("none".to_owned(), summary);
+        let text = match (old.get(index), new.get(index)) {
+            (Some(old), Some(new)) => difference(old, new)?,
+            (old, new) => format!("{}, then {}", summary(old), summary(new)),
         };
-        Some(format!("{what} {}: {text}", place + 1))
+        Some(format!("{label} {}: {text}", index + 1))
     })
 }
 
 /// Marks move the place where a long message is cut. So a cut message is compared up to shortly before its cut.
 fn is_same_message(one: Option<&str>, other: Option<&str>) -> bool {
+    match (one, other) {
+        (Some(one), Some(other)) => {
+            one == other || is_truncation_of(one, other) || is_truncation_of(other, one)
+        }
+        _ => one == other,
+    }
+}
+
+/// Whether `truncated` ends with a cut, and agrees with `message` up to shortly before it.
+fn is_truncation_of(truncated: &str, message: &str) -> bool {
     const UNSURE_BYTES: usize = 32;
-    let is_beginning = |cut: Option<&str>, of: Option<&str>| {
-        let kept = cut?.strip_suffix(CUT_MARK)?.as_bytes();
-        Some(
-            of?.as_bytes()
-                .starts_with(&kept[..kept.len().checked_sub(UNSURE_BYTES)?]),
-        )
+
+    let Some(kept) = truncated.strip_suffix(CUT_MARK) else {
+        return false;
     };
-    one == other || [is_beginning(one, other), is_beginning(other, one)].contains(&Some(true))
+    let Some(sure_bytes) = kept.len().checked_sub(UNSURE_BYTES) else {
+        return false;
+    };
+    message
+        .as_bytes()
+        .starts_with(&kept.as_bytes()[..sure_bytes])
 }
 
 impl JobMade {
     fn of(job: &hourhand_core::job::NewJob) -> Self {
-        let mut how = Vec::new();
-        let mut add = |name: &str, value: String| how.push((name.to_owned(), value));
+        let mut options = Vec::new();
+        let mut add = |name: &str, value: String| options.push((name.to_owned(), value));
         match job.due {
             Due::In(0) => {}
             Due::In(ms) => add("delay_ms", ms.to_string()),
@@ -253,29 +276,31 @@ impl JobMade {
         if job.priority != Priority::Normal {
             add("priority", job.priority.as_str().to_owned());
         }
-        job.max_attempts
-            .into_iter()
-            .for_each(|attempts| add("max_attempts", attempts.to_string()));
-        job.timeout_ms
-            .into_iter()
-            .for_each(|ms| add("timeout_ms", ms.to_string()));
-        job.meta
-            .iter()
-            .for_each(|(name, value)| add(&format!("meta {name}"), value.clone()));
+        if let Some(attempts) = job.max_attempts {
+            add("max_attempts", attempts.to_string());
+        }
+        if let Some(ms) = job.timeout_ms {
+            add("timeout_ms", ms.to_string());
+        }
+        for (name, value) in &job.meta {
+            add(&format!("meta {name}"), value.clone());
+        }
+
         Self {
             kind: job.kind.to_string(),
             queue: job.queue.to_string(),
             id: job.id.as_ref().map(ToString::to_string).unwrap_or_default(),
             payload: Blob::of(&job.payload),
-            how,
+            how: options,
         }
     }
 
     fn line(&self) -> String {
-        let line = format!("{} {}", self.kind, self.payload.shown());
-        self.how.iter().fold(line, |line, (name, value)| {
-            format!("{line}, {name} {value}")
-        })
+        let mut line = format!("{} {}", self.kind, self.payload.shown());
+        for (name, value) in &self.how {
+            line = format!("{line}, {name} {value}");
+        }
+        line
     }
 }
 

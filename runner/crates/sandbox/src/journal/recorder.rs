@@ -14,7 +14,7 @@ use crate::capabilities::http::log::HttpLog;
 use crate::capabilities::http::waits::WaitLog;
 use crate::capabilities::sql::log::SqlLog;
 use crate::capabilities::state::RecordedEntry;
-use crate::{GuestJob, RunReport, Scrub};
+use crate::{GuestJob, NewStep, RunReport, Scrub};
 
 /// The recorder or replayer of one run's inputs.
 #[derive(Debug)]
@@ -45,11 +45,9 @@ impl Recorder {
     pub fn record(module: &str, job: &GuestJob) -> Option<Arc<Self>> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).ok()?;
-        Some(Arc::new(Self::new(
-            module.to_owned(),
-            RecordedJob::of(job),
-            seed,
-        )))
+
+        let recorder = Self::new(module.to_owned(), RecordedJob::of(job), seed);
+        Some(Arc::new(recorder))
     }
 
     /// Prepares a replay of `journal`. `scrub` has the rules by which its requests were redacted.
@@ -65,6 +63,7 @@ impl Recorder {
             sql,
             ..
         } = journal.inputs.clone();
+
         Arc::new(Self {
             wall: Mutex::new(Readings::replay(wall)),
             monotonic: Mutex::new(Readings::replay(monotonic)),
@@ -121,7 +120,7 @@ impl Recorder {
     pub(crate) fn deadline_ms(&self, real: u64) -> u64 {
         match self.deadline_ms.compare_exchange(0, real, Relaxed, Relaxed) {
             Ok(_) => real,
-            Err(known) => known,
+            Err(recorded) => recorded,
         }
     }
 
@@ -130,7 +129,7 @@ impl Recorder {
         self.missing
             .lock()
             .iter()
-            .map(|what| self.scrub().marked(what))
+            .map(|input| self.scrub().marked(input))
             .collect()
     }
 
@@ -139,25 +138,24 @@ impl Recorder {
     /// # Errors
     /// A message that explains why there is no journal.
     pub fn journal(&self, report: &RunReport, duration: Duration) -> Result<Journal, String> {
-        let values = self
-            .job
-            .steps
-            .iter()
-            .flat_map(|step| &step.parts)
-            .map(|(_, value)| value.size());
-        let steps = values.sum::<usize>() + size_of_val(&*self.job.steps);
-        let bytes = self.bytes.load(Relaxed) + self.job.payload.bytes().len() + steps;
+        let step_parts = self.job.steps.iter().flat_map(|step| &step.parts);
+        let value_bytes: usize = step_parts.map(|(_, value)| value.size()).sum();
+        let step_bytes = value_bytes + size_of_val(&*self.job.steps);
+        let bytes = self.bytes.load(Relaxed) + self.job.payload.bytes().len() + step_bytes;
         if bytes > JOURNAL_BYTES_MAX {
             return Err(format!(
                 "the attempt was given {bytes} bytes, over the limit of {JOURNAL_BYTES_MAX}"
             ));
         }
-        let (wall, monotonic) = (self.wall.lock(), self.monotonic.lock());
+
+        let wall = self.wall.lock();
+        let monotonic = self.monotonic.lock();
         let mut left_out = Vec::new();
         if wall.is_full() || monotonic.is_full() {
             left_out.push("readings of the clock after the first ones".to_owned());
         }
-        let (asked, answers) = self.http.lock().complete();
+
+        let (requests, answers) = self.http.lock().complete();
         let sql = self.sql.lock();
         let inputs = Inputs {
             seed: hex::encode(self.seed),
@@ -170,26 +168,20 @@ impl Recorder {
             sql: sql.answers.clone(),
             ..Inputs::default()
         };
+
         let mut outputs = Outputs::of(
             &report.end,
             report.effects.as_deref(),
-            asked,
+            requests,
             sql.statements.clone(),
         );
+        let has_earlier_steps = self.job.run_key.is_some() && !self.job.steps.is_empty();
         if let Some(new) = &report.step {
-            let length = new
-                .step
-                .wait_ms
-                .map(|ms| format!(" of {ms} ms"))
-                .unwrap_or_default();
-            outputs.step = Some(format!(
-                "{}{}",
-                new.step,
-                if new.catches { " with catch" } else { &length }
-            ));
-        } else if self.job.run_key.is_some() && steps > 0 && outputs.end == "completed" {
+            outputs.step = Some(describe_step(new));
+        } else if has_earlier_steps && outputs.end == "completed" {
             outputs.step = Some("the end of the run".to_owned());
         }
+
         Ok(Journal {
             size: bytes + outputs.size(),
             format: FORMAT,
@@ -204,8 +196,8 @@ impl Recorder {
     }
 
     /// Notes an input that the replay needs and the journal lacks.
-    pub fn note_missing(&self, what: String) {
-        self.missing.lock().push(what);
+    pub fn note_missing(&self, input: String) {
+        self.missing.lock().push(input);
     }
 
     /// Counts recorded bytes. Returns whether the journal still has room for them.
@@ -214,10 +206,24 @@ impl Recorder {
     }
 }
 
+/// A step and its settings, as two runs are compared by them.
+fn describe_step(new: &NewStep) -> String {
+    let step = &new.step;
+    if new.catches {
+        return format!("{step} with catch");
+    }
+
+    match step.wait_ms {
+        Some(ms) => format!("{step} of {ms} ms"),
+        None => step.to_string(),
+    }
+}
+
+/// Decodes a seed in hex digits. A missing or invalid byte is 0.
 fn bytes_of(hex: &str) -> [u8; 32] {
     std::array::from_fn(|i| {
         hex.get(2 * i..2 * i + 2)
-            .and_then(|it| u8::from_str_radix(it, 16).ok())
+            .and_then(|digits| u8::from_str_radix(digits, 16).ok())
             .unwrap_or(0)
     })
 }

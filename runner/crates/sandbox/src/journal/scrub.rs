@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hourhand_core::steps::Step;
 use serde_json::Value;
 
 use super::outputs::Changed;
@@ -23,63 +24,62 @@ impl Scrub {
     /// A value that one of them hides is hidden in all, so that they can be compared. A journal may be redacted already.
     pub fn clean<const N: usize>(&self, mut journals: [Journal; N]) -> [Journal; N] {
         for journal in &mut journals {
-            each_blob(journal, &mut |_, blob| {
-                in_text(blob, &mut |text| self.learn(text.as_bytes()))
-            });
-            journal
-                .outputs
-                .statements
-                .iter()
-                .for_each(|statement| self.learn_parameters(statement));
-            journal
-                .job
-                .steps
-                .iter()
-                .flat_map(|step| &step.parts)
-                .for_each(|(_, it)| self.learn_step(&it.bytes()));
-            journal
-                .inputs
-                .sql
-                .iter()
-                .for_each(|answer| self.learn_rows(answer));
+            self.learn_journal(journal);
         }
         journals.map(|journal| self.clean_one(journal))
     }
 
+    /// Learns the hidden values in all inputs and outputs of a journal.
+    fn learn_journal(&self, journal: &mut Journal) {
+        each_blob(journal, &mut |_, blob| {
+            in_text(blob, &mut |text| self.learn(text.as_bytes()))
+        });
+
+        for statement in &journal.outputs.statements {
+            self.learn_parameters(statement);
+        }
+        for step in &journal.job.steps {
+            for (_, value) in &step.parts {
+                self.learn_step(&value.bytes());
+            }
+        }
+        for answer in &journal.inputs.sql {
+            self.learn_rows(answer);
+        }
+    }
+
     fn clean_one(&self, mut journal: Journal) -> Journal {
         let mut left_out: BTreeSet<String> = journal.left_out.drain(..).collect();
-        for asked in &mut journal.outputs.requests {
-            self.headers(&mut asked.headers, &mut left_out);
+        for request in &mut journal.outputs.requests {
+            self.headers(&mut request.headers, &mut left_out);
         }
         for answer in &mut journal.inputs.answers {
             self.headers(&mut answer.headers, &mut left_out);
         }
+
         // Apply the JSON pointers first, because marks can make the JSON invalid.
         self.noting_types(&mut journal, |journal| {
-            each_blob(journal, &mut |what, blob| {
-                self.blob(what, blob, &mut left_out)
+            each_blob(journal, &mut |label, blob| {
+                self.blob(label, blob, &mut left_out)
             });
-            journal
-                .inputs
-                .sql
-                .iter_mut()
-                .for_each(|answer| self.clean_rows(answer, &mut left_out));
+            for answer in &mut journal.inputs.sql {
+                self.clean_rows(answer, &mut left_out);
+            }
         });
+
         if !journal.outputs.statements.is_empty() {
             self.clean_result(&mut journal.outputs.result, &mut left_out);
         }
-        journal
-            .outputs
-            .statements
-            .iter_mut()
-            .for_each(|it| self.clean_statement(it, &mut left_out));
+        for statement in &mut journal.outputs.statements {
+            self.clean_statement(statement, &mut left_out);
+        }
+
         each_input_text(&mut journal, &mut |text| self.mark(text));
         each_output_text(&mut journal, &mut |text| self.mark(text));
-        journal
-            .outputs
-            .message
-            .iter_mut()
-            .for_each(|message| self.mark_message(message));
+        if let Some(message) = &mut journal.outputs.message {
+            self.mark_message(message);
+        }
+
         journal.left_out = left_out.into_iter().collect();
         journal
     }
@@ -91,53 +91,57 @@ impl Scrub {
     }
 
     /// Redacts the URL and body of a request, so that it can be compared with recorded ones.
-    pub(crate) fn request(&self, mut asked: RecordedRequest) -> RecordedRequest {
-        in_text(&mut asked.body, &mut |text| self.learn(text.as_bytes()));
-        self.blob("a request", &mut asked.body, &mut BTreeSet::new());
-        self.mark(&mut asked.url);
-        in_text(&mut asked.body, &mut |text| self.mark(text));
-        asked
+    pub(crate) fn request(&self, mut request: RecordedRequest) -> RecordedRequest {
+        in_text(&mut request.body, &mut |text| self.learn(text.as_bytes()));
+        self.blob("a request", &mut request.body, &mut BTreeSet::new());
+        self.mark(&mut request.url);
+        in_text(&mut request.body, &mut |text| self.mark(text));
+        request
     }
 
     fn headers(&self, headers: &mut Vec<(String, String)>, left_out: &mut BTreeSet<String>) {
         headers.retain(|(name, _)| {
             let mut injections = self.secrets().iter().flat_map(|secret| &secret.injections);
-            let stays = !HEADERS.contains(&&**name) && !injections.any(|it| it.header == *name);
-            if !stays {
+            let is_credential = HEADERS.contains(&name.as_str())
+                || injections.any(|injection| injection.header == *name);
+            if is_credential {
                 left_out.insert(format!("header {name}"));
             }
-            stays
+            !is_credential
         });
     }
 
     /// Removes what a mark can't replace: values in JSON that `record_without` names, and bytes that are no text.
-    pub(super) fn blob(&self, what: &str, blob: &mut Blob, left_out: &mut BTreeSet<String>) {
+    pub(super) fn blob(&self, label: &str, blob: &mut Blob, left_out: &mut BTreeSet<String>) {
         let Blob::Text(text) = blob else {
             if let Some(mark) = self.marks_for(&blob.bytes()).first() {
                 let value = match &**mark {
                     HIDDEN => "a value of record_without".to_owned(),
                     secret => format!("the {}", secret.trim_matches(['(', ')'])),
                 };
-                left_out.insert(format!("{what} with {value}"));
+                left_out.insert(format!("{label} with {value}"));
                 *blob = Blob::default();
             }
             return;
         };
+
         let Some(mut value) = self.json(text.as_bytes()) else {
             return;
         };
+
         let mut changed = false;
         for pointer in self.pointers() {
-            if let Some(place) = value.pointer_mut(pointer) {
-                *place = Value::Null;
-                left_out.insert(format!("{pointer} of {what}"));
+            if let Some(hidden) = value.pointer_mut(pointer) {
+                *hidden = Value::Null;
+                left_out.insert(format!("{pointer} of {label}"));
                 changed = true;
             }
         }
         if self.remove_hidden_numbers(&mut value) {
-            left_out.insert(format!("a number of record_without elsewhere in {what}"));
+            left_out.insert(format!("a number of record_without elsewhere in {label}"));
             changed = true;
         }
+
         if changed {
             *text = value.to_string();
         }
@@ -148,16 +152,19 @@ impl Scrub {
         let is_hidden = |number: String| {
             self.marks_for(number.as_bytes())
                 .iter()
-                .any(|it| &**it == HIDDEN)
+                .any(|mark| &**mark == HIDDEN)
         };
-        let (mut open, mut has_any) = (vec![json], false);
-        while let Some(value) = open.pop() {
+
+        let mut pending = vec![json];
+        let mut has_any = false;
+        while let Some(value) = pending.pop() {
             if value.is_number() && is_hidden(value.to_string()) {
-                (*value, has_any) = (Value::Null, true);
+                *value = Value::Null;
+                has_any = true;
             }
             match value {
-                Value::Array(items) => open.extend(items),
-                Value::Object(fields) => open.extend(fields.values_mut()),
+                Value::Array(items) => pending.extend(items),
+                Value::Object(fields) => pending.extend(fields.values_mut()),
                 _ => {}
             }
         }
@@ -168,7 +175,7 @@ impl Scrub {
 /// Applies `change` to the strings of the run's inputs, including text blobs.
 fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     let job = &mut journal.job;
-    // A mark in place of the backoff, which everybody knows, would show the hidden value.
+    // The backoff is public, so a mark in its place would reveal the hidden value.
     let facts = job
         .facts
         .iter_mut()
@@ -176,18 +183,11 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
     for (_, value) in job.meta.iter_mut().chain(facts) {
         change(value);
     }
+
     for step in job.steps.iter_mut().map(|recorded| &mut recorded.step) {
-        step.error
-            .iter_mut()
-            .chain([&mut step.name])
-            .chain(&mut step.other_names)
-            .chain(step.markers.iter_mut().map(|marker| &mut marker.name))
-            .for_each(&mut *change);
-        if let Some(event) = &mut step.received {
-            change(&mut event.name);
-            event.id.iter_mut().for_each(&mut *change);
-        }
+        visit_step_texts(step, change);
     }
+
     // Names every field, so that a new input doesn't compile until it is scrubbed here.
     let Inputs {
         seed: _,
@@ -201,16 +201,43 @@ fn each_input_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) {
         hidden_types: _,
     } = &mut journal.inputs;
     for answer in answers {
-        answer
-            .headers
-            .iter_mut()
-            .for_each(|(_, value)| change(value));
-        answer.failure.iter_mut().for_each(|(_, why)| change(why));
+        for (_, value) in &mut answer.headers {
+            change(value);
+        }
+        if let Some((_, message)) = &mut answer.failure {
+            change(message);
+        }
     }
-    state.iter_mut().for_each(|entry| change(&mut entry.key));
-    sql.iter_mut()
-        .for_each(|answer| scrub_sql::each_text(answer, change));
+    for entry in state {
+        change(&mut entry.key);
+    }
+    for answer in sql {
+        scrub_sql::each_text(answer, change);
+    }
+
     each_input_blob(journal, &mut |_, blob| in_text(blob, change));
+}
+
+/// Applies `change` to the strings of a step, except for its value.
+fn visit_step_texts(step: &mut Step, change: &mut dyn FnMut(&mut String)) {
+    if let Some(error) = &mut step.error {
+        change(error);
+    }
+
+    change(&mut step.name);
+    for name in &mut step.other_names {
+        change(name);
+    }
+    for marker in &mut step.markers {
+        change(&mut marker.name);
+    }
+
+    if let Some(event) = &mut step.received {
+        change(&mut event.name);
+        if let Some(id) = &mut event.id {
+            change(id);
+        }
+    }
 }
 
 /// Applies `change` to the strings of the run's outputs, except for its message and its statements.
@@ -228,16 +255,26 @@ fn each_output_text(journal: &mut Journal, change: &mut dyn FnMut(&mut String)) 
         state,
         step,
     } = &mut journal.outputs;
-    step.iter_mut().for_each(&mut *change);
+
+    if let Some(step) = step {
+        change(step);
+    }
     for RecordedRequest { url, headers, .. } in requests {
         change(url);
-        headers.iter_mut().for_each(|(_, value)| change(value));
+        for (_, value) in headers {
+            change(value);
+        }
     }
     for job in jobs {
         change(&mut job.id);
-        job.how.iter_mut().for_each(|(_, value)| change(value));
+        for (_, value) in &mut job.how {
+            change(value);
+        }
     }
-    state.iter_mut().for_each(|(key, _)| change(key));
+    for (key, _) in state {
+        change(key);
+    }
+
     each_output_blob(journal, &mut |_, blob| in_text(blob, change));
 }
 
@@ -254,29 +291,25 @@ fn each_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
 
 pub(super) fn each_input_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
     change("the payload", &mut journal.job.payload);
-    journal
-        .job
-        .steps
-        .iter_mut()
-        .flat_map(|step| &mut step.parts)
-        .for_each(|(_, it)| change("a step", it));
+    for step in &mut journal.job.steps {
+        for (_, value) in &mut step.parts {
+            change("a step", value);
+        }
+    }
     for answer in &mut journal.inputs.answers {
         change("a response", &mut answer.body);
     }
-    for value in journal
-        .inputs
-        .state
-        .iter_mut()
-        .filter_map(|given| given.value.as_mut())
-    {
-        change("the state", value);
+    for entry in &mut journal.inputs.state {
+        if let Some(value) = &mut entry.value {
+            change("the state", value);
+        }
     }
 }
 
 fn each_output_blob(journal: &mut Journal, change: &mut dyn FnMut(&str, &mut Blob)) {
     change("the result", &mut journal.outputs.result);
-    for asked in &mut journal.outputs.requests {
-        change("a request", &mut asked.body);
+    for request in &mut journal.outputs.requests {
+        change("a request", &mut request.body);
     }
     for job in &mut journal.outputs.jobs {
         change("an enqueued job", &mut job.payload);

@@ -10,18 +10,19 @@ use super::scrub::in_text;
 use crate::capabilities::sql::log::{RecordedAnswer, RecordedStatement, RecordedValue};
 use crate::scrub::{HIDDEN, Scrub};
 
+/// The JSON pointer to a whole value.
+const WHOLE_VALUE: &str = "";
+
 impl Scrub {
     /// Learns the hidden values in parameters that are JSON.
     pub(crate) fn learn_parameters(&self, statement: &RecordedStatement) {
-        let documents = statement
-            .parameters
-            .iter()
-            .filter_map(|value| self.document(&value.1));
-        self.hide(
-            documents
-                .flat_map(|json| at(&json, self.pointers()))
-                .collect(),
-        );
+        let mut hidden = Vec::new();
+        for value in &statement.parameters {
+            if let Some(json) = self.document(value.blob()) {
+                hidden.extend(at(&json, self.pointers()));
+            }
+        }
+        self.hide(hidden);
     }
 
     /// Learns the hidden values of an answer.
@@ -32,19 +33,19 @@ impl Scrub {
         else {
             return;
         };
-        let below: Vec<Vec<&str>> = columns
+        let pointers: Vec<Vec<&str>> = columns
             .iter()
             .map(|(name, _)| self.pointers_below(name))
             .collect();
+
         let mut hidden = Vec::new();
-        for (value, below) in values.iter().zip(below.iter().cycle()) {
-            if let Some(json) = self.document(&value.1) {
-                hidden.extend(
-                    at(&json, self.pointers())
-                        .into_iter()
-                        .chain(at(&json, below)),
-                );
-            } else if let (Blob::Text(text), true) = (&value.1, below.contains(&"")) {
+        for (value, pointers) in values.iter().zip(pointers.iter().cycle()) {
+            if let Some(json) = self.document(value.blob()) {
+                hidden.extend(at(&json, self.pointers()));
+                hidden.extend(at(&json, pointers));
+            } else if let Blob::Text(text) = value.blob()
+                && pointers.contains(&WHOLE_VALUE)
+            {
                 hidden.push(Value::from(text.as_str()));
             }
         }
@@ -64,16 +65,17 @@ impl Scrub {
     ) {
         self.mark(&mut statement.text);
         for value in &mut statement.parameters {
-            self.clean_value("a parameter", &mut value.1, left_out);
-            in_text(&mut value.1, &mut |text| self.mark(text));
+            self.clean_value("a parameter", value.blob_mut(), left_out);
+            in_text(value.blob_mut(), &mut |text| self.mark(text));
+
             // A replay may get null in place of a hidden value, and pass that on.
-            if matches!(&value.1, Blob::Text(text) if text == HIDDEN) {
+            if matches!(value.blob(), Blob::Text(text) if text == HIDDEN) {
                 *value = RecordedValue::default();
             }
         }
     }
 
-    /// Removes what a mark can't replace.
+    /// Removes the hidden values of an answer that a mark can't replace.
     pub(super) fn clean_rows(&self, answer: &mut RecordedAnswer, left_out: &mut BTreeSet<String>) {
         let RecordedAnswer::Rows {
             columns,
@@ -84,21 +86,26 @@ impl Scrub {
         else {
             return;
         };
-        last_id.take_if(|id| !self.marks_for(id.to_string().as_bytes()).is_empty());
-        let below: Vec<_> = columns
+
+        let is_hidden = |id: u64| !self.marks_for(id.to_string().as_bytes()).is_empty();
+        if last_id.is_some_and(is_hidden) {
+            *last_id = None;
+        }
+
+        let pointers: Vec<_> = columns
             .iter()
             .map(|(name, _)| (name, self.pointers_below(name)))
             .collect();
-        for (value, (column, below)) in values.iter_mut().zip(below.iter().cycle()) {
-            if below.contains(&"") {
+        for (value, (column, pointers)) in values.iter_mut().zip(pointers.iter().cycle()) {
+            if pointers.contains(&WHOLE_VALUE) {
                 value.hide();
                 left_out.insert(format!("/{} of a row", self.marked(column)));
             }
-            self.clean_column(column, below, &mut value.1, left_out);
+            self.clean_column(column, pointers, value.blob_mut(), left_out);
         }
     }
 
-    /// Removes the same from the `rows` of a result, as a `.sql` handler returns them.
+    /// Removes hidden values from the `rows` of a result, as a `.sql` handler returns them.
     pub(super) fn clean_result(&self, result: &mut Blob, left_out: &mut BTreeSet<String>) {
         let Some(mut json) = self.document(result) else {
             return;
@@ -106,24 +113,28 @@ impl Scrub {
         let Some(rows) = json.get_mut("rows").and_then(Value::as_array_mut) else {
             return;
         };
+
         for (key, field) in rows.iter_mut().filter_map(Value::as_object_mut).flatten() {
-            let repeated = key
-                .rsplit_once(':')
-                .filter(|(_, number)| number.parse::<u16>().is_ok());
-            let column = repeated.map_or(key.as_str(), |(column, _)| column);
-            let below = self.pointers_below(column);
-            let mut value = Blob::Text(
-                field
-                    .as_str()
-                    .map_or_else(|| field.to_string(), str::to_owned),
-            );
-            self.clean_column(column, &below, &mut value, left_out);
+            // The key of a repeated column ends with a number, as in `name:2`.
+            let column = match key.rsplit_once(':') {
+                Some((column, number)) if number.parse::<u16>().is_ok() => column,
+                _ => key.as_str(),
+            };
+            let pointers = self.pointers_below(column);
+
+            let mut value = match field.as_str() {
+                Some(text) => Blob::Text(text.to_owned()),
+                None => Blob::Text(field.to_string()),
+            };
+            self.clean_column(column, &pointers, &mut value, left_out);
+
             *field = match value {
-                _ if below.contains(&"") => Value::Null,
+                _ if pointers.contains(&WHOLE_VALUE) => Value::Null,
                 Blob::Text(text) if field.is_string() => text.into(),
                 value => self.json(&value.bytes()).unwrap_or_default(),
             };
         }
+
         *result = Blob::Text(json.to_string());
     }
 
@@ -131,14 +142,15 @@ impl Scrub {
     fn clean_column(
         &self,
         column: &str,
-        below: &[&str],
+        pointers: &[&str],
         value: &mut Blob,
         left_out: &mut BTreeSet<String>,
     ) {
-        for pointer in below {
+        for pointer in pointers {
             if let Some(mut json) = self.document(value)
-                && json.pointer_mut(pointer).map(Value::take).is_some()
+                && let Some(hidden) = json.pointer_mut(pointer)
             {
+                *hidden = Value::Null;
                 *value = Blob::Text(json.to_string());
                 left_out.insert(format!("/{}{pointer} of a row", self.marked(column)));
             }
@@ -146,9 +158,10 @@ impl Scrub {
         self.clean_value("a column's value", value, left_out);
     }
 
-    fn clean_value(&self, what: &str, value: &mut Blob, left_out: &mut BTreeSet<String>) {
-        if !matches!(value, Blob::Text(text) if !is_document(text)) {
-            self.blob(what, value, left_out);
+    fn clean_value(&self, label: &str, value: &mut Blob, left_out: &mut BTreeSet<String>) {
+        let is_plain_text = matches!(value, Blob::Text(text) if !is_document(text));
+        if !is_plain_text {
+            self.blob(label, value, left_out);
         }
     }
 
@@ -158,7 +171,8 @@ impl Scrub {
         let pointers = self.pointers().iter().filter_map(|pointer| {
             let (first, rest) = pointer.split_at_checked(key.len().min(pointer.len()))?;
             let is_column = first.is_empty() || first.eq_ignore_ascii_case(&key);
-            (is_column && (rest.is_empty() || rest.starts_with('/'))).then_some(rest)
+            let is_whole_segment = rest.is_empty() || rest.starts_with('/');
+            (is_column && is_whole_segment).then_some(rest)
         });
         pointers.collect()
     }
@@ -196,10 +210,12 @@ pub(super) fn each_text(answer: &mut RecordedAnswer, change: &mut dyn FnMut(&mut
             is_dropped: _,
         } => {
             // A column without a name is named after its expression.
-            columns.iter_mut().for_each(|(name, _)| change(name));
-            values
-                .iter_mut()
-                .for_each(|value| in_text(&mut value.1, change));
+            for (name, _) in columns {
+                change(name);
+            }
+            for value in values {
+                in_text(value.blob_mut(), change);
+            }
         }
         RecordedAnswer::Failed {
             message,
@@ -207,9 +223,12 @@ pub(super) fn each_text(answer: &mut RecordedAnswer, change: &mut dyn FnMut(&mut
             sqlstate: _,
             code: _,
         } => {
-            constraint.iter_mut().chain([message]).for_each(change);
+            if let Some(constraint) = constraint {
+                change(constraint);
+            }
+            change(message);
         }
-        RecordedAnswer::Limit(why) | RecordedAnswer::Invalid(why) => change(why),
+        RecordedAnswer::Limit(reason) | RecordedAnswer::Invalid(reason) => change(reason),
         RecordedAnswer::Ends | RecordedAnswer::Unfinished => {}
     }
 }

@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use rand_core::TryRng;
 use sha2::{Digest, Sha256};
 
-/// A generator.
 pub(crate) struct SeededRng {
     seed: [u8; 32],
     /// Distinguishes generators that share a seed.
@@ -23,16 +22,16 @@ impl SeededRng {
         }
     }
 
-    /// Fills `place`.
-    pub(crate) fn fill(&mut self, place: &mut [u8]) {
-        for piece in place.chunks_mut(32) {
+    /// Fills `buffer` with random bytes.
+    pub(crate) fn fill(&mut self, buffer: &mut [u8]) {
+        for block in buffer.chunks_mut(32) {
             let hash = Sha256::new()
                 .chain_update(self.seed)
                 .chain_update(self.name)
                 .chain_update(self.counter.to_le_bytes())
                 .finalize();
             self.counter += 1;
-            piece.copy_from_slice(&hash[..piece.len()]);
+            block.copy_from_slice(&hash[..block.len()]);
         }
     }
 
@@ -54,8 +53,8 @@ impl TryRng for SeededRng {
         Ok(u64::from_le_bytes(self.array()))
     }
 
-    fn try_fill_bytes(&mut self, place: &mut [u8]) -> Result<(), Infallible> {
-        self.fill(place);
+    fn try_fill_bytes(&mut self, buffer: &mut [u8]) -> Result<(), Infallible> {
+        self.fill(buffer);
         Ok(())
     }
 }

@@ -14,17 +14,17 @@ use crate::scrub::{HIDDEN, Scrub};
 /// Stands in for a number that is long enough to be hidden everywhere. It fits 16 bits, and is rare in real data.
 const NUMBER: u16 = 31_013;
 
-/// The letters of the documents with hidden values, by their place in [`each_input`].
+/// The type letters of the documents with hidden values, by their index in [`each_input`].
 pub(super) type HiddenTypes = BTreeMap<usize, String>;
 
 impl Journal {
     /// The pointers of `record_without` that have removed a value.
     pub fn hidden_pointers(&self) -> impl Iterator<Item = &str> {
-        let places = self
-            .left_out
+        self.left_out
             .iter()
-            .filter_map(|what| Some(what.rsplit_once(" of ")?.0));
-        places.filter(|place| place.starts_with('/'))
+            .filter_map(|description| description.rsplit_once(" of "))
+            .map(|(removed, _)| removed)
+            .filter(|removed| removed.starts_with('/'))
     }
 }
 
@@ -32,10 +32,12 @@ impl Scrub {
     /// Prepares a stored journal for a replay. The payload becomes `payload`, the job's own, if it differs only in what
     /// the journal hides. All other hidden values get stand-ins of their type.
     pub fn fill_in(&self, journal: &Journal, payload: &[u8]) -> Journal {
-        let mut given = self.restore(journal.clone());
-        let (types, mut has_number) = (std::mem::take(&mut given.inputs.hidden_types), false);
-        each_input(&mut given, &mut |place, text| {
-            let Some((letters, mut json)) = types.get(&place).zip(self.json(text.as_bytes()))
+        let mut prepared = self.restore(journal.clone());
+        let types = std::mem::take(&mut prepared.inputs.hidden_types);
+
+        let mut has_number = false;
+        each_input(&mut prepared, &mut |index, text| {
+            let Some((letters, mut json)) = types.get(&index).zip(self.json(text.as_bytes()))
             else {
                 return;
             };
@@ -43,68 +45,78 @@ impl Scrub {
             has_number |= letters.contains('N');
             *text = json.to_string();
         });
-        for answer in &mut given.inputs.sql {
+        for answer in &mut prepared.inputs.sql {
             let RecordedAnswer::Rows { values, .. } = answer else {
                 continue;
             };
-            values
-                .iter_mut()
-                .for_each(|value| has_number |= value.fill_in(NUMBER));
+            for value in values {
+                has_number |= value.fill_in(NUMBER);
+            }
         }
+
         // Copies of the stand-in are then hidden as those of the real value were, and compare equal.
-        self.hide(has_number.then(|| NUMBER.into()).into_iter().collect());
+        if has_number {
+            self.hide(vec![NUMBER.into()]);
+        }
 
         let mut with_payload = journal.clone();
         with_payload.job.payload = Blob::of(payload);
-        let [was, now] = self.clean([journal.clone(), with_payload]);
-        if was.job.payload == now.job.payload {
-            given.job.payload = Blob::of(payload);
+        let [recorded, current] = self.clean([journal.clone(), with_payload]);
+        if recorded.job.payload == current.job.payload {
+            prepared.job.payload = Blob::of(payload);
         }
-        given
+        prepared
     }
 
     /// Runs `remove`, and notes the types of the input values that it replaces with `null`.
     pub(super) fn noting_types(&self, journal: &mut Journal, remove: impl FnOnce(&mut Journal)) {
         let mut before = BTreeMap::new();
         if !self.pointers().is_empty() {
-            each_input(journal, &mut |place, text| {
-                drop(before.insert(place, text.clone()))
+            each_input(journal, &mut |index, text| {
+                before.insert(index, text.clone());
             });
         }
+
         remove(journal);
+
         let mut types = HiddenTypes::new();
-        each_input(journal, &mut |place, text| {
-            let Some(was) = before.get(&place).filter(|was| *was != text) else {
+        each_input(journal, &mut |index, text| {
+            let Some(original) = before.get(&index).filter(|original| *original != text) else {
                 return;
             };
-            if let Some((was, now)) = self.json(was.as_bytes()).zip(self.json(text.as_bytes())) {
-                note(&was, &now, types.entry(place).or_default());
+            if let Some(original) = self.json(original.as_bytes())
+                && let Some(redacted) = self.json(text.as_bytes())
+            {
+                note(&original, &redacted, types.entry(index).or_default());
             }
         });
         journal.inputs.hidden_types.extend(types);
     }
 }
 
-/// Applies `change` to each input that may be a JSON document, with its place among them.
+/// Applies `change` to each input that may be a JSON document, with its index among them.
 fn each_input(journal: &mut Journal, change: &mut dyn FnMut(usize, &mut String)) {
-    let mut place = 0;
+    let mut index = 0;
     let mut visit = |blob: &mut Blob| {
-        in_text(blob, &mut |text| change(place, text));
-        place += 1;
+        in_text(blob, &mut |text| change(index, text));
+        index += 1;
     };
+
     each_input_blob(journal, &mut |_, blob| visit(blob));
     for answer in &mut journal.inputs.sql {
         let RecordedAnswer::Rows { values, .. } = answer else {
             continue;
         };
-        values.iter_mut().for_each(|value| visit(&mut value.1));
+        for value in values {
+            visit(value.blob_mut());
+        }
     }
 }
 
-/// Adds a letter for each `null` in `now`: the type of the value that `was` has there.
-fn note(was: &Value, now: &Value, letters: &mut String) {
-    match now {
-        Value::Null => letters.push(match was {
+/// Adds a letter for each `null` in `redacted`: the type of the value that `original` has there.
+fn note(original: &Value, redacted: &Value, letters: &mut String) {
+    match redacted {
+        Value::Null => letters.push(match original {
             Value::Null => '-',
             Value::Bool(_) => 'b',
             Value::Number(number) if number.to_string().len() < crate::scrub::BYTES_MIN => 'n',
@@ -113,13 +125,16 @@ fn note(was: &Value, now: &Value, letters: &mut String) {
             Value::Array(_) => 'a',
             Value::Object(_) => 'o',
         }),
-        Value::Array(items) => items
-            .iter()
-            .enumerate()
-            .for_each(|(at, now)| note(&was[at], now, letters)),
-        Value::Object(fields) => fields
-            .iter()
-            .for_each(|(key, now)| note(&was[key], now, letters)),
+        Value::Array(items) => {
+            for (index, item) in items.iter().enumerate() {
+                note(&original[index], item, letters);
+            }
+        }
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                note(&original[key], field, letters);
+            }
+        }
         _ => {}
     }
 }

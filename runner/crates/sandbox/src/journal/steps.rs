@@ -22,11 +22,10 @@ impl RecordedStep {
             (StepKind::Call, Some(answers)) => {
                 serde_json::from_str(answers.as_str()).unwrap_or_default()
             }
-            (_, value) => value
-                .map(|value| [("value".to_owned(), value)].into())
-                .into_iter()
-                .collect(),
+            (_, Some(value)) => vec![BTreeMap::from([("value".to_owned(), value)])],
+            (_, None) => Vec::new(),
         };
+
         let parts = parts
             .into_iter()
             .flatten()
@@ -42,10 +41,12 @@ impl RecordedStep {
             .parts
             .into_iter()
             .map(|(key, blob)| (key, Json::of_text(&blob.bytes())));
+
         let value = match self.step.kind {
-            StepKind::Call => Some(Json::of(&Vec::from_iter(
-                parts.map(|part| BTreeMap::from([part])),
-            ))),
+            StepKind::Call => {
+                let children: Vec<_> = parts.map(|part| BTreeMap::from([part])).collect();
+                Some(Json::of(&children))
+            }
             _ => parts.next().and_then(|(_, value)| value),
         };
         Step { value, ..self.step }

@@ -18,6 +18,8 @@ const BLOCK_BYTES: usize = 8;
 const AFTER_A_CUT: [&str; 8] = ["\n", "\r", "\"", "'", "\\", "...", "\u{2026}", " ("];
 /// The longest escape of one byte, in bytes, as in `\\\\u0022`.
 const ESCAPE_BYTES_MAX: usize = 9;
+/// The least number of bytes that a search may compare before it marks every block that matches.
+const COMPARISONS_MIN: usize = 1 << 16;
 
 /// The most that a hidden value counts in [`Marks::value_bytes_max`]. Otherwise one long text would erase a whole log.
 const HIDDEN_MARGIN_MAX: usize = 4 << 10;
@@ -74,17 +76,21 @@ struct Agreement<'a> {
 }
 
 impl Marks {
-    pub(super) fn new(secrets: &[SecretGrant], hides: bool) -> Self {
-        let (mut values, mut lines) = (Vec::new(), Vec::new());
+    pub(super) fn new(secrets: &[SecretGrant], has_hidden_values: bool) -> Self {
+        let mut values = Vec::new();
+        let mut lines = Vec::new();
         for secret in secrets {
             let mark: Arc<str> = SecretText::stand_in(&secret.name).0.into();
             values.push(Sought::new(&mark, Kind::Mark, &mark));
             values.push(Sought::new(&secret.value.0, Kind::Secret, &mark));
-            lines.extend(
-                long_lines(&secret.value.0).map(|line| Sought::new(line, Kind::Secret, &mark)),
-            );
+            for line in long_lines(&secret.value.0) {
+                lines.push(Sought::new(line, Kind::Secret, &mark));
+            }
         }
-        values.extend(hides.then(|| Sought::new(HIDDEN, Kind::Mark, &HIDDEN.into())));
+        if has_hidden_values {
+            values.push(Sought::new(HIDDEN, Kind::Mark, &HIDDEN.into()));
+        }
+
         Self {
             lines: (!lines.is_empty()).then(|| Box::new(Self::of(lines))),
             ..Self::of(values)
@@ -122,16 +128,17 @@ impl Marks {
 
     /// The most bytes that one value can take up in a text. Letters and digits are never escaped.
     pub(super) fn value_bytes_max(&self) -> usize {
-        let written = |byte: &u8| {
+        let escaped_bytes = |byte: &u8| {
             if byte.is_ascii_alphanumeric() {
                 1
             } else {
                 ESCAPE_BYTES_MAX
             }
         };
+
         let values = self.values.iter().filter(|value| value.kind != Kind::Mark);
         let bytes = |value: &Sought| {
-            let bytes: usize = value.bytes.iter().map(written).sum();
+            let bytes: usize = value.bytes.iter().map(escaped_bytes).sum();
             if value.kind == Kind::Hidden {
                 bytes.min(HIDDEN_MARGIN_MAX)
             } else {
@@ -142,10 +149,12 @@ impl Marks {
     }
 
     /// `text` with a mark in place of each value; `None` if it has no value.
-    pub(super) fn put(&self, text: &[u8], parts: Parts) -> Option<Vec<u8>> {
-        let mut found = self.find(text, parts);
-        if let Some(lines) = self.lines.as_ref().filter(|_| parts == Parts::AlsoCut) {
-            found.extend(lines.find(text, parts).into_iter().map(|line| Found {
+    pub(super) fn put(&self, text: &[u8], mode: Parts) -> Option<Vec<u8>> {
+        let mut found = self.find(text, mode);
+        if mode == Parts::AlsoCut
+            && let Some(lines) = &self.lines
+        {
+            found.extend(lines.find(text, mode).into_iter().map(|line| Found {
                 is_cut: true,
                 ..line
             }));
@@ -153,20 +162,19 @@ impl Marks {
         if found.is_empty() {
             return None;
         }
+
         // A short value may be part of a longer one, so the longest at a position wins.
         found.sort_by_key(|found| (found.begin, found.is_cut, Reverse(found.end)));
-        let (mut marked, mut copied) = (Vec::with_capacity(text.len()), 0);
-        for Found {
-            begin,
-            end,
-            is_cut,
-            value,
-        } in found
-        {
-            if begin >= copied || (end > copied && !is_cut) {
-                marked.extend_from_slice(&text[copied..begin.max(copied)]);
-                marked.extend_from_slice(value.mark.as_bytes());
-                copied = end;
+
+        let mut marked = Vec::with_capacity(text.len());
+        let mut copied = 0;
+        for hit in found {
+            // A match that overlaps the previous one counts only if it is whole and reaches further.
+            let gets_mark = hit.begin >= copied || (hit.end > copied && !hit.is_cut);
+            if gets_mark {
+                marked.extend_from_slice(&text[copied..hit.begin.max(copied)]);
+                marked.extend_from_slice(hit.value.mark.as_bytes());
+                copied = hit.end;
             }
         }
         marked.extend_from_slice(&text[copied..]);
@@ -182,101 +190,98 @@ impl Marks {
         found.map(|found| Arc::clone(&found.value.mark)).collect()
     }
 
-    fn find(&self, text: &[u8], parts: Parts) -> Vec<Found<'_>> {
-        let mut all = Vec::new();
-        for reading in readings(text) {
-            all.extend(
-                self.find_as_written(&reading.bytes, parts)
-                    .into_iter()
-                    .map(|found| Found {
-                        begin: reading.place(found.begin),
-                        end: reading.place(found.end),
-                        ..found
-                    }),
-            );
+    /// The matches in all decodings of `text`, with their offsets in `text` itself.
+    fn find(&self, text: &[u8], mode: Parts) -> Vec<Found<'_>> {
+        let mut matches = Vec::new();
+        for decoded in readings(text) {
+            for hit in self.find_as_written(&decoded.bytes, mode) {
+                matches.push(Found {
+                    begin: decoded.place(hit.begin),
+                    end: decoded.place(hit.end),
+                    ..hit
+                });
+            }
         }
-        all
+        matches
     }
 
-    fn find_as_written(&self, text: &[u8], parts: Parts) -> Vec<Found<'_>> {
-        let (mut found, mut begin) = (Vec::new(), 0);
+    fn find_as_written(&self, text: &[u8], mode: Parts) -> Vec<Found<'_>> {
+        let mut found = Vec::new();
+        let mut begin = 0;
         // A text and a value that both repeat one letter would take quadratic time. Once this many bytes are compared,
         // every block that agrees gets a mark.
-        let mut comparisons_left = (BLOCK_BYTES * text.len()).max(1 << 16);
+        let mut comparisons_left = (BLOCK_BYTES * text.len()).max(COMPARISONS_MIN);
+
         while begin < text.len() {
             if !self.first_bytes[usize::from(folded(text[begin]))] {
                 begin += 1;
                 continue;
             }
-            let Agreement {
-                bytes,
-                whole,
-                blocks,
-            } = self.agreement(text, begin);
-            comparisons_left = comparisons_left.saturating_sub(bytes);
-            let whole_bytes = whole.map_or(0, |value| value.bytes.len());
-            let part =
-                blocks
-                    .filter(|(bytes, _)| *bytes > whole_bytes)
-                    .and_then(|(bytes, value)| {
-                        let end = match parts {
-                            _ if comparisons_left == 0 => begin + bytes,
-                            Parts::AlsoCut => cut_after(text, begin + bytes)?,
-                            Parts::Whole => return None,
-                        };
-                        Some((
-                            bytes,
-                            Found {
-                                begin,
-                                end,
-                                is_cut: true,
-                                value,
-                            },
-                        ))
-                    });
-            let whole = whole.map(|value| {
-                (
-                    whole_bytes,
-                    Found {
-                        begin,
-                        end: begin + whole_bytes,
-                        is_cut: false,
-                        value,
-                    },
-                )
-            });
-            let Some((agreed, one)) = part.or(whole) else {
-                begin += 1;
-                continue;
+
+            let prefix = self.agreement(text, begin);
+            comparisons_left = comparisons_left.saturating_sub(prefix.bytes);
+
+            let whole_bytes = prefix.whole.map_or(0, |value| value.bytes.len());
+            let partial_match_end = |blocks_end: usize| match mode {
+                _ if comparisons_left == 0 => Some(blocks_end),
+                Parts::AlsoCut => cut_after(text, blocks_end),
+                Parts::Whole => None,
             };
-            found.push(one);
-            begin += agreed;
+
+            // The beginning of a long value takes precedence over a shorter, whole one.
+            if let Some((block_bytes, value)) = prefix.blocks
+                && block_bytes > whole_bytes
+                && let Some(end) = partial_match_end(begin + block_bytes)
+            {
+                found.push(Found {
+                    begin,
+                    end,
+                    is_cut: true,
+                    value,
+                });
+                begin += block_bytes;
+            } else if let Some(value) = prefix.whole {
+                found.push(Found {
+                    begin,
+                    end: begin + whole_bytes,
+                    is_cut: false,
+                    value,
+                });
+                begin += whole_bytes;
+            } else {
+                begin += 1;
+            }
         }
         found
     }
 
+    /// Compares the text from `begin` with all values, narrowing the sorted candidates byte by byte.
     fn agreement(&self, text: &[u8], begin: usize) -> Agreement<'_> {
-        let (mut agreement, mut values) = (Agreement::default(), &self.values[..]);
+        let mut prefix = Agreement::default();
+        let mut values = &self.values[..];
+
         for (at, byte) in text[begin..].iter().map(|byte| folded(*byte)).enumerate() {
             values = &values[values.partition_point(|value| value.bytes.get(at) < Some(&byte))..];
             values = &values[..values.partition_point(|value| value.bytes[at] == byte)];
             let Some(shortest) = values.first() else {
                 break;
             };
-            agreement.bytes = at + 1;
-            if shortest.bytes.len() == agreement.bytes && shortest.counts_at(text, begin) {
-                agreement.whole = Some(shortest);
+
+            prefix.bytes = at + 1;
+            if shortest.bytes.len() == prefix.bytes && shortest.counts_at(text, begin) {
+                prefix.whole = Some(shortest);
             }
+
             // All URLs have the same first block.
-            let is_scheme = agreement.bytes == BLOCK_BYTES && text[begin..].starts_with(b"http");
-            if agreement.bytes % BLOCK_BYTES == 0
+            let is_scheme = prefix.bytes == BLOCK_BYTES && text[begin..].starts_with(b"http");
+            if prefix.bytes % BLOCK_BYTES == 0
                 && !is_scheme
                 && let Some(value) = values.iter().find(|value| value.kind != Kind::Mark)
             {
-                agreement.blocks = Some((agreement.bytes, value));
+                prefix.blocks = Some((prefix.bytes, value));
             }
         }
-        agreement
+        prefix
     }
 }
 
@@ -291,39 +296,44 @@ impl Sought {
 
     /// Whether the value, which `text` has at `begin`, gets a mark there.
     fn counts_at(&self, text: &[u8], begin: usize) -> bool {
-        let mut neighbours = text[..begin]
-            .last()
-            .into_iter()
-            .chain(text.get(begin + self.bytes.len()));
+        if self.kind != Kind::Hidden {
+            return true;
+        }
+
+        let before = &text[..begin];
+        let after = &text[begin + self.bytes.len()..];
+        let mut neighbours = before.last().into_iter().chain(after.first());
         let is_word = self.bytes.len() >= INSIDE_WORDS_BYTES_MIN
             || !neighbours.any(u8::is_ascii_alphanumeric);
-        self.kind != Kind::Hidden
-            || is_word && !self.is_in_field_name(&text[..begin], &text[begin + self.bytes.len()..])
+
+        is_word && !self.is_in_field_name(before, after)
     }
 
     /// Whether the value is a plain word in the name of a JSON field, given the text around it. A replay needs such names.
     fn is_in_field_name(&self, before: &[u8], after: &[u8]) -> bool {
         const NAME_BYTES_MAX: usize = 64;
         let is_plain = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
-        let mut back = before
+
+        let mut backwards = before
             .iter()
             .rev()
             .take(2 * NAME_BYTES_MAX)
             .skip_while(|byte| is_plain(byte));
-        let opens = back.next() == Some(&b'"')
+        let opens_field_name = backwards.next() == Some(&b'"')
             && matches!(
-                back.find(|byte| !byte.is_ascii_whitespace()),
+                backwards.find(|byte| !byte.is_ascii_whitespace()),
                 Some(b'{' | b',')
             );
-        let rest = after
+        let rest_of_name = after
             .iter()
             .take(NAME_BYTES_MAX)
             .take_while(|byte| is_plain(byte))
             .count();
-        opens
+
+        opens_field_name
             && self.bytes.len() <= NAME_BYTES_MAX
             && self.bytes.iter().all(is_plain)
-            && after[rest..].starts_with(b"\":")
+            && after[rest_of_name..].starts_with(b"\":")
     }
 }
 
@@ -346,7 +356,10 @@ fn folded(byte: u8) -> u8 {
 /// Where `text` was cut, if that is less than a block after `from`.
 fn cut_after(text: &[u8], from: usize) -> Option<usize> {
     let is_cut = |rest: &[u8]| {
-        rest.is_empty() || AFTER_A_CUT.iter().any(|it| rest.starts_with(it.as_bytes()))
+        rest.is_empty()
+            || AFTER_A_CUT
+                .iter()
+                .any(|sign| rest.starts_with(sign.as_bytes()))
     };
     (from..from + BLOCK_BYTES).find(|end| text.get(*end..).is_some_and(is_cut))
 }

@@ -5,6 +5,8 @@ use std::iter::successors;
 
 /// How deep JSON may be nested in strings of JSON.
 const LAYERS_MAX: usize = 3;
+/// The length of one UTF-16 escape, such as `\u0022`.
+const UTF16_ESCAPE_BYTES: usize = 6;
 
 /// A text with some of its escapes decoded.
 pub(super) struct Reading<'a> {
@@ -13,7 +15,7 @@ pub(super) struct Reading<'a> {
     places: Vec<usize>,
 }
 
-/// All readings of `text`. A text without escapes has one, which is no copy.
+/// `text` itself and all its decodings. A text without escapes is not copied.
 pub(super) fn readings(text: &[u8]) -> impl Iterator<Item = Reading<'_>> {
     let plain = Reading {
         bytes: Cow::Borrowed(text),
@@ -32,38 +34,38 @@ pub(super) fn readings(text: &[u8]) -> impl Iterator<Item = Reading<'_>> {
 type Decode = fn(&[u8], &mut Vec<u8>) -> Option<usize>;
 
 impl Reading<'_> {
-    /// The position in the original of a position in this reading.
-    pub(super) fn place(&self, at: usize) -> usize {
-        self.places.get(at).copied().unwrap_or(at)
+    /// Maps an offset in the decoded text to the original.
+    pub(super) fn place(&self, offset: usize) -> usize {
+        self.places.get(offset).copied().unwrap_or(offset)
     }
 
-    /// This reading with the escapes decoded that begin with `sign`; `None` if it has none.
+    /// Decodes the escapes that begin with `sign`; `None` if the text has none.
     fn decoded(&self, sign: u8, decode: Decode) -> Option<Self> {
         let text = &*self.bytes;
         if !text.contains(&sign) {
             return None;
         }
-        let (mut bytes, mut places) = (
-            Vec::with_capacity(text.len()),
-            Vec::with_capacity(text.len() + 1),
-        );
-        let mut at = 0;
-        while at < text.len() {
-            let length = if text[at] == sign {
-                decode(&text[at + 1..], &mut bytes)
+
+        let mut bytes = Vec::with_capacity(text.len());
+        let mut original_offsets = Vec::with_capacity(text.len() + 1);
+        let mut offset = 0;
+        while offset < text.len() {
+            let escape_length = if text[offset] == sign {
+                decode(&text[offset + 1..], &mut bytes)
             } else {
                 None
             };
-            if length.is_none() {
-                bytes.push(text[at]);
+            if escape_length.is_none() {
+                bytes.push(text[offset]);
             }
-            places.resize(bytes.len(), self.place(at));
-            at += 1 + length.unwrap_or(0);
+            original_offsets.resize(bytes.len(), self.place(offset));
+            offset += 1 + escape_length.unwrap_or(0);
         }
-        places.push(self.place(at));
+        original_offsets.push(self.place(offset));
+
         (bytes.len() < text.len()).then_some(Self {
             bytes: Cow::Owned(bytes),
-            places,
+            places: original_offsets,
         })
     }
 }
@@ -81,6 +83,7 @@ fn after_backslash(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
             (char::from_u32(hex(&rest[..digits])?)?, 3 + digits)
         }
         [b'u', rest @ ..] => {
+            // A character may be a surrogate pair of two escapes.
             let second = rest
                 .get(4..10)
                 .and_then(|next| hex(next.strip_prefix(b"\\u")?));
@@ -89,7 +92,7 @@ fn after_backslash(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
                 .chain(second)
                 .map(|unit| unit as u16);
             let character = char::decode_utf16(units).next()?.ok()?;
-            (character, 6 * character.len_utf16() - 1)
+            (character, UTF16_ESCAPE_BYTES * character.len_utf16() - 1)
         }
         [b'n', ..] => ('\n', 1),
         [b'r', ..] => ('\r', 1),
@@ -97,6 +100,7 @@ fn after_backslash(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
         [same @ (b'"' | b'\'' | b'/' | b'\\'), ..] => (char::from(*same), 1),
         _ => return None,
     };
+
     bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
     Some(length)
 }

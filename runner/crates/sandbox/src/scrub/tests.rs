@@ -10,7 +10,7 @@ fn message(scrub: &Scrub, text: &str) -> String {
 
 #[test]
 fn a_secret_is_found_however_it_is_written() {
-    let of = |secret: &str, text: &str| Scrub::of(&[("k", secret)], &[]).marked(text);
+    let redact = |secret: &str, text: &str| Scrub::of(&[("k", secret)], &[]).marked(text);
     for text in [
         "q1+Zx/9w==",
         r"q1+Zx\/9w==",
@@ -19,49 +19,49 @@ fn a_secret_is_found_however_it_is_written() {
         r"q1\u002BZx/9w\u003d=",
     ] {
         assert_eq!(
-            of("q1+Zx/9w==", &format!("a {text} b")),
+            redact("q1+Zx/9w==", &format!("a {text} b")),
             "a (secret k) b",
             "{text}"
         );
     }
     assert_eq!(
-        of("tok~en va\"l", r#"{"x":"tok~en va\"l"}"#),
+        redact("tok~en va\"l", r#"{"x":"tok~en va\"l"}"#),
         r#"{"x":"(secret k)"}"#
     );
     assert_eq!(
-        of("tok~en val", "?a=tok%7een+val&b=tok~en%20val"),
+        redact("tok~en val", "?a=tok%7een+val&b=tok~en%20val"),
         "?a=(secret k)&b=(secret k)"
     );
     assert_eq!(
-        of(
+        redact(
             "grüße €😀",
             r"gr\u00fc\u00DFe \u20ac\ud83d\ude00, gr%C3%BC%c3%9fe+€😀, gr\xc3\xbc\u{df}e €😀"
         ),
         "(secret k), (secret k), (secret k)"
     );
-    assert_eq!(of("a\\b\\", r"a\\b\\ a\b\"), "(secret k) (secret k)");
+    assert_eq!(redact("a\\b\\", r"a\\b\\ a\b\"), "(secret k) (secret k)");
     for text in [
         r#"{"m":"{\"k\":\"va l\\\"x\\\\y\"}"}"#,
         r#"{"m":"{\"k\":\"va l\\u0022x\\\\y\"}"}"#,
     ] {
         assert_eq!(
-            of("va l\"x\\y", text),
+            redact("va l\"x\\y", text),
             r#"{"m":"{\"k\":\"(secret k)\"}"}"#,
             "JSON within JSON"
         );
     }
     assert_eq!(
-        of("a%41\"b", r#"a%41\"b a%2541%22b"#),
+        redact("a%41\"b", r#"a%41\"b a%2541%22b"#),
         "(secret k) (secret k)",
         "it has an escape itself"
     );
     assert_eq!(
-        of("+-+-", "a+-+-+-b %2b-%2B%2d"),
+        redact("+-+-", "a+-+-+-b %2b-%2B%2d"),
         "a(secret k)+-b (secret k)"
     );
     let others = r"abc abdc %61%62%63 \u0061 \u{ \ud83d \x4 % \";
-    assert_eq!(of("abcd", others), others);
-    assert_eq!(of("abc", "abc"), "abc", "too short");
+    assert_eq!(redact("abcd", others), others);
+    assert_eq!(redact("abc", "abc"), "abc", "too short");
 }
 
 #[test]
@@ -75,19 +75,23 @@ fn each_line_of_a_secret_is_found_in_texts_that_people_read() {
         &["/to"],
     );
     scrub.learn(br#"{"to": "Ada\n12 St James Square"}"#);
+
     assert_eq!(message(&scrub, &format!("a {pem}")), "a (secret pem)");
     let indented = "| -----BEGIN KEY-----\n| AAAAfirstline\n| BBBBsecondline.";
     assert_eq!(
         message(&scrub, indented),
         "| (secret pem)\n| (secret pem)\n| (secret pem)."
     );
+
     // A journal keeps such a line of a hidden value in its inputs, and a replay must give the same message.
     assert_eq!(
         message(&scrub, "CCCCinsideJSON | 12 St James Square."),
         "(secret account) | 12 St James Square."
     );
+
     // A replay would put the whole secret in place of a line's mark.
     assert_eq!(scrub.marked(indented), indented);
+
     let ruled = Scrub::of(
         &[("k", &format!("the first line\n{}", "-".repeat(72)))],
         &[],
@@ -111,6 +115,10 @@ fn the_longest_counts_and_marks_are_left_alone() {
     assert_eq!(message(&all, &marked), marked);
     all.unmark(&mut marked);
     assert_eq!(marked, "topsecret-and-more, topsecret");
+}
+
+#[test]
+fn a_secret_with_quotes_is_restored_in_json_and_in_plain_text() {
     let quoted = Scrub::of(&[("k", "a \"quoted\" one")], &[]);
     for text in [r#"{"a":"a \"quoted\" one"}"#, "a \"quoted\" one"] {
         let mut back = quoted.marked(text);
@@ -132,6 +140,7 @@ fn a_secret_that_the_handler_has_cut_is_marked() {
             );
         }
     }
+
     let other = "sk_live_ begins the keys of that server";
     assert_eq!(message(&scrub, other), other);
     assert_eq!(
@@ -181,6 +190,7 @@ fn values_at_and_below_a_pointer_are_hidden_wherever_they_appear() {
             .as_bytes(),
     );
     scrub.learn(b"no JSON");
+
     assert_eq!(
         scrub
             .marked("x4111+1111+1111+1111, ?to=ada%40a.test, 10115 at 1710115000, 123 true corner"),
@@ -199,6 +209,7 @@ fn a_hidden_value_spares_the_names_and_literals_of_json_and_other_urls() {
         "a b ".repeat(5_000)
     ]);
     scrub.learn(json!({"user": user}).to_string().as_bytes());
+
     assert_eq!(
         scrub.marked(r#"{"strict":true,"message_id":"message","ada@a.test":1}"#),
         r#"{"strict":true,"message_id":"(hidden)","(hidden)":1}"#

@@ -43,10 +43,11 @@ impl FileCalls {
     /// # Errors
     /// Why they cannot be started.
     pub(crate) fn of(&self, handler: &str) -> std::io::Result<Arc<Threads>> {
-        let mut all = self.0.lock();
-        if let Some(threads) = all.get(handler) {
+        let mut pools = self.0.lock();
+        if let Some(threads) = pools.get(handler) {
             return Ok(Arc::clone(threads));
         }
+
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .max_blocking_threads(THREADS_MAX)
@@ -58,7 +59,8 @@ impl FileCalls {
             runtime: Some(runtime),
             asked: Mutex::default(),
         });
-        all.insert(handler.to_owned(), Arc::clone(&threads));
+
+        pools.insert(handler.to_owned(), Arc::clone(&threads));
         Ok(threads)
     }
 }
@@ -66,12 +68,13 @@ impl FileCalls {
 impl Threads {
     /// Whether calls of earlier jobs have blocked all threads for a while.
     pub(crate) fn are_all_kept(self: &Arc<Self>) -> bool {
-        let mut asked = self.asked.lock();
+        let mut probe_submitted_at = self.asked.lock();
         let now = monotonic();
-        if let Some(since) = *asked {
-            return now.duration_since(since) > PATIENCE;
+        if let Some(submitted_at) = *probe_submitted_at {
+            return now.duration_since(submitted_at) > PATIENCE;
         }
-        *asked = Some(now);
+
+        *probe_submitted_at = Some(now);
         let threads = Arc::clone(self);
         self.handle
             .spawn_blocking(move || *threads.asked.lock() = None);
@@ -137,6 +140,7 @@ impl Opened {
                 .entry(Arc::as_ptr(file).addr())
                 .or_insert_with(|| Arc::clone(file));
         }
+
         let closed: Vec<_> = self
             .files
             .extract_if(|_, file| Arc::strong_count(file) == 1)
@@ -146,15 +150,17 @@ impl Opened {
             self.closing.retain(|closing| !closing.is_finished());
             self.closing.push(self.threads.close(closed));
         }
+
         self.files.len()
     }
 
-    /// Closes all files and waits for that, at most until `until`. A finished job's files are then complete, on network mounts too.
-    pub(crate) async fn close(mut self, wasi: WasiP1Ctx, until: Instant) {
+    /// Closes all files and waits for that, at most until `deadline`. A finished job's files are then
+    /// complete, on network mounts too.
+    pub(crate) async fn close(mut self, wasi: WasiP1Ctx, deadline: Instant) {
         let files: Vec<_> = self.files.into_values().collect();
         self.closing.push(self.threads.close((wasi, files)));
         // After the timeout, unfinished closes continue in the background.
-        let _ = tokio::time::timeout_at(until, join_all(self.closing)).await;
+        let _ = tokio::time::timeout_at(deadline, join_all(self.closing)).await;
     }
 }
 

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// Special ranges of IPv4, and their purpose.
+/// Special ranges of IPv4: network, prefix length and purpose.
 const V4: &[(Ipv4Addr, u32, &str)] = &[
     (Ipv4Addr::new(0, 0, 0, 0), 8, "this machine"),
     (Ipv4Addr::new(10, 0, 0, 0), 8, "a private network"),
@@ -118,22 +118,31 @@ const METADATA: [&str; 8] = [
     "fd20:ce::254/128",       // Google Cloud
 ];
 
+/// Whether a network that the operator has listed allows this address.
 fn allows(listed: &IpNet, address: &IpAddr) -> bool {
-    let is_whole_range = listed.prefix_len() == if address.is_ipv4() { 10 } else { 7 };
-    let mut metadata = METADATA.iter().flat_map(|net| net.parse::<IpNet>());
-    listed.contains(address) && !(is_whole_range && metadata.any(|net| net.contains(address)))
+    // The prefix lengths of `100.64.0.0/10` and `fc00::/7`.
+    let whole_range_prefix_len = if address.is_ipv4() { 10 } else { 7 };
+    let is_whole_range = listed.prefix_len() == whole_range_prefix_len;
+
+    listed.contains(address) && !(is_whole_range && serves_metadata(address))
+}
+
+fn serves_metadata(address: &IpAddr) -> bool {
+    METADATA
+        .iter()
+        .flat_map(|net| net.parse::<IpNet>())
+        .any(|net| net.contains(address))
 }
 
 /// Why a handler may not reach this address; `None` if it may.
 pub(super) fn refused(address: IpAddr, private: &[IpNet]) -> Option<&'static str> {
-    let what = special(address)?;
-    let listed = |address: &IpAddr| private.iter().any(|net| allows(net, address));
-    let inner = inner(address).map(|(inner, _)| IpAddr::V4(inner));
-    if listed(&address) || inner.as_ref().is_some_and(listed) {
-        None
-    } else {
-        Some(what)
-    }
+    let purpose = special(address)?;
+
+    let is_listed = |address: &IpAddr| private.iter().any(|net| allows(net, address));
+    let embedded = inner(address).map(|(v4, _)| IpAddr::V4(v4));
+    let is_allowed = is_listed(&address) || embedded.as_ref().is_some_and(is_listed);
+
+    (!is_allowed).then_some(purpose)
 }
 
 /// Converts an IPv4-mapped IPv6 address (`::ffff:10.0.0.1`) to IPv4.
@@ -147,39 +156,40 @@ fn special(address: IpAddr) -> Option<&'static str> {
         IpAddr::V4(v4) => return special_v4(v4),
         IpAddr::V6(v6) => v6,
     };
+
     // First, because `::` and `::1` would count as containing an IPv4 address.
-    if let Some((.., what)) = V6
-        .iter()
-        .find(|(net, bits, _)| within(v6.to_bits(), net.to_bits(), *bits, 128))
-    {
-        return Some(what);
+    for &(net, prefix_len, purpose) in V6 {
+        if within(v6.to_bits(), net.to_bits(), prefix_len, Ipv6Addr::BITS) {
+            return Some(purpose);
+        }
     }
-    if let Some((inner, carried)) = inner(address) {
-        return special_v4(inner).or(match carried {
+
+    if let Some((v4, embedding)) = inner(address) {
+        return special_v4(v4).or(match embedding {
             Carried::Mapped | Carried::Translated => None,
             Carried::Obsolete => Some("an obsolete notation of IPv4"),
         });
     }
+
+    // Global unicast addresses are in `2000::/3`.
     let is_global = v6.segments()[0] >> 13 == 1;
     (!is_global).then_some("reserved")
 }
 
 fn special_v4(address: Ipv4Addr) -> Option<&'static str> {
-    let found = V4.iter().find(|(net, bits, _)| {
-        within(
-            u128::from(address.to_bits()),
-            u128::from(net.to_bits()),
-            *bits,
-            32,
-        )
-    });
-    found.map(|(.., what)| *what)
+    let address = u128::from(address.to_bits());
+    for &(net, prefix_len, purpose) in V4 {
+        if within(address, net.to_bits().into(), prefix_len, Ipv4Addr::BITS) {
+            return Some(purpose);
+        }
+    }
+    None
 }
 
 /// Whether the first `bits` of two addresses of `width` bits are the same.
 fn within(address: u128, net: u128, bits: u32, width: u32) -> bool {
-    let rest = width - bits;
-    address.checked_shr(rest) == net.checked_shr(rest)
+    let host_bits = width - bits;
+    address.checked_shr(host_bits) == net.checked_shr(host_bits)
 }
 
 /// How an IPv6 address contains an IPv4 address.
@@ -196,11 +206,14 @@ enum Carried {
 fn inner(address: IpAddr) -> Option<(Ipv4Addr, Carried)> {
     let IpAddr::V6(v6) = address else { return None };
     let segments = v6.segments();
-    let last = Ipv4Addr::from_bits(v6.to_bits() as u32);
+    let last_32_bits = Ipv4Addr::from_bits(v6.to_bits() as u32);
+
     match segments {
-        [0, 0, 0, 0, 0, 0xffff, ..] => Some((last, Carried::Mapped)),
-        [0x64, 0xff9b, 0, 0, 0, 0, ..] => Some((last, Carried::Translated)),
-        [0, 0, 0, 0, 0xffff, 0, ..] | [0, 0, 0, 0, 0, 0, ..] => Some((last, Carried::Obsolete)),
+        [0, 0, 0, 0, 0, 0xffff, ..] => Some((last_32_bits, Carried::Mapped)),
+        [0x64, 0xff9b, 0, 0, 0, 0, ..] => Some((last_32_bits, Carried::Translated)),
+        [0, 0, 0, 0, 0xffff, 0, ..] | [0, 0, 0, 0, 0, 0, ..] => {
+            Some((last_32_bits, Carried::Obsolete))
+        }
         [0x2002, high, low, ..] => {
             let bits = u32::from(high) << 16 | u32::from(low);
             Some((Ipv4Addr::from_bits(bits), Carried::Translated))
@@ -333,6 +346,7 @@ mod tests {
         ] {
             assert_eq!(refused(address.parse().unwrap(), &wide), None, "{address}");
         }
+
         let further = [
             "fd00:ec2::254",
             "fd00:ec2::23",
@@ -355,6 +369,7 @@ mod tests {
             .map(|n| n.parse().unwrap())
             .to_vec();
         let allowed = |address: &str| refused(address.parse().unwrap(), &nets).is_none();
+
         for address in [
             "10.1.2.3",
             "::ffff:10.1.2.3",

@@ -33,7 +33,9 @@ pub(super) async fn play(
     job: &JobRequests,
     request: Request<Outgoing>,
 ) -> Result<Whole, RequestError> {
-    exchange.sent(&collected(request.into_body(), job).await?);
+    let body = collected(request.into_body(), job).await?;
+    exchange.sent(&body);
+
     match exchange.answer() {
         Played::Response(response, end) => {
             let end = match end {
@@ -43,7 +45,7 @@ pub(super) async fn play(
             };
             Ok((response, end))
         }
-        Played::Failure(code, why) => Err(RequestError::played(&(code, why))),
+        Played::Failure(failure) => Err(RequestError::played(&failure)),
         Played::Never => std::future::pending().await,
     }
 }
@@ -55,22 +57,26 @@ pub(super) async fn answer(
     target: &Target,
     request: Request<Outgoing>,
 ) -> Result<Response<Bytes>, RequestError> {
-    if let Err(RequestError { why, .. }) = Route::check_mocked(job, target) {
-        job.log().line(
-            "WARN",
-            &format!(
-                "mock: with these settings, a runner denies {}: {why}",
-                target.origin()
-            ),
-        );
+    if let Err(denial) = Route::check_mocked(job, target) {
+        let origin = target.origin();
+        let reason = denial.why;
+        let warning = format!("mock: with these settings, a runner denies {origin}: {reason}");
+        job.log().line("WARN", &warning);
     }
+
     let (mut head, body) = request.into_parts();
     head.uri = absolute(&head.uri, target)?;
     let body = collected(body, job).await?;
-    let answered = answers.answer(Request::from_parts(head, body)).await;
-    let answer = answered.map_err(|why| RequestError::new(Error::DestinationNotFound, &why))?;
-    if !job.count_fields(answer.headers()) || !job.count_received(answer.body().len()) {
+
+    let response = answers
+        .answer(Request::from_parts(head, body))
+        .await
+        .map_err(|reason| RequestError::new(Error::DestinationNotFound, &reason))?;
+
+    let is_within_limit =
+        job.count_fields(response.headers()) && job.count_received(response.body().len());
+    if !is_within_limit {
         return Err(job.received_too_much());
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -47,6 +47,12 @@ impl Outgoing {
         }
     }
 
+    /// A body that is complete in memory.
+    pub(super) fn from_bytes(bytes: Bytes, io: Handle) -> Self {
+        let body = Full::new(bytes).map_err(|never| match never {});
+        Self::new(body.boxed_unsync(), io)
+    }
+
     /// Waits for what the guest does first with its body. Cancel-safe.
     pub(super) async fn begins(&mut self) -> Begins {
         if let (None, Some(body)) = (&self.first, &mut self.body) {
@@ -55,6 +61,7 @@ impl Outgoing {
                 self.body = None;
             }
         }
+
         match self.first {
             Some(Ok(_)) => Begins::Written,
             Some(Err(_)) => Begins::Dropped,
@@ -67,19 +74,23 @@ impl Outgoing {
         self.first.as_ref()?.as_ref().ok()?.data_ref()
     }
 
-    /// Discards the body instead of sending it. Calls `late` if the guest still writes data.
-    pub(super) fn leave(&mut self, late: impl FnOnce() + Send + 'static) {
+    /// Discards the body instead of sending it. Calls `on_late_data` if the guest still writes data.
+    pub(super) fn leave(&mut self, on_late_data: impl FnOnce() + Send + 'static) {
         self.first = None;
-        if let Some(mut body) = self.body.take() {
-            self.io.spawn(async move {
-                let mut late = Some(late);
-                while let Some(Ok(piece)) = body.frame().await {
-                    if let Some(late) = late.take_if(|_| piece.is_data()) {
-                        late();
-                    }
+        let Some(mut body) = self.body.take() else {
+            return;
+        };
+
+        self.io.spawn(async move {
+            let mut on_late_data = Some(on_late_data);
+            while let Some(Ok(frame)) = body.frame().await {
+                if frame.is_data()
+                    && let Some(callback) = on_late_data.take()
+                {
+                    callback();
                 }
-            });
-        }
+            }
+        });
     }
 }
 
@@ -97,6 +108,7 @@ impl Body for Outgoing {
         let Some(body) = &mut self.body else {
             return Poll::Ready(None);
         };
+
         let polled = Pin::new(body).poll_frame(cx);
         if let Poll::Ready(None | Some(Err(_))) = polled {
             self.body = None;
@@ -113,9 +125,10 @@ impl Body for Outgoing {
             // The hint of the body covers only the rest.
             return SizeHint::default();
         }
-        self.body
-            .as_ref()
-            .map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+        match &self.body {
+            Some(body) => body.size_hint(),
+            None => SizeHint::with_exact(0),
+        }
     }
 }
 
@@ -134,7 +147,7 @@ pub(super) async fn collected(
     mut body: Outgoing,
     job: &JobRequests,
 ) -> Result<Bytes, RequestError> {
-    let mut all = BytesMut::new();
+    let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame
             .map_err(|error| RequestError::new(error, "the guest did not finish its request"))?;
@@ -142,10 +155,10 @@ pub(super) async fn collected(
             if !job.count_sent(data.len()) {
                 return Err(job.sent_too_much());
             }
-            all.extend_from_slice(data);
+            bytes.extend_from_slice(data);
         }
     }
-    Ok(all.freeze())
+    Ok(bytes.freeze())
 }
 
 /// A chunk of a body; `None` marks the end. Without that marker, a body whose sender was dropped would look complete.
@@ -167,17 +180,23 @@ struct Received {
     turn: Option<Arc<OwnedSemaphorePermit>>,
 }
 
-/// Creates a body whose chunks arrive later. It holds the permit `turn` until it is fully read or dropped.
-pub(super) fn in_pieces(turn: Option<Arc<OwnedSemaphorePermit>>) -> (Pieces, WasiBody) {
-    let (pieces, receiver) = mpsc::channel(PIECES);
-    let awaited = Arc::new(AtomicBool::new(false));
+/// Creates a body whose chunks arrive later. It holds `permit` until it is fully read or dropped.
+pub(super) fn in_pieces(permit: Option<Arc<OwnedSemaphorePermit>>) -> (Pieces, WasiBody) {
+    let (sender, receiver) = mpsc::channel(PIECES);
+    let is_reader_waiting = Arc::new(AtomicBool::new(false));
     let body = Received {
         pieces: receiver,
-        awaited: Arc::clone(&awaited),
+        awaited: Arc::clone(&is_reader_waiting),
         ended: false,
-        turn,
+        turn: permit,
     };
-    (Pieces { pieces, awaited }, body.boxed_unsync())
+    (
+        Pieces {
+            pieces: sender,
+            awaited: is_reader_waiting,
+        },
+        body.boxed_unsync(),
+    )
 }
 
 impl Body for Received {
@@ -191,24 +210,26 @@ impl Body for Received {
         if self.ended {
             return Poll::Ready(None);
         }
+
         let polled = self.pieces.poll_recv(cx);
         self.awaited.store(polled.is_pending(), Relaxed);
-        let Poll::Ready(piece) = polled else {
+        let Poll::Ready(chunk) = polled else {
             return Poll::Pending;
         };
-        let piece = piece.unwrap_or(Some(Err(Error::HttpResponseIncomplete)));
-        self.ended = !matches!(piece, Some(Ok(_)));
+
+        let chunk = chunk.unwrap_or(Some(Err(Error::HttpResponseIncomplete)));
+        self.ended = !matches!(chunk, Some(Ok(_)));
         if self.ended {
             self.turn = None;
         }
-        Poll::Ready(piece)
+        Poll::Ready(chunk)
     }
 }
 
 impl Pieces {
     /// Adds a chunk, a failure or the end, when there is room. Returns false if the body was dropped.
-    pub(super) async fn send(&self, piece: Piece) -> bool {
-        self.pieces.send(piece).await.is_ok()
+    pub(super) async fn send(&self, chunk: Piece) -> bool {
+        self.pieces.send(chunk).await.is_ok()
     }
 
     /// Resolves when the body is dropped. Returns whether its reader was waiting for the next chunk.

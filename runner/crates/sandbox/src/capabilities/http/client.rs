@@ -40,18 +40,25 @@ impl Client {
 
     /// Allows requests until `until`, which may be in the past.
     pub(crate) fn allow_until(&self, until: BootTime) {
-        let open = boot_time() < until;
-        self.allowed.send_if_modified(|allowed| {
-            std::mem::replace(allowed, Allowed { open, until }).open != open
+        let is_allowed = boot_time() < until;
+        self.allowed.send_if_modified(|permission| {
+            let was_allowed = permission.open;
+            *permission = Allowed {
+                open: is_allowed,
+                until,
+            };
+            was_allowed != is_allowed
         });
     }
 
     /// Stops all requests if the deadline set by `allow_until` has passed.
     pub(crate) fn check_time(&self) {
-        self.allowed.send_if_modified(|allowed| {
-            let over = allowed.open && allowed.until <= boot_time();
-            allowed.open &= !over;
-            over
+        self.allowed.send_if_modified(|permission| {
+            let has_just_expired = permission.open && permission.until <= boot_time();
+            if has_just_expired {
+                permission.open = false;
+            }
+            has_just_expired
         });
     }
 
@@ -65,11 +72,12 @@ impl Client {
             let _ = self
                 .allowed
                 .subscribe()
-                .wait_for(|allowed| !allowed.open)
+                .wait_for(|permission| !permission.open)
                 .await;
         });
+
         poll_fn(|cx| {
-            // By the clock, because the machine may just have resumed from suspend.
+            // Reads the clock, because the machine may just have resumed from suspend.
             if boot_time() < self.allowed.borrow().until {
                 if let Poll::Ready(output) = step.as_mut().poll(cx) {
                     return Poll::Ready(Ok(output));

@@ -29,18 +29,18 @@ pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
 #[derive(Default)]
 pub(super) struct Concurrent {
     running: Vec<Open<Running>>,
-    /// They wait for a piece of their body.
+    /// The requests that wait for the next piece of their body.
     writable: Vec<Open<Sending>>,
     last_number: u32,
 }
 
 struct Open<T> {
     number: u32,
-    timeout: Timeout,
+    timeout: Option<Timeout>,
     state: T,
 }
 
-/// Ends with an event, and the step after it.
+/// Resolves to the next event of a request, and the phase that follows it.
 type Running = BoxFuture<'static, (Event, Option<Step>)>;
 
 impl Concurrent {
@@ -48,12 +48,13 @@ impl Concurrent {
         self.running.len() + self.writable.len()
     }
 
-    fn run(&mut self, number: u32, timeout: Timeout, step: Step, piece: Vec<u8>) {
+    fn run(&mut self, number: u32, timeout: Option<Timeout>, step: Step, piece: Vec<u8>) {
         let state = Box::pin(async move {
             let mut next = None;
             let event = in_time(timeout, pin!(take_step(step, piece, &mut next))).await;
             (event.unwrap_or_else(Event::Failed), next)
         });
+
         self.running.push(Open {
             number,
             timeout,
@@ -61,21 +62,29 @@ impl Concurrent {
         });
     }
 
+    fn is_running(&self, number: u32) -> bool {
+        self.running.iter().any(|request| request.number == number)
+    }
+
+    /// Polls for the next event, and returns it with its request's number. An event of a request that
+    /// `admits` rejects is kept for a later poll, so that a replay sees the recorded order.
     fn poll(&mut self, admits: impl Fn(u32) -> bool, cx: &mut Context<'_>) -> Poll<(u32, Event)> {
-        let mut held = None;
-        for place in 0..self.running.len() {
-            let request = &mut self.running[place];
+        let mut deferred = None;
+        for index in 0..self.running.len() {
+            let request = &mut self.running[index];
             let Poll::Ready((event, next)) = request.state.as_mut().poll(cx) else {
                 continue;
             };
+
             if !admits(request.number) {
                 request.state = Box::pin(std::future::ready((event, next)));
-                held = Some(request.number);
+                deferred = Some(request.number);
                 continue;
             }
+
             let Open {
                 number, timeout, ..
-            } = self.running.remove(place);
+            } = self.running.remove(index);
             match next {
                 Some(Step::Sending(state)) => self.writable.push(Open {
                     number,
@@ -87,8 +96,9 @@ impl Concurrent {
             }
             return Poll::Ready((number, event));
         }
+
         // A later request may have made the replay leave the recorded order.
-        if held.is_some_and(admits) {
+        if deferred.is_some_and(admits) {
             cx.waker().wake_by_ref();
         }
         Poll::Pending
@@ -97,10 +107,10 @@ impl Concurrent {
 
 async fn take_step(step: Step, piece: Vec<u8>, next: &mut Option<Step>) -> Result<Event, Fault> {
     match step {
-        Step::Sending(sending) => Ok(sending
-            .advance(piece, Encoding::Latin1, next)
-            .await?
-            .map_or(Event::Writable, Event::Response)),
+        Step::Sending(sending) => match sending.advance(piece, Encoding::Latin1, next).await? {
+            Some(response) => Ok(Event::Response(response)),
+            None => Ok(Event::Writable),
+        },
         Step::Receiving(mut body) => {
             let (piece, has_more) = body.piece().await?;
             *next = has_more.then_some(Step::Receiving(body));
@@ -117,29 +127,33 @@ async fn start(
     guest: &mut GuestState,
     (request,): (Request,),
 ) -> wasmtime::Result<Result<u32, Fault>> {
-    let (max, timeout) = (open_max(guest), timeout_of(&request));
+    let max = open_max(guest);
+    let timeout = timeout_of(&request);
     let http = &mut guest.capabilities.http;
     if http.concurrent.open() >= max as usize {
         return Ok(Err(Fault::Limit(format!(
             "an attempt may have at most {max} open requests"
         ))));
     }
-    Ok(
-        Sending::begin(&mut http.hooks, request, Encoding::Latin1).map(|(sending, first)| {
-            let open = &mut http.concurrent;
-            open.last_number += 1;
-            open.run(open.last_number, timeout, Step::Sending(sending), first);
-            open.last_number
-        }),
-    )
+
+    let (sending, first_piece) = match Sending::begin(&mut http.hooks, request, Encoding::Latin1) {
+        Ok(begun) => begun,
+        Err(fault) => return Ok(Err(fault)),
+    };
+
+    let requests = &mut http.concurrent;
+    requests.last_number += 1;
+    let number = requests.last_number;
+    requests.run(number, timeout, Step::Sending(sending), first_piece);
+    Ok(Ok(number))
 }
 
 async fn write(
     guest: &mut GuestState,
     (number, piece): (u32, Vec<u8>),
 ) -> wasmtime::Result<Result<(), Fault>> {
-    let open = &mut guest.capabilities.http.concurrent;
-    let Some(place) = open
+    let requests = &mut guest.capabilities.http.concurrent;
+    let Some(index) = requests
         .writable
         .iter()
         .position(|request| request.number == number)
@@ -148,14 +162,18 @@ async fn write(
             "request {number} does not wait for its body"
         ))));
     };
+
     let Open {
         timeout,
         state: sending,
         ..
-    } = open.writable.remove(place);
-    Ok(sending
-        .check(&piece)
-        .map(|()| open.run(number, timeout, Step::Sending(sending), piece)))
+    } = requests.writable.remove(index);
+    if let Err(fault) = sending.check(&piece) {
+        return Ok(Err(fault));
+    }
+
+    requests.run(number, timeout, Step::Sending(sending), piece);
+    Ok(Ok(()))
 }
 
 async fn wait(
@@ -163,23 +181,24 @@ async fn wait(
     (timeout_ns,): (Option<u64>,),
 ) -> wasmtime::Result<Option<(u32, Event)>> {
     let http = &mut guest.capabilities.http;
-    if timeout_ns.is_none() && http.concurrent.running.is_empty() {
+    let has_requests = !http.concurrent.running.is_empty();
+    if timeout_ns.is_none() && !has_requests {
         return Ok(None);
     }
-    let has_requests = !http.concurrent.running.is_empty();
-    let log = guest
-        .capabilities
-        .outside
-        .recorder()
-        .filter(|_| has_requests)
-        .map(|it| &it.waits);
+
+    // A replay ends each wait with the request that ended the recorded wait.
+    let log = match guest.capabilities.outside.recorder() {
+        Some(recorder) if has_requests => Some(&recorder.waits),
+        _ => None,
+    };
     let timeout_ms = timeout_ns.map(|ns| ns.div_ceil(1_000_000));
-    let turn = log.map_or(Turn::Any, |log| {
-        log.lock().next_turn(timeout_ms, |number| {
-            http.concurrent.running.iter().any(|it| it.number == number)
-        })
-    });
-    let admits = |number| log.is_none_or(|log| log.lock().admits(turn, number));
+    let is_running = |number| http.concurrent.is_running(number);
+    let expected_end = match log {
+        Some(log) => log.lock().next_turn(timeout_ms, is_running),
+        None => Turn::Any,
+    };
+    let admits = |number| log.is_none_or(|log| log.lock().admits(expected_end, number));
+
     let timeout = async {
         match timeout_ns {
             // A timer would take a millisecond.
@@ -196,16 +215,17 @@ async fn wait(
         }
     });
     let event = with_sockets(http.hooks.io.as_ref(), event).await;
+
     if let Some(log) = log {
-        log.lock()
-            .record(timeout_ms, event.as_ref().map(|(number, _)| *number));
+        let ended_by = event.as_ref().map(|(number, _)| *number);
+        log.lock().record(timeout_ms, ended_by);
     }
     Ok(event)
 }
 
 async fn abort(guest: &mut GuestState, (number,): (u32,)) {
-    let open = &mut guest.capabilities.http.concurrent;
-    open.running.retain(|request| request.number != number);
-    open.writable.retain(|request| request.number != number);
+    let requests = &mut guest.capabilities.http.concurrent;
+    requests.running.retain(|request| request.number != number);
+    requests.writable.retain(|request| request.number != number);
     guest.usage.count_soon();
 }

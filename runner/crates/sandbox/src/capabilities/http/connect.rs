@@ -55,7 +55,8 @@ impl Route {
     /// # Errors
     /// A denial for an address that the job may not reach. It comes before any wait.
     pub(super) fn of(job: &JobRequests, target: &Target) -> Result<Self, RequestError> {
-        let (grant, certificates) = (job.grant(), &job.outside.grants.certificates);
+        let grant = job.grant();
+        let certificates = &job.outside.grants.certificates;
         let is_named = grant
             .allow
             .iter()
@@ -63,6 +64,7 @@ impl Route {
         let granted = certificates
             .iter()
             .find(|granted| granted.to.iter().any(|to| target.is(to)));
+
         let route = Self {
             target: target.clone(),
             handler: job.manifest.clone(),
@@ -70,6 +72,7 @@ impl Route {
             certificate: granted.and_then(|granted| granted.certificate.clone()),
             keep_alive: Duration::from_millis(grant.keep_alive_ms),
         };
+
         if let Host::Address(address) = target.host {
             reachable(&route, &[address])?;
         }
@@ -79,19 +82,21 @@ impl Route {
     /// The denial that a mocked request would get if it were real, as far as that needs no lookup.
     pub(super) fn check_mocked(job: &JobRequests, target: &Target) -> Result<(), RequestError> {
         let route = Self::of(job, target)?;
-        if matches!(&target.host, Host::Name(name) if name.rsplit('.').next() == Some("localhost"))
-        {
-            reachable(
-                &route,
-                &[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
-            )?;
+
+        let is_localhost = match &target.host {
+            Host::Name(name) => name.rsplit('.').next() == Some("localhost"),
+            Host::Address(_) => false,
+        };
+        if is_localhost {
+            let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+            reachable(&route, &loopback)?;
         }
         Ok(())
     }
 
     /// The denial for an address that it may not lead to.
     fn refused(&self, address: IpAddr) -> Option<RequestError> {
-        let what = address::refused(address, self.private.as_deref().unwrap_or_default())?;
+        let purpose = address::refused(address, self.private.as_deref().unwrap_or_default())?;
         let network = format!("[ceiling] private = [\"{}\"]", IpNet::from(address));
         let remedy = match self.private {
             Some(_) => format!("an operator can allow it in hourhand.toml: {network}"),
@@ -102,8 +107,9 @@ impl Route {
                 self.target.origin()
             ),
         };
+
         Some(RequestError::denied(format!(
-            "its address {address} is not public ({what}); {remedy}"
+            "its address {address} is not public ({purpose}); {remedy}"
         )))
     }
 }
@@ -123,45 +129,45 @@ impl Connector {
     /// `None` uses the resolver of this machine.
     pub(super) fn new(resolver: Option<Arc<dyn Resolver>>, proxy: Option<Proxy>) -> Self {
         let resolver = resolver.unwrap_or_else(|| Arc::new(SystemResolver::new()));
-        let (lookups, tls) = Default::default();
         Self {
             resolver,
-            lookups,
-            tls,
+            lookups: Mutex::default(),
+            tls: tls::Configs::default(),
             proxy,
             proxy_resolver: SystemResolver::new(),
         }
     }
 
-    /// Opens a connection. The lookup, the connect and the TLS handshake share `within`.
+    /// Opens a connection. The lookup, the connect and the TLS handshake share `timeout`.
     pub(super) async fn open(
         &self,
         route: &Route,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Stream, RequestError> {
-        let until = clock::monotonic() + within;
+        let deadline = clock::monotonic() + timeout;
         let opened = async {
             let config = match route.target.scheme {
                 Scheme::Https => Some(self.tls.of(route).await?),
                 Scheme::Http => None,
             };
-            let socket = Socket::new(self.connect(route, until, within).await?);
+            let socket = Socket::new(self.connect(route, deadline, timeout).await?);
             Ok(match config {
                 Some(config) => Stream::Tls(tls::handshake(config, &route.target, socket).await?),
                 None => Stream::Plain(socket),
             })
         };
-        tokio::time::timeout_at(until.into(), opened)
+
+        tokio::time::timeout_at(deadline.into(), opened)
             .await
-            .unwrap_or_else(|_| Err(no_connection(within)))
+            .unwrap_or_else(|_| Err(no_connection(timeout)))
     }
 
     /// Connects to a checked address, or through a proxy that resolves the name.
     async fn connect(
         &self,
         route: &Route,
-        until: Monotonic,
-        within: Duration,
+        deadline: Monotonic,
+        timeout: Duration,
     ) -> Result<TcpStream, RequestError> {
         let mut proxy = self.proxy.as_ref();
         let addresses = match &route.target.host {
@@ -174,24 +180,25 @@ impl Connector {
                         .await
                         .map_err(|error| unresolved(&error, proxy))?,
                     Some(proxy) => {
-                        let seen = self.side_lookup(route, name, within).await?;
-                        if !seen
+                        let addresses = self.side_lookup(route, name, timeout).await?;
+                        let bypasses_proxy = addresses
                             .iter()
-                            .any(|address| proxy.except.has_address(*address))
-                        {
-                            return self
-                                .tunnel(proxy, &format!("{name}:{}", route.target.port), until)
-                                .await;
+                            .any(|address| proxy.except.has_address(*address));
+                        if !bypasses_proxy {
+                            let destination = format!("{name}:{}", route.target.port);
+                            return self.tunnel(proxy, &destination, deadline).await;
                         }
-                        seen
+                        addresses
                     }
                 }
             }
         };
-        first_that_connects(reachable(route, &addresses)?, |address| async move {
+
+        let allowed = reachable(route, &addresses)?;
+        first_that_connects(allowed, |address| async move {
             match proxy.filter(|proxy| !proxy.except.has_address(address.ip())) {
-                Some(proxy) => self.tunnel(proxy, &address.to_string(), until).await,
-                None => direct(address, until, within).await,
+                Some(proxy) => self.tunnel(proxy, &address.to_string(), deadline).await,
+                None => direct(address, deadline, timeout).await,
             }
         })
         .await
@@ -206,29 +213,30 @@ impl Connector {
         &self,
         route: &Route,
         name: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Vec<IpAddr>, RequestError> {
-        let seen = tokio::time::timeout(
-            SIDE_LOOKUP.min(within / 2),
-            self.resolve(&route.handler, name),
-        )
-        .await;
-        let seen = seen.ok().and_then(Result::ok).unwrap_or_default();
-        let seen: Vec<IpAddr> = seen.into_iter().map(address::plain).collect();
-        seen.iter()
-            .find_map(|address| route.refused(*address))
-            .map_or(Ok(seen), Err)
+        let lookup_timeout = SIDE_LOOKUP.min(timeout / 2);
+        let lookup = self.resolve(&route.handler, name);
+        let Ok(Ok(addresses)) = tokio::time::timeout(lookup_timeout, lookup).await else {
+            return Ok(Vec::new());
+        };
+
+        let addresses: Vec<IpAddr> = addresses.into_iter().map(address::plain).collect();
+        match addresses.iter().find_map(|address| route.refused(*address)) {
+            Some(denial) => Err(denial),
+            None => Ok(addresses),
+        }
     }
 
     /// Connects through the proxy. The operator has chosen the proxy's own address, so that needs no grant.
     async fn tunnel(
         &self,
         proxy: &Proxy,
-        to: &str,
-        until: Monotonic,
+        destination: &str,
+        deadline: Monotonic,
     ) -> Result<TcpStream, RequestError> {
-        let within = until.saturating_duration_since(clock::monotonic());
-        let unreachable = |why: &str| proxy.failed(&format!("is not reachable: {why}"));
+        let timeout = deadline.saturating_duration_since(clock::monotonic());
+        let unreachable = |reason: &str| proxy.failed(&format!("is not reachable: {reason}"));
         let opened = async {
             let addresses = match &proxy.host {
                 Host::Address(address) => vec![*address],
@@ -238,20 +246,25 @@ impl Connector {
                     .await
                     .map_err(|error| unreachable(&error.to_string()))?,
             };
+
             let addresses: Vec<_> = addresses
                 .into_iter()
                 .map(|ip| SocketAddr::new(ip, proxy.port))
                 .collect();
-            let stream = first_that_connects(addresses, |address| direct(address, until, within));
+
+            let stream =
+                first_that_connects(addresses, |address| direct(address, deadline, timeout));
             let mut stream = stream.await.map_err(|error| unreachable(&error.why))?;
-            proxy.tunnel(&mut stream, to).await?;
+            proxy.tunnel(&mut stream, destination).await?;
             Ok(stream)
         };
-        tokio::time::timeout_at(until.into(), opened)
+
+        tokio::time::timeout_at(deadline.into(), opened)
             .await
             .unwrap_or_else(|_| {
-                let why = format!("the proxy {proxy} made no connection to {to} in time");
-                Err(RequestError::new(Error::ConnectionTimeout, &why))
+                let reason =
+                    format!("the proxy {proxy} made no connection to {destination} in time");
+                Err(RequestError::new(Error::ConnectionTimeout, &reason))
             })
     }
 
@@ -260,30 +273,33 @@ impl Connector {
     /// # Errors
     /// Why it has no addresses.
     async fn resolve(&self, handler: &str, name: &str) -> io::Result<Vec<IpAddr>> {
-        let turn = self
+        let permit = self
             .lookups_of(handler)
             .acquire_owned()
             .await
             .map_err(io::Error::other)?;
-        let (resolver, name) = (Arc::clone(&self.resolver), name.to_owned());
+        let resolver = Arc::clone(&self.resolver);
+        let name = name.to_owned();
+
         // A lookup can't be cancelled. It outlives its request and holds its permit until it ends.
-        let looked_up = tokio::spawn(async move {
+        let lookup = tokio::spawn(async move {
             let found = resolver.resolve(&name).await;
-            drop(turn);
+            drop(permit);
             found
         });
-        looked_up.await.map_err(io::Error::other)?
+        lookup.await.map_err(io::Error::other)?
     }
 
     fn lookups_of(&self, handler: &str) -> Arc<Semaphore> {
-        let mut all = self.lookups.lock();
-        if let Some(turns) = all.get(handler).and_then(Weak::upgrade) {
-            return turns;
+        let mut semaphores = self.lookups.lock();
+        if let Some(semaphore) = semaphores.get(handler).and_then(Weak::upgrade) {
+            return semaphore;
         }
-        all.retain(|_, turns| turns.strong_count() > 0);
-        let turns = Arc::new(Semaphore::new(LOOKUPS_OF_HANDLER_MAX));
-        all.insert(handler.to_owned(), Arc::downgrade(&turns));
-        turns
+
+        semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
+        let semaphore = Arc::new(Semaphore::new(LOOKUPS_OF_HANDLER_MAX));
+        semaphores.insert(handler.to_owned(), Arc::downgrade(&semaphore));
+        semaphore
     }
 }
 
@@ -291,21 +307,21 @@ async fn first_that_connects<F: Future<Output = Result<TcpStream, RequestError>>
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
 ) -> Result<TcpStream, RequestError> {
-    let none = || RequestError::new(Error::DestinationNotFound, "the name has no address");
+    let no_address = || RequestError::new(Error::DestinationNotFound, "the name has no address");
     happy_eyeballs::first(addresses, HEAD_START, connect)
         .await
-        .map_err(|last| last.unwrap_or_else(none))
+        .map_err(|last_error| last_error.unwrap_or_else(no_address))
 }
 
-/// Connects without a proxy. `within` is the time that a timeout names.
+/// Connects without a proxy. `timeout` only appears in the error message.
 async fn direct(
     address: SocketAddr,
-    until: Monotonic,
-    within: Duration,
+    deadline: Monotonic,
+    timeout: Duration,
 ) -> Result<TcpStream, RequestError> {
-    let connected = tokio::time::timeout_at(until.into(), TcpStream::connect(address)).await;
+    let connected = tokio::time::timeout_at(deadline.into(), TcpStream::connect(address)).await;
     connected
-        .map_err(|_| no_connection(within))?
+        .map_err(|_| no_connection(timeout))?
         .map_err(|error| RequestError::connect(&error))
 }
 
@@ -314,17 +330,19 @@ async fn direct(
 /// # Errors
 /// A denial if all are refused.
 fn reachable(route: &Route, addresses: &[IpAddr]) -> Result<Vec<SocketAddr>, RequestError> {
-    let mut refused = None;
+    let mut first_denial = None;
     let mut allowed = Vec::new();
     for address in addresses.iter().copied().map(address::plain) {
         match route.refused(address) {
             None => allowed.push(SocketAddr::new(address, route.target.port)),
-            denial => refused = refused.or(denial),
+            denial => first_denial = first_denial.or(denial),
         }
     }
-    refused
-        .filter(|_| allowed.is_empty())
-        .map_or(Ok(allowed), Err)
+
+    match first_denial {
+        Some(denial) if allowed.is_empty() => Err(denial),
+        _ => Ok(allowed),
+    }
 }
 
 fn unresolved(error: &io::Error, proxy: Option<&Proxy>) -> RequestError {
@@ -332,16 +350,16 @@ fn unresolved(error: &io::Error, proxy: Option<&Proxy>) -> RequestError {
         rcode: Some("name not resolved".to_owned()),
         info_code: None,
     };
-    let remedy = proxy.map_or(
-        "",
-        |_| "; if only the proxy can resolve it, set proxy_resolves = \"on\"",
-    );
+    let remedy = match proxy {
+        Some(_) => "; if only the proxy can resolve it, set proxy_resolves = \"on\"",
+        None => "",
+    };
     RequestError::new(code, &format!("the name does not resolve: {error}{remedy}"))
 }
 
-fn no_connection(within: Duration) -> RequestError {
+fn no_connection(timeout: Duration) -> RequestError {
     RequestError::new(
         Error::ConnectionTimeout,
-        &format!("no connection within {} ms", within.as_millis()),
+        &format!("no connection within {} ms", timeout.as_millis()),
     )
 }

@@ -107,11 +107,11 @@ impl HttpRule {
                 },
             )
         });
+        let limits = allow.take("http_limits", Self::read_limits);
+
         Self {
             targets,
-            ..allow
-                .take("http_limits", Self::read_limits)
-                .unwrap_or_default()
+            ..limits.unwrap_or_default()
         }
     }
 
@@ -145,8 +145,7 @@ impl HttpRule {
         asked: Option<&[Origin]>,
         narrowing: &mut Narrowing<'_>,
     ) -> HttpGrant {
-        let (default, allowed) = (HttpGrant::default(), ceiling.targets.as_deref());
-        let key = |key| format!("allow.http_limits.{key}");
+        let allowed = ceiling.targets.as_deref();
         let mut allow = narrowing.entries(
             "http",
             self.targets(),
@@ -155,22 +154,28 @@ impl HttpRule {
             Origin::covers,
             Origin::to_string,
         );
+
         let named = named_by_all(self.targets(), [allowed, asked]);
-        let is_in = |list: &[Origin], entry: &Origin| list.iter().any(|other| other.covers(entry));
+        let is_covered =
+            |list: &[Origin], entry: &Origin| list.iter().any(|other| other.covers(entry));
         let public_only: Vec<Origin> = allow
             .iter()
-            .filter(|entry| !is_in(&named, entry))
+            .filter(|entry| !is_covered(&named, entry))
             .cloned()
             .collect();
+
         // A named target keeps its private networks, even if a wider entry for public hosts has absorbed it.
         for entry in named {
-            if !allow
+            let reaches_private = allow
                 .iter()
-                .any(|other| other.covers(&entry) && !public_only.contains(other))
-            {
+                .any(|other| other.covers(&entry) && !public_only.contains(other));
+            if !reaches_private {
                 allow.push(entry);
             }
         }
+
+        let default = HttpGrant::default();
+        let key = |key| format!("allow.http_limits.{key}");
         HttpGrant {
             allow,
             public_only,
@@ -228,8 +233,12 @@ fn named_by_all(granted: &[Origin], limits: [Option<&[Origin]>; 2]) -> Vec<Origi
             .cloned()
             .collect::<Vec<_>>()
     };
-    let narrowed = |left: Vec<Origin>, limit| common(&left, &named(limit), Origin::covers);
-    limits.into_iter().flatten().fold(named(granted), narrowed)
+
+    let mut targets = named(granted);
+    for limit in limits.into_iter().flatten() {
+        targets = common(&targets, &named(limit), Origin::covers);
+    }
+    targets
 }
 
 /// Reads `[ceiling] private`.
@@ -243,6 +252,7 @@ pub fn private_networks(item: Item<'_>) -> Option<Vec<IpNet>> {
                     "expected a network such as 10.1.0.0/16, 127.0.0.1 or fd00::/8, got {text:?}"
                 )
             })?;
+
             if network != network.trunc() {
                 return Err(format!(
                     "expected the network {}, got {text:?}: an address within it",

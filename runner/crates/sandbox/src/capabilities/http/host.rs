@@ -26,7 +26,14 @@ record!(wit::Response {
     body,
     has_more
 });
-variant!(wit::Fault { Denied(why), Invalid(why), Limit(why), TimedOut(why), Connection(why), Response(why) });
+variant!(wit::Fault {
+    Denied(reason),
+    Invalid(reason),
+    Limit(reason),
+    TimedOut(reason),
+    Connection(reason),
+    Response(reason)
+});
 
 pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
     linkers.add("http", "send", send)?;
@@ -34,11 +41,11 @@ pub(super) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
     linkers.add("http", "read", read)
 }
 
-/// The request that a guest has under way.
+/// The request that a guest has in progress.
 #[derive(Default)]
 pub(super) struct Current {
     step: Option<Step>,
-    timeout: Timeout,
+    timeout: Option<Timeout>,
 }
 
 impl Current {
@@ -47,6 +54,7 @@ impl Current {
     }
 }
 
+/// The response; `None` if the request needs the next piece of its body.
 type Answer = Result<Option<wit::Response>, Fault>;
 
 async fn send(guest: &mut GuestState, (request,): (wit::Request,)) -> wasmtime::Result<Answer> {
@@ -55,15 +63,17 @@ async fn send(guest: &mut GuestState, (request,): (wit::Request,)) -> wasmtime::
     if !request.is_redirect {
         http.current.timeout = timeout_of(&request);
     }
-    let (sending, first) = match Sending::begin(&mut http.hooks, request, Encoding::Utf8) {
+
+    let (sending, first_piece) = match Sending::begin(&mut http.hooks, request, Encoding::Utf8) {
         Ok(begun) => begun,
         Err(fault) => return Ok(Err(fault)),
     };
     http.current.step = Some(Step::Sending(sending));
+
     // Counts the connection now, because the call may take long.
     guest.usage.count_soon();
     host_usage::after_call(guest)?;
-    write(guest, (first,)).await
+    write(guest, (first_piece,)).await
 }
 
 async fn write(guest: &mut GuestState, (piece,): (Vec<u8>,)) -> wasmtime::Result<Answer> {
@@ -74,8 +84,10 @@ async fn write(guest: &mut GuestState, (piece,): (Vec<u8>,)) -> wasmtime::Result
             "no request waits for its body".to_owned(),
         )));
     };
+
     let answer = pin!(sending.advance(piece, Encoding::Utf8, step));
-    Ok(with_sockets(http.hooks.io.as_ref(), pin!(in_time(*timeout, answer))).await)
+    let timed = pin!(in_time(*timeout, answer));
+    Ok(with_sockets(http.hooks.io.as_ref(), timed).await)
 }
 
 async fn read(guest: &mut GuestState, (): ()) -> wasmtime::Result<Result<(Vec<u8>, bool), Fault>> {
@@ -85,14 +97,14 @@ async fn read(guest: &mut GuestState, (): ()) -> wasmtime::Result<Result<(Vec<u8
             "no response has more to read".to_owned(),
         )));
     };
+
     let piece = {
         let piece = pin!(body.piece());
-        with_sockets(
-            http.hooks.io.as_ref(),
-            pin!(in_time(http.current.timeout, piece)),
-        )
-        .await
+        let timed = pin!(in_time(http.current.timeout, piece));
+        with_sockets(http.hooks.io.as_ref(), timed).await
     };
-    http.current.step = matches!(piece, Ok((_, true))).then(|| Step::Receiving(body));
+
+    let has_more = matches!(piece, Ok((_, true)));
+    http.current.step = has_more.then(|| Step::Receiving(body));
     Ok(piece)
 }

@@ -68,9 +68,9 @@ impl JobRequests {
         deadline: Monotonic,
         log: Arc<JobLog>,
     ) -> Self {
-        let connections = Arc::new(Semaphore::new(
-            outside.grants.http.connections_max.max(1) as usize
-        ));
+        let connections_max = outside.grants.http.connections_max.max(1) as usize;
+        let connections = Arc::new(Semaphore::new(connections_max));
+
         Self {
             client,
             outside,
@@ -100,14 +100,15 @@ impl JobRequests {
     }
 
     /// Logs why a request failed. A denial is also recorded, to explain a later failure of the job.
-    pub(super) fn note(&self, method: &Method, target: Option<&Target>, fault: &RequestError) {
-        let to = target.map_or_else(
-            || "a request".to_owned(),
-            |target| target.origin().to_string(),
-        );
-        let line = format!("http: {method} {to}: {}", fault.why);
+    pub(super) fn note(&self, method: &Method, target: Option<&Target>, error: &RequestError) {
+        let destination = match target {
+            Some(target) => target.origin().to_string(),
+            None => "a request".to_owned(),
+        };
+        let line = format!("http: {method} {destination}: {}", error.why);
+
         self.log.line("WARN", &line);
-        if fault.denied {
+        if error.denied {
             *self.denied.lock() = Some(line);
         }
     }
@@ -121,14 +122,11 @@ impl JobRequests {
     }
 
     /// Logs that a body began too late and was not sent.
-    pub(super) fn note_late_body(&self, method: &Method, within: Duration) {
-        let within = within.as_millis();
-        self.log.line(
-            "WARN",
-            &format!(
-                "http: the body of a {method} has to begin within {within} ms, and was not sent"
-            ),
-        );
+    pub(super) fn note_late_body(&self, method: &Method, timeout: Duration) {
+        let ms = timeout.as_millis();
+        let line =
+            format!("http: the body of a {method} has to begin within {ms} ms, and was not sent");
+        self.log.line("WARN", &line);
     }
 
     /// Counts the memory of a request until the result is dropped.
@@ -138,20 +136,21 @@ impl JobRequests {
 
     /// Counts memory until the result is dropped.
     pub(super) fn hold_bytes(self: &Arc<Self>, bytes: usize) -> HeldBytes {
-        let mut held = HeldBytes {
+        let mut reservation = HeldBytes {
             job: Arc::clone(self),
             bytes: 0,
         };
-        held.add(bytes);
-        held
+        reservation.add(bytes);
+        reservation
     }
 
-    /// `connections_min` counts connections that are about to be used.
+    /// The memory and connections in use. `connections_min` counts those that are about to be used.
     pub(super) fn held(&self, connections_min: usize) -> Held {
         let connections_max = self.grant().connections_max.max(1) as usize;
         let connections = connections_max
             .saturating_sub(self.connections.available_permits())
             .max(connections_min);
+
         Held {
             bytes: self.held.load(Relaxed) + connections * CONNECTION_BYTES,
             connections,
@@ -164,7 +163,9 @@ impl JobRequests {
             return Ok(());
         }
         self.requests.fetch_sub(1, Relaxed);
-        if self.refused.fetch_add(1, Relaxed) + 1 == REFUSED_MAX {
+
+        let refusals = self.refused.fetch_add(1, Relaxed) + 1;
+        if refusals == REFUSED_MAX {
             self.log.line(
                 "WARN",
                 "http: one more refusal for the number of requests is logged, and no \
@@ -185,31 +186,34 @@ impl JobRequests {
     pub(super) fn refused_unseen(&self, method: &Method, running: usize) -> Option<Error> {
         let refused = self.refused.load(Relaxed);
         if running >= RUNNING_MAX {
-            let why = format!("an attempt may have at most {RUNNING_MAX} requests in progress");
-            let fault = RequestError::new(Error::ConnectionLimitReached, &why);
+            let reason = format!("an attempt may have at most {RUNNING_MAX} requests in progress");
+            let error = RequestError::new(Error::ConnectionLimitReached, &reason);
             if refused < REFUSED_MAX {
                 self.refused.fetch_add(1, Relaxed);
-                self.note(method, None, &fault);
+                self.note(method, None, &error);
             }
-            return Some(fault.code);
+            return Some(error.code);
         }
-        let spent = self.requests.load(Relaxed) >= self.grant().requests_max;
-        (spent && refused >= REFUSED_MAX).then(|| self.too_many_requests().code)
+
+        let is_at_limit = self.requests.load(Relaxed) >= self.grant().requests_max;
+        (is_at_limit && refused >= REFUSED_MAX).then(|| self.too_many_requests().code)
     }
 
     /// The denial for a target that is not allowed. It names the missing line of the manifest.
     pub(super) fn not_allowed(&self, target: &Target) -> RequestError {
         let allowed = &self.grant().allow;
-        let mut line: Vec<String> = allowed
+        let mut targets: Vec<String> = allowed
             .iter()
             .take(SHOWN_MAX)
             .map(|origin| format!("\"{origin}\""))
             .collect();
         if allowed.len() > SHOWN_MAX {
-            line.push("...".to_owned());
+            targets.push("...".to_owned());
         }
-        line.push(format!("\"{}\"", target.origin()));
-        let (file, line) = (&self.manifest, line.join(", "));
+        targets.push(format!("\"{}\"", target.origin()));
+
+        let file = &self.manifest;
+        let line = targets.join(", ");
         RequestError::denied(format!(
             "not allowed; to allow it, write into {file}: [allow] http = [{line}]"
         ))
@@ -227,40 +231,41 @@ impl JobRequests {
 
     /// Counts header fields as bytes of a response. Returns false once the limit is exceeded.
     pub(super) fn count_fields(&self, fields: &HeaderMap) -> bool {
-        let bytes = |(name, value): (&http::HeaderName, &http::HeaderValue)| {
-            name.as_str().len() + value.len() + FIELD_BYTES
-        };
-        self.count_received(fields.iter().map(bytes).sum())
+        let bytes = fields
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len() + FIELD_BYTES)
+            .sum();
+        self.count_received(bytes)
     }
 
     pub(super) fn sent_too_much(&self) -> RequestError {
         let max = self.grant().sent_bytes_max;
-        let why = format!(
+        let reason = format!(
             "an attempt may send at most {max} bytes in request bodies (`sent` in [allow.http_limits])"
         );
-        RequestError::new(Error::HttpRequestBodySize(Some(max)), &why)
+        RequestError::new(Error::HttpRequestBodySize(Some(max)), &reason)
     }
 
     pub(super) fn received_too_much(&self) -> RequestError {
         let max = self.grant().received_bytes_max;
-        let why = format!(
+        let reason = format!(
             "an attempt may receive at most {max} bytes in responses (`received` in [allow.http_limits])"
         );
-        RequestError::new(Error::HttpResponseBodySize(Some(max)), &why)
+        RequestError::new(Error::HttpResponseBodySize(Some(max)), &reason)
     }
 
     /// Waits for a permit to open one of the job's connections.
     pub(super) async fn connection(&self) -> Result<OwnedSemaphorePermit, RequestError> {
-        let turn = Arc::clone(&self.connections).acquire_owned();
-        match tokio::time::timeout(self.remaining(), turn).await {
-            Ok(Ok(turn)) => Ok(turn),
+        let permit = Arc::clone(&self.connections).acquire_owned();
+        match tokio::time::timeout(self.remaining(), permit).await {
+            Ok(Ok(permit)) => Ok(permit),
             _ => {
                 let max = self.grant().connections_max.max(1);
-                let why = format!(
+                let reason = format!(
                     "an attempt may have at most {max} connections, and none was closed in time: read \
                      each response to its end, or drop it"
                 );
-                Err(RequestError::new(Error::ConnectionLimitReached, &why))
+                Err(RequestError::new(Error::ConnectionLimitReached, &reason))
             }
         }
     }
@@ -274,18 +279,19 @@ impl JobRequests {
     pub(super) fn times(&self, options: Option<RequestOptions>) -> Result<Times, RequestError> {
         let options = options.unwrap_or_default();
         let max = Duration::from_millis(self.grant().timeout_ms.max(1));
-        let within = |asked: Option<Duration>| match asked {
+        let capped = |requested: Option<Duration>| match requested {
             Some(Duration::ZERO) => Err(RequestError::new(
                 Error::ConfigurationError,
                 "a timeout of 0 leaves no time for the request",
             )),
-            Some(asked) => Ok(asked.min(max)),
+            Some(requested) => Ok(requested.min(max)),
             None => Ok(max),
         };
+
         Ok(Times {
-            connect: within(options.connect_timeout)?,
-            first_byte: within(options.first_byte_timeout)?,
-            between_bytes: within(options.between_bytes_timeout)?,
+            connect: capped(options.connect_timeout)?,
+            first_byte: capped(options.first_byte_timeout)?,
+            between_bytes: capped(options.between_bytes_timeout)?,
         })
     }
 }

@@ -31,22 +31,39 @@ impl RecordedRequest {
     /// Whether only the first part of its body was sent.
     fn is_in_part(&self) -> bool {
         let length = self
-            .headers
-            .iter()
-            .find(|(name, _)| name == "content-length");
-        let length = length.and_then(|(_, length)| length.parse::<usize>().ok());
+            .header("content-length")
+            .and_then(|length| length.parse::<usize>().ok());
         length.is_some_and(|length| self.body.bytes().len() < length)
     }
 
+    fn header(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.headers.iter().find(|(other, _)| other == name)?;
+        Some(value)
+    }
+
+    /// The name of the first header that `other` lacks, or has with another value. Skips
+    /// Content-Length, because the bodies are compared themselves.
+    fn first_header_not_in(&self, other: &Self) -> Option<&str> {
+        for field @ (name, _) in &self.headers {
+            if name != "content-length" && !other.headers.contains(field) {
+                return Some(name);
+            }
+        }
+        None
+    }
+
+    /// Describes the first difference from `other`; `None` if the requests match.
     pub(crate) fn difference(&self, other: &Self) -> Option<String> {
         if self.line() != other.line() {
             return Some(format!("{}, then {}", self.line(), other.line()));
         }
+
         // A server may respond or fail before it has read the whole body, so a truncated body matches as a prefix.
-        let (was, now) = (self.body.bytes(), other.body.bytes());
-        let in_part = self.is_in_part() && now.starts_with(&was)
-            || other.is_in_part() && was.starts_with(&now);
-        if was != now && !in_part {
+        let body = self.body.bytes();
+        let other_body = other.body.bytes();
+        let matches_as_prefix = self.is_in_part() && other_body.starts_with(&body)
+            || other.is_in_part() && body.starts_with(&other_body);
+        if body != other_body && !matches_as_prefix {
             return Some(format!(
                 "{}: {}, then {}",
                 self.line(),
@@ -54,23 +71,18 @@ impl RecordedRequest {
                 other.body.shown()
             ));
         }
-        // Content-Length is skipped, because the bodies were already compared.
-        let differs = |(field, in_other): &(&(String, String), &Vec<(String, String)>)| {
-            field.0 != "content-length" && !in_other.contains(field)
-        };
-        let here = self.headers.iter().map(|field| (field, &other.headers));
-        let there = other.headers.iter().map(|field| (field, &self.headers));
-        let ((name, _), _) = here.chain(there).find(differs)?;
-        let of = |headers: &[(String, String)]| {
-            headers
-                .iter()
-                .find(|(other, _)| other == name)
-                .map_or("none".to_owned(), |(_, value)| value.clone())
-        };
-        let (was, now) = (of(&self.headers), of(&other.headers));
-        Some(format!("{}: header {name}: {was}, then {now}", self.line()))
+
+        let name = self
+            .first_header_not_in(other)
+            .or_else(|| other.first_header_not_in(self))?;
+        let old = self.header(name).unwrap_or("none");
+        let new = other.header(name).unwrap_or("none");
+        Some(format!("{}: header {name}: {old}, then {new}", self.line()))
     }
 }
+
+/// The name of an error code, and a message. Journals store them as a pair.
+pub(crate) type RecordedFailure = (String, String);
 
 /// The recorded response to an HTTP request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -79,10 +91,45 @@ pub(crate) struct RecordedResponse {
     status: u16,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Blob,
-    /// Why the response is missing or its body is incomplete: an error code and a message.
-    pub(crate) failure: Option<(String, String)>,
+    /// Why the response is missing or its body is incomplete.
+    pub(crate) failure: Option<RecordedFailure>,
     /// The run ended before the response did.
     unfinished: bool,
+}
+
+impl RecordedResponse {
+    fn into_replayed(self) -> Played {
+        if self.status == 0 {
+            return match self.failure {
+                Some(failure) => Played::Failure(failure),
+                None => Played::Never,
+            };
+        }
+
+        let end = match self.failure {
+            Some(failure) => BodyEnd::Failed(failure),
+            None if self.unfinished => BodyEnd::Never,
+            None => BodyEnd::Whole,
+        };
+
+        let mut response = Response::new(self.body.bytes());
+        *response.status_mut() = StatusCode::from_u16(self.status).unwrap_or_default();
+        for (name, value) in self.headers {
+            if let Ok(name) = HeaderName::try_from(name)
+                && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
+            {
+                response.headers_mut().append(name, value);
+            }
+        }
+        Played::Response(response, end)
+    }
+}
+
+/// The bodies of one request and its response, as far as they have been transferred.
+#[derive(Debug, Default)]
+struct ExchangeBodies {
+    sent: Vec<u8>,
+    received: Vec<u8>,
 }
 
 /// The HTTP requests of a run, and their responses.
@@ -90,8 +137,7 @@ pub(crate) struct RecordedResponse {
 pub(crate) struct HttpLog {
     asked: Vec<RecordedRequest>,
     answers: Vec<RecordedResponse>,
-    /// The sent and the received body of each request.
-    bodies: Vec<(Vec<u8>, Vec<u8>)>,
+    bodies: Vec<ExchangeBodies>,
     /// The journal's requests and responses. Each is taken out when it is replayed.
     known: Vec<Option<(RecordedRequest, RecordedResponse)>>,
 }
@@ -107,13 +153,25 @@ impl HttpLog {
 
     /// All requests and responses, with their bodies.
     pub(crate) fn complete(&self) -> (Vec<RecordedRequest>, Vec<RecordedResponse>) {
-        let (mut asked, mut answers) = (self.asked.clone(), self.answers.clone());
-        for ((asked, answer), (sent, received)) in
-            asked.iter_mut().zip(&mut answers).zip(&self.bodies)
+        let mut requests = self.asked.clone();
+        let mut responses = self.answers.clone();
+
+        for ((request, response), bodies) in
+            requests.iter_mut().zip(&mut responses).zip(&self.bodies)
         {
-            (asked.body, answer.body) = (Blob::of(sent), Blob::of(received));
+            request.body = Blob::of(&bodies.sent);
+            response.body = Blob::of(&bodies.received);
         }
-        (asked, answers)
+        (requests, responses)
+    }
+
+    /// The index of the first recorded request that matches and has not been replayed.
+    fn find_unused(&self, matches: impl Fn(&RecordedRequest) -> bool) -> Option<usize> {
+        self.known.iter().position(|exchange| {
+            exchange
+                .as_ref()
+                .is_some_and(|(request, _)| matches(request))
+        })
     }
 }
 
@@ -129,10 +187,8 @@ pub(super) enum BodyEnd<Failure> {
 
 /// A response replayed from a journal.
 pub(super) enum Played {
-    /// A response.
-    Response(Response<Bytes>, BodyEnd<(String, String)>),
-    /// The request failed, with this error code and message.
-    Failure(String, String),
+    Response(Response<Bytes>, BodyEnd<RecordedFailure>),
+    Failure(RecordedFailure),
     /// The recorded run ended before a response arrived.
     Never,
 }
@@ -154,21 +210,23 @@ impl Exchange {
     ) -> Option<Self> {
         let mut http = recorder.http.lock();
         if http.asked.len() >= REQUESTS_MAX {
+            // Marks the journal as too large.
             recorder.count(JOURNAL_BYTES_MAX);
             return None;
         }
-        let (method, headers) = (method.to_string(), texts(headers));
+
         http.asked.push(RecordedRequest {
-            method,
+            method: method.to_string(),
             url,
-            headers,
+            headers: texts(headers),
             body: Blob::default(),
         });
         http.answers.push(RecordedResponse {
             unfinished: true,
             ..RecordedResponse::default()
         });
-        http.bodies.push(<(Vec<u8>, Vec<u8>)>::default());
+        http.bodies.push(ExchangeBodies::default());
+
         Some(Self {
             recorder: Arc::clone(recorder),
             place: http.asked.len() - 1,
@@ -177,46 +235,50 @@ impl Exchange {
 
     pub(super) fn sent(&self, bytes: &[u8]) {
         if self.recorder.count(bytes.len()) {
-            self.recorder.http.lock().bodies[self.place]
-                .0
-                .extend_from_slice(bytes);
+            let mut http = self.recorder.http.lock();
+            http.bodies[self.place].sent.extend_from_slice(bytes);
         }
     }
 
     pub(super) fn responded(&self, status: StatusCode, headers: &HeaderMap) {
         let mut http = self.recorder.http.lock();
-        let answer = &mut http.answers[self.place];
-        (answer.status, answer.headers) = (status.as_u16(), texts(headers));
+        let response = &mut http.answers[self.place];
+        response.status = status.as_u16();
+        response.headers = texts(headers);
     }
 
     pub(super) fn received(&self, bytes: &[u8]) {
         if self.recorder.count(bytes.len()) {
-            self.recorder.http.lock().bodies[self.place]
-                .1
-                .extend_from_slice(bytes);
+            let mut http = self.recorder.http.lock();
+            http.bodies[self.place].received.extend_from_slice(bytes);
         }
     }
 
     /// Records the end of the exchange, with an error code and a message if it failed.
-    pub(super) fn ended(&self, failure: Option<(String, String)>) {
+    pub(super) fn ended(&self, failure: Option<RecordedFailure>) {
         let mut http = self.recorder.http.lock();
-        let answer = &mut http.answers[self.place];
-        (answer.failure, answer.unfinished) = (failure, false);
+        let response = &mut http.answers[self.place];
+        response.failure = failure;
+        response.unfinished = false;
         drop(http);
+
         self.learn();
     }
 
     /// Shows the scrubber the bodies as they are now, so that it hides their values.
     pub(super) fn learn(&self) {
-        let (sent, received) = &self.recorder.http.lock().bodies[self.place];
+        let ExchangeBodies { sent, received } = &self.recorder.http.lock().bodies[self.place];
         self.recorder.scrub().learn(sent);
         self.recorder.scrub().learn(received);
     }
 
     /// Records that the guest dropped the response before its end, without waiting for more.
     pub(super) fn left(&self) {
-        let why = "the recorded attempt did not read the rest of this response";
-        self.ended(Some(("HttpResponseIncomplete".to_owned(), why.to_owned())));
+        let reason = "the recorded attempt did not read the rest of this response";
+        self.ended(Some((
+            "HttpResponseIncomplete".to_owned(),
+            reason.to_owned(),
+        )));
     }
 
     /// The recorded response to this request, whose body must be complete. Another version may send other requests, or
@@ -224,64 +286,36 @@ impl Exchange {
     /// same method and URL.
     pub(super) fn answer(&self) -> Played {
         let mut http = self.recorder.http.lock();
-        let sent = Blob::of(&http.bodies[self.place].0);
+        let sent = Blob::of(&http.bodies[self.place].sent);
         let scrub = self.recorder.scrub();
-        let now = scrub.request(RecordedRequest {
+        let request = scrub.request(RecordedRequest {
             body: sent,
             ..http.asked[self.place].clone()
         });
-        let is_like = |known: &Option<(RecordedRequest, RecordedResponse)>| {
-            // The recorded URL may lack marks: an earlier version wrote it, or the manifest hides more by now.
-            known
-                .as_ref()
-                .is_some_and(|(it, _)| it.method == now.method && scrub.marked(&it.url) == now.url)
+
+        // The recorded URL may lack marks: an earlier version wrote it, or the manifest hides more.
+        let has_same_target = |recorded: &RecordedRequest| {
+            recorded.method == request.method && scrub.marked(&recorded.url) == request.url
         };
-        let is_same = |known: &Option<(RecordedRequest, RecordedResponse)>| {
-            is_like(known)
-                && known
-                    .as_ref()
-                    .is_some_and(|(asked, _)| asked.body == now.body)
-        };
-        let place = http
-            .known
-            .iter()
-            .position(is_same)
-            .or_else(|| http.known.iter().position(is_like));
-        if place != Some(self.place) {
+        let index = http
+            .find_unused(|recorded| has_same_target(recorded) && recorded.body == request.body)
+            .or_else(|| http.find_unused(has_same_target));
+        if index != Some(self.place) {
             self.recorder.waits.lock().leave_order();
         }
-        let Some((_, answer)) = place.and_then(|place| http.known[place].take()) else {
-            let why = format!(
+
+        let Some((_, response)) = index.and_then(|index| http.known[index].take()) else {
+            let reason = format!(
                 "the recorded attempt got no answer to {} {}",
-                now.method, now.url
+                request.method, request.url
             );
-            self.recorder.note_missing(why.clone());
-            return Played::Failure("DestinationNotFound".to_owned(), why);
+            self.recorder.note_missing(reason.clone());
+            return Played::Failure(("DestinationNotFound".to_owned(), reason));
         };
-        http.bodies[self.place].1 = answer.body.bytes().to_vec();
-        http.answers[self.place] = answer.clone();
-        match (answer.status, answer.failure) {
-            (0, Some((code, why))) => Played::Failure(code, why),
-            (0, None) => Played::Never,
-            (status, failure) => {
-                let end = match failure {
-                    Some(failure) => BodyEnd::Failed(failure),
-                    None if answer.unfinished => BodyEnd::Never,
-                    None => BodyEnd::Whole,
-                };
-                let mut response = Response::new(answer.body.bytes());
-                *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
-                for (name, value) in answer.headers {
-                    if let (Ok(name), Ok(value)) = (
-                        HeaderName::try_from(name),
-                        HeaderValue::from_bytes(value.as_bytes()),
-                    ) {
-                        response.headers_mut().append(name, value);
-                    }
-                }
-                Played::Response(response, end)
-            }
-        }
+
+        http.bodies[self.place].received = response.body.bytes().to_vec();
+        http.answers[self.place] = response.clone();
+        response.into_replayed()
     }
 }
 

@@ -97,20 +97,22 @@ impl Network {
         job: &Arc<JobRequests>,
         target: &Target,
         request: Request<Outgoing>,
-        times: Times,
+        timeouts: Times,
         exchange: Option<Exchange>,
     ) -> Result<Response<Download>, RequestError> {
         let route = Route::of(job, target)?;
-        let turn = job.connection().await?;
+        let permit = job.connection().await?;
+
         let (mut head, mut body) = request.into_parts();
         head::prepare(job, target, &mut head)?;
-        let unpacks = head::accept_gzip(&mut head);
+        let accepts_gzip = head::accept_gzip(&mut head);
         head::frame_body(job, &mut head, &mut body).await;
         let length = length(&head.headers);
-        let asked = Asked::of(
-            &head,
-            length.map_or(!body.is_end_stream(), |bytes| bytes > 0),
-        );
+        let has_body = match length {
+            Some(bytes) => bytes > 0,
+            None => !body.is_end_stream(),
+        };
+        let traits = Asked::of(&head, has_body);
         let upload = Upload::new(body, job, exchange);
 
         let idle = match length {
@@ -120,7 +122,7 @@ impl Network {
         };
         let answer = match idle {
             Some(connection) => {
-                self.send_on_idle(job, connection, &head, &upload, times)
+                self.send_on_idle(job, connection, &head, &upload, timeouts)
                     .await?
             }
             None => None,
@@ -128,31 +130,38 @@ impl Network {
         let (mut response, mut connection) = match answer {
             Some(answer) => answer,
             // Boxed, because a handshake has much state, which every waiting job would carry.
-            None => Box::pin(self.send_on_new(job, route, head, &upload, times)).await?,
+            None => Box::pin(self.send_on_new(job, route, head, &upload, timeouts)).await?,
         };
+
         if !job.count_fields(response.headers()) {
             return Err(job.received_too_much());
         }
-        connection.had_body = asked.has_body;
-        let (idle_max, is_empty) = (asked.idle_max(&response), response.body().is_end_stream());
-        let gzip = (unpacks && !is_empty)
-            .then(|| Unpacker::of(response.headers_mut()))
-            .flatten();
+
+        connection.had_body = traits.has_body;
+        let idle_max = traits.idle_max(&response);
+        let is_empty = response.body().is_end_stream();
+        let gzip = if accepts_gzip && !is_empty {
+            Unpacker::of(response.headers_mut())
+        } else {
+            None
+        };
+
         // Handlers stop writing when they see a response. But a stream in both directions may wait for its head.
         let is_duplex = length.is_none() && response.body().size_hint().exact().is_none();
-        if response.status().is_success() && !is_duplex && !connection.send_rest(job, &upload).await
-        {
+        let must_send_rest = response.status().is_success() && !is_duplex;
+        if must_send_rest && !connection.send_rest(job, &upload).await {
             job.note_cut_body(target);
         }
+
         let mut response = response.map(|incoming| Download {
             incoming,
             connection: Some(connection),
             pool: Arc::clone(&self.pool),
             idle_max,
-            between: times.between_bytes,
+            between: timeouts.between_bytes,
             gzip,
             counted: 0,
-            turn: (!is_empty).then(|| Arc::new(turn)),
+            turn: (!is_empty).then(|| Arc::new(permit)),
         });
         if is_empty {
             response.body_mut().release();
@@ -167,13 +176,14 @@ impl Network {
         mut connection: Box<Connection>,
         head: &Parts,
         upload: &Upload,
-        times: Times,
+        timeouts: Times,
     ) -> Result<Option<Answer>, RequestError> {
         self.reused.fetch_add(1, Relaxed);
         upload.keep();
-        let sent = exchange(job, &mut connection, head.clone(), upload, times).await;
-        let is_harmless = match &sent {
-            // Some servers say this before they close an idle connection.
+        let sent = exchange(job, &mut connection, head.clone(), upload, timeouts).await;
+
+        let may_resend = match &sent {
+            // Some servers send a 408 before they close an idle connection.
             Ok(response) if response.status() == StatusCode::REQUEST_TIMEOUT => {
                 connection.has_lost_the_request().await
             }
@@ -189,7 +199,8 @@ impl Network {
             }
             Err(_) => false,
         };
-        if is_harmless && upload.rewind() {
+
+        if may_resend && upload.rewind() {
             return Ok(None);
         }
         upload.forget();
@@ -202,24 +213,21 @@ impl Network {
         route: Route,
         head: Parts,
         upload: &Upload,
-        times: Times,
+        timeouts: Times,
     ) -> Result<Answer, RequestError> {
-        let stream = self
-            .connector
-            .open(&route, times.connect.min(job.remaining()))
-            .await;
+        let connect_timeout = timeouts.connect.min(job.remaining());
+        let stream = self.connector.open(&route, connect_timeout).await;
         let stream = stream.map_err(|error| RequestError {
             is_unsent: true,
             ..error
         })?;
+
         self.opened.fetch_add(1, Relaxed);
         self.resumed.fetch_add(stream.is_resumed().into(), Relaxed);
         let connection = Connection::new(route, stream).await;
         let mut connection = connection.map_err(|error| RequestError::exchange(&error))?;
-        Ok((
-            exchange(job, &mut connection, head, upload, times).await?,
-            connection,
-        ))
+        let response = exchange(job, &mut connection, head, upload, timeouts).await?;
+        Ok((response, connection))
     }
 }
 
@@ -229,22 +237,27 @@ async fn exchange(
     connection: &mut Connection,
     mut head: Parts,
     upload: &Upload,
-    times: Times,
+    timeouts: Times,
 ) -> Result<Response<Incoming>, RequestError> {
-    let first_byte = times.first_byte.min(job.remaining());
+    let timeout = timeouts.first_byte.min(job.remaining());
     if let Some(signature) = head.extensions.remove::<Signature>() {
-        signature.add_to(&mut head.headers, first_byte);
+        signature.add_to(&mut head.headers, timeout);
     }
+
     let response = tokio::select! {
         biased;
         response = connection.send(Request::from_parts(head, upload.clone())) => response,
-        () = upload.stalled(first_byte) => {
-            let why = format!("no response within {} ms", first_byte.as_millis());
-            return Err(RequestError::new(Error::ConnectionReadTimeout, &why));
+        () = upload.stalled(timeout) => {
+            let reason = format!("no response within {} ms", timeout.as_millis());
+            return Err(RequestError::new(Error::ConnectionReadTimeout, &reason));
         }
     };
-    response.map_err(|error| match upload.is_too_much() {
-        true => job.sent_too_much(),
-        false => RequestError::exchange(&error),
+
+    response.map_err(|error| {
+        if upload.is_too_much() {
+            job.sent_too_much()
+        } else {
+            RequestError::exchange(&error)
+        }
     })
 }

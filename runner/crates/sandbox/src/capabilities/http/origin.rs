@@ -11,6 +11,11 @@ const EXPECTED: &str = "expected scheme, host and port, as in \"https://api.exam
 const ANY_HOST: &str = "*";
 /// The port that stands for every port. No request has it.
 const ANY_PORT: u16 = 0;
+/// The maximum length of a DNS name and of one label, in bytes.
+pub(super) const NAME_BYTES_MAX: usize = 253;
+pub(super) const LABEL_BYTES_MAX: usize = 63;
+/// The longest input that an error message quotes, in bytes.
+const QUOTED_BYTES_MAX: usize = 200;
 
 spelled! {
     /// `http` or `https`.
@@ -52,25 +57,28 @@ impl Origin {
     /// # Errors
     /// A message with the expected form, the input, and the fix.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("{EXPECTED}, got {}: {why}", shown(text));
+        let invalid = |reason: &str| format!("{EXPECTED}, got {}: {reason}", shown(text));
+
         let (scheme, rest) = text
             .split_once("://")
-            .ok_or_else(|| wrong("it has no scheme"))?;
+            .ok_or_else(|| invalid("it has no scheme"))?;
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
             "https" => Scheme::Https,
-            _ => return Err(wrong("the scheme is http or https")),
+            _ => return Err(invalid("the scheme is http or https")),
         };
+
         if rest.contains('@') {
-            return Err(wrong("no user and password"));
+            return Err(invalid("no user and password"));
         }
-        if let Some(at) = rest.find(['/', '?', '#', '\\']) {
-            let short = &rest[..at];
-            return Err(wrong(&format!(
-                "no path and no query: write {}://{short}",
+        if let Some(path_start) = rest.find(['/', '?', '#', '\\']) {
+            let authority = &rest[..path_start];
+            return Err(invalid(&format!(
+                "no path and no query: write {}://{authority}",
                 scheme.as_str()
             )));
         }
+
         if let Some(host) = rest.strip_suffix(":*") {
             return match host {
                 ANY_HOST => Ok(Self {
@@ -78,14 +86,15 @@ impl Origin {
                     host: host.to_owned(),
                     port: ANY_PORT,
                 }),
-                _ => Err(wrong(
+                _ => Err(invalid(
                     "the port is a number, except in https://*:* and http://*:*",
                 )),
             };
         }
+
         let (host, port) =
-            split_port(rest).ok_or_else(|| wrong("the port is a number from 1 to 65535"))?;
-        let host = host_of(host).map_err(|why| wrong(&why))?;
+            split_port(rest).ok_or_else(|| invalid("the port is a number from 1 to 65535"))?;
+        let host = host_of(host).map_err(|reason| invalid(&reason))?;
         Ok(Self {
             scheme,
             host,
@@ -101,20 +110,21 @@ impl Origin {
     /// Whether this origin matches every scheme, host and port that `other` matches. Which of them may have a private
     /// address is up to [`HttpGrant`](super::grant::HttpGrant).
     pub fn covers(&self, other: &Self) -> bool {
-        let below = |suffix: &str| {
+        let is_below = |suffix: &str| {
             let other = other.host.strip_prefix('*').unwrap_or(&other.host);
             other.len() > suffix.len() && other.ends_with(suffix)
         };
+
         self.scheme == other.scheme
             && self.has_port(other.port)
-            && (self.host == other.host || self.host.strip_prefix('*').is_some_and(below))
+            && (self.host == other.host || self.host.strip_prefix('*').is_some_and(is_below))
     }
 
     /// Whether it allows requests to this scheme, host and port. `host` is in lower case, without brackets and without
     /// a final dot.
     pub fn allows(&self, scheme: Scheme, host: &str, port: u16) -> bool {
         let address = host.parse::<IpAddr>().ok();
-        let named = match self.host.strip_prefix('*') {
+        let matches_host = match self.host.strip_prefix('*') {
             Some("") => true,
             Some(suffix) => {
                 address.is_none() && host.len() > suffix.len() && host.ends_with(suffix)
@@ -122,7 +132,8 @@ impl Origin {
             // An IPv6 address has several notations.
             None => self.host == host || (address.is_some() && self.host.parse().ok() == address),
         };
-        named && self.scheme == scheme && self.has_port(port)
+
+        matches_host && self.scheme == scheme && self.has_port(port)
     }
 
     fn has_port(&self, port: u16) -> bool {
@@ -132,12 +143,14 @@ impl Origin {
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (scheme, host) = (self.scheme.as_str(), &self.host);
+        let scheme = self.scheme.as_str();
+        let host = &self.host;
         if host.contains(':') {
             write!(f, "{scheme}://[{host}]")?
         } else {
             write!(f, "{scheme}://{host}")?
         }
+
         match self.port {
             ANY_PORT => f.write_str(":*"),
             port if port == self.scheme.port() => Ok(()),
@@ -155,9 +168,13 @@ fn shown(text: &str) -> String {
         }
         None => text.to_owned(),
     };
-    format!("{:?}", hourhand_core::outcome::capped(text, 200))
+    format!(
+        "{:?}",
+        hourhand_core::outcome::capped(text, QUOTED_BYTES_MAX)
+    )
 }
 
+/// Splits an authority into host and port; `None` if the port is invalid.
 fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
     // An address in brackets contains colons.
     let from = match text.rfind(']') {
@@ -168,15 +185,13 @@ fn split_port(text: &str) -> Option<(&str, Option<u16>)> {
     let Some(colon) = text[from..].find(':').map(|at| from + at) else {
         return Some((text, None));
     };
+
     let digits = &text[colon + 1..];
-    let number = digits
-        .bytes()
-        .all(|b| b.is_ascii_digit())
-        .then(|| digits.parse::<u16>().ok())
-        .flatten();
-    number
-        .filter(|port| *port > 0)
-        .map(|port| (&text[..colon], Some(port)))
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let port: u16 = digits.parse().ok()?;
+    (port > 0).then_some((&text[..colon], Some(port)))
 }
 
 fn host_of(text: &str) -> Result<String, String> {
@@ -186,6 +201,7 @@ fn host_of(text: &str) -> Result<String, String> {
     if text == ANY_HOST {
         return Ok(text.to_owned());
     }
+
     if let Some(inner) = text.strip_prefix('[') {
         let address = inner
             .strip_suffix(']')
@@ -197,6 +213,7 @@ fn host_of(text: &str) -> Result<String, String> {
     if let Ok(address) = text.parse::<Ipv4Addr>() {
         return Ok(address.to_string());
     }
+
     if !text.is_ascii() {
         return Err("a host with other letters is written in its xn-- form".to_owned());
     }
@@ -208,25 +225,32 @@ fn host_of(text: &str) -> Result<String, String> {
     if name.ends_with('.') {
         return Err("no dot at the end".to_owned());
     }
-    let letter = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
-    let label = |part: &str| {
-        (1..=63).contains(&part.len())
-            && part.bytes().all(letter)
-            && !part.starts_with('-')
-            && !part.ends_with('-')
-    };
-    if name.len() > 253 || !name.split('.').all(label) {
+    if name.len() > NAME_BYTES_MAX || !name.split('.').all(is_dns_label) {
         return Err("that is no host name".to_owned());
     }
-    let last = name.rsplit('.').next().unwrap_or_default();
-    let number = |part: &str| {
-        let hex = part.strip_prefix("0x").unwrap_or("g");
-        part.bytes().all(|b| b.is_ascii_digit()) || hex.bytes().all(|b| b.is_ascii_hexdigit())
-    };
-    if number(last) {
+
+    let last_label = name.rsplit('.').next().unwrap_or_default();
+    if is_number(last_label) {
         return Err("an address is written as four decimal numbers, as in 127.0.0.1".to_owned());
     }
     Ok(lower)
+}
+
+fn is_dns_label(label: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+
+    (1..=LABEL_BYTES_MAX).contains(&label.len())
+        && label.bytes().all(is_allowed)
+        && !label.starts_with('-')
+        && !label.ends_with('-')
+}
+
+/// Whether a URL parser would read this label as a part of an IPv4 address.
+fn is_number(label: &str) -> bool {
+    match label.strip_prefix("0x") {
+        Some(hex) => hex.bytes().all(|byte| byte.is_ascii_hexdigit()),
+        None => label.bytes().all(|byte| byte.is_ascii_digit()),
+    }
 }
 
 #[cfg(test)]
@@ -236,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_target_is_scheme_host_and_port() {
-        for (text, said) in [
+        for (text, expected) in [
             ("https://api.example.com", "https://api.example.com"),
             ("HTTPS://API.example.COM:443", "https://api.example.com"),
             ("http://127.0.0.1:8080", "http://127.0.0.1:8080"),
@@ -255,7 +279,7 @@ mod tests {
         ] {
             assert_eq!(
                 Origin::parse(text).map(|origin| origin.to_string()),
-                Ok(said.to_owned()),
+                Ok(expected.to_owned()),
                 "{text}"
             );
         }
@@ -263,7 +287,7 @@ mod tests {
 
     #[test]
     fn whatever_else_a_url_has_is_refused_with_the_reason() {
-        for (text, why) in [
+        for (text, reason) in [
             ("api.example.com", "no scheme"),
             ("ftp://api.example.com", "http or https"),
             ("https://api.example.com/", "write https://api.example.com"),
@@ -303,7 +327,7 @@ mod tests {
             ("http://*.0.0.1", "four decimal numbers"),
         ] {
             let message = Origin::parse(text).unwrap_err();
-            assert!(message.contains(why), "{text}: {message}");
+            assert!(message.contains(reason), "{text}: {message}");
             assert!(!message.contains("hunter2"), "{message}");
         }
     }

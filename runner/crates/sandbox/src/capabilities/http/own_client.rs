@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hourhand_core::clock;
+use hourhand_core::clock::{self, Monotonic};
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response};
-use http_body_util::{BodyExt, Full};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use tokio::runtime::Handle;
 
@@ -35,15 +34,15 @@ impl OwnClient {
         if let Some(proxy) = &mut proxy {
             proxy.resolves = true;
         }
-        let (client, network) = (Arc::new(Client::new(None)), Network::new(None, proxy));
+
         Self {
-            client,
-            network,
+            client: Arc::new(Client::new(None)),
+            network: Network::new(None, proxy),
             body_bytes_max: BODY_BYTES_MAX,
         }
     }
 
-    /// The same client, which reads so many bytes of a response's body.
+    /// Sets how many bytes of a response's body the client reads at most.
     #[must_use]
     pub fn reading(self, body_bytes_max: usize) -> Self {
         Self {
@@ -60,11 +59,37 @@ impl OwnClient {
     pub async fn send(
         &self,
         mut request: Request<Bytes>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
-        let deadline = clock::monotonic() + within;
+        let deadline = clock::monotonic() + timeout;
+        let target = Target::of(request.uri())?;
+        let job = self.context_allowing(&target, deadline);
+
+        let length = request.body().len();
+        request.headers_mut().insert(CONTENT_LENGTH, length.into());
+        let request = request.map(|body| Outgoing::from_bytes(body, Handle::current()));
+
+        let sent = tokio::time::timeout_at(deadline.into(), send::send(job, request, None)).await;
+        let response =
+            sent.map_err(|_| format!("no response within {} ms", timeout.as_millis()))?;
+        let (head, mut body) = response.map_err(|error| error.why)?.into_parts();
+
+        let mut bytes = Vec::new();
+        while bytes.len() < self.body_bytes_max
+            && let Ok(Some(frame)) = body.frame().await
+        {
+            if let Some(data) = frame.data_ref() {
+                bytes.extend_from_slice(data);
+            }
+        }
+        bytes.truncate(self.body_bytes_max);
+        Ok(Response::from_parts(head, bytes.into()))
+    }
+
+    /// The context of a request that may reach `target` at any address.
+    fn context_allowing(&self, target: &Target, deadline: Monotonic) -> Arc<JobRequests> {
         let http = HttpGrant {
-            allow: vec![Target::of(request.uri())?.origin()],
+            allow: vec![target.origin()],
             private: vec![IpNet::V4(Ipv4Net::default()), IpNet::V6(Ipv6Net::default())],
             ..HttpGrant::default()
         };
@@ -75,39 +100,13 @@ impl OwnClient {
             }),
             ..HostAccess::default()
         };
-        let (client, outside) = (
+
+        Arc::new(JobRequests::new(
             Arc::clone(&self.client),
             Outside::new(access, &self.network),
-        );
-        let job = JobRequests::new(
-            client,
-            outside,
             String::new(),
             deadline,
             Arc::new(JobLog::new(0)),
-        );
-        let length = request.body().len();
-        request.headers_mut().insert(CONTENT_LENGTH, length.into());
-        let request = request.map(|body| {
-            Outgoing::new(
-                Full::new(body)
-                    .map_err(|never| match never {})
-                    .boxed_unsync(),
-                Handle::current(),
-            )
-        });
-        let sent =
-            tokio::time::timeout_at(deadline.into(), send::send(Arc::new(job), request, None))
-                .await;
-        let response = sent.map_err(|_| format!("no response within {} ms", within.as_millis()))?;
-        let (head, mut body) = response.map_err(|fault| fault.why)?.into_parts();
-        let mut bytes = Vec::new();
-        while bytes.len() < self.body_bytes_max
-            && let Ok(Some(frame)) = body.frame().await
-        {
-            bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-        }
-        bytes.truncate(self.body_bytes_max);
-        Ok(Response::from_parts(head, bytes.into()))
+        ))
     }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use hourhand_core::clock;
 use wasmtime_wasi_http::Error;
 
+use super::body::Outgoing;
 use super::job_requests::JobRequests;
 use super::send;
 use super::webhook::{Mark, is_proxy_timeout};
@@ -36,12 +37,15 @@ pub enum Probe {
 impl Sandbox {
     /// Sends a probe within a handler's grants. `None` unless the handler is a webhook with `require_outcome`.
     pub async fn probe(&self, module: &Module, grants: &Arc<Grants>) -> Option<Probe> {
-        let webhook = grants.webhook.as_ref().filter(|it| it.requires_outcome)?;
+        let webhook = grants.webhook.as_ref()?;
+        if !webhook.requires_outcome {
+            return None;
+        }
+
         let client = &self.shared.http;
         let head = webhook.head(0).header("hourhand-probe", "1");
-        let request = head
-            .body(super::webhook::body(Bytes::new(), client.io()))
-            .ok()?;
+        let body = Outgoing::from_bytes(Bytes::new(), client.io());
+        let request = head.body(body).ok()?;
 
         let access = HostAccess {
             grants: Arc::clone(grants),

@@ -5,6 +5,8 @@ use std::io;
 
 use wasmtime_wasi_http::Error;
 
+use super::log::RecordedFailure;
+
 pub(super) const NEEDS_HTTP_1: &str = "expected HTTP/1.1: if the server speaks only HTTP/2, turn on HTTP/1.1 there, or put a proxy in front of it";
 
 /// The failure of a request or a response.
@@ -18,29 +20,29 @@ pub(crate) struct RequestError {
 }
 
 impl RequestError {
-    pub(super) fn new(code: Error, why: &str) -> Self {
+    pub(super) fn new(code: Error, reason: &str) -> Self {
         Self {
             code,
-            why: why.to_owned(),
+            why: reason.to_owned(),
             denied: false,
             is_unsent: false,
         }
     }
 
-    pub(super) fn denied(why: String) -> Self {
+    pub(super) fn denied(reason: String) -> Self {
         Self {
             code: Error::HttpRequestDenied,
-            why,
+            why: reason,
             denied: true,
             is_unsent: false,
         }
     }
 
     /// The job has reached a limit. WASI has no code for most of them, only a text.
-    pub(super) fn limit(why: String) -> Self {
+    pub(super) fn limit(reason: String) -> Self {
         Self {
-            code: Error::InternalError(Some(why.clone())),
-            why,
+            code: Error::InternalError(Some(reason.clone())),
+            why: reason,
             denied: false,
             is_unsent: false,
         }
@@ -48,8 +50,8 @@ impl RequestError {
 
     /// The runner has lost contact with its store, so another runner may have reclaimed the job.
     pub(super) fn out_of_touch() -> Self {
-        let why = "the runner is out of touch with its store: requests of its jobs are stopped";
-        Self::new(Error::DestinationUnavailable, why)
+        let reason = "the runner is out of touch with its store: requests of its jobs are stopped";
+        Self::new(Error::DestinationUnavailable, reason)
     }
 
     pub(super) fn connect(error: &io::Error) -> Self {
@@ -65,15 +67,16 @@ impl RequestError {
     }
 
     /// Rebuilds a failure recorded in a journal.
-    pub(super) fn played((code, why): &(String, String)) -> Self {
+    pub(super) fn played(failure: &RecordedFailure) -> Self {
+        let (code, reason) = failure;
         Self {
             denied: code == "HttpRequestDenied",
-            ..Self::new(code_of(code, why), why)
+            ..Self::new(code_of(code, reason), reason)
         }
     }
 
     /// The failure as a journal records it: the name of the code, and the message.
-    pub(super) fn noted(&self) -> (String, String) {
+    pub(super) fn noted(&self) -> RecordedFailure {
         let code = format!("{:?}", self.code);
         let name = code
             .split(|c: char| !c.is_ascii_alphanumeric())
@@ -96,6 +99,7 @@ impl RequestError {
         } else {
             Error::ConnectionTerminated
         };
+
         super::connect::tls::explained(error).unwrap_or_else(|| Self::new(code, &text(error)))
     }
 
@@ -109,7 +113,7 @@ impl RequestError {
 }
 
 /// Parses the name of an error code. Covers only the codes that our requests fail with.
-fn code_of(name: &str, why: &str) -> Error {
+fn code_of(name: &str, reason: &str) -> Error {
     match name {
         "DnsError" => Error::DnsError {
             rcode: Some("name not resolved".to_owned()),
@@ -137,7 +141,7 @@ fn code_of(name: &str, why: &str) -> Error {
         "HttpResponseBodySize" => Error::HttpResponseBodySize(None),
         "HttpProtocolError" => Error::HttpProtocolError,
         "ConfigurationError" => Error::ConfigurationError,
-        _ => Error::InternalError(Some(why.to_owned())),
+        _ => Error::InternalError(Some(reason.to_owned())),
     }
 }
 

@@ -27,38 +27,42 @@ pub(super) async fn send(
     request: Request<Outgoing>,
     options: Option<RequestOptions>,
 ) -> Result<Response<ResponseBody>, RequestError> {
-    let mut notes = Notes {
+    let mut reporter = Notes {
         job,
         method: request.method().clone(),
         target: None,
         exchange: None,
         span: None,
     };
+
     let Notes {
         job,
         target,
         exchange,
         span,
         ..
-    } = &mut notes;
+    } = &mut reporter;
     let answer = job
         .client
         .unless_stopped(pin!(answer(job, request, options, target, exchange, span)))
         .await
         .flatten();
-    let response = answer.inspect_err(|fault| notes.failed(fault))?;
-    notes
-        .span
-        .iter()
-        .for_each(|span| span::responded(span, response.status()));
+    let response = answer.inspect_err(|error| reporter.failed(error))?;
+
+    if let Some(span) = &reporter.span {
+        span::responded(span, response.status());
+    }
     // Only a response from the network is recorded as it arrives.
-    notes
-        .exchange
-        .take_if(|_| matches!(response.body(), Source::Memory(..)));
-    Ok(response.map(|source| ResponseBody { source, notes }))
+    if matches!(response.body(), Source::Memory(..)) {
+        reporter.exchange = None;
+    }
+    Ok(response.map(|source| ResponseBody {
+        source,
+        notes: reporter,
+    }))
 }
 
-/// Where the end of a request is noted: the job's log, its journal, and its trace.
+/// Reports the end of a request to the job's log, its journal and its trace.
 struct Notes {
     job: Arc<JobRequests>,
     method: Method,
@@ -68,22 +72,25 @@ struct Notes {
 }
 
 impl Notes {
-    fn failed(&mut self, fault: &RequestError) {
+    fn failed(&mut self, error: &RequestError) {
         // If the job timed out while it waited, the journal records the response as unfinished.
         if let Some(exchange) = self.exchange.take_if(|_| !self.job.remaining().is_zero()) {
-            exchange.ended(Some(fault.noted()));
+            exchange.ended(Some(error.noted()));
         }
         if let Some(span) = self.span.take() {
-            span.answered(None, Some(fault.noted().0));
+            let (code_name, _) = error.noted();
+            span.answered(None, Some(code_name));
         }
-        self.job.note(&self.method, self.target.as_ref(), fault);
+        self.job.note(&self.method, self.target.as_ref(), error);
     }
 }
 
 impl Drop for Notes {
-    /// The request has no end, for example after its timeout.
+    /// Hides the values of a request that has not ended, for example after its timeout.
     fn drop(&mut self) {
-        self.exchange.iter().for_each(Exchange::learn);
+        if let Some(exchange) = &self.exchange {
+            exchange.learn();
+        }
     }
 }
 
@@ -116,24 +123,30 @@ impl ResponseBody {
                 };
             }
         };
+
         let job = &self.notes.job;
         let frame = job
             .client
             .unless_stopped(pin!(download.frame(job)))
             .await
             .flatten();
-        let frame = frame.inspect_err(|fault| self.notes.failed(fault))?;
-        self.notes.span.take_if(|_| frame.is_none());
-        if let Some(exchange) = self.notes.exchange.take_if(|_| frame.is_none()) {
-            exchange.ended(None);
-        }
-        if let (Some(exchange), Some(data)) = (
-            &self.notes.exchange,
-            frame.as_ref().and_then(Frame::data_ref),
-        ) {
+        let frame = frame.inspect_err(|error| self.notes.failed(error))?;
+
+        let Some(frame) = frame else {
+            // Dropping the span ends it.
+            self.notes.span = None;
+            if let Some(exchange) = self.notes.exchange.take() {
+                exchange.ended(None);
+            }
+            return Ok(None);
+        };
+
+        if let Some(exchange) = &self.notes.exchange
+            && let Some(data) = frame.data_ref()
+        {
             exchange.received(data);
         }
-        Ok(frame)
+        Ok(Some(frame))
     }
 
     /// Waits for `future`, while the connection goes on with the request. Fails if requests are stopped meanwhile.
@@ -144,13 +157,10 @@ impl ResponseBody {
         let Source::Network(download) = &mut self.source else {
             return Ok(future.await);
         };
-        let waited = self
-            .notes
-            .job
-            .client
-            .unless_stopped(pin!(download.drive(future)))
-            .await;
-        waited.inspect_err(|fault| self.notes.failed(fault))
+
+        let client = &self.notes.job.client;
+        let waited = client.unless_stopped(pin!(download.drive(future))).await;
+        waited.inspect_err(|error| self.notes.failed(error))
     }
 
     /// The permit for one of the job's connections, which an unread body must hold.
@@ -163,37 +173,38 @@ impl ResponseBody {
 
     /// Records that the guest does not want the rest.
     pub(super) fn leave(mut self) {
-        self.notes.exchange.take().iter().for_each(Exchange::left);
+        if let Some(exchange) = self.notes.exchange.take() {
+            exchange.left();
+        }
     }
 }
 
+/// Gets the response from the network, a mock or the journal. Fills in the last three parameters
+/// on the way, so that the caller can report a request that fails or is stopped.
 async fn answer(
     job: &Arc<JobRequests>,
     request: Request<Outgoing>,
     options: Option<RequestOptions>,
-    found: &mut Option<Target>,
+    parsed_target: &mut Option<Target>,
     exchange: &mut Option<Exchange>,
     span: &mut Option<OpenSpan>,
 ) -> Result<Response<Source>, RequestError> {
     let target = match Target::of(request.uri()) {
-        Ok(target) => found.insert(target),
-        Err(why) => {
+        Ok(target) => parsed_target.insert(target),
+        Err(reason) => {
             job.count_request()?;
-            return Err(RequestError::new(Error::HttpRequestUriInvalid, &why));
+            return Err(RequestError::new(Error::HttpRequestUriInvalid, &reason));
         }
     };
-    job.outside
-        .call(
-            &mut SendRequest {
-                job,
-                target,
-                options,
-                exchange,
-                span,
-            },
-            request,
-        )
-        .await
+
+    let mut call = SendRequest {
+        job,
+        target,
+        options,
+        exchange,
+        span,
+    };
+    job.outside.call(&mut call, request).await
 }
 
 struct SendRequest<'a> {
@@ -243,17 +254,19 @@ impl Call for SendRequest<'_> {
         if let Some(trace) = live.services.as_ref().and_then(|services| services.trace()) {
             *self.span = span::begin(trace, job, target, &mut request);
         }
+
         match &live.http {
             HttpPeer::Answers(answers) => {
                 let response = Box::pin(answers::answer(&**answers, job, target, request)).await?;
                 Ok(response.map(|body| Source::Memory(body, BodyEnd::Whole)))
             }
             HttpPeer::Network(network) => {
-                let (times, exchange) = (job.times(options)?, self.exchange.clone());
-                Ok(network
-                    .send(job, target, request, times, exchange)
-                    .await?
-                    .map(Source::Network))
+                let timeouts = job.times(options)?;
+                let exchange = self.exchange.clone();
+                let response = network
+                    .send(job, target, request, timeouts, exchange)
+                    .await?;
+                Ok(response.map(Source::Network))
             }
         }
     }
@@ -261,9 +274,9 @@ impl Call for SendRequest<'_> {
     fn record_answer(&mut self, response: &Self::Answer, recorder: &Recorder) {
         match response.body() {
             Source::Network(_) => {
-                self.exchange
-                    .iter()
-                    .for_each(|it| it.responded(response.status(), response.headers()));
+                if let Some(exchange) = &self.exchange {
+                    exchange.responded(response.status(), response.headers());
+                }
             }
             Source::Memory(body, _) => recorder.scrub().learn(body),
         }
@@ -286,18 +299,19 @@ impl Call for SendRequest<'_> {
 /// Refuses requests that two servers could read differently, and methods that handlers may not use.
 fn check_framing(request: &Request<Outgoing>) -> Result<(), RequestError> {
     if request.method() == Method::TRACE {
-        let why = "TRACE is not allowed: the response would show secrets that the runner adds to requests";
-        return Err(RequestError::new(Error::HttpRequestMethodInvalid, why));
+        let reason = "TRACE is not allowed: the response would show secrets that the runner adds to requests";
+        return Err(RequestError::new(Error::HttpRequestMethodInvalid, reason));
     }
     if request.method() == Method::CONNECT {
-        let why = "CONNECT is not allowed: handlers get no tunnels";
-        return Err(RequestError::new(Error::HttpRequestMethodInvalid, why));
+        let reason = "CONNECT is not allowed: handlers get no tunnels";
+        return Err(RequestError::new(Error::HttpRequestMethodInvalid, reason));
     }
+
     let headers = request.headers();
-    if headers.get_all(CONTENT_LENGTH).iter().count() > 1 || headers.contains_key(TRANSFER_ENCODING)
-    {
-        let why = "it names its length twice, or in two ways";
-        return Err(RequestError::new(Error::HttpProtocolError, why));
+    let repeats_length = headers.get_all(CONTENT_LENGTH).iter().count() > 1;
+    if repeats_length || headers.contains_key(TRANSFER_ENCODING) {
+        let reason = "it names its length twice, or in two ways";
+        return Err(RequestError::new(Error::HttpProtocolError, reason));
     }
     Ok(())
 }

@@ -23,26 +23,25 @@ pub(super) fn begin<T>(
         let method = METHODS
             .into_iter()
             .find(|method| request.method() == *method);
-        let (origin, path) = (
-            target.origin(),
-            job.log().scrub().marked(request.uri().path()),
-        );
+        let origin = target.origin();
+        let path = job.log().scrub().marked(request.uri().path());
+        let url = format!("{origin}{}", without_values(&path));
+
         let attributes = vec![
             (
                 "http.request.method",
                 Attribute::text(method.unwrap_or("_OTHER")),
             ),
-            (
-                "url.full",
-                Attribute::text(format!("{origin}{}", without_values(&path))),
-            ),
+            ("url.full", Attribute::text(url)),
             ("server.port", Attribute::Number(origin.port.into())),
             ("server.address", Attribute::text(origin.host)),
         ];
         (method.unwrap_or("HTTP").to_owned(), attributes)
     });
+
     // A header of a module stays, because the module may have signed it.
-    if job.outside.grants.webhook.is_some() || !request.headers().contains_key(TraceContext::NAME) {
+    let is_webhook = job.outside.grants.webhook.is_some();
+    if is_webhook || !request.headers().contains_key(TraceContext::NAME) {
         let context = span.as_ref().map_or(trace.context, |span| span.context);
         if let Ok(value) = HeaderValue::try_from(context.to_string()) {
             // A map that the guest has filled takes no more.
@@ -57,25 +56,24 @@ pub(super) fn responded(span: &OpenSpan, status: StatusCode) {
         "http.response.status_code",
         Attribute::Number(status.as_u16().into()),
     );
-    span.answered(
-        Some(code),
-        (status.as_u16() >= 400).then(|| status.as_str().to_owned()),
-    );
+    let error = (status.as_u16() >= 400).then(|| status.as_str().to_owned());
+    span.answered(Some(code), error);
 }
 
 /// The path with `*` for each part that is no plain word or version. Paths have ids from payloads, and tokens of webhooks.
 fn without_values(path: &str) -> String {
-    let is_plain = |part: &str| {
-        let is_version = part
+    let is_plain = |segment: &str| {
+        let is_version = segment
             .strip_prefix('v')
             .is_some_and(|number| number.parse::<u8>().is_ok());
-        let is_word = part
+        let is_word = segment
             .bytes()
             .all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte));
-        part.len() <= WORD_BYTES_MAX && (is_word || is_version)
+        segment.len() <= WORD_BYTES_MAX && (is_word || is_version)
     };
+
     path.split('/')
-        .map(|part| if is_plain(part) { part } else { "*" })
+        .map(|segment| if is_plain(segment) { segment } else { "*" })
         .collect::<Vec<_>>()
         .join("/")
 }

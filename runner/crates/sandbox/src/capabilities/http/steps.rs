@@ -1,4 +1,5 @@
-//! The steps of a request that the guest's own thread drives. Bodies pass in pieces, so the host never holds a large one.
+//! The phases of a request that the guest's own thread drives. Bodies pass in pieces, so the host
+//! never holds a large one.
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -12,7 +13,6 @@ use hourhand_core::clock::{self, Monotonic};
 use http::header::CONTENT_LENGTH;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
-use http_body_util::{BodyExt, Full};
 use hyper::body::Frame;
 use tokio::runtime::Handle;
 use wasmtime_wasi_http::{DEFAULT_FORBIDDEN_HEADERS, Error};
@@ -31,8 +31,12 @@ const PIECE_BYTES: usize = 64 << 10;
 /// What a header field counts in addition to its name and value, in bytes. The SDK checks with the same number.
 const FIELD_BYTES: usize = 72;
 
-/// When a request's timeout ends, and how long that is.
-pub(super) type Timeout = Option<(Monotonic, Duration)>;
+#[derive(Clone, Copy)]
+pub(super) struct Timeout {
+    at: Monotonic,
+    /// The timeout that the guest has set, for the error message.
+    duration: Duration,
+}
 
 /// How the bytes of a header's value pass as text.
 #[derive(Clone, Copy)]
@@ -54,16 +58,23 @@ pub(super) struct Receiving {
 
 pub(super) struct Sending {
     response: BoxFuture<'static, Result<Response<ResponseBody>, RequestError>>,
-    /// Takes the body's pieces, and how many bytes are still to come; `None` if the request has all of it.
-    rest: Option<(Pieces, u64)>,
+    /// `None` if the request has its whole body.
+    rest: Option<UnwrittenBody>,
     _held: HeldBytes,
 }
 
-pub(super) fn timeout_of(request: &wit::Request) -> Timeout {
-    request
-        .timeout_ns
-        .map(Duration::from_nanos)
-        .map(|span| (clock::monotonic() + span, span))
+/// The part of a request's body that the guest has yet to write.
+struct UnwrittenBody {
+    sender: Pieces,
+    bytes_left: u64,
+}
+
+pub(super) fn timeout_of(request: &wit::Request) -> Option<Timeout> {
+    let duration = Duration::from_nanos(request.timeout_ns?);
+    Some(Timeout {
+        at: clock::monotonic() + duration,
+        duration,
+    })
 }
 
 impl Sending {
@@ -73,34 +84,38 @@ impl Sending {
         mut request: wit::Request,
         encoding: Encoding,
     ) -> Result<(Self, Vec<u8>), Fault> {
-        let (head, mut first) = (head(&request, encoding)?, std::mem::take(&mut request.body));
-        let job = Arc::clone(&hooks.calls().0);
+        let head = head(&request, encoding)?;
+        let mut first_piece = std::mem::take(&mut request.body);
+
+        let job = Arc::clone(&hooks.calls().job);
         if let Some(code) = job.refused_unseen(head.method(), 0) {
             return Err(fault(&RequestError::new(code, "")));
         }
-        let bytes = request.body_length.unwrap_or(0);
-        check_piece(&first, bytes)?;
-        let (rest, body) = if first.len() as u64 == bytes {
-            let whole = Full::new(Bytes::from(std::mem::take(&mut first)));
-            (None, whole.map_err(|never| match never {}).boxed_unsync())
+
+        let bytes_left = request.body_length.unwrap_or(0);
+        check_piece(&first_piece, bytes_left)?;
+        let is_whole_body = first_piece.len() as u64 == bytes_left;
+        let (rest, body) = if is_whole_body {
+            let bytes = Bytes::from(std::mem::take(&mut first_piece));
+            (None, Outgoing::from_bytes(bytes, hooks.io()))
         } else {
-            let (pieces, body) = body::in_pieces(None);
-            (Some((pieces, bytes)), body)
+            let (sender, body) = body::in_pieces(None);
+            let rest = UnwrittenBody { sender, bytes_left };
+            (Some(rest), Outgoing::new(body, hooks.io()))
         };
-        let _held = job.hold(&head);
-        let request = head.map(|()| Outgoing::new(body, hooks.io()));
-        let response = Box::pin(send::send(job, request, None));
-        Ok((
-            Self {
-                response,
-                rest,
-                _held,
-            },
-            first,
-        ))
+
+        let reservation = job.hold(&head);
+        let request = head.map(|()| body);
+        let writer = Self {
+            response: Box::pin(send::send(job, request, None)),
+            rest,
+            _held: reservation,
+        };
+        Ok((writer, first_piece))
     }
 
-    /// Adds a piece to the body. Returns the response unless the next piece is due, and leaves the next step in `next`.
+    /// Adds a piece to the body. Returns the response unless the next piece is due, and leaves the
+    /// next phase in `next`.
     pub(super) async fn advance(
         mut self,
         piece: Vec<u8>,
@@ -111,6 +126,7 @@ impl Sending {
             *next = Some(Step::Sending(self));
             return Ok(None);
         };
+
         let (head, body) = response.into_parts();
         let mut body = Receiving {
             body,
@@ -118,10 +134,10 @@ impl Sending {
         };
         let (piece, has_more) = body.piece().await?;
         *next = has_more.then(|| Step::Receiving(Box::new(body)));
-        let (status, headers) = (head.status.as_u16(), lines(&head.headers, encoding));
+
         Ok(Some(wit::Response {
-            status,
-            headers,
+            status: head.status.as_u16(),
+            headers: lines(&head.headers, encoding),
             body: piece,
             has_more,
         }))
@@ -129,26 +145,33 @@ impl Sending {
 
     /// Checks a piece before the host keeps it.
     pub(super) fn check(&self, piece: &[u8]) -> Result<(), Fault> {
-        check_piece(piece, self.rest.as_ref().map_or(0, |(_, left)| *left))
+        let bytes_left = self.rest.as_ref().map_or(0, |rest| rest.bytes_left);
+        check_piece(piece, bytes_left)
     }
 
+    /// Writes a piece of the body. Returns the response, or `None` if the next piece is due.
     async fn write(&mut self, piece: Vec<u8>) -> Result<Option<Response<ResponseBody>>, Fault> {
-        let Some((pieces, left)) = &mut self.rest else {
+        let Some(UnwrittenBody { sender, bytes_left }) = &mut self.rest else {
             return (&mut self.response)
                 .await
                 .map(Some)
                 .map_err(|error| fault(&error));
         };
-        check_piece(&piece, *left)?;
-        *left -= piece.len() as u64;
+
+        check_piece(&piece, *bytes_left)?;
+        *bytes_left -= piece.len() as u64;
+
         let written = async {
-            let is_wanted = pieces.send(Some(Ok(Frame::data(piece.into())))).await;
-            if is_wanted && *left > 0 {
+            let is_wanted = sender.send(Some(Ok(Frame::data(piece.into())))).await;
+            if is_wanted && *bytes_left > 0 {
                 return;
             }
-            pieces.send(None).await;
+
+            // Ends the body. From here on, only the response ends the wait.
+            sender.send(None).await;
             std::future::pending().await
         };
+
         tokio::select! {
             biased;
             response = &mut self.response => response.map(Some).map_err(|error| fault(&error)),
@@ -157,8 +180,9 @@ impl Sending {
     }
 }
 
-fn check_piece(piece: &[u8], left: u64) -> Result<(), Fault> {
-    let (bytes, max) = (piece.len(), left.min(PIECE_BYTES as u64));
+fn check_piece(piece: &[u8], bytes_left: u64) -> Result<(), Fault> {
+    let bytes = piece.len();
+    let max = bytes_left.min(PIECE_BYTES as u64);
     if bytes as u64 <= max {
         return Ok(());
     }
@@ -172,14 +196,13 @@ impl Receiving {
     pub(super) async fn piece(&mut self) -> Result<(Vec<u8>, bool), Fault> {
         let mut piece = Vec::new();
         loop {
-            piece.extend_from_slice(
-                &self
-                    .rest
-                    .split_to(self.rest.len().min(PIECE_BYTES - piece.len())),
-            );
+            let room = PIECE_BYTES - piece.len();
+            let length = self.rest.len().min(room);
+            piece.extend_from_slice(&self.rest.split_to(length));
             if piece.len() == PIECE_BYTES {
                 return Ok((piece, true));
             }
+
             let Some(frame) = self.body.frame().await.map_err(|error| fault(&error))? else {
                 return Ok((piece, false));
             };
@@ -190,19 +213,20 @@ impl Receiving {
 
 /// Waits for a step until the request's timeout.
 pub(super) async fn in_time<T>(
-    timeout: Timeout,
+    deadline: Option<Timeout>,
     step: Pin<&mut impl Future<Output = Result<T, Fault>>>,
 ) -> Result<T, Fault> {
-    let Some((end, span)) = timeout else {
+    let Some(Timeout { at, duration }) = deadline else {
         return step.await;
     };
-    let late = || Fault::TimedOut(format!("not done within {} ms", span.as_millis()));
-    tokio::time::timeout_at(end.into(), step)
+
+    let late = || Fault::TimedOut(format!("not done within {} ms", duration.as_millis()));
+    tokio::time::timeout_at(at.into(), step)
         .await
         .unwrap_or_else(|_| Err(late()))
 }
 
-/// `io` replaces a runtime that has no sockets.
+/// Polls `future` inside the runtime `io`, for a guest whose own runtime has no sockets.
 pub(super) async fn with_sockets<F: Future>(
     io: Option<&Handle>,
     mut future: Pin<&mut F>,
@@ -216,16 +240,19 @@ pub(super) async fn with_sockets<F: Future>(
 
 /// Checks the head of a request by the rules of `wasi:http`.
 fn head(request: &wit::Request, encoding: Encoding) -> Result<Request<()>, Fault> {
-    fn parsed<'a, T: TryFrom<&'a str>>(
+    fn parse<'a, T: TryFrom<&'a str>>(
         text: &'a str,
         bytes_max: usize,
         what: &str,
     ) -> Result<T, Fault> {
-        let parsed = (text.len() <= bytes_max)
-            .then(|| T::try_from(text).ok())
-            .flatten();
-        parsed.ok_or_else(|| Fault::Invalid(format!("{what} cannot be sent")))
+        if text.len() <= bytes_max
+            && let Ok(parsed) = T::try_from(text)
+        {
+            return Ok(parsed);
+        }
+        Err(Fault::Invalid(format!("{what} cannot be sent")))
     }
+
     let mut head = Request::new(());
     *head.headers_mut() = fields(&request.headers, encoding)?;
     match request.body_length {
@@ -237,23 +264,19 @@ fn head(request: &wit::Request, encoding: Encoding) -> Result<Request<()>, Fault
             ));
         }
     }
-    *head.method_mut() = parsed::<Method>(&request.method, METHOD_BYTES_MAX, "its method")?;
+    *head.method_mut() = parse::<Method>(&request.method, METHOD_BYTES_MAX, "its method")?;
+
+    let scheme = if request.https {
+        Scheme::HTTPS
+    } else {
+        Scheme::HTTP
+    };
+    let authority: Authority = parse(&request.authority, AUTHORITY_BYTES_MAX, "its host and port")?;
+    let path: PathAndQuery = parse(&request.path, PATH_BYTES_MAX, "its path and query")?;
     *head.uri_mut() = Uri::builder()
-        .scheme(if request.https {
-            Scheme::HTTPS
-        } else {
-            Scheme::HTTP
-        })
-        .authority(parsed::<Authority>(
-            &request.authority,
-            AUTHORITY_BYTES_MAX,
-            "its host and port",
-        )?)
-        .path_and_query(parsed::<PathAndQuery>(
-            &request.path,
-            PATH_BYTES_MAX,
-            "its path and query",
-        )?)
+        .scheme(scheme)
+        .authority(authority)
+        .path_and_query(path)
         .build()
         .map_err(|_| Fault::Invalid("the URL is not valid".to_owned()))?;
     Ok(head)
@@ -265,11 +288,12 @@ fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap,
         .map(|(name, value)| name.len() + value.len() + FIELD_BYTES)
         .sum();
     if bytes > FIELDS_BYTES_MAX {
-        let why =
+        let reason =
             format!("its header fields count {bytes} bytes, expected at most {FIELDS_BYTES_MAX}");
-        return Err(Fault::Invalid(why));
+        return Err(Fault::Invalid(reason));
     }
-    // With room for the runner's own.
+
+    // With room for the headers that the runner adds.
     let mut fields = HeaderMap::with_capacity(headers.len() + 4);
     for (name, value) in headers {
         let invalid = || Fault::Invalid(format!("{name:?} and its value are no header field"));
@@ -281,6 +305,7 @@ fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap,
                 "the header {name} is the runner's to say"
             )));
         }
+
         let is_length = field == CONTENT_LENGTH;
         let is_repeated = fields.append(field, value);
         if is_length && (is_repeated || length(&fields).is_none()) {
@@ -293,11 +318,10 @@ fn fields(headers: &[(String, String)], encoding: Encoding) -> Result<HeaderMap,
 /// The fields of a response, without those that are about the connection.
 fn lines(headers: &HeaderMap, encoding: Encoding) -> String {
     let mut lines = String::with_capacity(256);
-    for (name, value) in headers
-        .iter()
-        .filter(|(name, _)| !DEFAULT_FORBIDDEN_HEADERS.contains(name))
-    {
-        lines.extend([name.as_str(), ":", &encoding.text(value.as_bytes()), "\n"]);
+    for (name, value) in headers {
+        if !DEFAULT_FORBIDDEN_HEADERS.contains(name) {
+            lines.extend([name.as_str(), ":", &encoding.text(value.as_bytes()), "\n"]);
+        }
     }
     lines
 }
@@ -324,12 +348,12 @@ impl Encoding {
 
 /// A failure in the words that the guest gets. The job's log has the details.
 fn fault(error: &RequestError) -> Fault {
-    let (kind, words): (fn(String) -> Fault, &str) = match &error.code {
+    let (kind, message): (fn(String) -> Fault, &str) = match &error.code {
         Error::HttpRequestDenied => (
             Fault::Denied,
             "denied: the job's log says what its manifest lacks",
         ),
-        Error::InternalError(Some(why)) => (Fault::Limit, why),
+        Error::InternalError(Some(reason)) => (Fault::Limit, reason),
         Error::ConnectionLimitReached => (Fault::Limit, "no connection was free in time"),
         Error::HttpRequestBodySize(_) => (Fault::Limit, "too many bytes sent"),
         Error::HttpResponseBodySize(_) => (Fault::Limit, "too many bytes received"),
@@ -360,5 +384,5 @@ fn fault(error: &RequestError) -> Fault {
         Error::HttpProtocolError => (Fault::Response, "what came is no HTTP"),
         _ => (Fault::Connection, &error.why),
     };
-    kind(words.to_owned())
+    kind(message.to_owned())
 }

@@ -12,10 +12,8 @@ use http::Uri;
 use crate::grants::{HttpGrant, Origin, Scheme};
 
 use super::address;
+use super::origin::{LABEL_BYTES_MAX, NAME_BYTES_MAX};
 
-/// The maximum length of a DNS name and of one label, in bytes.
-const NAME_BYTES_MAX: usize = 253;
-const LABEL_BYTES_MAX: usize = 63;
 /// The maximum length of the authority (host and port) that a guest may set, in bytes. A name may be percent-encoded.
 pub(super) const AUTHORITY_BYTES_MAX: usize = 512;
 
@@ -60,6 +58,7 @@ impl Target {
                 "its host and port have {length} bytes, expected at most {AUTHORITY_BYTES_MAX}"
             ));
         }
+
         let scheme = match uri.scheme_str() {
             Some("http") => Scheme::Http,
             Some("https") => Scheme::Https,
@@ -70,6 +69,7 @@ impl Target {
                 "a URL has no user name and no password: put credentials into a header".to_owned(),
             );
         }
+
         let (host, port) = split(authority)?;
         let host = match url::Host::parse(host) {
             Ok(url::Host::Domain(name)) => Host::Name(checked_name(name)?),
@@ -81,6 +81,7 @@ impl Target {
             Host::Name(name) => name.clone(),
             Host::Address(address) => address.to_string(),
         };
+
         Ok(Self {
             scheme,
             host,
@@ -125,7 +126,7 @@ fn no_port() -> String {
 
 /// The host (with its brackets) and port of an authority without user information.
 fn split(authority: &str) -> Result<(&str, Option<u16>), String> {
-    let end = if authority.starts_with('[') {
+    let host_end = if authority.starts_with('[') {
         authority
             .find(']')
             .map(|at| at + 1)
@@ -133,7 +134,8 @@ fn split(authority: &str) -> Result<(&str, Option<u16>), String> {
     } else {
         authority.find(':').unwrap_or(authority.len())
     };
-    let (host, rest) = authority.split_at(end);
+    let (host, rest) = authority.split_at(host_end);
+
     let port = match rest.strip_prefix(':') {
         None if rest.is_empty() => None,
         Some("") => None,
@@ -150,6 +152,7 @@ fn checked_name(mut name: String) -> Result<String, String> {
     if name.ends_with('.') {
         name.pop();
     }
+
     let labels_fit = name
         .split('.')
         .all(|label| (1..=LABEL_BYTES_MAX).contains(&label.len()));
@@ -324,27 +327,27 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_said() {
-        let said = |uri: &str| target(uri).unwrap_err();
-        assert!(said("ftp://example.com/").contains("http or https"));
-        assert!(said("https://a:b@example.com/").contains("put credentials into a header"));
-        assert!(said("https://example.com:70000/").contains("65535"));
+        let error_for = |uri: &str| target(uri).unwrap_err();
+        assert!(error_for("ftp://example.com/").contains("http or https"));
+        assert!(error_for("https://a:b@example.com/").contains("put credentials into a header"));
+        assert!(error_for("https://example.com:70000/").contains("65535"));
         for uri in [
             "https://user:hunter2@example.com/",
             "https://user:hunter2/",
             "https://user:2222222/",
             "https://user:0/",
         ] {
-            let said = said(uri);
+            let error = error_for(uri);
             assert!(
-                !said.contains("hunter2") && !said.contains("2222222"),
-                "{uri}: {said}"
+                !error.contains("hunter2") && !error.contains("2222222"),
+                "{uri}: {error}"
             );
         }
-        let long = said(&format!("https://{}/", "a".repeat(513)));
+        let long = error_for(&format!("https://{}/", "a".repeat(513)));
         assert_eq!(
             long,
             "its host and port have 513 bytes, expected at most 512"
         );
-        assert!(!said(&format!("https://{}/", "a".repeat(512))).contains("expected at most"));
+        assert!(!error_for(&format!("https://{}/", "a".repeat(512))).contains("expected at most"));
     }
 }

@@ -56,6 +56,7 @@ fn calls_of(
         ..HttpGrant::default()
     };
     change(&mut http);
+
     let access = HostAccess {
         grants: Arc::new(Grants {
             http,
@@ -64,7 +65,8 @@ fn calls_of(
         ..HostAccess::default()
     };
     let deadline = clock::monotonic() + Duration::from_secs(60);
-    let (client, log) = (Arc::new(Client::new(None)), Arc::new(JobLog::new(64 << 10)));
+    let client = Arc::new(Client::new(None));
+    let log = Arc::new(JobLog::new(64 << 10));
     Arc::new(JobRequests::new(
         client,
         Outside::new(access, network),
@@ -120,6 +122,7 @@ async fn a_connection_beyond_the_limit_waits_until_another_is_closed() {
         .await
         .unwrap();
     let first = first.await.unwrap().unwrap();
+
     // The first response's head has arrived but its body hasn't, so its connection still counts.
     for _ in 0..100 {
         tokio::task::yield_now().await;
@@ -129,6 +132,7 @@ async fn a_connection_beyond_the_limit_waits_until_another_is_closed() {
         waiting.await.is_err(),
         "a second connection beside the first"
     );
+
     drop(first);
     let (mut two, _) = listener.accept().await.unwrap();
     head(&mut two).await;
@@ -143,7 +147,8 @@ async fn a_turn_that_never_comes_is_said_when_the_job_s_time_is_up() {
     let (listener, port) = listener().await;
     let deadline = clock::monotonic() + Duration::from_millis(100);
     let base = calls(port, |grant| grant.connections_max = 1);
-    let (client, log) = (Arc::clone(&base.client), Arc::new(JobLog::new(1_000)));
+    let client = Arc::clone(&base.client);
+    let log = Arc::new(JobLog::new(1_000));
     let calls = Arc::new(JobRequests::new(
         client,
         Arc::clone(&base.outside),
@@ -151,14 +156,15 @@ async fn a_turn_that_never_comes_is_said_when_the_job_s_time_is_up() {
         deadline,
         Arc::clone(&log),
     ));
-    let turn = calls.connection().await.ok().expect("free");
+
+    let permit = calls.connection().await.ok().expect("free");
     let answer = ask(&calls, port, nothing()).await.unwrap();
     assert!(
         matches!(answer, Err(Error::ConnectionLimitReached)),
         "{answer:?}"
     );
     assert!(log.text().contains("1 connections"), "{}", log.text());
-    drop((turn, listener));
+    drop((permit, listener));
 }
 
 /// A body as a guest writes it.
@@ -193,6 +199,7 @@ async fn a_body_that_nobody_wants_is_taken_all_the_same() {
         .unwrap();
     assert!(matches!(denied, Err(Error::HttpRequestDenied)));
     write_all(&mut host, 100).await;
+
     // Nothing listens on the port.
     drop(listener);
     let (mut host, body) = written();
@@ -206,12 +213,14 @@ async fn an_answer_before_the_end_of_the_request_is_one() {
     let (listener, port) = listener().await;
     let (mut host, body) = written();
     let answer = ask(&calls(port, |_| {}), port, body);
+
     let (mut stream, _) = listener.accept().await.unwrap();
     head(&mut stream).await;
     stream
         .write_all(b"HTTP/1.1 413 Too Large\r\nContent-Length: 2\r\n\r\nno")
         .await
         .unwrap();
+
     let response = answer.await.unwrap().unwrap();
     assert_eq!(response.status(), 413);
     assert_eq!(
@@ -237,6 +246,7 @@ async fn head_of(method: &str, body: WasiBody) -> String {
         &format!("http://127.0.0.1:{port}/"),
         body,
     );
+
     let (mut stream, _) = listener.accept().await.unwrap();
     let head = head(&mut stream).await;
     stream
@@ -263,6 +273,7 @@ async fn methods_that_mostly_have_a_body_say_when_they_have_none() {
             "{method}, opened and ended"
         );
     }
+
     for method in ["GET", "HEAD", "DELETE", "OPTIONS"] {
         assert_eq!(
             framing(&head_of(method, nothing()).await),
@@ -285,6 +296,7 @@ async fn a_body_of_unknown_length_arrives_whatever_the_method() {
         );
         write_all(&mut host, 2).await;
         host.finish(None).unwrap();
+
         let (mut stream, _) = listener.accept().await.unwrap();
         assert_eq!(
             framing(&head(&mut stream).await),
@@ -300,6 +312,7 @@ async fn a_body_of_unknown_length_arrives_whatever_the_method() {
             2_048,
             "{method}"
         );
+
         stream
             .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
             .await
@@ -328,6 +341,7 @@ async fn a_get_is_an_ordinary_one_while_the_guest_keeps_its_body_open_and_a_late
     let calls = calls(port, |_| {});
     let (mut host, body) = written();
     let answer = ask_at(&calls, "GET", &format!("http://127.0.0.1:{port}/"), body);
+
     let (mut stream, _) = listener.accept().await.unwrap();
     assert_eq!(framing(&head(&mut stream).await), [""; 0]);
     stream
@@ -336,6 +350,7 @@ async fn a_get_is_an_ordinary_one_while_the_guest_keeps_its_body_open_and_a_late
         .unwrap();
     assert_eq!(answer.await.unwrap().unwrap().status(), 204);
     assert_eq!(calls.log().text(), "");
+
     write_all(&mut host, 1).await;
     while !calls
         .log()
@@ -357,6 +372,7 @@ async fn a_post_whose_body_is_dropped_unfinished_is_never_a_whole_one() {
         &format!("http://127.0.0.1:{port}/"),
         body,
     );
+
     let (mut stream, _) = listener.accept().await.unwrap();
     let mut sent = Vec::new();
     stream.read_to_end(&mut sent).await.unwrap();
@@ -393,6 +409,7 @@ async fn what_is_written_in_two_ways_is_refused() {
         let request = request
             .body(Outgoing::new(nothing(), Handle::current()))
             .unwrap();
+
         let (answered, answer) = oneshot::channel();
         pass_on(Arc::clone(&calls), request, None, answered).await;
         assert!(matches!(
@@ -406,19 +423,20 @@ async fn what_is_written_in_two_ways_is_refused() {
 #[test]
 fn the_smallest_time_out_counts_and_none_is_nothing() {
     let calls = calls(1, |grant| grant.timeout_ms = 5_000);
-    let asked = |ms: Option<u64>| {
-        let span = ms.map(Duration::from_millis);
+    let timeouts_for = |ms: Option<u64>| {
+        let timeout = ms.map(Duration::from_millis);
         let options = RequestOptions {
-            connect_timeout: span,
-            first_byte_timeout: span,
+            connect_timeout: timeout,
+            first_byte_timeout: timeout,
             between_bytes_timeout: None,
         };
-        calls.times(Some(options)).map_err(|fault| fault.why)
+        calls.times(Some(options)).map_err(|error| error.why)
     };
+
     let five = Duration::from_secs(5);
     let small = Duration::from_secs(1);
     assert_eq!(
-        asked(Some(1_000)),
+        timeouts_for(Some(1_000)),
         Ok(Times {
             connect: small,
             first_byte: small,
@@ -426,7 +444,7 @@ fn the_smallest_time_out_counts_and_none_is_nothing() {
         })
     );
     assert_eq!(
-        asked(Some(600_000)),
+        timeouts_for(Some(600_000)),
         Ok(Times {
             connect: five,
             first_byte: five,
@@ -434,12 +452,12 @@ fn the_smallest_time_out_counts_and_none_is_nothing() {
         })
     );
     assert_eq!(
-        asked(None),
+        timeouts_for(None),
         Ok(Times {
             connect: five,
             first_byte: five,
             between_bytes: five
         })
     );
-    assert!(asked(Some(0)).unwrap_err().contains("timeout of 0"));
+    assert!(timeouts_for(Some(0)).unwrap_err().contains("timeout of 0"));
 }

@@ -25,10 +25,10 @@ pub(crate) struct WaitLog {
 }
 
 impl WaitLog {
-    pub(crate) fn replay(known: Vec<RecordedWait>) -> Self {
+    pub(crate) fn replay(recorded: Vec<RecordedWait>) -> Self {
         Self {
             ended: Vec::new(),
-            known: Some(known.into_iter()),
+            known: Some(recorded.into_iter()),
         }
     }
 
@@ -54,8 +54,8 @@ impl WaitLog {
     }
 
     /// Whether this request may end the wait. The replay can leave the order during the wait.
-    pub(super) fn admits(&self, turn: Turn, number: u32) -> bool {
-        self.known.is_none() || turn == Turn::Request(number)
+    pub(super) fn admits(&self, expected_end: Turn, number: u32) -> bool {
+        self.known.is_none() || expected_end == Turn::Request(number)
     }
 
     pub(super) fn record(&mut self, timeout_ms: Option<u64>, number: Option<u32>) {

@@ -22,8 +22,10 @@ use super::job_requests::JobRequests;
 use super::request_error::RequestError;
 use super::send::send;
 use super::target::AUTHORITY_BYTES_MAX;
-use super::{Hooks, METHOD_BYTES_MAX, PATH_BYTES_MAX, WRITE_BYTES_MAX};
+use super::{Hooks, METHOD_BYTES_MAX, PATH_BYTES_MAX, StartedRequests, StepGate, WRITE_BYTES_MAX};
 
+// The interfaces whose functions are overridden. After an upgrade of wasmtime, set the version to
+// that in the `wit` directory of wasmtime-wasi-http, and compare each override with its original.
 const TYPES: &str = "wasi:http/types@0.2.12";
 const STREAMS: &str = "wasi:io/streams@0.2.12";
 const POLL: &str = "wasi:io/poll@0.2.12";
@@ -58,67 +60,89 @@ impl WasiHttpHooks for Hooks {
         options: Option<RequestOptions>,
         _processed: Box<Beside>,
     ) -> Box<Sent> {
-        if let Some(refused) = &mut self.refused_outside_step {
-            *refused = true;
+        if self.step_gate != StepGate::Open {
+            self.step_gate = StepGate::Violated;
             return Box::new(async { Err(Error::HttpRequestDenied) });
         }
+
         let io = self.io();
-        let (answered, answer) = oneshot::channel();
-        let (calls, running) = self.calls();
+        let (reply, receiver) = oneshot::channel();
+        let StartedRequests { job, tasks } = self.calls();
         // Removes requests that have ended.
-        while running.try_join_next().is_some() {}
-        if let Some(code) = calls.refused_unseen(request.method(), running.len()) {
+        while tasks.try_join_next().is_some() {}
+        if let Some(code) = job.refused_unseen(request.method(), tasks.len()) {
             return Box::new(async { Err(code) });
         }
-        let held = calls.hold(&request);
+
+        let reservation = job.hold(&request);
         let request = request.map(|body| Outgoing::new(body, io.clone()));
-        let sent = pass_on(Arc::clone(calls), request, options, answered);
-        running.spawn_on(async move { (sent.await, held).0 }, &io);
+        let sent = pass_on(Arc::clone(job), request, options, reply);
+        let task = async move {
+            sent.await;
+            drop(reservation);
+        };
+        tasks.spawn_on(task, &io);
+
         Box::new(async move {
-            let response = answer.await.unwrap_or(Err(Error::ConnectionTerminated))?;
+            let response = receiver.await.unwrap_or(Err(Error::ConnectionTerminated))?;
             let nothing: Box<Beside> = Box::new(async { Ok(()) });
             Ok((response, nothing))
         })
     }
 }
 
-/// Sends `request` and passes the response to the guest. Everything ends when the guest drops `answered`, or the body.
+/// Sends `request` and passes the response to the guest. The request ends when the guest drops the
+/// receiver of `reply`, or the body.
 pub(super) async fn pass_on(
     job: Arc<JobRequests>,
     request: http::Request<Outgoing>,
     options: Option<RequestOptions>,
-    mut answered: oneshot::Sender<Result<Response<WasiBody>, Error>>,
+    mut reply: oneshot::Sender<Result<Response<WasiBody>, Error>>,
 ) {
     let response = tokio::select! {
         biased;
-        () = answered.closed() => return,
+        () = reply.closed() => return,
         response = send(job, request, options) => response,
     };
     let (head, mut source) = match response {
         Ok(response) => response.into_parts(),
         // The guest may have dropped the receiver.
-        Err(fault) => return drop(answered.send(Err(fault.code))),
+        Err(error) => return drop(reply.send(Err(error.code))),
     };
-    let (pieces, body) = body::in_pieces(source.turn());
-    if answered.send(Ok(Response::from_parts(head, body))).is_err() {
+
+    let (sender, body) = body::in_pieces(source.turn());
+    if reply.send(Ok(Response::from_parts(head, body))).is_err() {
         return;
     }
-    let passed = async {
+
+    let relayed = async {
         while let Some(frame) = source.frame().await? {
             if frame.data_ref().is_none_or(|data| !data.is_empty()) {
-                source.meanwhile(pieces.send(Some(Ok(frame)))).await?;
+                source.meanwhile(sender.send(Some(Ok(frame)))).await?;
             }
         }
         Ok::<_, RequestError>(())
     };
-    let passed = tokio::select! {
+    let relayed = tokio::select! {
         biased;
-        // If the guest was waiting, the journal records the response as unfinished.
-        was_awaited = pieces.dropped() => return if was_awaited { drop(source) } else { source.leave() },
-        passed = passed => passed,
+        was_guest_waiting = sender.dropped() => {
+            // If the guest was waiting, the journal records the response as unfinished.
+            if was_guest_waiting {
+                drop(source);
+            } else {
+                source.leave();
+            }
+            return;
+        }
+        relayed = relayed => relayed,
     };
     drop(source);
-    pieces.send(passed.err().map(|fault| Err(fault.code))).await;
+
+    let end = match relayed {
+        Ok(()) => None,
+        Err(error) => Some(Err(error.code)),
+    };
+    sender.send(end).await;
 }
 
 /// Replaces some functions of wasmtime-wasi-http, and those by which a guest waits for a body.
@@ -133,26 +157,17 @@ fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
         ResourceType::host::<DynPollable>(),
         |mut store, rep| store.data_mut().drop_pollable(rep),
     )?;
+
     let mut types = linker.instance(TYPES)?;
     // The library's version downcasts to a type that our bodies don't fail with, so it never finds a code. A guest
     // couldn't distinguish an oversized response from a truncated one.
     types.func_wrap("http-error-code", error_code)?;
+
     // The library keeps texts of any length for as long as the request lives. That memory counts against no limit, and
     // a request needs no grant until it is sent. Schemes have at most 64 bytes in any case.
     types.func_wrap("[method]outgoing-request.set-method", set_method)?;
-    let texts: [(_, _, Setter); 2] = [
-        (
-            "set-authority",
-            AUTHORITY_BYTES_MAX,
-            |view, request, text| view.set_authority(request, text),
-        ),
-        (
-            "set-path-with-query",
-            PATH_BYTES_MAX,
-            |view, request, text| view.set_path_with_query(request, text),
-        ),
-    ];
-    for (name, bytes_max, set) in texts {
+
+    let mut limit_setter = |name: &str, bytes_max: usize, set: Setter| {
         let set = move |mut store: StoreContextMut<'_, GuestState>,
                         (request, text): (Request, Option<String>)| {
             if text.as_ref().is_some_and(|text| text.len() > bytes_max) {
@@ -160,9 +175,18 @@ fn shadow(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
             }
             Ok((set(&mut store.data_mut().http(), request, text)?,))
         };
-        types.func_wrap(&format!("[method]outgoing-request.{name}"), set)?;
-    }
-    Ok(())
+        types.func_wrap(&format!("[method]outgoing-request.{name}"), set)
+    };
+    limit_setter(
+        "set-authority",
+        AUTHORITY_BYTES_MAX,
+        |view, request, text| view.set_authority(request, text),
+    )?;
+    limit_setter(
+        "set-path-with-query",
+        PATH_BYTES_MAX,
+        |view, request, text| view.set_path_with_query(request, text),
+    )
 }
 
 type Request = Resource<types::OutgoingRequest>;
@@ -200,5 +224,30 @@ fn named(error: &Error) -> Option<ErrorCode> {
         Error::HttpResponseBodySize(size) => Some(ErrorCode::HttpResponseBodySize(*size)),
         Error::HttpProtocolError => Some(ErrorCode::HttpProtocolError),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With another version in its name, an override would define a new interface instead.
+    #[test]
+    fn overridden_functions_exist_in_the_linked_wasi_version() {
+        let mut linker = Linker::<GuestState>::new(&wasmtime::Engine::default());
+        wasmtime_wasi::p2::add_to_linker_async(&mut linker).unwrap();
+        wasmtime_wasi_http::p2::add_only_http_to_linker_async(&mut linker).unwrap();
+
+        for (interface, name) in [
+            (STREAMS, "[method]input-stream.subscribe"),
+            (POLL, "pollable"),
+            (TYPES, "http-error-code"),
+        ] {
+            // Without shadowing, only a name that exists is refused.
+            let defined = linker
+                .instance(interface)
+                .and_then(|mut instance| instance.func_wrap(name, |_, ()| Ok(())));
+            assert!(defined.is_err(), "wasmtime has no {name} in {interface}");
+        }
     }
 }

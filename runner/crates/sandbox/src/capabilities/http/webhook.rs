@@ -9,12 +9,11 @@ use hourhand_core::clock;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::request::Builder;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Full};
 use ring::hmac;
-use tokio::runtime::Handle;
 use wasmtime_wasi_http::{Error, RequestOptions};
 
 use super::body::Outgoing;
+use super::request_error::RequestError;
 use super::send::{self, ResponseBody};
 use super::target::Target;
 use super::{PATH_BYTES_MAX, address};
@@ -48,6 +47,33 @@ pub enum Delivery {
     Dropped,
     /// No answer came within the job's timeout, or within that of a proxy.
     TimedOut,
+}
+
+impl Delivery {
+    /// What became of a request without a response; `None` if the error is not about the receiver.
+    fn from_error(error: &RequestError, webhook: &WebhookGrant) -> Option<Self> {
+        if error.denied {
+            return None;
+        }
+        if error.is_unsent {
+            return Some(Self::Unsent);
+        }
+
+        match error.code {
+            Error::ConnectionReadTimeout => Some(Self::TimedOut),
+            // With TLS 1.3, a server refuses a client's certificate after the handshake.
+            Error::ConnectionTerminated
+            | Error::HttpProtocolError
+            | Error::TlsAlertReceived { .. } => {
+                if webhook.requires_outcome {
+                    Some(Self::Unknown)
+                } else {
+                    Some(Self::Dropped)
+                }
+            }
+            _ => None,
+        }
+    }
 }
 
 /// What an answer means: a value of the header `Hourhand-Outcome`.
@@ -95,18 +121,22 @@ impl WebhookUrl {
     /// # Errors
     /// What is wrong with it. The message doesn't quote the URL, which may contain a token.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong =
-            |why: &str| format!("expected a URL such as \"https://shop.example.com/jobs\": {why}");
+        let invalid = |reason: &str| {
+            format!("expected a URL such as \"https://shop.example.com/jobs\": {reason}")
+        };
         let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'#';
         if text.len() > PATH_BYTES_MAX || !text.bytes().all(is_plain) {
-            return Err(wrong(
+            return Err(invalid(
                 "it may have 16 KiB; percent-encode spaces, # and characters beyond ASCII",
             ));
         }
-        let uri: Uri = text.parse().map_err(|error| wrong(&format!("{error}")))?;
-        let origin = Target::of(&uri).map_err(|why| wrong(&why))?.origin();
+
+        let uri: Uri = text.parse().map_err(|error| invalid(&format!("{error}")))?;
+        let origin = Target::of(&uri)
+            .map_err(|reason| invalid(&reason))?
+            .origin();
         if origin.host.contains('*') {
-            return Err(wrong("its host is one name, without *"));
+            return Err(invalid("its host is one name, without *"));
         }
         Ok(Self { uri, origin })
     }
@@ -177,22 +207,26 @@ impl WebhookGrant {
     /// # Errors
     /// What the secret is instead, without its value.
     pub fn key(secret: &SecretText) -> Result<Vec<u8>, String> {
-        let wrong = |got: &str| {
+        let invalid = |got: &str| {
             format!(
                 "expected whsec_ and at least {KEY_BYTES_MIN} bytes in base64, got {got}: make one with \
                  `echo whsec_$(openssl rand -base64 32)`"
             )
         };
+
         let text = secret
             .0
             .trim()
             .strip_prefix("whsec_")
-            .ok_or_else(|| wrong("a secret without whsec_"))?;
-        let key = BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('='));
-        match key.map_err(|_| wrong("other text after whsec_"))? {
-            key if key.len() < KEY_BYTES_MIN => Err(wrong("a shorter key")),
-            key => Ok(key),
+            .ok_or_else(|| invalid("a secret without whsec_"))?;
+        let key = BASE64_STANDARD_NO_PAD
+            .decode(text.trim_end_matches('='))
+            .map_err(|_| invalid("other text after whsec_"))?;
+
+        if key.len() < KEY_BYTES_MIN {
+            return Err(invalid("a shorter key"));
         }
+        Ok(key)
     }
 
     /// What the requests of jobs and probes have in common.
@@ -208,21 +242,17 @@ impl WebhookGrant {
 
     fn signature(&self, id: &str, body: &[u8]) -> Signature {
         let seconds = clock::wall_ms() / 1_000;
-        let signed = |key: Vec<u8>| {
+        let sign = |key: Vec<u8>| {
             let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &key));
             mac.update(format!("{id}.{seconds}.").as_bytes());
             mac.update(body);
             format!("v1,{}", BASE64_STANDARD.encode(mac.sign()))
         };
-        let all: Vec<String> = self
-            .secrets
-            .iter()
-            .flat_map(Self::key)
-            .map(signed)
-            .collect();
+
+        let signatures: Vec<String> = self.secrets.iter().flat_map(Self::key).map(sign).collect();
         Signature {
             seconds,
-            list: all.join(" "),
+            list: signatures.join(" "),
         }
     }
 }
@@ -237,10 +267,8 @@ pub(super) struct Signature {
 impl Signature {
     /// Also adds the deadline of a request that is sent now.
     pub(super) fn add_to(self, headers: &mut HeaderMap, timeout: Duration) {
-        headers.insert(
-            "hourhand-deadline",
-            (clock::wall_ms() + timeout.as_millis() as u64).into(),
-        );
+        let deadline_ms = clock::wall_ms() + timeout.as_millis() as u64;
+        headers.insert("hourhand-deadline", deadline_ms.into());
         headers.insert("webhook-timestamp", self.seconds.into());
         if let Ok(list) = HeaderValue::try_from(self.list) {
             headers.insert("webhook-signature", list);
@@ -248,7 +276,7 @@ impl Signature {
     }
 }
 
-/// One request.
+/// The POST that delivers one job.
 pub(crate) struct Post<'a> {
     pub(crate) to: &'a WebhookGrant,
     pub(crate) id: &'a str,
@@ -273,8 +301,9 @@ impl Post<'_> {
         bytes_max: usize,
     ) -> wasmtime::Result<Result<Response<Received>, String>> {
         let hooks = &mut guest.capabilities.http.hooks;
-        let (job, io) = (Arc::clone(&hooks.calls().0), hooks.io());
-        let _held = job.hold_bytes(self.body.len());
+        let job = Arc::clone(&hooks.calls().job);
+        let io = hooks.io();
+        let _reservation = job.hold_bytes(self.body.len());
         guest.usage.count_soon();
         host_usage::after_call(guest)?;
 
@@ -286,7 +315,7 @@ impl Post<'_> {
         if let Some(traceparent) = self.traceparent {
             request = request.header("traceparent", traceparent.as_bytes());
         }
-        let request = request.body(body(self.body, io))?;
+        let request = request.body(Outgoing::from_bytes(self.body, io))?;
 
         let options = RequestOptions {
             connect_timeout: Some(CONNECT_WITHIN),
@@ -296,47 +325,29 @@ impl Post<'_> {
         let (head, mut body) = match send::send(Arc::clone(&job), request, Some(options)).await {
             Ok(response) => response.into_parts(),
             Err(error) => {
-                let delivery = match error.code {
-                    _ if error.denied => None,
-                    _ if error.is_unsent => Some(Delivery::Unsent),
-                    Error::ConnectionReadTimeout => Some(Delivery::TimedOut),
-                    // With TLS 1.3, a server refuses a client's certificate after the handshake.
-                    Error::ConnectionTerminated
-                    | Error::HttpProtocolError
-                    | Error::TlsAlertReceived { .. } => match self.to.requires_outcome {
-                        true => Some(Delivery::Unknown),
-                        false => Some(Delivery::Dropped),
-                    },
-                    _ => None,
-                };
+                let delivery = Delivery::from_error(&error, self.to);
                 guest.capabilities.http.delivery = delivery;
+
                 // The job's timeout has the same reason as that of a module. `http_limits` may have a shorter one.
-                let is_the_jobs = self.timeout <= Duration::from_millis(job.grant().timeout_ms);
-                return match delivery {
-                    Some(Delivery::TimedOut) if is_the_jobs => {
-                        Err(wasmtime::Trap::Interrupt.into())
-                    }
-                    _ => Ok(Err(error.why)),
-                };
+                let is_job_timeout = self.timeout <= Duration::from_millis(job.grant().timeout_ms);
+                if delivery == Some(Delivery::TimedOut) && is_job_timeout {
+                    return Err(wasmtime::Trap::Interrupt.into());
+                }
+                return Ok(Err(error.why));
             }
         };
+
         let mut bytes = Vec::new();
-        let read = tokio::time::timeout(
-            job.remaining().min(self.timeout),
-            read(&mut body, &mut bytes, bytes_max),
-        )
-        .await;
-        let cut = read
-            .unwrap_or_else(|_| Err("it did not end within the job's timeout".to_owned()))
-            .err();
+        let timeout = job.remaining().min(self.timeout);
+        let reading = read(&mut body, &mut bytes, bytes_max);
+        let cut = match tokio::time::timeout(timeout, reading).await {
+            Ok(result) => result.err(),
+            Err(_) => Some("it did not end within the job's timeout".to_owned()),
+        };
         body.leave();
+
         Ok(Ok(Response::from_parts(head, Received { bytes, cut })))
     }
-}
-
-pub(super) fn body(bytes: Bytes, io: Handle) -> Outgoing {
-    let whole = Full::new(bytes).map_err(|never| match never {});
-    Outgoing::new(whole.boxed_unsync(), io)
 }
 
 async fn read(

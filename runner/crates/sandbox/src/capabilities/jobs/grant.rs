@@ -53,12 +53,14 @@ impl EnqueueRule {
 
     /// Reads it from `[ceiling.allow]`, where an empty list allows no jobs at all.
     pub fn of_ceiling(allow: &Keys<'_>) -> Self {
-        let read = |item: Item<'_>| match item.is_empty_list() {
-            true => Some(Self {
-                kinds: Some(Vec::new()),
-                ..Self::default()
-            }),
-            false => Self::read(item),
+        let read = |item: Item<'_>| {
+            if item.is_empty_list() {
+                return Some(Self {
+                    kinds: Some(Vec::new()),
+                    ..Self::default()
+                });
+            }
+            Self::read(item)
         };
         allow.take("enqueue", read).unwrap_or_default()
     }
@@ -71,6 +73,7 @@ impl EnqueueRule {
                 ..Self::default()
             });
         }
+
         let keys = item.keys("a table")?;
         let rule = Self {
             kinds: keys.take("kinds", kind_patterns),
@@ -79,6 +82,7 @@ impl EnqueueRule {
         };
         let has_kinds = keys.item("kinds").is_some();
         keys.end();
+
         if !has_kinds {
             return item.wrong(
                 "expected kinds, a list such as [\"order_notify\", \"report_*\"], got none",
@@ -94,10 +98,8 @@ impl EnqueueRule {
         asked: Option<&[String]>,
         narrowing: &mut Narrowing<'_>,
     ) -> Option<EnqueueGrant> {
-        let (granted, allowed) = (
-            self.kinds.as_deref().unwrap_or_default(),
-            ceiling.kinds.as_deref(),
-        );
+        let granted = self.kinds.as_deref().unwrap_or_default();
+        let allowed = ceiling.kinds.as_deref();
         let covers = |a: &String, b: &String| kind_covers(a, b);
         let kinds = narrowing.entries("enqueue", granted, allowed, asked, covers, |kind| {
             format!("enqueuing {kind}")
@@ -105,6 +107,7 @@ impl EnqueueRule {
         if kinds.is_empty() {
             return None;
         }
+
         let jobs = narrowing.count("allow.enqueue.jobs", self.jobs, JOBS_DEFAULT, ceiling.jobs);
         Some(EnqueueGrant {
             kinds,

@@ -9,7 +9,7 @@ use hourhand_core::effects::{
 };
 use hourhand_core::job::facts::Facts;
 use hourhand_core::job::{DELAY_MS_MAX, Due, Key, NewJob, OnConflict, Priority, facts};
-use hourhand_core::names::{JobId, Name};
+use hourhand_core::names::{InvalidName, JobId, Name};
 use hourhand_core::outcome::capped;
 use hourhand_core::steps::event;
 
@@ -67,7 +67,7 @@ fn buffer(guest: &mut GuestState, job: jobs::NewJob) -> Result<String, Refusal> 
     ) {
         (Some(jobs), Some(grant)) => jobs.add(job, grant, &manifest),
         _ => {
-            let kind = Name::new(&job.kind).map_err(|error| Refusal::Invalid(error.to_string()))?;
+            let kind = Name::new(&job.kind).map_err(invalid_name)?;
             Err(not_granted(&kind, None, &manifest))
         }
     }
@@ -82,7 +82,9 @@ pub fn enqueued_again(
     grants: &Grants,
     children: Vec<NewJob>,
 ) -> Result<Vec<NewJob>, String> {
-    let (mut jobs, manifest) = (EnqueuedJobs::of(parent), grants.manifest_of(&parent.kind));
+    let mut jobs = EnqueuedJobs::of(parent);
+    let manifest = grants.manifest_of(&parent.kind);
+
     for child in children {
         let added = match &grants.enqueue {
             Some(grant) => jobs.add(as_asked(child), grant, &manifest),
@@ -94,11 +96,15 @@ pub fn enqueued_again(
 }
 
 pub(crate) fn refusal_text(refusal: Refusal) -> String {
-    let (Refusal::Denied(why)
-    | Refusal::Limit(why)
-    | Refusal::Invalid(why)
-    | Refusal::Unavailable(why)) = refusal;
-    why
+    let (Refusal::Denied(reason)
+    | Refusal::Limit(reason)
+    | Refusal::Invalid(reason)
+    | Refusal::Unavailable(reason)) = refusal;
+    reason
+}
+
+fn invalid_name(error: InvalidName) -> Refusal {
+    Refusal::Invalid(error.to_string())
 }
 
 fn as_asked(job: NewJob) -> jobs::NewJob {
@@ -150,26 +156,23 @@ struct Parent {
 
 impl EnqueuedJobs {
     pub(crate) fn of(job: &GuestJob) -> Self {
+        let reserved = job
+            .meta
+            .iter()
+            .filter(|(key, _)| key.starts_with(facts::PREFIX));
+        let traceparent = job.facts.iter().rfind(|(name, _)| name == "traceparent");
+
         let parent = Parent {
             run_id: job.run_id.clone(),
             place: format!("{}/{}", job.queue, job.id),
             enqueued_by: Facts::of(&job.meta).parent().map(str::to_owned),
-            reserved: job
-                .meta
-                .iter()
-                .filter(|(key, _)| key.starts_with(facts::PREFIX))
-                .cloned()
-                .collect(),
+            reserved: reserved.cloned().collect(),
             source: capped(format!("job:{}/{}", job.kind, job.id), SOURCE_BYTES_MAX),
-            traceparent: job
-                .facts
-                .iter()
-                .rev()
-                .find(|(name, _)| name == "traceparent")
-                .map(|(_, t)| t.clone()),
+            traceparent: traceparent.map(|(_, value)| value.clone()),
             // Programs that enqueue jobs may have put any value into this metadata.
             depth: Facts::of(&job.meta).depth().unwrap_or(0),
         };
+
         Self {
             jobs: Vec::new(),
             lanes: BTreeSet::new(),
@@ -187,24 +190,25 @@ impl EnqueuedJobs {
         grant: &EnqueueGrant,
         manifest: &str,
     ) -> Result<String, Refusal> {
-        let kind = Name::new(&job.kind).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let kind = Name::new(&job.kind).map_err(invalid_name)?;
         if !grant.allows(kind.as_str()) {
             return Err(not_granted(&kind, Some(grant), manifest));
         }
+
         // An event gets its id from its run and its name.
         let has_id = job.id.is_some() || Facts::of(&job.meta).event().is_none();
-        let made = || self.made_id().map(|id| id.to_string());
-        let id = job
-            .id
-            .map_or_else(made, Ok)
-            .map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let id = match job.id {
+            Some(id) => id,
+            None => self.made_id().map_err(invalid_name)?.to_string(),
+        };
         let queue = job.queue.unwrap_or_else(|| kind.to_string());
+
         // Check first whether the job is allowed, then whether it is valid.
-        let place = format!("{queue}/{id}");
-        let depth = self.depth_of(&place);
+        let depth = self.depth_of(&format!("{queue}/{id}"));
         self.check_room(grant, depth, job.payload.len(), manifest)?;
-        let id = JobId::new(&id).map_err(|error| Refusal::Invalid(error.to_string()))?;
-        let queue = Name::new(&queue).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let id = JobId::new(&id).map_err(invalid_name)?;
+        let queue = Name::new(&queue).map_err(invalid_name)?;
+
         let child = NewJob {
             id: has_id.then(|| id.clone()),
             kind,
@@ -231,15 +235,14 @@ impl EnqueuedJobs {
         };
         let child = event::from_meta(child).map_err(Refusal::Invalid)?;
         let id = child.id.clone().unwrap_or(id);
-        child.validate().map_err(Refusal::Invalid)?;
-        // Only two durations are compared: a replay or a receipt must get the same answer later.
-        if let (Some(Due::In(ms)), Due::In(_)) = (child.facts().deadline(), child.due) {
-            child
-                .clone()
-                .with_deadline(Due::In(ms), 0)
-                .map_err(|e| Refusal::Invalid(format!("deadline: {e}")))?;
-        }
-        not_too_far(child.due, clock::wall_ms()).map_err(Refusal::Invalid)?;
+
+        validate_child(&child).map_err(Refusal::Invalid)?;
+        self.push(child)?;
+        Ok(id.to_string())
+    }
+
+    /// Buffers a valid job and counts its memory, unless it needs one lane too many.
+    fn push(&mut self, child: NewJob) -> Result<(), Refusal> {
         let lane = (child.queue.clone(), child.kind.clone());
         if self.lanes.len() >= CHILDREN_LANES_MAX && !self.lanes.contains(&lane) {
             return Err(Refusal::Limit(format!(
@@ -247,14 +250,16 @@ impl EnqueuedJobs {
             )));
         }
         self.lanes.insert(lane);
+
         self.payload_bytes += child.payload.len();
         let meta = child
             .meta
             .iter()
             .map(|(key, value)| key.len() + value.len() + size_of::<(String, String)>());
         self.other_bytes += size_of::<NewJob>() + meta.sum::<usize>();
+
         self.jobs.push(child);
-        Ok(id.to_string())
+        Ok(())
     }
 
     /// Whether one of the jobs has the queue and the ordering key of the running job.
@@ -262,6 +267,7 @@ impl EnqueuedJobs {
         let Some(key) = facts::value(&self.parent.reserved, facts::META_ORDERING_KEY) else {
             return false;
         };
+
         let queue = self.parent.place.split('/').next();
         self.jobs
             .iter()
@@ -279,18 +285,14 @@ impl EnqueuedJobs {
 
     /// The chain depth of a new job with this `queue/id`. A job that reuses the id of the running job or of its parent
     /// replaces that job, so the depth stays the same.
-    fn depth_of(&self, place: &str) -> u32 {
-        let Parent {
-            place: own,
-            enqueued_by,
-            depth,
-            ..
-        } = &self.parent;
-        let goes_on = own == place || enqueued_by.as_deref() == Some(place);
-        if goes_on {
-            *depth
+    fn depth_of(&self, job_ref: &str) -> u32 {
+        let parent = &self.parent;
+        let reuses_id = parent.place == job_ref || parent.enqueued_by.as_deref() == Some(job_ref);
+
+        if reuses_id {
+            parent.depth
         } else {
-            depth.saturating_add(1)
+            parent.depth.saturating_add(1)
         }
     }
 
@@ -308,12 +310,14 @@ impl EnqueuedJobs {
                 grant.depth_max
             )));
         }
+
         let jobs_max = CHILDREN_MAX.min(grant.jobs_max as usize);
         if self.jobs.len() >= jobs_max {
             return Err(Refusal::Limit(format!(
                 "{manifest} lets an attempt enqueue at most {jobs_max} jobs"
             )));
         }
+
         if self.payload_bytes + payload > CHILDREN_BYTES_MAX {
             return Err(Refusal::Limit(format!(
                 "an attempt may enqueue at most {CHILDREN_BYTES_MAX} bytes of payload; with this job of \
@@ -325,14 +329,15 @@ impl EnqueuedJobs {
     }
 
     /// Generates the id of the next job.
-    fn made_id(&mut self) -> Result<JobId, hourhand_core::names::InvalidName> {
+    fn made_id(&mut self) -> Result<JobId, InvalidName> {
         let run_id = &self.parent.run_id;
         let prefix = self.id_prefix.get_or_insert_with(|| run_id.id_prefix());
         JobId::new(&format!("{prefix}-{}", self.jobs.len()))
     }
 
-    /// The metadata that the guest supplied, plus depth and parent. The guest can't set those two, or it could build an endless chain.
-    /// Nor does it pass on its own receipt or outbox row, with which the next job of a chain would count as written.
+    /// The metadata that the guest supplied, plus depth and parent. The guest can't set those two, or
+    /// it could build an endless chain. Nor does it pass on its own receipt or outbox row, with which
+    /// the next job of a chain would count as written.
     fn meta_of_child(
         &self,
         given: Vec<(String, String)>,
@@ -345,6 +350,19 @@ impl EnqueuedJobs {
         meta.push((META_PARENT.to_owned(), self.parent.place.clone()));
         Ok(meta)
     }
+}
+
+fn validate_child(child: &NewJob) -> Result<(), String> {
+    child.validate()?;
+
+    // Only two durations are compared: a replay or a receipt must get the same answer later.
+    if let (Some(Due::In(ms)), Due::In(_)) = (child.facts().deadline(), child.due) {
+        child
+            .clone()
+            .with_deadline(Due::In(ms), 0)
+            .map_err(|error| format!("deadline: {error}"))?;
+    }
+    not_too_far(child.due, clock::wall_ms())
 }
 
 /// Rejects a due time that the store would reject when the run completes. The store uses its own clock, so this check
@@ -374,6 +392,7 @@ fn not_granted(kind: &Name, grant: Option<&EnqueueGrant>, manifest: &str) -> Ref
         kinds.push("...".to_owned());
     }
     kinds.push(format!("{:?}", kind.as_str()));
+
     Refusal::Denied(format!(
         "jobs of kind {kind} need {manifest}: [allow] enqueue = [{}]",
         kinds.join(", ")

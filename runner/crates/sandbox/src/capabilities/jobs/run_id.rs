@@ -29,9 +29,10 @@ impl RunId {
             .chain_update(self.token.to_le_bytes())
             .chain_update(self.session.as_bytes())
             .finalize();
+
         let run: String = hash[..RUN_CHARACTERS]
             .iter()
-            .map(|b| char::from(ALPHABET[usize::from(*b) % ALPHABET.len()]))
+            .map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]))
             .collect();
         format!("{}-{run}", self.record)
     }

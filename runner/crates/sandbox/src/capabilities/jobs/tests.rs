@@ -75,6 +75,7 @@ fn a_child_inherits_where_it_comes_from_and_a_guest_cannot_say_otherwise() {
     children
         .add(lying, &grant(&["part"]), "report.toml")
         .unwrap();
+
     let jobs = children.into_jobs();
     let meta: Vec<_> = jobs[0]
         .meta
@@ -99,6 +100,7 @@ fn made_ids_are_the_same_for_the_same_run_and_others_for_another() {
         let mut add = || children.add(child("part"), &grant(&["part"]), "m").unwrap();
         [add(), add()]
     };
+
     let first = ids(3);
     assert_eq!(first, ids(3));
     assert!(
@@ -113,6 +115,7 @@ fn what_is_not_granted_names_the_line_and_what_is_too_much_its_bound() {
     let mut children = EnqueuedJobs::of(&parent(&[]));
     let grant = grant(&["part", "mail.*"]);
     let mut add = |job| children.add(job, &grant, "report.toml");
+
     let denied = add(child("other")).unwrap_err();
     assert!(matches!(denied, Refusal::Denied(_)));
     assert!(
@@ -120,6 +123,7 @@ fn what_is_not_granted_names_the_line_and_what_is_too_much_its_bound() {
         "{}",
         text(&denied)
     );
+
     assert!(matches!(add(child("no name")), Err(Refusal::Invalid(_))));
     let large = jobs::NewJob {
         payload: vec![0; (1 << 20) + 1],
@@ -142,6 +146,7 @@ fn what_is_not_granted_names_the_line_and_what_is_too_much_its_bound() {
             "{due:?}"
         );
     }
+
     for _ in 0..3 {
         add(child("mail.now")).unwrap();
     }
@@ -174,12 +179,14 @@ fn a_chain_that_goes_on_under_its_ids_has_no_end() {
         };
         children.add(job, &grant(&["part"]), "m")
     };
+
     add("nightly", "7").unwrap();
     add("part", "p").unwrap();
     assert!(
         matches!(add("part", "7"), Err(Refusal::Limit(_))),
         "another queue, another job"
     );
+
     let jobs = children.into_jobs();
     let depth = |job: &NewJob| {
         job.meta
@@ -209,6 +216,7 @@ fn queues_are_bounded() {
             "m",
         )
     };
+
     for queue in 0..CHILDREN_LANES_MAX {
         add(queue).unwrap();
     }
@@ -227,6 +235,7 @@ fn payloads_together_are_bounded() {
         payload: vec![0; 1 << 20],
         ..child("part")
     };
+
     for _ in 0..4 {
         children.add(large(), &grant, "m").unwrap();
     }

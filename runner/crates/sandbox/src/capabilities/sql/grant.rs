@@ -18,27 +18,30 @@ pub struct SqlRule {
 }
 
 impl SqlRule {
-    /// Reads it from `[allow]`, whose key `state` is `state`.
+    /// Reads the rule from `[allow]`. `state` is the same manifest's rule for state.
     pub fn of_manifest(allow: &Keys<'_>, state: &StateRule) -> Self {
         let read = |item: Item<'_>| {
             let databases = databases(item)?;
-            let written = databases
+            let writable: Vec<&str> = databases
                 .iter()
-                .filter(|(_, access)| **access == Access::Write);
-            let written: Vec<&str> = written.map(|(name, _)| name.as_str()).collect();
-            if written.len() > 1 {
+                .filter(|(_, access)| **access == Access::Write)
+                .map(|(name, _)| name.as_str())
+                .collect();
+
+            if writable.len() > 1 {
                 return item.wrong(&format!(
                     "expected \"write\" for at most one database, got it for {}: an attempt is one transaction; \
                      write to the others in a follow-up job, or with \"autocommit\"",
-                    written.join(" and ")
+                    writable.join(" and ")
                 ));
             }
-            if !written.is_empty() && state.allowed == Some(true) {
+            if !writable.is_empty() && state.allowed == Some(true) {
                 return item.wrong(
                     "expected \"write\" or allow.state, got both: a conflict of state reruns the job after the \
                      database has committed; keep the state in the database",
                 );
             }
+
             Some(Self {
                 databases: Some(databases),
                 origin: item.origin(),
@@ -62,15 +65,16 @@ impl SqlRule {
     pub fn grant(&self, ceiling: &Self, narrowing: &mut Narrowing<'_>) -> Vec<(&Name, Access)> {
         let mut granted = Vec::new();
         for (name, &access) in self.databases.iter().flatten() {
-            match ceiling
-                .databases
-                .as_ref()
-                .map_or(Some(Access::Write), |most| most.get(name).copied())
-            {
+            let access_max = match &ceiling.databases {
+                Some(allowed) => allowed.get(name).copied(),
+                None => Some(Access::Write),
+            };
+
+            match access_max {
                 None => narrowing.note(&format!(
                     "allow.sql: {name} is not allowed by [ceiling.allow] sql"
                 )),
-                Some(most) if most < access => {
+                Some(access_max) if access_max < access => {
                     narrowing.note(&format!(
                         "allow.sql: \"{access}\" for {name} is not allowed by [ceiling.allow] sql, which leaves \"read\""
                     ));
@@ -98,10 +102,10 @@ fn databases(item: Item<'_>) -> Option<BTreeMap<Name, Access>> {
     let databases = keys.each(|key, entry| {
         let name = database_name(&entry, key)?;
         let text = entry.text(WHAT)?;
-        match Access::ALL
+        let access = Access::ALL
             .into_iter()
-            .find(|access| access.as_str() == text)
-        {
+            .find(|access| access.as_str() == text);
+        match access {
             Some(access) => Some((name, access)),
             None => entry.wrong(&format!("expected {WHAT}, got another text")),
         }

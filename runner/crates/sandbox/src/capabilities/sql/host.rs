@@ -66,8 +66,8 @@ impl From<CallError> for StatementError {
     fn from(error: CallError) -> Self {
         match error {
             CallError::Failed(error) => Self::Failed(error),
-            CallError::Limit(why) => Self::Limit(why),
-            CallError::Invalid(why) => Self::Invalid(why),
+            CallError::Limit(reason) => Self::Limit(reason),
+            CallError::Invalid(reason) => Self::Invalid(reason),
             CallError::Ends => Self::Ends(error.into()),
         }
     }
@@ -86,41 +86,35 @@ async fn run_for_guest(
         parameters: &parameters,
         ..Statement::of(&text)
     };
-    Ok(Err(
-        match run(guest, &database, statement, Excess::Refused).await {
-            Ok(Rows {
-                columns,
-                values,
-                changed,
-                last_id,
-                ..
-            }) => {
-                let values = values.into_iter().map(wit::Value::from).collect();
-                return Ok(Ok(wit::Rows {
-                    columns,
-                    values,
-                    changed,
-                    last_id,
-                }));
-            }
-            Err(StatementError::Ends(trap)) => return Err(trap),
-            Err(StatementError::Denied(why)) => wit::Error::Refused(Refusal::Denied(why)),
-            Err(StatementError::Limit(why)) => wit::Error::Refused(Refusal::Limit(why)),
-            Err(StatementError::Invalid(why)) => wit::Error::Refused(Refusal::Invalid(why)),
-            Err(StatementError::Unavailable(why)) => wit::Error::Refused(Refusal::Unavailable(why)),
-            Err(StatementError::Failed(DbError {
-                sqlstate,
-                code,
-                message,
-                constraint,
-            })) => wit::Error::Failed(wit::DbError {
-                sqlstate,
-                code,
-                message,
-                constraint_name: constraint,
-            }),
-        },
-    ))
+
+    let error = match run(guest, &database, statement, Excess::Refused).await {
+        Ok(rows) => return Ok(Ok(guest_rows(rows))),
+        Err(error) => error,
+    };
+
+    let guest_error = match error {
+        StatementError::Ends(trap) => return Err(trap),
+        StatementError::Denied(reason) => wit::Error::Refused(Refusal::Denied(reason)),
+        StatementError::Limit(reason) => wit::Error::Refused(Refusal::Limit(reason)),
+        StatementError::Invalid(reason) => wit::Error::Refused(Refusal::Invalid(reason)),
+        StatementError::Unavailable(reason) => wit::Error::Refused(Refusal::Unavailable(reason)),
+        StatementError::Failed(error) => wit::Error::Failed(wit::DbError {
+            sqlstate: error.sqlstate,
+            code: error.code,
+            message: error.message,
+            constraint_name: error.constraint,
+        }),
+    };
+    Ok(Err(guest_error))
+}
+
+fn guest_rows(rows: Rows) -> wit::Rows {
+    wit::Rows {
+        columns: rows.columns,
+        values: rows.values.into_iter().map(wit::Value::from).collect(),
+        changed: rows.changed,
+        last_id: rows.last_id,
+    }
 }
 
 /// The kind of a database, if this run can reach it.
@@ -136,10 +130,11 @@ pub(crate) async fn run(
     excess: Excess,
 ) -> Result<Rows, StatementError> {
     let answer = send(guest, database, statement, excess).await;
-    // It explains why the attempt fails, if it does.
+
+    // A refusal explains why the attempt fails, if it does.
     match &answer {
-        Err(StatementError::Denied(why)) => guest.capabilities.denial = Some(why.clone()),
-        Err(StatementError::Limit(why)) => guest.capabilities.limit = Some(why.clone()),
+        Err(StatementError::Denied(reason)) => guest.capabilities.denial = Some(reason.clone()),
+        Err(StatementError::Limit(reason)) => guest.capabilities.limit = Some(reason.clone()),
         _ => {}
     }
     answer
@@ -152,16 +147,14 @@ async fn send(
     excess: Excess,
 ) -> Result<Rows, StatementError> {
     let outside = Arc::clone(&guest.capabilities.outside);
-    let Some(grant) = outside
-        .grants
-        .sql
-        .iter()
-        .find(|grant| grant.name.as_str() == database)
-    else {
+    let grants = &outside.grants.sql;
+    let Some(grant) = grants.iter().find(|grant| grant.name.as_str() == database) else {
         return Err(StatementError::Denied(denial(database, &guest.manifest())));
     };
+
     // The host holds the statement for as long as the database takes.
     reserve_answer(guest, log::statement_bytes(statement) as u64).map_err(StatementError::Ends)?;
+
     let bytes_max = guest.memory.limit_bytes().min(ANSWER_BYTES_MAX as u64) as usize;
     let mut call = Run {
         grant,
@@ -173,6 +166,7 @@ async fn send(
         place: None,
     };
     let rows = outside.call(&mut call, statement).await??;
+
     reserve_answer(guest, log::rows_bytes(&rows) as u64).map_err(StatementError::Ends)?;
     Ok(rows)
 }
@@ -187,6 +181,7 @@ fn denial(database: &str, manifest: &str) -> String {
     } else {
         format!("{name:?}")
     };
+
     format!(
         "the database {name:?} needs {manifest}: [allow] sql = {{ {key} = \"read\" }}, or \"write\""
     )
@@ -196,7 +191,7 @@ fn denial(database: &str, manifest: &str) -> String {
 struct Run<'a> {
     grant: &'a Grant,
     bounds: Bounds,
-    /// Its place in the journal; `None` if the journal is full.
+    /// `None` if the journal is full.
     place: Option<usize>,
 }
 
@@ -225,15 +220,15 @@ impl<'a> Call for Run<'a> {
         live: &Live,
     ) -> Result<Answer, StatementError> {
         let Some(peer) = &live.sql else {
-            let why = format!("the database {} is not available here", self.grant.name);
-            return Err(StatementError::Unavailable(why));
+            let reason = format!("the database {} is not available here", self.grant.name);
+            return Err(StatementError::Unavailable(reason));
         };
         Ok(peer.run(self.grant, statement, self.bounds).await)
     }
 
     fn record_answer(&mut self, answer: &Answer, recorder: &Recorder) {
-        if let Some(place) = self.place {
-            log::record_answer(recorder, place, answer);
+        if let Some(index) = self.place {
+            log::record_answer(recorder, index, answer);
         }
     }
 

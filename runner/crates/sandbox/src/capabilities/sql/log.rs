@@ -3,7 +3,7 @@
 use hourhand_sql::{CallError, DbError, Rows, Statement, Value};
 use serde::{Deserialize, Serialize};
 
-use crate::journal::{Blob, Recorder};
+use crate::journal::{Blob, Recorder, first_mismatch};
 use crate::scrub::HIDDEN;
 
 /// What a statement counts in a journal in addition to its text and parameters, in bytes.
@@ -29,24 +29,27 @@ impl RecordedStatement {
         format!("{}: {}", self.database, Blob::Text(words.join(" ")).shown())
     }
 
+    /// Describes the first difference from `other`; `None` if the statements match.
     pub(crate) fn difference(&self, other: &Self) -> Option<String> {
-        if (&self.database, &self.text) != (&other.database, &other.text) {
-            let (was, now) = (self.line(), other.line());
-            return Some(match was == now {
-                true => format!("{was}: the text differs in its spaces, or further on"),
-                false => format!("{was}, then {now}"),
-            });
+        if self.database != other.database || self.text != other.text {
+            let old = self.line();
+            let new = other.line();
+            if old == new {
+                return Some(format!(
+                    "{old}: the text differs in its spaces, or further on"
+                ));
+            }
+            return Some(format!("{old}, then {new}"));
         }
-        let mut places = 0..self.parameters.len().max(other.parameters.len());
-        let place =
-            places.find(|place| self.parameters.get(*place) != other.parameters.get(*place))?;
-        Some(format!("{}: parameter {} differs", self.line(), place + 1))
+
+        let index = first_mismatch(&self.parameters, &other.parameters)?;
+        Some(format!("{}: parameter {} differs", self.line(), index + 1))
     }
 }
 
 /// A parameter, or the value of a column. Numbers are text too, so that a mark can replace them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecordedValue(Type, pub(crate) Blob);
+pub(crate) struct RecordedValue(Type, Blob);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -83,6 +86,14 @@ impl RecordedValue {
         Self(ty, Blob::Text(text))
     }
 
+    pub(crate) fn blob(&self) -> &Blob {
+        &self.1
+    }
+
+    pub(crate) fn blob_mut(&mut self) -> &mut Blob {
+        &mut self.1
+    }
+
     /// Forgets the value. A text, number or boolean becomes the mark, and keeps its type for a replay. The rest becomes null.
     pub(crate) fn hide(&mut self) {
         *self = match self.0 {
@@ -98,6 +109,7 @@ impl RecordedValue {
         let Self(ty, Blob::Text(text)) = self else {
             return false;
         };
+
         match ty {
             Type::Integer | Type::Real if text.contains(HIDDEN) => *text = number.to_string(),
             Type::Boolean if text == HIDDEN => *text = false.to_string(),
@@ -177,8 +189,8 @@ impl RecordedAnswer {
                 message,
                 constraint,
             },
-            Err(CallError::Limit(why)) => Self::Limit(why),
-            Err(CallError::Invalid(why)) => Self::Invalid(why),
+            Err(CallError::Limit(reason)) => Self::Limit(reason),
+            Err(CallError::Invalid(reason)) => Self::Invalid(reason),
             Err(CallError::Ends) => Self::Ends,
         }
     }
@@ -209,8 +221,8 @@ impl RecordedAnswer {
                 message,
                 constraint,
             })),
-            Self::Limit(why) => Err(CallError::Limit(why)),
-            Self::Invalid(why) => Err(CallError::Invalid(why)),
+            Self::Limit(reason) => Err(CallError::Limit(reason)),
+            Self::Invalid(reason) => Err(CallError::Invalid(reason)),
             Self::Ends => Err(CallError::Ends),
             Self::Unfinished => return None,
         })
@@ -246,11 +258,11 @@ pub(super) fn rows_bytes(rows: &Rows) -> usize {
     let columns = rows
         .columns
         .iter()
-        .map(|column| size_of_val(column) + column.0.len() + column.1.len());
+        .map(|column @ (name, ty)| size_of_val(column) + name.len() + ty.len());
     columns.chain(rows.values.iter().map(Value::bytes)).sum()
 }
 
-/// Records a statement, and returns its place; `None` if the journal is full.
+/// Records a statement, and returns its index; `None` if the journal is full.
 pub(super) fn record_statement(
     recorder: &Recorder,
     database: &str,
@@ -259,6 +271,7 @@ pub(super) fn record_statement(
     if !recorder.count(STATEMENT_BYTES + statement_bytes(statement)) {
         return None;
     }
+
     let parameters = statement.parameters.iter().map(RecordedValue::of).collect();
     let statement = RecordedStatement {
         database: database.to_owned(),
@@ -266,49 +279,54 @@ pub(super) fn record_statement(
         parameters,
     };
     recorder.scrub().learn_parameters(&statement);
+
     let mut log = recorder.sql.lock();
     log.statements.push(statement);
     log.answers.push(RecordedAnswer::Unfinished);
     Some(log.answers.len() - 1)
 }
 
-/// Records the answer to the statement at this place, if the journal has room for it.
-pub(super) fn record_answer(recorder: &Recorder, place: usize, answer: &Answer) {
-    if recorder.count(
-        answer
-            .as_ref()
-            .map_or_else(|error| error.to_string().len(), rows_bytes),
-    ) {
+/// Records the answer to the statement at `index`, if the journal has room for it.
+pub(super) fn record_answer(recorder: &Recorder, index: usize, answer: &Answer) {
+    let bytes = match answer {
+        Ok(rows) => rows_bytes(rows),
+        Err(error) => error.to_string().len(),
+    };
+
+    if recorder.count(bytes) {
         let answer = RecordedAnswer::of(answer);
         recorder.scrub().learn_rows(&answer);
-        recorder.sql.lock().answers[place] = answer;
+        recorder.sql.lock().answers[index] = answer;
     }
 }
 
-/// The recorded answer to the statement at this place; `None` if the recorded run ended before it came.
+/// The recorded answer to the statement at `index`; `None` if the recorded run ended before it came.
 ///
 /// Another version may send its statements in another order. So this takes the first unused answer with the same
 /// database, text and parameters, or else with the same database and text.
-pub(super) fn replay(recorder: &Recorder, place: Option<usize>) -> Result<Option<Answer>, String> {
-    let place = place.ok_or("this run has sent more than a journal can have")?;
-    let (mut log, scrub) = (recorder.sql.lock(), recorder.scrub());
-    let now = scrub.statement(log.statements[place].clone());
+pub(super) fn replay(recorder: &Recorder, index: Option<usize>) -> Result<Option<Answer>, String> {
+    let index = index.ok_or("this run has sent more than a journal can have")?;
+    let mut log = recorder.sql.lock();
+    let scrub = recorder.scrub();
+    let statement = scrub.statement(log.statements[index].clone());
+
     // The recorded text may lack marks, if the manifest hides more by now.
-    let is_like =
-        |it: &RecordedStatement| it.database == now.database && scrub.marked(&it.text) == now.text;
-    let same = log
-        .known
-        .iter()
-        .position(|(it, _)| it.parameters == now.parameters && is_like(it));
-    let Some(found) = same.or_else(|| log.known.iter().position(|(it, _)| is_like(it))) else {
-        let why = format!(
-            "the recorded attempt got no answer to the statement {}",
-            now.line()
-        );
-        recorder.note_missing(why.clone());
-        return Err(why);
+    let has_same_text = |(recorded, _): &(RecordedStatement, _)| {
+        recorded.database == statement.database && scrub.marked(&recorded.text) == statement.text
     };
+    let exact_match = log.known.iter().position(|entry @ (recorded, _)| {
+        recorded.parameters == statement.parameters && has_same_text(entry)
+    });
+    let Some(found) = exact_match.or_else(|| log.known.iter().position(has_same_text)) else {
+        let reason = format!(
+            "the recorded attempt got no answer to the statement {}",
+            statement.line()
+        );
+        recorder.note_missing(reason.clone());
+        return Err(reason);
+    };
+
     let (_, answer) = log.known.remove(found);
-    log.answers[place] = answer.clone();
+    log.answers[index] = answer.clone();
     Ok(answer.into_answer())
 }

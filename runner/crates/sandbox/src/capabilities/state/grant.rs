@@ -45,13 +45,15 @@ impl StateRule {
     /// Reads it from `[allow]`.
     pub fn of_manifest(allow: &Keys<'_>) -> Self {
         const WHAT: &str = "true, the name of a bucket, or a table with bucket, entries and bytes";
-        let read = |item: Item<'_>| match item.is_text() {
-            true => Some(Self {
-                allowed: Some(true),
-                bucket: Some(bucket(item)?),
-                ..Self::default()
-            }),
-            false => Self::read(item, WHAT, |keys| keys.take("bucket", bucket)),
+        let read = |item: Item<'_>| {
+            if item.is_text() {
+                return Some(Self {
+                    allowed: Some(true),
+                    bucket: Some(bucket(item)?),
+                    ..Self::default()
+                });
+            }
+            Self::read(item, WHAT, |keys| keys.take("bucket", bucket))
         };
         allow.take("state", read).unwrap_or_default()
     }
@@ -64,14 +66,15 @@ impl StateRule {
             .unwrap_or_default()
     }
 
-    fn read(item: Item<'_>, what: &str, bucket: fn(&Keys<'_>) -> Option<Name>) -> Option<Self> {
+    fn read(item: Item<'_>, expected: &str, bucket: fn(&Keys<'_>) -> Option<Name>) -> Option<Self> {
         if !item.is_table() {
             return Some(Self {
-                allowed: Some(item.boolean_or(what)?),
+                allowed: Some(item.boolean_or(expected)?),
                 ..Self::default()
             });
         }
-        let keys = item.keys(what)?;
+
+        let keys = item.keys(expected)?;
         let rule = Self {
             allowed: Some(true),
             bucket: bucket(&keys),
@@ -102,6 +105,7 @@ impl StateRule {
         if asked == Some(false) {
             return None;
         }
+
         let bucket = self
             .bucket
             .clone()
@@ -112,6 +116,7 @@ impl StateRule {
             ));
             return None;
         }
+
         let number = |n: u64| n.to_string();
         Some(StateGrant {
             bucket,

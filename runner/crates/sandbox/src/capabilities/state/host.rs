@@ -18,6 +18,10 @@ use crate::attempt::guest::GuestState;
 use crate::capabilities::Linkers;
 use crate::capabilities::outside::Outside;
 
+/// How much of an invalid key or value an error message quotes.
+const KEY_CHARS_SHOWN: usize = 60;
+const VALUE_BYTES_SHOWN: usize = 40;
+
 pub(crate) fn link(linkers: &mut Linkers) -> wasmtime::Result<()> {
     linkers.add("state", "get", get)?;
     linkers.add("state", "set", set)?;
@@ -40,9 +44,9 @@ async fn delete(guest: &mut GuestState, (key,): (String,)) -> Result<(), Refusal
     buffer.delete(&key, outside).await
 }
 
-async fn increment(guest: &mut GuestState, (key, by): (String, i64)) -> Result<i64, Refusal> {
+async fn increment(guest: &mut GuestState, (key, amount): (String, i64)) -> Result<i64, Refusal> {
     let (buffer, outside) = granted(guest)?;
-    buffer.increment(&key, by, outside).await
+    buffer.increment(&key, amount, outside).await
 }
 
 /// The attempt's buffer, if its manifest grants state.
@@ -53,6 +57,7 @@ fn granted(guest: &mut GuestState) -> Result<(&mut StateBuffer, &Outside), Refus
             guest.manifest()
         )));
     };
+
     let buffer = guest
         .capabilities
         .state
@@ -64,12 +69,18 @@ fn granted(guest: &mut GuestState) -> Result<(&mut StateBuffer, &Outside), Refus
 pub(crate) struct StateBuffer {
     pub(super) grant: StateGrant,
     entries: BTreeMap<String, Entry>,
-    /// Entries and bytes of the whole bucket at the last read.
-    totals: (u64, u64),
+    /// The size of the whole bucket at the last read.
+    totals: BucketSize,
     /// The size of all values that are kept here.
     bytes: usize,
     /// Reads from the store so far.
     reads: usize,
+}
+
+#[derive(Clone, Copy, Default)]
+struct BucketSize {
+    entries: u64,
+    bytes: u64,
 }
 
 /// An entry that the run has read or changed.
@@ -84,16 +95,16 @@ impl Entry {
     /// The size of the value after the run, in bytes; `None` for no entry.
     fn left(&self) -> Option<usize> {
         match &self.change {
-            None => self.found.as_ref().map(|found| found.value.len()),
+            None => self.found.as_ref().map(|stored| stored.value.len()),
             Some(StateChange::Set(value)) => Some(value.len()),
             Some(StateChange::Delete) => None,
-            Some(StateChange::Add(by)) => {
+            Some(StateChange::Add(amount)) => {
                 let number = self
                     .found
                     .as_ref()
-                    .and_then(|found| whole_number(Some(&found.value)))
+                    .and_then(|stored| whole_number(Some(&stored.value)))
                     .unwrap_or(0);
-                Some(number.saturating_add(*by).to_string().len())
+                Some(number.saturating_add(*amount).to_string().len())
             }
         }
     }
@@ -104,7 +115,7 @@ impl Entry {
             Some(StateChange::Set(value)) => value.len(),
             _ => 0,
         };
-        change + self.found.as_ref().map_or(0, |found| found.value.len())
+        change + self.found.as_ref().map_or(0, |stored| stored.value.len())
     }
 }
 
@@ -113,7 +124,7 @@ impl StateBuffer {
         Self {
             grant,
             entries: BTreeMap::new(),
-            totals: (0, 0),
+            totals: BucketSize::default(),
             bytes: 0,
             reads: 0,
         }
@@ -126,20 +137,19 @@ impl StateBuffer {
         outside: &Outside,
     ) -> Result<Option<Vec<u8>>, Refusal> {
         let entry = self.entry(key, outside).await?;
-        match &entry.change {
+        let value = match &entry.change {
+            // These don't depend on the stored value, so they don't count as a read.
             Some(StateChange::Set(value)) => return Ok(Some(value.to_vec())),
             Some(StateChange::Delete) => return Ok(None),
-            Some(StateChange::Add(_)) | None => {}
-        }
-        let sum = match &entry.change {
-            Some(StateChange::Add(by)) => Some(sum(key, entry.found.as_ref(), *by)?),
-            _ => None,
+            Some(StateChange::Add(amount)) => {
+                let number = sum(key, entry.found.as_ref(), *amount)?;
+                Some(number.to_string().into_bytes())
+            }
+            None => entry.found.as_ref().map(|stored| stored.value.to_vec()),
         };
+
         entry.read = true;
-        Ok(match sum {
-            Some(sum) => Some(sum.to_string().into_bytes()),
-            None => entry.found.as_ref().map(|found| found.value.to_vec()),
-        })
+        Ok(value)
     }
 
     pub(super) async fn set(
@@ -156,6 +166,7 @@ impl StateBuffer {
                 value.len()
             )));
         }
+
         self.entry(key, outside).await?;
         self.change(key, StateChange::Set(Bytes::from(value)))
     }
@@ -169,27 +180,29 @@ impl StateBuffer {
     pub(super) async fn increment(
         &mut self,
         key: &str,
-        by: i64,
+        amount: i64,
         outside: &Outside,
     ) -> Result<i64, Refusal> {
         let entry = self.entry(key, outside).await?;
         let set = |number: i64| StateChange::Set(Bytes::from(number.to_string()));
         let (number, change) = match &entry.change {
             // The guest gets the sum, but the entry isn't marked as read, so concurrent increments don't conflict.
-            None => (sum(key, entry.found.as_ref(), by)?, StateChange::Add(by)),
+            None => (
+                sum(key, entry.found.as_ref(), amount)?,
+                StateChange::Add(amount),
+            ),
             Some(StateChange::Add(before)) => {
-                let together = before.checked_add(by).ok_or_else(|| too_large(key))?;
-                (
-                    sum(key, entry.found.as_ref(), together)?,
-                    StateChange::Add(together),
-                )
+                let total_amount = before.checked_add(amount).ok_or_else(|| too_large(key))?;
+                let number = sum(key, entry.found.as_ref(), total_amount)?;
+                (number, StateChange::Add(total_amount))
             }
-            Some(StateChange::Delete) => (by, set(by)),
+            Some(StateChange::Delete) => (amount, set(amount)),
             Some(StateChange::Set(value)) => {
-                let number = added(key, value, by)?;
+                let number = added(key, value, amount)?;
                 (number, set(number))
             }
         };
+
         self.change(key, change)?;
         Ok(number)
     }
@@ -201,48 +214,45 @@ impl StateBuffer {
 
     /// The read versions to check and the changes to write when the run completes.
     pub(crate) fn into_effects(self) -> StateEffects {
-        let StateGrant {
-            bucket,
-            entries_max,
-            bytes_max,
-        } = self.grant;
-        let (reads, changes) = (Vec::new(), Vec::new());
-        let mut effects = StateEffects {
-            bucket,
-            entries_max,
-            bytes_max,
-            reads,
-            changes,
-        };
+        let mut reads = Vec::new();
+        let mut changes = Vec::new();
         for (key, entry) in self.entries {
             if entry.read {
-                effects
-                    .reads
-                    .push((key.clone(), entry.found.map_or(0, |found| found.version)));
+                let version = entry.found.map_or(0, |stored| stored.version);
+                reads.push((key.clone(), version));
             }
             if let Some(change) = entry.change {
-                effects.changes.push((key, change));
+                changes.push((key, change));
             }
         }
-        effects
+
+        StateEffects {
+            bucket: self.grant.bucket,
+            entries_max: self.grant.entries_max,
+            bytes_max: self.grant.bytes_max,
+            reads,
+            changes,
+        }
     }
 
     /// An entry. It is read from the store at the first access.
     async fn entry(&mut self, key: &str, outside: &Outside) -> Result<&mut Entry, Refusal> {
         if !self.entries.contains_key(key) {
             self.check_key(key)?;
-            let found = self.fetch(key, outside).await?;
+            let stored = self.fetch(key, outside).await?;
             let entry = Entry {
-                found,
+                found: stored,
                 read: false,
                 change: None,
             };
+
             if self.bytes + entry.kept() > STATE_BYTES_MAX {
                 return Err(too_much());
             }
             self.bytes += entry.kept();
             self.entries.insert(key.to_owned(), entry);
         }
+
         match self.entries.get_mut(key) {
             Some(entry) => Ok(entry),
             None => Err(Refusal::Unavailable("the entry was lost".to_owned())),
@@ -251,13 +261,14 @@ impl StateBuffer {
 
     fn check_key(&self, key: &str) -> Result<(), Refusal> {
         if key.is_empty() || key.len() > STATE_KEY_BYTES_MAX || key.chars().any(char::is_control) {
-            let shown: String = key.chars().take(60).collect();
+            let shown: String = key.chars().take(KEY_CHARS_SHOWN).collect();
             return Err(Refusal::Invalid(format!(
                 "invalid state key {shown:?} of {} bytes: expected 1 to {STATE_KEY_BYTES_MAX} bytes of UTF-8 without control \
                  characters",
                 key.len()
             )));
         }
+
         if self.entries.len() >= STATE_ENTRIES_MAX {
             return Err(Refusal::Limit(format!(
                 "an attempt may read or change at most {STATE_ENTRIES_MAX} entries of state"
@@ -277,85 +288,102 @@ impl StateBuffer {
             entries,
             bytes,
         } = outside.call(&mut read, ()).await?;
-        self.totals = (entries, bytes);
+
+        self.totals = BucketSize { entries, bytes };
         Ok(values.pop().flatten())
     }
 
     /// Keeps a change, unless the buffer or the bucket would exceed its limit.
     fn change(&mut self, key: &str, change: StateChange) -> Result<(), Refusal> {
-        let (before, held) = (self.left(), self.bytes);
-        let Some(former) = self.put(key, Some(change)) else {
-            return Ok(());
-        };
-        let refusal = if self.bytes > STATE_BYTES_MAX {
-            Some(too_much())
+        let size_before = self.left();
+        let bytes_before = self.bytes;
+        let previous = self.replace_change(key, Some(change));
+
+        let checked = if self.bytes > STATE_BYTES_MAX {
+            Err(too_much())
         } else {
-            self.grown(before)
+            self.grown(size_before)
         };
-        let Some(refusal) = refusal else {
-            return Ok(());
-        };
-        self.put(key, former);
-        debug_assert_eq!(self.bytes, held);
-        Err(refusal)
-    }
 
-    /// Replaces the change of an entry and returns the one before; `None` when there is no such entry.
-    fn put(&mut self, key: &str, change: Option<StateChange>) -> Option<Option<StateChange>> {
-        let entry = self.entries.get_mut(key)?;
-        let kept = entry.kept();
-        let former = std::mem::replace(&mut entry.change, change);
-        self.bytes = self.bytes - kept + entry.kept();
-        Some(former)
-    }
-
-    /// A refusal if the bucket has grown from `before` and exceeds a limit. A bucket over its limit may still shrink.
-    fn grown(&self, before: (u64, u64)) -> Option<Refusal> {
-        let (now, bucket) = (self.left(), &self.grant.bucket);
-        let over = |what: &str, before: u64, now: u64, max: u64| {
-            (now > before && now > max).then(|| {
-                Refusal::Limit(format!(
-                    "the state {bucket} would have {now} {what}, and may have at most {max}"
-                ))
-            })
-        };
-        over("entries", before.0, now.0, self.grant.entries_max)
-            .or_else(|| over("bytes", before.1, now.1, self.grant.bytes_max))
-    }
-
-    /// Entries and bytes of the whole bucket after this run, as far as that is known.
-    fn left(&self) -> (u64, u64) {
-        let (mut entries, mut bytes) = (self.totals.0 as i64, self.totals.1 as i64);
-        for (key, entry) in self
-            .entries
-            .iter()
-            .filter(|(_, entry)| entry.change.is_some())
-        {
-            let size = |value: Option<usize>| value.map_or(0, |value| (key.len() + value) as i64);
-            let found = entry.found.as_ref().map(|found| found.value.len());
-            let left = entry.left();
-            entries += i64::from(left.is_some()) - i64::from(found.is_some());
-            bytes += size(left) - size(found);
+        if checked.is_err() {
+            self.replace_change(key, previous);
+            debug_assert_eq!(self.bytes, bytes_before);
         }
-        (entries.max(0) as u64, bytes.max(0) as u64)
+        checked
+    }
+
+    /// Replaces the change of a loaded entry, and returns its previous change.
+    fn replace_change(&mut self, key: &str, change: Option<StateChange>) -> Option<StateChange> {
+        let entry = self.entries.get_mut(key)?;
+        let bytes_before = entry.kept();
+        let previous = std::mem::replace(&mut entry.change, change);
+        self.bytes = self.bytes - bytes_before + entry.kept();
+        previous
+    }
+
+    /// Refuses a bucket that has grown from `before` and exceeds a limit. A bucket over its limit may
+    /// still shrink.
+    fn grown(&self, before: BucketSize) -> Result<(), Refusal> {
+        let bucket = &self.grant.bucket;
+        let check = |unit: &str, before: u64, after: u64, max: u64| {
+            if after > before && after > max {
+                return Err(Refusal::Limit(format!(
+                    "the state {bucket} would have {after} {unit}, and may have at most {max}"
+                )));
+            }
+            Ok(())
+        };
+
+        let after = self.left();
+        check(
+            "entries",
+            before.entries,
+            after.entries,
+            self.grant.entries_max,
+        )?;
+        check("bytes", before.bytes, after.bytes, self.grant.bytes_max)
+    }
+
+    /// The size of the whole bucket after this run, as far as that is known.
+    fn left(&self) -> BucketSize {
+        let mut entries = self.totals.entries as i64;
+        let mut bytes = self.totals.bytes as i64;
+
+        for (key, entry) in &self.entries {
+            if entry.change.is_none() {
+                continue;
+            }
+
+            let with_key =
+                |value: Option<usize>| value.map_or(0, |value| (key.len() + value) as i64);
+            let old_bytes = entry.found.as_ref().map(|stored| stored.value.len());
+            let new_bytes = entry.left();
+            entries += i64::from(new_bytes.is_some()) - i64::from(old_bytes.is_some());
+            bytes += with_key(new_bytes) - with_key(old_bytes);
+        }
+
+        BucketSize {
+            entries: entries.max(0) as u64,
+            bytes: bytes.max(0) as u64,
+        }
     }
 }
 
-fn sum(key: &str, found: Option<&StateValue>, by: i64) -> Result<i64, Refusal> {
+fn sum(key: &str, found: Option<&StateValue>, amount: i64) -> Result<i64, Refusal> {
     match found {
-        Some(found) => added(key, &found.value, by),
-        None => Ok(by),
+        Some(found) => added(key, &found.value, amount),
+        None => Ok(amount),
     }
 }
 
-fn added(key: &str, value: &[u8], by: i64) -> Result<i64, Refusal> {
+fn added(key: &str, value: &[u8], amount: i64) -> Result<i64, Refusal> {
     let Some(number) = whole_number(Some(value)) else {
-        let head = String::from_utf8_lossy(&value[..value.len().min(40)]).into_owned();
+        let head = String::from_utf8_lossy(&value[..value.len().min(VALUE_BYTES_SHOWN)]);
         return Err(Refusal::Invalid(format!(
             "state entry {key:?} is {head:?}: expected a whole number of 64 bits in decimal digits"
         )));
     };
-    number.checked_add(by).ok_or_else(|| too_large(key))
+    number.checked_add(amount).ok_or_else(|| too_large(key))
 }
 
 fn too_large(key: &str) -> Refusal {

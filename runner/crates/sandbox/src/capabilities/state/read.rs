@@ -45,7 +45,7 @@ impl Call for ReadEntry<'_> {
         Ok(())
     }
 
-    /// Two runs may read different entries and still do the same.
+    /// Records nothing: two runs may read different entries and still have the same outputs.
     fn record_request(&mut self, (): &(), _: &Arc<Recorder>) -> Result<(), Refusal> {
         Ok(())
     }
@@ -61,7 +61,10 @@ impl Call for ReadEntry<'_> {
     fn record_answer(&mut self, found: &StateFound, recorder: &Recorder) {
         let value = found.values.first().and_then(Option::as_ref);
         recorder.count(value.map_or(0, |value| value.value.len()));
-        value.inspect(|value| recorder.scrub().learn(&value.value));
+        if let Some(value) = value {
+            recorder.scrub().learn(&value.value);
+        }
+
         recorder.state.lock().push(RecordedEntry {
             key: self.key[0].clone(),
             value: value.map(|value| Blob::of(&value.value)),
@@ -72,43 +75,39 @@ impl Call for ReadEntry<'_> {
     }
 
     async fn replay(&mut self, (): (), replay: &Replay) -> Result<StateFound, Refusal> {
-        let Some(RecordedEntry {
-            value,
-            version,
-            entries,
-            bytes,
-            ..
-        }) = take(&replay.recorder, &self.key[0])
-        else {
+        let Some(recorded) = take(&replay.recorder, &self.key[0]) else {
             let found = replay
                 .read_state(self.bucket, &self.key)
                 .await
                 .ok_or_else(no_store)?;
             return found.map_err(Refusal::Unavailable);
         };
-        let value = value.map(|value| StateValue {
+
+        let value = recorded.value.map(|value| StateValue {
             value: value.bytes(),
-            version,
+            version: recorded.version,
         });
         Ok(StateFound {
             values: vec![value],
-            entries,
-            bytes,
+            entries: recorded.entries,
+            bytes: recorded.bytes,
         })
     }
 }
 
 /// Takes an entry out of the journal. Keys that differ only in hidden values have the same marks, so their order decides.
 fn take(recorder: &Recorder, key: &str) -> Option<RecordedEntry> {
-    let (mut entries, scrub) = (recorder.state.lock(), recorder.scrub());
+    let mut entries = recorder.state.lock();
+    let scrub = recorder.scrub();
     let marked = scrub.marked(key);
-    let same = entries.iter().position(|entry| entry.key == key);
-    let place = same.or_else(|| {
+
+    let exact_match = entries.iter().position(|entry| entry.key == key);
+    let index = exact_match.or_else(|| {
         entries
             .iter()
             .position(|entry| scrub.marked(&entry.key) == marked)
     })?;
-    Some(entries.remove(place))
+    Some(entries.remove(index))
 }
 
 fn no_store() -> Refusal {

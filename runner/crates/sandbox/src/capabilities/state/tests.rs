@@ -35,6 +35,7 @@ impl HostServices for Bucket {
         if self.away {
             return Err("away".to_owned());
         }
+
         let value = |key: &String| {
             let (value, version) = self.entries.get(key)?.clone();
             Some(StateValue {
@@ -86,6 +87,7 @@ fn fixture(entries: &[(&str, &str)]) -> Fixture {
         entries_max: 3,
         bytes_max: 100,
     };
+
     Fixture {
         outside: outside(Arc::clone(&bucket)),
         bucket,
@@ -133,6 +135,7 @@ async fn what_is_read_is_asked_once_and_what_was_changed_is_seen() {
     assert_eq!(fixture.get("b").await.unwrap(), None);
     assert_eq!(fixture.get("none").await.unwrap(), None);
     assert_eq!(*fixture.bucket.asked.lock(), ["a", "b", "none"]);
+
     let effects = fixture.seen.into_effects();
     // An entry that was written before it was read is not in the read set.
     assert_eq!(effects.reads, [("a".to_owned(), 1), ("none".to_owned(), 0)]);
@@ -165,6 +168,7 @@ async fn an_increment_is_blind_until_somebody_looks() {
     fixture.delete("padded").await.unwrap();
     assert_eq!(fixture.add("padded", 5).await.unwrap(), 5);
     assert_eq!(fixture.get("new").await.unwrap().as_deref(), Some("-1"));
+
     let effects = fixture.seen.into_effects();
     assert_eq!(effects.reads, [("new".to_owned(), 0)]);
     let wanted = [
@@ -205,6 +209,7 @@ async fn keys_values_and_their_number_are_bounded() {
             "{key:?}"
         );
     }
+
     assert!(is_limit(
         &fixture
             .set("a", &"x".repeat(STATE_VALUE_BYTES_MAX + 1))
@@ -214,6 +219,7 @@ async fn keys_values_and_their_number_are_bounded() {
         .set(&"k".repeat(1 << 20), &"x".repeat(STATE_VALUE_BYTES_MAX + 1))
         .await;
     assert!(matches!(both, Err(Refusal::Limit(text)) if text.len() < 2 * STATE_KEY_BYTES_MAX));
+
     for n in 0..STATE_ENTRIES_MAX {
         fixture.get(&n.to_string()).await.unwrap();
     }
@@ -234,6 +240,7 @@ async fn what_a_run_has_in_its_hands_is_bounded() {
     for n in 0..fit {
         fixture.set(&n.to_string(), &large).await.unwrap();
     }
+
     assert!(is_limit(&fixture.set("one more", &large).await));
     fixture.set("0", "").await.unwrap();
     fixture.set("one more", &large).await.unwrap();

@@ -19,6 +19,8 @@ use crate::grants::SecretText;
 
 /// The maximum size of the head of a proxy's answer, in bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
+/// The length of a status line up to the end of its code, as in `HTTP/1.1 200`.
+const STATUS_PREFIX_BYTES: usize = 12;
 
 /// An HTTP proxy for outgoing requests. It is printed without its user and password.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,22 +49,26 @@ impl Proxy {
     /// # Errors
     /// What is wrong with it. The message has no part of the text, which may hold a password.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = |got: &str| {
+        let invalid = |got: &str| {
             format!("expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, got {got}")
         };
         const ESCAPE: &str = "in a password, write # / ? as %23 %2F %3F";
-        if !text
-            .get(..7)
-            .is_some_and(|scheme| scheme.eq_ignore_ascii_case("http://"))
-        {
-            return Err(wrong("a text that doesn't begin with http://"));
+        const SCHEME: &str = "http://";
+
+        let has_scheme = text
+            .get(..SCHEME.len())
+            .is_some_and(|scheme| scheme.eq_ignore_ascii_case(SCHEME));
+        if !has_scheme {
+            return Err(invalid("a text that doesn't begin with http://"));
         }
+
         let url = Url::parse(text)
-            .map_err(|error| wrong(&format!("another text ({error}); {ESCAPE}")))?;
+            .map_err(|error| invalid(&format!("another text ({error}); {ESCAPE}")))?;
         if url.path() != "/" || url.query().is_some() || url.fragment().is_some() {
-            return Err(wrong(&format!("a URL with a path or a query; {ESCAPE}")));
+            return Err(invalid(&format!("a URL with a path or a query; {ESCAPE}")));
         }
-        let host = match url.host().ok_or_else(|| wrong("no host"))? {
+
+        let host = match url.host().ok_or_else(|| invalid("no host"))? {
             url::Host::Domain(name) => Host::Name(name.to_owned()),
             url::Host::Ipv4(address) => Host::Address(address.into()),
             url::Host::Ipv6(address) => Host::Address(address.into()),
@@ -70,14 +76,14 @@ impl Proxy {
         let port = url
             .port_or_known_default()
             .filter(|port| *port > 0)
-            .ok_or_else(|| wrong("port 0"))?;
+            .ok_or_else(|| invalid("port 0"))?;
+
         let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
         let authorization = (login != ":").then(|| {
-            SecretText(format!(
-                "Basic {}",
-                STANDARD.encode(Vec::from_iter(percent_decode_str(&login)))
-            ))
+            let decoded: Vec<u8> = percent_decode_str(&login).collect();
+            SecretText(format!("Basic {}", STANDARD.encode(decoded)))
         });
+
         Ok(Self {
             host,
             port,
@@ -91,18 +97,23 @@ impl Proxy {
     pub(super) async fn tunnel(
         &self,
         stream: &mut TcpStream,
-        to: &str,
+        destination: &str,
     ) -> Result<(), RequestError> {
-        let mut request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n");
+        let mut request = format!("CONNECT {destination} HTTP/1.1\r\nHost: {destination}\r\n");
         if let Some(SecretText(authorization)) = &self.authorization {
             request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
         }
         request.push_str("\r\n");
+
         stream
             .write_all(request.as_bytes())
             .await
             .map_err(|error| self.failed(&format!("failed: {error}")))?;
-        let why = match read_status(stream).await.map_err(|why| self.failed(&why))? {
+
+        let reason = match read_status(stream)
+            .await
+            .map_err(|reason| self.failed(&reason))?
+        {
             200..=299 => return Ok(()),
             // Some proxies answer 401.
             status @ (401 | 407) if self.authorization.is_some() => {
@@ -112,19 +123,19 @@ impl Proxy {
             }
             407 => "requires a login (407): add USER:PASSWORD@ to the setting proxy".to_owned(),
             403 if !self.resolves => format!(
-                "forbids {to} (403): allow it there, or set proxy_resolves = \"on\" if the proxy allows only names"
+                "forbids {destination} (403): allow it there, or set proxy_resolves = \"on\" if the proxy allows only names"
             ),
-            403 => format!("forbids {to} (403): allow it there"),
-            status => format!("answered {status} when asked for a connection to {to}"),
+            403 => format!("forbids {destination} (403): allow it there"),
+            status => format!("answered {status} when asked for a connection to {destination}"),
         };
-        Err(self.failed(&why))
+        Err(self.failed(&reason))
     }
 
     /// A failure that names the proxy.
-    pub(super) fn failed(&self, why: &str) -> RequestError {
+    pub(super) fn failed(&self, reason: &str) -> RequestError {
         RequestError::new(
             Error::DestinationUnavailable,
-            &format!("the proxy {self} {why}"),
+            &format!("the proxy {self} {reason}"),
         )
     }
 }
@@ -141,25 +152,23 @@ impl NoProxy {
     /// # Errors
     /// The first entry that is none of these.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let mut all = Self::default();
-        for entry in text
-            .split(',')
-            .map(str::trim)
-            .filter(|entry| !entry.is_empty())
-        {
-            if let Ok(network) = entry
+        let mut list = Self::default();
+        let entries = text.split(',').map(str::trim);
+        for entry in entries.filter(|entry| !entry.is_empty()) {
+            let network = entry
                 .parse()
-                .or_else(|_| entry.parse::<IpAddr>().map(IpNet::from))
-            {
-                all.networks.push(network);
+                .or_else(|_| entry.parse::<IpAddr>().map(IpNet::from));
+            if let Ok(network) = network {
+                list.networks.push(network);
                 continue;
             }
+
             let name = entry
                 .strip_prefix("*.")
                 .or_else(|| entry.strip_prefix('.'))
                 .unwrap_or(entry);
             match Origin::parse(&format!("http://{name}")) {
-                Ok(origin) if !name.contains([':', '*']) => all.names.push(origin.host),
+                Ok(origin) if !name.contains([':', '*']) => list.names.push(origin.host),
                 _ => {
                     return Err(format!(
                         "expected names and networks without ports, such as example.com,10.0.0.0/8, got {entry:?}"
@@ -167,18 +176,18 @@ impl NoProxy {
                 }
             }
         }
-        Ok(all)
+        Ok(list)
     }
 
     pub(super) fn has_name(&self, name: &str) -> bool {
-        let above = |listed: &String| name.strip_suffix(listed.as_str());
+        let subdomain_of = |listed: &String| name.strip_suffix(listed.as_str());
         self.names
             .iter()
-            .filter_map(above)
+            .filter_map(subdomain_of)
             .any(|rest| rest.is_empty() || rest.ends_with('.'))
     }
 
-    /// Loopback is always among them: through the proxy it would lead to the proxy's machine, which no grant means.
+    /// Loopback always bypasses the proxy. It would lead to the proxy's machine, which no grant means.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
         address.is_loopback()
             || self
@@ -193,36 +202,42 @@ async fn read_status(stream: &mut TcpStream) -> Result<u16, String> {
     const NO_HTTP: &str =
         "doesn't answer like an HTTP proxy: check host and port in the setting proxy";
     let mut head = Vec::new();
-    let mut piece = [0; 1024];
+    let mut buffer = [0; 1024];
+
     loop {
         let read = stream
-            .read(&mut piece)
+            .read(&mut buffer)
             .await
             .map_err(|error| format!("failed: {error}"))?;
         if read == 0 {
             return Err("closed the connection without an answer".to_owned());
         }
-        head.extend_from_slice(&piece[..read]);
-        // The status is whole once 12 bytes are there, as in "HTTP/1.1 200".
-        if let Some(line) = head.get(..12) {
-            let digits = line
-                .strip_prefix(b"HTTP/1.")
-                .and_then(|rest| str::from_utf8(&rest[2..]).ok());
-            let status = digits
-                .and_then(|digits| digits.parse().ok())
-                .ok_or(NO_HTTP)?;
-            // The server behind a tunnel sends nothing first, so the head is all that has come.
-            if !(200..300).contains(&status) || head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n")
-            {
+        head.extend_from_slice(&buffer[..read]);
+
+        if let Some(prefix) = head.get(..STATUS_PREFIX_BYTES) {
+            let status = parse_status(prefix).ok_or(NO_HTTP)?;
+            let is_success = (200..300).contains(&status);
+            // The server behind a tunnel sends nothing first, so no bytes follow the head.
+            let is_complete = head.ends_with(b"\n\r\n") || head.ends_with(b"\n\n");
+            if !is_success || is_complete {
                 return Ok(status);
             }
         }
+
         if head.len() > HEAD_BYTES_MAX {
             return Err(format!(
                 "sent an answer whose head has more than {HEAD_BYTES_MAX} bytes"
             ));
         }
     }
+}
+
+/// The code in the first [`STATUS_PREFIX_BYTES`] of a status line.
+fn parse_status(prefix: &[u8]) -> Option<u16> {
+    let [_minor_version, _space, digits @ ..] = prefix.strip_prefix(b"HTTP/1.")? else {
+        return None;
+    };
+    str::from_utf8(digits).ok()?.parse().ok()
 }
 
 #[cfg(test)]

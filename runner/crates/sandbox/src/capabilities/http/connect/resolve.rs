@@ -39,13 +39,14 @@ impl SystemResolver {
 #[async_trait]
 impl Resolver for SystemResolver {
     async fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
-        let lookup = Arc::clone(&self.lookups)
+        let permit = Arc::clone(&self.lookups)
             .acquire_owned()
             .await
             .map_err(io::Error::other)?;
+
         let host = host.to_owned();
         let found = tokio::task::spawn_blocking(move || {
-            let _lookup = lookup;
+            let _permit = permit;
             (host.as_str(), 0)
                 .to_socket_addrs()
                 .map(|found| found.map(|address| address.ip()).collect())

@@ -44,18 +44,23 @@ impl Configs {
     /// Why TLS is not possible.
     pub(super) async fn of(&self, route: &Route) -> Result<Arc<ClientConfig>, RequestError> {
         let base = hourhand_core::tls::config().await;
-        let base = base.map_err(|why| RequestError::new(HttpError::TlsCertificateError, &why))?;
-        let mut all = self.0.lock();
-        let is_its = |entry: &Entry| {
+        let base =
+            base.map_err(|reason| RequestError::new(HttpError::TlsCertificateError, &reason))?;
+
+        let mut entries = self.0.lock();
+        let matches_route = |entry: &Entry| {
             entry.handler == route.handler && entry.certificate == route.certificate
         };
-        let known = all.iter().position(is_its).and_then(|at| all.remove(at));
-        // Sessions end when the trusted authorities change.
-        let entry = known.filter(|entry| Arc::ptr_eq(&entry.base, &base));
-        let entry = entry.unwrap_or_else(|| Entry::new(route, base));
+        let index = entries.iter().position(matches_route);
+        let entry = match index.and_then(|index| entries.remove(index)) {
+            Some(cached) if Arc::ptr_eq(&cached.base, &base) => cached,
+            // Sessions end when the trusted authorities change.
+            _ => Entry::new(route, base),
+        };
+
         let config = Arc::clone(&entry.config);
-        all.push_front(entry);
-        all.truncate(STORES_MAX);
+        entries.push_front(entry);
+        entries.truncate(STORES_MAX);
         Ok(config)
     }
 }
@@ -68,10 +73,10 @@ impl Entry {
         if let Some(certificate) = &route.certificate {
             config.client_auth_cert_resolver = certificate.resolver();
         }
-        let (handler, certificate) = (route.handler.clone(), route.certificate.clone());
+
         Self {
-            handler,
-            certificate,
+            handler: route.handler.clone(),
+            certificate: route.certificate.clone(),
             base,
             config: Arc::new(config),
         }
@@ -93,6 +98,7 @@ pub(super) async fn handshake(
             )
         })?,
     };
+
     // In a task, because the job's own stack would keep each page that the cryptography touches. Dropping the set aborts it.
     let mut task = JoinSet::new();
     task.spawn(async move {
@@ -100,14 +106,15 @@ pub(super) async fn handshake(
             .await
             .map(Box::new)
     });
-    let joined = task.join_next().await.and_then(Result::ok);
-    joined
-        .unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
-        .map_err(|error| {
-            let ended =
-                || RequestError::new(HttpError::ConnectionTerminated, &format!("TLS: {error}"));
-            explained(&error).unwrap_or_else(ended)
-        })
+    let result = match task.join_next().await {
+        Some(Ok(result)) => result,
+        _ => Err(io::ErrorKind::Interrupted.into()),
+    };
+
+    result.map_err(|error| match explained(&error) {
+        Some(tls_error) => tls_error,
+        None => RequestError::new(HttpError::ConnectionTerminated, &format!("TLS: {error}")),
+    })
 }
 
 /// The failure with its remedy, if TLS has caused `error`. With TLS 1.3, a server rejects the client only after the
@@ -118,20 +125,18 @@ pub(in crate::capabilities::http) fn explained(
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     let tls: &Error =
         causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())?;
+
     let (code, remedy) = match tls {
-        Error::InvalidCertificate(why) => (
+        Error::InvalidCertificate(reason) => (
             HttpError::TlsCertificateError,
-            Some(hourhand_core::tls::remedy(why)),
+            Some(hourhand_core::tls::remedy(reason)),
         ),
         Error::AlertReceived(alert) => {
-            let (alert_id, alert_message) = (Some(u8::from(*alert)), Some(format!("{alert:?}")));
-            (
-                HttpError::TlsAlertReceived {
-                    alert_id,
-                    alert_message,
-                },
-                remedy(*alert),
-            )
+            let code = HttpError::TlsAlertReceived {
+                alert_id: Some(u8::from(*alert)),
+                alert_message: Some(format!("{alert:?}")),
+            };
+            (code, remedy(*alert))
         }
         Error::InvalidMessage(_) => (
             HttpError::TlsProtocolError,
@@ -139,6 +144,7 @@ pub(in crate::capabilities::http) fn explained(
         ),
         _ => (HttpError::TlsProtocolError, None),
     };
+
     let remedy = remedy
         .map(|remedy| format!(": {remedy}"))
         .unwrap_or_default();

@@ -20,10 +20,11 @@ use crate::capabilities::http::job_requests::JobRequests;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of header fields in a response.
 const FIELDS_MAX: usize = 128;
-/// How long a request that has crossed the server's close waits for the reset, and how often it looks. No event says it.
+/// How long a request that has crossed the server's close waits for the reset. No event reports the
+/// reset, so the request polls for it.
 const RESET_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// A server that closes after each response without saying so does that within this time.
+/// A server that closes after each response without announcing it does so within this time.
 const CLOSES_WITHIN: Duration = Duration::from_millis(30);
 /// The longest pause in an upload after its response. Some servers neither read on nor close.
 const UPLOAD_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -58,18 +59,19 @@ impl Connection {
             .ignore_invalid_headers_in_responses(true)
             .handshake(TokioIo::new(stream.clone()))
             .await?;
-        let (opened, driver) = (clock::monotonic(), Some(driver));
+
+        let now = clock::monotonic();
         Ok(Box::new(Self {
             route,
             had_body: false,
             sender,
-            driver,
+            driver: Some(driver),
             stream,
             written_before: 0,
             is_trusted: false,
-            opened,
-            idle_since: opened,
-            expires: opened,
+            opened: now,
+            idle_since: now,
+            expires: now,
         }))
     }
 
@@ -86,11 +88,12 @@ impl Connection {
 
     /// Sends what an early response has left of the request. False if the server closes, or the upload stalls.
     pub(super) async fn send_rest(&mut self, job: &JobRequests, upload: &Upload) -> bool {
-        while self.has_unsent(upload)
-            && self
-                .send_more(upload, UPLOAD_PAUSE_MAX.min(job.remaining() / 2))
-                .await
-        {}
+        while self.has_unsent(upload) {
+            let pause_max = UPLOAD_PAUSE_MAX.min(job.remaining() / 2);
+            if !self.send_more(upload, pause_max).await {
+                break;
+            }
+        }
         !self.has_unsent(upload)
     }
 
@@ -98,20 +101,21 @@ impl Connection {
         !upload.is_taken() || self.stream.has_unsent()
     }
 
-    /// Sends more of the request for at most `within`. Returns whether any bytes were sent.
-    async fn send_more(&mut self, upload: &Upload, within: Duration) -> bool {
-        let before = self.stream.written();
+    /// Sends more of the request for at most `timeout`. Returns whether any bytes were sent.
+    async fn send_more(&mut self, upload: &Upload, timeout: Duration) -> bool {
+        let written_before = self.stream.written();
         let sent = poll_fn(|cx| {
             self.poll(cx);
-            let goes_on =
+            let can_send_more =
                 self.has_unsent(upload) && self.driver.is_some() && !self.stream.is_over();
-            if goes_on && self.stream.written() == before {
+            if can_send_more && self.stream.written() == written_before {
                 Poll::Pending
             } else {
                 Poll::Ready(())
             }
         });
-        tokio::time::timeout(within, sent).await.is_ok() && self.stream.written() > before
+
+        tokio::time::timeout(timeout, sent).await.is_ok() && self.stream.written() > written_before
     }
 
     /// Does the connection's I/O until `future` is ready.
@@ -130,19 +134,23 @@ impl Connection {
 
     fn poll(&mut self, cx: &mut Context<'_>) {
         // The request or its body reports a failure.
-        self.driver
-            .take_if(|driver| Pin::new(driver).poll(cx).is_ready());
+        if let Some(driver) = &mut self.driver
+            && Pin::new(driver).poll(cx).is_ready()
+        {
+            self.driver = None;
+        }
     }
 
     /// Whether the server had closed the connection before any of the request arrived, which then had no effect. Its
     /// close proves that only together with the reset that the request causes, a round trip later.
     pub(super) async fn has_lost_the_request(&self) -> bool {
-        let until = clock::monotonic() + RESET_WITHIN;
+        let deadline = clock::monotonic() + RESET_WITHIN;
         while self.stream.fate_after(self.written_before) == Fate::OnTheWay
-            && clock::monotonic() < until
+            && clock::monotonic() < deadline
         {
             tokio::time::sleep(LOOK_EVERY).await;
         }
+
         self.stream.fate_after(self.written_before) == Fate::Lost
     }
 
@@ -155,7 +163,7 @@ impl Connection {
 
     /// Waits until it shows whether the server keeps this idle connection open.
     pub(super) async fn stays_open(&mut self) -> bool {
-        let until = self.idle_since + CLOSES_WITHIN;
+        let deadline = self.idle_since + CLOSES_WITHIN;
         let closed = poll_fn(|cx| {
             self.poll(cx);
             if self.driver.is_none() {
@@ -164,7 +172,11 @@ impl Connection {
                 Poll::Pending
             }
         });
-        tokio::time::timeout_at(until.into(), closed).await.is_err() && self.is_usable()
+
+        tokio::time::timeout_at(deadline.into(), closed)
+            .await
+            .is_err()
+            && self.is_usable()
     }
 
     /// Whether an idle connection can take a request. It cannot if the server has closed it or sent extra bytes.

@@ -25,7 +25,7 @@ pub(crate) struct Download {
     /// The longest wait between two chunks.
     pub(super) between: Duration,
     pub(super) gzip: Option<Box<Unpacker>>,
-    /// What has been counted of a packed body, in bytes.
+    /// The bytes of a compressed body that have been counted against the job's limit.
     pub(super) counted: usize,
     /// The permit for one of the job's connections. A body holds it until it is read, because it uses host memory. An
     /// empty one doesn't, because the guest may never read it.
@@ -33,7 +33,7 @@ pub(crate) struct Download {
 }
 
 impl Download {
-    /// The next chunk or the trailers, unpacked and counted; `None` at the end.
+    /// The next chunk or the trailers, decompressed and counted; `None` at the end.
     pub(crate) async fn frame(
         &mut self,
         job: &JobRequests,
@@ -49,6 +49,7 @@ impl Download {
             }
             Some(gzip) => self.unpacked(job, gzip).await?,
         };
+
         let trailers = frame.as_ref().and_then(Frame::trailers_ref);
         if job.count_received(bytes) && trailers.is_none_or(|fields| job.count_fields(fields)) {
             Ok(frame)
@@ -57,7 +58,7 @@ impl Download {
         }
     }
 
-    /// The next frame of a packed body, and the bytes that it adds to the count. A chunk may be empty.
+    /// The next frame of a gzip body, and the bytes that it adds to the count. A chunk may be empty.
     async fn unpacked(
         &mut self,
         job: &JobRequests,
@@ -69,13 +70,15 @@ impl Download {
                 &format!("the response's gzip is damaged: {error}"),
             )
         };
-        // Unpacking never waits, so other tasks need a chance.
+
+        // Decompression never waits, so it must yield to other tasks.
         tokio::task::coop::consume_budget().await;
-        let mut unpacked = gzip.next().map_err(damaged)?;
-        if unpacked.is_none() {
-            unpacked = match self.received(job).await?.map(Frame::into_data) {
-                Some(Ok(packed)) => {
-                    gzip.feed(packed);
+
+        let mut decompressed = gzip.next().map_err(damaged)?;
+        if decompressed.is_none() {
+            decompressed = match self.received(job).await?.map(Frame::into_data) {
+                Some(Ok(compressed)) => {
+                    gzip.feed(compressed);
                     Some(gzip.next().map_err(damaged)?.unwrap_or_default())
                 }
                 Some(Err(trailers)) => {
@@ -85,21 +88,25 @@ impl Download {
                 None => gzip.finish().map_err(damaged)?,
             };
         }
-        let bytes = gzip.bytes() - std::mem::replace(&mut self.counted, gzip.bytes());
-        self.gzip = unpacked.is_some().then_some(gzip);
-        Ok((unpacked.map(Frame::data), bytes))
+
+        let bytes = gzip.bytes() - self.counted;
+        self.counted = gzip.bytes();
+        self.gzip = decompressed.is_some().then_some(gzip);
+        Ok((decompressed.map(Frame::data), bytes))
     }
 
     async fn received(&mut self, job: &JobRequests) -> Result<Option<Frame<Bytes>>, RequestError> {
         let Some(connection) = &mut self.connection else {
             return Ok(None);
         };
+
         let frame = connection.drive(self.incoming.frame());
         let waited = tokio::time::timeout(self.between.min(job.remaining()), frame).await;
         let frame = waited.map_err(|_| silent(self.between))?;
         let frame = frame
             .transpose()
             .map_err(|error| RequestError::body(&error))?;
+
         // Before the guest gets the last chunk, because the job may end at once.
         if frame.is_none() || self.incoming.is_end_stream() {
             self.release();
@@ -126,10 +133,10 @@ impl Download {
 }
 
 /// The error for a server that has stopped sending.
-fn silent(within: Duration) -> RequestError {
-    let why = format!(
+fn silent(timeout: Duration) -> RequestError {
+    let reason = format!(
         "the server has sent nothing more for {} ms",
-        within.as_millis()
+        timeout.as_millis()
     );
-    RequestError::new(Error::ConnectionReadTimeout, &why)
+    RequestError::new(Error::ConnectionReadTimeout, &reason)
 }

@@ -1,4 +1,4 @@
-//! Unpacks a gzip body in small steps, so that a tiny body that unpacks to gigabytes meets its limit early.
+//! Decompresses a gzip body in small steps, so that a decompression bomb meets its limit early.
 
 use std::io::{self, Write};
 
@@ -14,14 +14,14 @@ pub(super) struct Unpacker {
     decoder: GzDecoder<Vec<u8>>,
     /// The rest of the body is no gzip. Some servers add a line break or zeros, which other clients ignore too.
     is_over: bool,
-    /// What has arrived and is not unpacked yet.
+    /// Received bytes that are not decompressed yet.
     input: Bytes,
     packed_bytes: usize,
     unpacked_bytes: usize,
 }
 
 impl Unpacker {
-    /// The unpacker for a body in gzip. It removes the headers that describe the packed body.
+    /// The decoder for a body in gzip. Removes the headers that describe the compressed body.
     pub(super) fn of(headers: &mut HeaderMap) -> Option<Box<Self>> {
         let mut encodings = headers
             .get_all(CONTENT_ENCODING)
@@ -30,36 +30,39 @@ impl Unpacker {
         let is_gzip = |name: &[u8]| {
             name.eq_ignore_ascii_case(b"gzip") || name.eq_ignore_ascii_case(b"x-gzip")
         };
-        if !encodings.next().is_some_and(is_gzip) || encodings.next().is_some() {
+        let is_only_gzip = encodings.next().is_some_and(is_gzip) && encodings.next().is_none();
+        if !is_only_gzip {
             return None;
         }
+
         headers.remove(CONTENT_ENCODING);
         headers.remove(CONTENT_LENGTH);
-        let (decoder, input) = (GzDecoder::new(Vec::new()), Bytes::new());
+
         Some(Box::new(Self {
-            decoder,
+            decoder: GzDecoder::new(Vec::new()),
             is_over: false,
-            input,
+            input: Bytes::new(),
             packed_bytes: 0,
             unpacked_bytes: 0,
         }))
     }
 
-    /// Adds packed bytes, after [`Self::next`] has used up the earlier ones.
-    pub(super) fn feed(&mut self, packed: Bytes) {
-        self.packed_bytes += packed.len();
-        self.input = packed;
+    /// Adds compressed bytes, after [`Self::next`] has used up the earlier ones.
+    pub(super) fn feed(&mut self, compressed: Bytes) {
+        self.packed_bytes += compressed.len();
+        self.input = compressed;
     }
 
-    /// The next unpacked bytes, some 64 KiB at most; `None` if it needs more input.
+    /// The next decompressed bytes, some 64 KiB at most; `None` if the decoder needs more input.
     pub(super) fn next(&mut self) -> io::Result<Option<Bytes>> {
         while !self.input.is_empty() && !self.is_over {
             let used = self.decoder.write(&self.input)?;
             self.input.advance(used);
             self.decoder.flush()?;
-            if let Some(unpacked) = self.take() {
-                return Ok(Some(unpacked));
+            if let Some(output) = self.take() {
+                return Ok(Some(output));
             }
+
             // A body may have several members.
             if used == 0 {
                 self.decoder.try_finish()?;
@@ -80,14 +83,14 @@ impl Unpacker {
         Ok(self.take())
     }
 
-    /// What counts against the limit so far: the unpacked size, or the packed one if that is larger.
+    /// The size that counts against the limit so far: compressed or decompressed, whichever is larger.
     pub(super) fn bytes(&self) -> usize {
         self.packed_bytes.max(self.unpacked_bytes)
     }
 
     fn take(&mut self) -> Option<Bytes> {
-        let unpacked = std::mem::take(self.decoder.get_mut());
-        self.unpacked_bytes += unpacked.len();
-        (!unpacked.is_empty()).then(|| unpacked.into())
+        let output = std::mem::take(self.decoder.get_mut());
+        self.unpacked_bytes += output.len();
+        (!output.is_empty()).then(|| output.into())
     }
 }

@@ -37,6 +37,7 @@ pub(super) fn prepare(
     let invalid = |_| RequestError::new(Error::HttpRequestUriInvalid, "its path is not valid");
     head.uri = Uri::from(PathAndQuery::try_from(path).map_err(invalid)?);
     head.version = Version::HTTP_11;
+
     let host = HeaderValue::try_from(target.host_header())
         .map_err(|_| RequestError::new(Error::HttpRequestUriInvalid, "its host is not valid"))?;
     head.headers.insert(HOST, host);
@@ -48,43 +49,43 @@ pub(super) fn prepare(
         head.headers
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
+
     inject(job, target, &mut head.headers)
 }
 
 /// Asks for gzip, and returns whether the runner has to unpack the response. A handler that names encodings itself gets
 /// the bytes as they come. So does one that asks for a range, because a part of a packed body can't be unpacked.
 pub(super) fn accept_gzip(head: &mut Parts) -> bool {
-    let is_left_alone = head.method == Method::HEAD
+    let wants_raw_body = head.method == Method::HEAD
         || head.headers.contains_key(ACCEPT_ENCODING)
         || head.headers.contains_key(RANGE);
-    if !is_left_alone {
+    if !wants_raw_body {
         head.headers
             .insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    !is_left_alone
+    !wants_raw_body
 }
 
 /// The length in `Content-Length`.
 pub(crate) fn length(headers: &HeaderMap) -> Option<u64> {
+    let text = headers.get(CONTENT_LENGTH)?.to_str().ok()?;
     // Rust's parser would accept a plus.
-    headers
-        .get(CONTENT_LENGTH)?
-        .to_str()
-        .ok()
-        .filter(|text| !text.starts_with('+'))?
-        .parse()
-        .ok()
+    if text.starts_with('+') {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// Adds the framing headers (Content-Length, Transfer-Encoding) that hyper omits. hyper writes no length for an empty
 /// body, though servers expect one for most methods (RFC 9110, 8.6). It also drops a body of unknown length after GET
 /// and HEAD.
 pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &mut Outgoing) {
-    let has_mostly_one = match head.method {
+    let usually_has_body = match head.method {
         Method::POST | Method::PUT | Method::PATCH => true,
         Method::GET | Method::HEAD => false,
         _ => return,
     };
+
     if head.headers.contains_key(CONTENT_LENGTH) {
         if length(&head.headers) != Some(0) && !body.is_end_stream() {
             // Then the head and the first chunk leave in one packet.
@@ -92,9 +93,10 @@ pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &
         }
         return;
     }
+
     // Many guests open a body and write nothing.
     let begun = tokio::time::timeout(BODY_BEGINS, body.begins()).await;
-    match (begun, has_mostly_one) {
+    match (begun, usually_has_body) {
         (Ok(Begins::Ended), true) => {
             head.headers
                 .insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
@@ -105,7 +107,8 @@ pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &
         }
         // The guest is most likely waiting for the response and will never write. Nor will a guest that has dropped its body.
         (Err(_) | Ok(Begins::Dropped), false) => {
-            let (job, method) = (Arc::clone(job), head.method.clone());
+            let job = Arc::clone(job);
+            let method = head.method.clone();
             body.leave(move || job.note_late_body(&method, BODY_BEGINS));
         }
         _ => {}
@@ -115,20 +118,22 @@ pub(super) async fn frame_body(job: &Arc<JobRequests>, head: &mut Parts, body: &
 /// Adds the secrets for this target. They replace headers that the guest has set.
 fn inject(job: &JobRequests, target: &Target, headers: &mut HeaderMap) -> Result<(), RequestError> {
     for secret in &job.outside.grants.secrets {
-        for injection in secret
-            .injections
-            .iter()
-            .filter(|injection| target.is(&injection.to))
-        {
-            let value = injection.format.replace("{}", &secret.value.0);
-            let header = HeaderName::try_from(injection.header.as_str()).ok();
-            let (Some(header), Ok(mut value)) = (header, HeaderValue::from_bytes(value.as_bytes()))
-            else {
+        for injection in &secret.injections {
+            if !target.is(&injection.to) {
+                continue;
+            }
+
+            let text = injection.format.replace("{}", &secret.value.0);
+            let header = HeaderName::try_from(injection.header.as_str());
+            let value = HeaderValue::from_bytes(text.as_bytes());
+            let (Ok(header), Ok(mut value)) = (header, value) else {
                 // The value is never shown.
-                let (name, header) = (&secret.name, &injection.header);
-                let why = format!("the secret {name} does not fit into the header {header}");
-                return Err(RequestError::new(Error::ConfigurationError, &why));
+                let name = &secret.name;
+                let header = &injection.header;
+                let reason = format!("the secret {name} does not fit into the header {header}");
+                return Err(RequestError::new(Error::ConfigurationError, &reason));
             };
+
             value.set_sensitive(true);
             headers.insert(header, value);
         }

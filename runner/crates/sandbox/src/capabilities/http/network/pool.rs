@@ -44,12 +44,13 @@ impl Pool {
     pub(super) fn take(&self, route: &Route) -> Option<Box<Connection>> {
         loop {
             let mut idle = self.idle.lock();
-            let place = idle
+            let index = idle
                 .connections
                 .iter()
                 .rposition(|connection| connection.route == *route)?;
-            let mut connection = idle.connections.remove(place)?;
+            let mut connection = idle.connections.remove(index)?;
             drop(idle);
+
             if connection.is_usable() {
                 return Some(connection);
             }
@@ -60,15 +61,19 @@ impl Pool {
     /// saying so, and such a request would fail if it met that close. So a route's first reuse waits a moment.
     pub(super) async fn take_trusted(&self, route: &Route) -> Option<Box<Connection>> {
         let mut connection = self.take(route)?;
-        if !connection.is_trusted && !self.idle.lock().trusted.contains(route) {
+        let is_trusted = connection.is_trusted || self.idle.lock().trusted.contains(route);
+        if !is_trusted {
             if !connection.stays_open().await {
                 return None;
             }
+
+            // Another request may have added the route meanwhile.
             self.distrust(route);
             let trusted = &mut self.idle.lock().trusted;
             trusted.truncate(self.idle_max);
             trusted.push_front(route.clone());
         }
+
         connection.is_trusted = true;
         Some(connection)
     }
@@ -85,9 +90,13 @@ impl Pool {
         if idle.sweeper.as_ref().is_none_or(JoinHandle::is_finished) {
             idle.sweeper = Some(tokio::spawn(sweep(Arc::downgrade(self))));
         }
+
         let is_full = idle.connections.len() > self.idle_max;
         let oldest = idle.connections.pop_front_if(|_| is_full);
-        drop((idle, oldest));
+
+        // Closes the socket outside the lock.
+        drop(idle);
+        drop(oldest);
     }
 }
 
@@ -95,6 +104,7 @@ async fn sweep(pool: Weak<Pool>) {
     loop {
         tokio::time::sleep(SWEEP_EVERY).await;
         let Some(pool) = pool.upgrade() else { return };
+
         let mut idle = pool.idle.lock();
         idle.connections
             .retain_mut(|connection| connection.is_usable());

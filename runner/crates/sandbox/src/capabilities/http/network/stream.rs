@@ -66,7 +66,9 @@ impl Socket {
     /// Whether nothing waits to be read, not even the end. It asks the kernel, because tokio may not know yet.
     #[allow(unsafe_code, reason = "tokio has no read that ignores its own state")]
     fn is_silent(&self) -> bool {
-        let (mut byte, flags) = (0_u8, libc::MSG_PEEK | libc::MSG_DONTWAIT);
+        let mut byte = 0_u8;
+        let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
+
         // SAFETY: the descriptor is open, and the buffer has the one byte that the call may write.
         let read = unsafe { libc::recv(self.tcp.as_raw_fd(), (&raw mut byte).cast(), 1, flags) };
         read < 0 && io::Error::last_os_error().kind() == ErrorKind::WouldBlock
@@ -80,8 +82,8 @@ impl Socket {
     fn unacknowledged(&self) -> u64 {
         let mut bytes: libc::c_int = 0;
         // SAFETY: the descriptor is open, and this request writes one int.
-        let asked = unsafe { libc::ioctl(self.tcp.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
-        if asked == 0 {
+        let result = unsafe { libc::ioctl(self.tcp.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+        if result == 0 {
             bytes.try_into().unwrap_or(0)
         } else {
             0
@@ -96,7 +98,11 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
 impl Stream {
     /// Whether its TLS handshake has resumed a session.
     pub(super) fn is_resumed(&self) -> bool {
-        matches!(self, Self::Tls(tls) if tls.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed))
+        let Self::Tls(tls) = self else {
+            return false;
+        };
+        let (_, session) = tls.get_ref();
+        session.handshake_kind() == Some(HandshakeKind::Resumed)
     }
 
     fn socket(&self) -> &Socket {
@@ -144,13 +150,15 @@ impl SharedStream {
 
     /// What has become of the bytes after the first `bytes`.
     pub(super) fn fate_after(&self, bytes: u64) -> Fate {
-        let watched = self.0.lock();
-        let socket = watched.stream.socket();
-        // Before the count, which no longer changes after a reset.
-        let (later, is_reset) = (socket.written - bytes, socket.tcp.peer_addr().is_err());
-        if later == 0 {
+        let state = self.0.lock();
+        let socket = state.stream.socket();
+        let later_bytes = socket.written - bytes;
+        // Checked before the unacknowledged bytes, whose count no longer changes after a reset.
+        let is_reset = socket.tcp.peer_addr().is_err();
+
+        if later_bytes == 0 {
             Fate::Lost
-        } else if watched.end == Some(End::Broken) || socket.unacknowledged() < later {
+        } else if state.end == Some(End::Broken) || socket.unacknowledged() < later_bytes {
             Fate::MayHaveArrived
         } else if is_reset {
             Fate::Lost
@@ -162,9 +170,9 @@ impl SharedStream {
     /// Acknowledges at once what has arrived. A server with Nagle's algorithm holds back the rest of a response until
     /// then, and the kernel would wait 40 ms on a connection that has carried requests before.
     pub(super) fn acknowledge(&self) {
-        let mut watched = self.0.lock();
-        if std::mem::take(&mut watched.owes_ack) {
-            let _ = watched.stream.socket().tcp.set_quickack(true);
+        let mut state = self.0.lock();
+        if std::mem::take(&mut state.owes_ack) {
+            let _ = state.stream.socket().tcp.set_quickack(true);
         }
     }
 
@@ -172,20 +180,22 @@ impl SharedStream {
         &self,
         write: impl FnOnce(Pin<&mut dyn Io>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let mut watched = self.0.lock();
-        let polled = write(watched.stream.io());
-        watched.has_unsent = !matches!(polled, Poll::Ready(Ok(_)));
+        let mut state = self.0.lock();
+        let polled = write(state.stream.io());
+        state.has_unsent = !matches!(polled, Poll::Ready(Ok(_)));
         let error = match ready!(polled) {
             Ok(written) => return Poll::Ready(Ok(written)),
             Err(error) => error,
         };
+
         // A reset is reported as a broken pipe only if an orderly close came before it.
         let kind = error.kind();
-        watched.end.get_or_insert(if kind == ErrorKind::BrokenPipe {
-            End::Closed
-        } else {
-            End::Broken
-        });
+        let end = match kind {
+            ErrorKind::BrokenPipe => End::Closed,
+            _ => End::Broken,
+        };
+        state.end.get_or_insert(end);
+
         // The server may have answered before it closed. The same reset wakes the reader, which finds that or the end.
         let is_reset = matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
         if is_reset {
@@ -202,17 +212,24 @@ impl AsyncRead for SharedStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (mut watched, room) = (self.0.lock(), buf.remaining());
-        match ready!(watched.stream.io().poll_read(cx, buf)) {
-            Ok(()) if room == 0 || buf.remaining() < room => watched.owes_ack = true,
+        let mut state = self.0.lock();
+        let room = buf.remaining();
+
+        match ready!(state.stream.io().poll_read(cx, buf)) {
+            Ok(()) if room == 0 || buf.remaining() < room => state.owes_ack = true,
             Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
-                watched.end.get_or_insert(End::Broken);
+                state.end.get_or_insert(End::Broken);
                 return Poll::Ready(Err(error));
             }
-            // Many servers close without TLS's own notice. hyper still detects a cut in a body that has a length or chunks.
-            _ if *watched.end.get_or_insert(End::Closed) == End::Closed => {}
-            // A write has got the error.
-            _ => return Poll::Ready(Err(ErrorKind::ConnectionReset.into())),
+            // The end of the stream. Many servers close without TLS's `close_notify`. hyper still
+            // detects a truncated body that has a length or chunks.
+            _ => {
+                let end = *state.end.get_or_insert(End::Closed);
+                if end == End::Broken {
+                    // An earlier write has consumed the error.
+                    return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
+                }
+            }
         }
         Poll::Ready(Ok(()))
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_LENGTH;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use tokio::runtime::Handle;
 
 use super::*;
@@ -55,19 +55,18 @@ impl Scene {
             .body(())
             .unwrap()
             .into_parts();
-        let body = Full::new(Bytes::from("pay"))
-            .map_err(|never| match never {})
-            .boxed_unsync();
-        let upload = Upload::new(Outgoing::new(body, Handle::current()), &self.job, None);
-        let times = self.job.times(None).ok().expect("the default");
+        let body = Outgoing::from_bytes(Bytes::from("pay"), Handle::current());
+        let upload = Upload::new(body, &self.job, None);
+        let timeouts = self.job.times(None).ok().expect("the default");
+
         match self
             .network
-            .send_on_idle(&self.job, connection, &head, &upload, times)
+            .send_on_idle(&self.job, connection, &head, &upload, timeouts)
             .await
         {
             Ok(None) => Ok(Some(upload.collect().await.unwrap().to_bytes())),
             Ok(Some(_)) => Ok(None),
-            Err(fault) => Err(fault.why),
+            Err(error) => Err(error.why),
         }
     }
 }
@@ -76,36 +75,36 @@ impl Scene {
 
 #[tokio::test]
 async fn a_post_that_crosses_the_close_is_sent_again() {
-    let scene = Scene::new();
-    let (connection, server) = scene.idle().await;
+    let fixture = Scene::new();
+    let (connection, server) = fixture.idle().await;
     drop(server);
-    assert_eq!(scene.post(connection).await, Ok(Some("pay".into())));
+    assert_eq!(fixture.post(connection).await, Ok(Some("pay".into())));
 }
 
 #[tokio::test]
 async fn a_post_that_crosses_the_notice_of_a_timeout_is_sent_again() {
-    let scene = Scene::new();
-    let (connection, mut server) = scene.idle().await;
+    let fixture = Scene::new();
+    let (connection, mut server) = fixture.idle().await;
     server
         .write_all(b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\n\r\n")
         .unwrap();
     drop(server);
-    assert_eq!(scene.post(connection).await, Ok(Some("pay".into())));
+    assert_eq!(fixture.post(connection).await, Ok(Some("pay".into())));
 }
 
 #[tokio::test]
 async fn a_post_is_not_sent_again_if_the_server_has_only_stopped_writing() {
-    let scene = Scene::new();
-    let (connection, server) = scene.idle().await;
+    let fixture = Scene::new();
+    let (connection, server) = fixture.idle().await;
     server.shutdown(Shutdown::Write).unwrap();
-    assert_eq!(scene.post(connection).await.ok(), None);
+    assert_eq!(fixture.post(connection).await.ok(), None);
 }
 
 #[tokio::test]
 async fn a_post_that_the_server_has_read_is_not_sent_again_however_it_ends() {
     for end in ["close", "reset", "408"] {
-        let scene = Scene::new();
-        let (connection, mut server) = scene.idle().await;
+        let fixture = Scene::new();
+        let (connection, mut server) = fixture.idle().await;
         let served = std::thread::spawn(move || {
             // A close with unread bytes is a reset.
             let mut request = vec![0; if end == "reset" { 10 } else { 1_000 }];
@@ -116,7 +115,8 @@ async fn a_post_that_the_server_has_read_is_not_sent_again_however_it_ends() {
                     .unwrap();
             }
         });
-        let sent = scene.post(connection).await;
+
+        let sent = fixture.post(connection).await;
         served.join().unwrap();
         assert_eq!(sent.ok(), (end == "408").then_some(None), "{end}");
     }
@@ -124,33 +124,38 @@ async fn a_post_that_the_server_has_read_is_not_sent_again_however_it_ends() {
 
 #[tokio::test]
 async fn a_post_waits_for_a_close_until_the_server_has_kept_a_connection_open() {
-    let (scene, pool) = (Scene::new(), Pool::new(9));
+    let fixture = Scene::new();
+    let pool = Pool::new(9);
     let put = async |is_just_answered| {
-        let (mut connection, server) = scene.idle().await;
+        let (mut connection, server) = fixture.idle().await;
         if is_just_answered {
             connection.idle_since += Duration::from_secs(600);
         }
         pool.put(connection);
         server
     };
+
     let server = put(true).await;
-    let (taken, ()) = tokio::join!(biased; pool.take_trusted(&scene.route), async { drop(server) });
+    let (taken, ()) =
+        tokio::join!(biased; pool.take_trusted(&fixture.route), async { drop(server) });
     assert!(taken.is_none());
     for is_just_answered in [false, true] {
         let _server = put(is_just_answered).await;
-        assert!(pool.take_trusted(&scene.route).await.is_some());
+        assert!(pool.take_trusted(&fixture.route).await.is_some());
     }
 }
 
 #[tokio::test]
 async fn a_full_pool_closes_the_connection_that_has_been_idle_the_longest() {
-    let (scene, pool) = (Scene::new(), Pool::new(2));
+    let fixture = Scene::new();
+    let pool = Pool::new(2);
     let mut servers = Vec::new();
     for _ in 0..3 {
-        let (connection, server) = scene.idle().await;
+        let (connection, server) = fixture.idle().await;
         pool.put(connection);
         servers.push(server);
     }
+
     assert_eq!(pool.len(), 2);
     assert_eq!(servers[0].read(&mut [0]).unwrap(), 0);
 }

@@ -46,14 +46,13 @@ struct Kept {
 
 impl Upload {
     pub(super) fn new(body: Outgoing, job: &Arc<JobRequests>, exchange: Option<Exchange>) -> Self {
-        let (job, again, last) = (Arc::clone(job), VecDeque::new(), Some(clock::monotonic()));
         let state = State {
             body,
-            job,
+            job: Arc::clone(job),
             exchange,
             kept: None,
-            again,
-            last,
+            again: VecDeque::new(),
+            last: Some(clock::monotonic()),
             left: None,
             too_much: false,
         };
@@ -70,7 +69,7 @@ impl Upload {
         self.is_end_stream() || self.0.lock().left == Some(0)
     }
 
-    /// Keeps what is sent from now on.
+    /// Buffers the chunks from now on, so that the request can be sent again.
     pub(super) fn keep(&self) {
         let mut state = self.0.lock();
         state.kept = Some(Kept {
@@ -79,19 +78,19 @@ impl Upload {
         });
     }
 
-    /// Stops keeping it.
     pub(super) fn forget(&self) {
         self.0.lock().kept = None;
     }
 
-    /// Starts from the beginning; false if that was not kept.
+    /// Restarts the body. Returns false if the buffer lacks any chunk that was sent.
     pub(super) fn rewind(&self) -> bool {
         let mut state = self.0.lock();
-        state
-            .kept
-            .take()
-            .map(|kept| state.again = kept.chunks)
-            .is_some()
+        let Some(buffer) = state.kept.take() else {
+            return false;
+        };
+
+        state.again = buffer.chunks;
+        true
     }
 
     /// Whether the body was cut because the job has sent too much.
@@ -99,13 +98,14 @@ impl Upload {
         self.0.lock().too_much
     }
 
-    /// Resolves when `within` has passed since the last chunk was sent. Time spent waiting for the guest's next chunk doesn't count.
-    pub(super) async fn stalled(&self, within: Duration) {
-        let mut until = clock::monotonic() + within;
+    /// Resolves when `timeout` has passed since the last chunk was sent. Time spent waiting for the
+    /// guest's next chunk doesn't count.
+    pub(super) async fn stalled(&self, timeout: Duration) {
+        let mut deadline = clock::monotonic() + timeout;
         loop {
-            tokio::time::sleep_until(until.into()).await;
-            until = self.0.lock().last.unwrap_or_else(clock::monotonic) + within;
-            if until <= clock::monotonic() {
+            tokio::time::sleep_until(deadline.into()).await;
+            deadline = self.0.lock().last.unwrap_or_else(clock::monotonic) + timeout;
+            if deadline <= clock::monotonic() {
                 return;
             }
         }
@@ -113,11 +113,14 @@ impl Upload {
 }
 
 impl State {
+    /// Counts, records and buffers a frame that hyper takes.
     fn took(&mut self, frame: Result<Frame<Bytes>, Error>) -> Result<Frame<Bytes>, Error> {
-        let kept = self.kept.take();
+        // The buffer is put back only if this frame can be sent again too.
+        let buffer = self.kept.take();
         let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) else {
             return frame;
         };
+
         if !self.job.count_sent(data.len()) {
             self.too_much = true;
             return Err(Error::HttpRequestBodySize(None));
@@ -125,15 +128,16 @@ impl State {
         if let Some(exchange) = &self.exchange {
             exchange.sent(data);
         }
+
         // A guest can write many tiny chunks.
         let bytes = data.len() + 2 * size_of::<Bytes>();
-        self.kept = kept
-            .filter(|kept| kept.held.bytes() + bytes <= KEPT_BYTES_MAX)
-            .map(|mut kept| {
-                kept.held.add(bytes);
-                kept.chunks.push_back(data.clone());
-                kept
-            });
+        if let Some(mut buffer) = buffer
+            && buffer.held.bytes() + bytes <= KEPT_BYTES_MAX
+        {
+            buffer.held.add(bytes);
+            buffer.chunks.push_back(data.clone());
+            self.kept = Some(buffer);
+        }
         frame
     }
 }
@@ -162,11 +166,15 @@ impl Body for Upload {
                 .poll_frame(cx)
                 .map(|frame| Some(state.took(frame?))),
         };
+
         if let Poll::Ready(Some(Ok(frame))) = &polled {
-            // Trailers end a body.
-            state.left = frame.data_ref().map_or(Some(0), |it| {
-                Some(state.left?.saturating_sub(it.len() as u64))
-            });
+            state.left = match frame.data_ref() {
+                Some(data) => state
+                    .left
+                    .map(|left| left.saturating_sub(data.len() as u64)),
+                // Trailers end a body.
+                None => Some(0),
+            };
         }
         state.last = polled.is_ready().then(clock::monotonic);
         polled

@@ -34,10 +34,12 @@ async fn an_unread_response_keeps_its_connection_s_turn_and_an_empty_one_does_no
     let calls = calls(port, |grant| grant.connections_max = 1);
     let url = format!("http://127.0.0.1:{port}/");
     let get = || ask_at(&calls, "GET", &url, nothing());
+
     // A response that is kept but has no body to read.
     let empty = get();
     answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     let _empty = empty.await.unwrap().unwrap();
+
     // A response that has fully arrived but is unread.
     let first = get();
     answer(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab").await;
@@ -48,6 +50,7 @@ async fn an_unread_response_keeps_its_connection_s_turn_and_an_empty_one_does_no
         waiting.await.is_err(),
         "a second connection beside an unread response"
     );
+
     let mut body = first.into_body();
     assert_eq!(
         body.frame().await.unwrap().unwrap().into_data().unwrap(),
@@ -56,6 +59,7 @@ async fn an_unread_response_keeps_its_connection_s_turn_and_an_empty_one_does_no
     assert!(body.frame().await.is_none());
     answer(&listener, "HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\nc").await;
     let second = second.await.unwrap().unwrap();
+
     // Dropped unread.
     let third = get();
     drop(second);
@@ -81,6 +85,7 @@ async fn heads_count_as_received() {
                 .map(|response| response.status().as_u16()),
         );
     }
+
     assert!(
         matches!(
             ends[..],
@@ -157,10 +162,9 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
             grant.timeout_ms = timeout_ms;
         })
     };
-    let (stuck, fine) = (
-        format!("http://stuck.test:{port}/"),
-        format!("http://fine.test:{port}/"),
-    );
+    let stuck = format!("http://stuck.test:{port}/");
+    let fine = format!("http://fine.test:{port}/");
+
     // Each attempt gives up, but its lookups keep running.
     for _ in 0..3 {
         let job = job("bad", 10);
@@ -180,9 +184,11 @@ async fn a_handler_whose_names_never_resolve_holds_up_no_other() {
         LOOKUPS_OF_HANDLER_MAX,
         "those without a waiter count"
     );
+
     let answered = ask_at(&job("good", 10_000), "GET", &fine, nothing());
     answer(&listener, "HTTP/1.1 204 No Content\r\n\r\n").await;
     assert_eq!(answered.await.unwrap().unwrap().status(), 204);
+
     // Finished lookups no longer count against the limit.
     gate.open.add_permits(1);
     let answered = ask_at(&job("bad", 10_000), "GET", &fine, nothing());
@@ -221,6 +227,7 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
         }];
         grant.timeout_ms = 1_000;
     });
+
     let mut answer = ask_at(
         &calls,
         "GET",
@@ -233,6 +240,7 @@ async fn the_look_up_the_connection_and_tls_share_one_timeout() {
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
+
     let answer = answer.try_recv();
     assert!(
         matches!(answer, Ok(Err(Error::ConnectionTimeout))),
@@ -276,6 +284,7 @@ fn a_denial_names_ten_of_what_is_allowed() {
         let target = Target::of(&"https://other.test/".parse().unwrap()).unwrap();
         calls.not_allowed(&target).why
     };
+
     assert!(
         named(10).ends_with(r#""http://h9.test", "http://h10.test", "https://other.test"]"#),
         "{}",
