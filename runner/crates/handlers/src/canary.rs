@@ -31,9 +31,9 @@ pub use shadow::Shadow;
 pub use tally::{Sides, Tally};
 pub use versions::Versions;
 
-/// Most steps of a ramp.
+/// The maximum number of steps in a ramp.
 pub const STEPS_MAX: usize = 20;
-/// The last events that a canary keeps.
+/// How many of its latest events a canary keeps.
 const EVENTS_KEPT: usize = 12;
 
 /// The growing shares of jobs that a candidate gets, step by step.
@@ -46,7 +46,7 @@ pub struct Ramp {
 }
 
 impl Ramp {
-    /// One share that stays.
+    /// A ramp with one share, which only an operator changes.
     pub fn fixed(percent: u8) -> Self {
         Self {
             steps: vec![percent],
@@ -132,13 +132,13 @@ impl Canary {
         }
     }
 
-    /// The same, in another state.
+    /// Sets the state, without an event.
     #[must_use]
     pub fn in_state(self, state: State) -> Self {
         Self { state, ..self }
     }
 
-    /// The same, for the module of this name.
+    /// Sets the name of the module.
     #[must_use]
     pub fn of_module(self, module: Option<String>) -> Self {
         Self { module, ..self }
@@ -163,7 +163,10 @@ impl Canary {
 
     /// Ends the canary without a verdict, because no runner has its candidate.
     pub fn end(&mut self, now_ms: u64) {
-        (self.state, self.since_ms, self.is_gone) = (State::Aborted, now_ms, true);
+        self.state = State::Aborted;
+        self.since_ms = now_ms;
+        self.is_gone = true;
+
         self.note(
             What::Ended,
             now_ms,
@@ -181,27 +184,27 @@ impl Canary {
     }
 
     /// Applies an operator's decision.
-    pub fn decide(&mut self, state: State, now_ms: u64, why: &str) {
-        let was_shadow = std::mem::replace(&mut self.state, state) == State::Shadow;
-        (self.since_ms, self.is_gone) = (now_ms, false);
-        let what = if was_shadow && state == State::Aborted {
+    pub fn decide(&mut self, state: State, now_ms: u64, reason: &str) {
+        let was_shadow = self.state == State::Shadow;
+        self.state = state;
+        self.since_ms = now_ms;
+        self.is_gone = false;
+
+        let event_type = if was_shadow && state == State::Aborted {
             What::Ended
         } else {
             state.begun()
         };
-        self.note(what, now_ms, why.to_owned());
+        self.note(event_type, now_ms, reason.to_owned());
     }
 
     /// The share of jobs that the candidate runs, in percent.
     pub fn percent(&self) -> u8 {
         match self.state {
-            State::Running => self
-                .ramp
-                .steps
-                .get(self.step)
-                .copied()
-                .unwrap_or(0)
-                .min(100),
+            State::Running => {
+                let percent = self.ramp.steps.get(self.step).copied().unwrap_or(0);
+                percent.min(100)
+            }
             State::Shadow | State::Aborted => 0,
             State::Promoted => 100,
         }
@@ -218,12 +221,20 @@ impl Canary {
             .iter()
             .take(8)
             .fold(0_u64, |number, byte| number << 8 | u64::from(*byte));
-        (u128::from(number) * 100) >> 64 < u128::from(self.percent())
+
+        // Scales the 64 bits to 0..100.
+        let percentile = (u128::from(number) * 100) >> 64;
+        percentile < u128::from(self.percent())
     }
 
     /// The name under which the store counts the runs of the candidate, or of the stable version.
     pub fn counted_as(&self, by_candidate: bool) -> String {
-        tally::name(self.count.number(), by_candidate)
+        let number = self.count.number();
+        if by_candidate {
+            tally::candidate_counter(number)
+        } else {
+            tally::stable_counter(number)
+        }
     }
 
     /// Adds the results of shadow runs. They may arrive after the shadow has ended.
@@ -238,20 +249,21 @@ impl Canary {
         }
     }
 
-    fn note(&mut self, what: What, at_ms: u64, why: String) {
+    fn note(&mut self, event_type: What, at_ms: u64, reason: String) {
         self.drop_examples_after_shadow();
         if self.events.len() == EVENTS_KEPT {
             self.events.remove(0);
         }
+
         let candidate = self.versions.candidate.clone();
         let candidate_manifest = self.versions.own_manifest().map(str::to_owned);
         self.events.push(Event {
             at_ms,
             candidate,
             candidate_manifest,
-            what,
+            what: event_type,
             percent: self.percent(),
-            why,
+            why: reason,
         });
     }
 }
@@ -270,14 +282,17 @@ mod tests {
         let ids: Vec<JobId> = (0..20_000)
             .map(|n| JobId::new(&format!("order-{n}")).unwrap())
             .collect();
-        let (ten, eleven) = (canary(10), canary(11));
-        let of = |canary: &Canary| ids.iter().filter(|id| canary.has(id)).count();
-        assert!((1_940..2_060).contains(&of(&ten)), "{}", of(&ten));
+        let ten = canary(10);
+        let eleven = canary(11);
+        let share = |canary: &Canary| ids.iter().filter(|id| canary.has(id)).count();
+
+        assert!((1_940..2_060).contains(&share(&ten)), "{}", share(&ten));
         assert!(ids.iter().all(|id| !ten.has(id) || eleven.has(id)));
-        assert_eq!((of(&canary(0)), of(&canary(100))), (0, ids.len()));
+        assert_eq!((share(&canary(0)), share(&canary(100))), (0, ids.len()));
+
         let mut aborted = canary(100);
         aborted.decide(State::Aborted, 2_000, "test");
-        assert_eq!(of(&aborted), 0);
+        assert_eq!(share(&aborted), 0);
     }
 
     #[test]
@@ -291,6 +306,7 @@ mod tests {
         let mut shadow = canary(0).in_state(State::Shadow);
         shadow.add_shadow(run());
         assert_eq!(shadow.shadow.examples.len(), 1);
+
         for state in [State::Aborted, State::Promoted] {
             let mut ended = shadow.clone();
             ended.decide(state, 2_000, "test");
@@ -301,7 +317,9 @@ mod tests {
                 (2, 0)
             );
         }
-        let (kind, mut all) = (Name::new("mail").unwrap(), Canaries::default());
+
+        let kind = Name::new("mail").unwrap();
+        let mut all = Canaries::default();
         all.begin(std::slice::from_ref(&kind), shadow, "test");
         all.begin(std::slice::from_ref(&kind), canary(10), "test");
         assert_eq!(
@@ -311,13 +329,15 @@ mod tests {
             ),
             (1, 0)
         );
-        let of_0_2 = serde_json::from_str(r#"{"job":"q/1","difference":"result"}"#).unwrap();
+
+        let written_by_0_2 =
+            serde_json::from_str(r#"{"job":"q/1","difference":"result"}"#).unwrap();
         assert_eq!(
             Example {
                 enqueued_ms: 0,
                 ..example
             },
-            of_0_2
+            written_by_0_2
         );
     }
 }

@@ -29,7 +29,7 @@ use hourhand_store::Retention;
 use hourhand_util::document;
 use hourhand_util::document::{Document, Item, Keys};
 use hourhand_util::problems::Problems;
-use hourhand_util::units;
+use hourhand_util::{secret_source, units};
 
 use crate::canary::Ramp;
 
@@ -180,23 +180,27 @@ pub struct SecretAsk {
     pub origin: String,
 }
 
-/// Parses a manifest; `shown` is the name of the file in messages.
+/// Parses a manifest. `file_name` appears in messages.
 ///
 /// # Errors
 /// All errors in the manifest, each with file, line and key. Values of variables are not quoted.
-pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
-    let table = Document::table(text, shown)?;
-    let document = Document::new(shown, text);
+pub fn parse(file_name: &str, text: &str) -> Result<Manifest, Problems> {
+    let table = Document::table(text, file_name)?;
+    let document = Document::new(file_name, text);
     let keys = document.keys(&table);
+
     let retention = keys.take("retention", read_retention).unwrap_or_default();
     let webhook = keys.take("webhook", webhook::read);
-    let targets = webhook.as_ref().map(Webhook::targets);
+    let webhook_targets = webhook.as_ref().map(Webhook::targets);
     let allow = keys
-        .take("allow", |item| allow::read(item, targets.as_deref()))
+        .take("allow", |item| {
+            allow::read(item, webhook_targets.as_deref())
+        })
         .unwrap_or_default();
     let is_webhook = keys.item("webhook").is_some();
+
     let manifest = Manifest {
-        file: shown.to_owned(),
+        file: file_name.to_owned(),
         kinds: keys.take("kinds", |item| read_kinds(item, is_webhook)),
         timeout_ms: keys.take("timeout", read_timeout),
         memory_bytes: keys.take("memory", read_memory),
@@ -220,6 +224,7 @@ pub fn parse(shown: &str, text: &str) -> Result<Manifest, Problems> {
         webhook,
     };
     keys.end();
+
     document.problems().or(manifest)
 }
 
@@ -232,11 +237,32 @@ fn read_kinds(item: Item<'_>, is_webhook: bool) -> Option<(Vec<Name>, String)> {
     if kinds.is_empty() {
         return item.wrong("expected one kind or more, got an empty list");
     }
+
     let mut seen = BTreeSet::new();
-    if let Some(twice) = kinds.iter().find(|kind| !seen.insert(*kind)) {
-        return item.wrong(&format!("{twice} is there more than once"));
+    if let Some(duplicate) = kinds.iter().find(|kind| !seen.insert(*kind)) {
+        return item.wrong(&format!("{duplicate} is there more than once"));
     }
+
     Some((kinds, item.origin()))
+}
+
+/// The keys of `required` that the table lacks.
+fn missing_keys(keys: &Keys<'_>, required: &[&'static str]) -> Vec<&'static str> {
+    required
+        .iter()
+        .copied()
+        .filter(|key| keys.item(key).is_none())
+        .collect()
+}
+
+fn is_printable_ascii(byte: u8) -> bool {
+    (b' '..=b'~').contains(&byte)
+}
+
+/// Reads the name of an environment variable.
+fn read_variable_name(item: Item<'_>) -> Option<String> {
+    let text = item.text("the name of a variable in quotes")?;
+    secret_source::variable(&item, text)
 }
 
 pub(crate) fn read_timeout(item: Item<'_>) -> Option<u64> {
@@ -267,7 +293,8 @@ fn read_retention(item: Item<'_>) -> Option<RetentionRead> {
     let age = |key| keys.take(key, |item| item.limit(units::duration_ms));
     let count = |key| keys.take(key, |item| item.limit(units::whole));
     let bytes = |key| keys.take(key, |item| item.limit(units::size_bytes));
-    let read = RetentionRead {
+
+    let retention = RetentionRead {
         finished: Keep {
             age_ms: age("completed_age"),
             count: count("completed_count"),
@@ -281,26 +308,31 @@ fn read_retention(item: Item<'_>) -> Option<RetentionRead> {
         results: keys.take("results", |item| item.boolean()),
     };
     keys.end();
-    Some(read)
+
+    Some(retention)
 }
 
 fn read_retry(item: Item<'_>) -> Option<Retry> {
     let keys = item.keys("a table, as in [retry]")?;
-    let wait = |keys: &Keys<'_>, key| keys.take(key, |item| item.duration_ms(0..=BACKOFF_MS_MAX));
+    let delay_ms = |key| keys.take(key, |item| item.duration_ms(0..=BACKOFF_MS_MAX));
+
     let retry = Retry {
         attempts: keys.take("attempts", |item| item.whole_u32(1..=MAX_ATTEMPTS_MAX)),
-        base_ms: wait(&keys, "base"),
-        max_ms: wait(&keys, "max"),
+        base_ms: delay_ms("base"),
+        max_ms: delay_ms("max"),
         jitter: keys.take("jitter", |item| item.part()),
     };
     keys.end();
+
     if let (Some(base), Some(max)) = (retry.base_ms, retry.max_ms)
         && base > max
     {
-        let (base, max) = (document::units_of_ms(base), document::units_of_ms(max));
+        let base = document::units_of_ms(base);
+        let max = document::units_of_ms(max);
         return item.wrong(&format!(
             "expected base not to be longer than max, got {base} and {max}"
         ));
     }
+
     Some(retry)
 }

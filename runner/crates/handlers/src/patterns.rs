@@ -10,30 +10,31 @@ use hourhand_core::names::Name;
 
 use crate::{Handler, Snapshot};
 
-/// The most kinds that a runner serves by patterns: each is in all its heartbeats.
+/// The maximum number of kinds that a runner serves by patterns. Every heartbeat lists them all.
 pub const COVERED_MAX: usize = 1_000;
 
 /// Parses an entry of `kinds`.
 ///
 /// # Errors
-/// What it is instead.
+/// When the text is neither a valid kind nor, for a webhook, a valid pattern.
 pub fn parse(text: &str, is_webhook: bool) -> Result<Name, String> {
-    match text.strip_suffix('*') {
-        Some(prefix) if is_webhook && prefix.ends_with('.') => Name::new(prefix),
+    let name = match text.strip_suffix('*') {
+        Some(prefix) if is_webhook && prefix.ends_with('.') => prefix,
         Some(_) => {
             return Err(format!(
                 "expected a kind, or for a [webhook] a pattern that ends with .*, as in \"shop.*\", got {text:?}"
             ));
         }
-        None => Name::new(text),
-    }
-    .map_err(|error| error.to_string())
+        None => text,
+    };
+
+    Name::new(name).map_err(|error| error.to_string())
 }
 
 /// Whether `served` is this kind, or a pattern that covers it.
 pub fn covers(served: &Name, kind: &str) -> bool {
     let served = served.as_str();
-    served == kind || served.ends_with('.') && kind.starts_with(served)
+    served == kind || (served.ends_with('.') && kind.starts_with(served))
 }
 
 impl Snapshot {
@@ -43,18 +44,20 @@ impl Snapshot {
         let mut patterns = text
             .rmatch_indices('.')
             .flat_map(|(dot, _)| Name::new(&text[..=dot]));
-        let longest =
-            patterns.find(|it| self.kinds.contains_key(it) || self.reserved.contains(it))?;
-        self.handler(&longest)
-            .filter(|it| it.grants.webhook.is_some() && !self.reserved.contains(kind))
+        let longest = patterns
+            .find(|pattern| self.kinds.contains_key(pattern) || self.reserved.contains(pattern))?;
+
+        let handler = self.handler(&longest)?;
+        let is_webhook = handler.grants.webhook.is_some();
+        (is_webhook && !self.reserved.contains(kind)).then_some(handler)
     }
 
     /// Adds the kinds that patterns cover.
     pub(crate) fn cover(&mut self, kinds: &BTreeSet<Name>) {
         for kind in kinds {
             if let Some(handler) = self.by_pattern(kind) {
-                let of_pattern = self.kinds[&handler.kind].clone();
-                self.kinds.entry(kind.clone()).or_insert(of_pattern);
+                let pattern_versions = self.kinds[&handler.kind].clone();
+                self.kinds.entry(kind.clone()).or_insert(pattern_versions);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Schedules: jobs that come again at set times.
+//! Schedules: jobs that recur at set times. Each such time is a *slot*.
 //!
 //! Each slot of a schedule has one job, whose id is `name@slot`. It is enqueued ahead of time, so that it starts as punctually
 //! as any other. [`Record`] is what a store keeps of a schedule, and [`slots`] decides which slots get a job. A store changes
@@ -53,10 +53,10 @@ pub struct Schedule {
     /// Their payload, as it is passed to the handler.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub payload: String,
-    /// What becomes of slots that passed while no runner lived.
+    /// The policy for slots that passed while no runner was alive.
     #[serde(default)]
     pub missed: Missed,
-    /// What becomes of a slot if the job of an earlier one has not ended.
+    /// The policy for a slot that is due while the job of an earlier one has not ended.
     #[serde(default)]
     pub overlap: Overlap,
     /// Each job is delayed by a pseudo-random time of up to this many milliseconds.
@@ -79,7 +79,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 spelled! {
-    /// What becomes of slots that passed while no runner lived.
+    /// The policy for slots that passed while no runner was alive.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
     pub enum Missed: Serialize, Deserialize {
         /// They are left out.
@@ -93,9 +93,9 @@ spelled! {
 }
 
 impl Missed {
-    /// The most missed slots that `all` catches up on.
+    /// The maximum number of missed slots that `all` catches up on.
     pub const ALL_MAX: usize = 100;
-    /// The most missed slots to catch up on.
+
     fn most(self) -> usize {
         match self {
             Self::Skip => 0,
@@ -106,7 +106,7 @@ impl Missed {
 }
 
 spelled! {
-    /// What becomes of a slot if the job of an earlier one has not ended.
+    /// The policy for a slot that is due while the job of an earlier one has not ended.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
     pub enum Overlap: Serialize, Deserialize {
         /// Both run.
@@ -118,7 +118,7 @@ spelled! {
 }
 
 impl Schedule {
-    /// When it fires.
+    /// Parses the schedule's expression and time zone.
     ///
     /// # Errors
     /// When a newer version of Hourhand has written an expression that this one does not know.
@@ -126,17 +126,19 @@ impl Schedule {
         Times::accepted(&self.cron, &self.tz)
     }
 
-    /// Whether `other` takes its name, as if it were free: a bound token can't keep a name from an operator.
+    /// Whether `other` may take this schedule's name. A bound token can't keep a name from an
+    /// operator.
     pub fn yields_to(&self, other: &Self) -> bool {
         self.scope.is_some() && other.scope.is_none()
     }
 
-    /// Its first slot after a time, at most 100 years ahead.
-    pub fn slot_after(&self, times: &Times, ms: u64) -> Option<u64> {
-        let is_in_reach = |slot: &u64| slot.saturating_sub(ms) < DELAY_MS_MAX;
-        times
-            .after(ms)
-            .filter(|slot| is_in_reach(slot) && self.until_ms.is_none_or(|until| *slot <= until))
+    /// The first slot after `after_ms`, at most 100 years ahead.
+    pub fn slot_after(&self, times: &Times, after_ms: u64) -> Option<u64> {
+        let slot = times.after(after_ms)?;
+        let is_in_reach = slot.saturating_sub(after_ms) < DELAY_MS_MAX;
+        let is_before_end = self.until_ms.is_none_or(|until_ms| slot <= until_ms);
+
+        (is_in_reach && is_before_end).then_some(slot)
     }
 
     /// The warning for settings that work against each other.
@@ -147,22 +149,20 @@ impl Schedule {
         )
     }
 
-    /// All warnings: of its times, and of its settings.
+    /// The warnings about the schedule's times and settings.
     pub fn warnings(&self, now_ms: u64) -> Vec<String> {
-        let of_times = self
-            .times()
-            .map(|times| times.surprises(now_ms, self.until_ms))
-            .unwrap_or_default();
-        of_times
-            .into_iter()
-            .chain(self.surprise().map(str::to_owned))
-            .collect()
+        let mut warnings = match self.times() {
+            Ok(times) => times.surprises(now_ms, self.until_ms),
+            Err(_) => Vec::new(),
+        };
+        warnings.extend(self.surprise().map(str::to_owned));
+        warnings
     }
 
-    /// Its first slot, if it is added now.
+    /// The first slot of a schedule that is added now.
     ///
     /// # Errors
-    /// When it has none.
+    /// When the schedule would never fire.
     pub fn first_ms(&self, times: &Times, now_ms: u64) -> Result<u64, &'static str> {
         self.slot_after(times, now_ms).ok_or(
             "expected a time in the future, and at most 100 years ahead: this schedule would never fire",
@@ -171,19 +171,20 @@ impl Schedule {
 
     /// When the job of a slot is due, in milliseconds since 1970. Jitter moves no job beyond `until`.
     pub fn due_ms(&self, name: &Name, slot_ms: u64) -> u64 {
-        let latest_ms = self
-            .until_ms
-            .map_or(u64::MAX, |until_ms| until_ms.max(slot_ms));
-        latest_ms.min(slot_ms + self.delay_ms(name, slot_ms))
+        let jittered_ms = slot_ms + self.delay_ms(name, slot_ms);
+        match self.until_ms {
+            Some(until_ms) => jittered_ms.min(until_ms.max(slot_ms)),
+            None => jittered_ms,
+        }
     }
 
-    /// The job of a slot.
     fn job_of(&self, name: &Name, times: &Times, slot_ms: u64) -> Option<NewJob> {
         let mut job = self.job_now(name, times, slot_ms);
         if self.overlap == Overlap::Skip {
             job.meta
                 .push((META_OVERLAP.to_owned(), Overlap::Skip.as_str().to_owned()));
         }
+
         let due = Due::At(self.due_ms(name, slot_ms));
         Some(NewJob {
             id: Some(slot_id(name, slot_ms)?),
@@ -201,6 +202,7 @@ impl Schedule {
         if let Some(scope) = &self.scope {
             scope.put(&mut meta);
         }
+
         let job = NewJob {
             meta,
             queue: self.queue.clone(),
@@ -214,9 +216,11 @@ impl Schedule {
     /// The jitter of a slot's job, in milliseconds. It is a hash of name and slot, so every runner computes the same value.
     fn delay_ms(&self, name: &Name, slot_ms: u64) -> u64 {
         use sha2::{Digest, Sha256};
+
         if self.jitter_ms == 0 {
             return 0;
         }
+
         let hash = Sha256::digest(format!("{name}@{slot_ms}"));
         let number = hash
             .iter()
@@ -256,15 +260,16 @@ impl Slot {
         let facts = Facts::of(meta);
         let schedule = facts.schedule()?;
         let slot_ms = units::instant_ms(facts.scheduled_for()?).ok()?;
+
         // A handler may have passed its own metadata on to a job that it enqueued.
-        (slot_id(&schedule, slot_ms)? == *id).then_some(())?;
-        Some(Self { schedule, slot_ms })
+        let is_slot_job = slot_id(&schedule, slot_ms)? == *id;
+        is_slot_job.then_some(Self { schedule, slot_ms })
     }
 }
 
-fn named<T: Copy>(all: &[T], word: fn(T) -> &'static str, text: &str) -> Result<T, String> {
-    words::named(all, word, text).ok_or_else(|| {
-        let known: Vec<&str> = all.iter().map(|value| word(*value)).collect();
+fn named<T: Copy>(choices: &[T], as_str: fn(T) -> &'static str, text: &str) -> Result<T, String> {
+    words::named(choices, as_str, text).ok_or_else(|| {
+        let known: Vec<&str> = choices.iter().map(|value| as_str(*value)).collect();
         format!("expected {}, got {text:?}", known.join(", "))
     })
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hourhand_core::clock::Monotonic;
 use hourhand_core::names::Name;
-use hourhand_util::document::{Document, Item, PROBLEMS_MAX};
+use hourhand_util::document::{Document, Item, Keys, PROBLEMS_MAX};
 use hourhand_util::text;
 use serde_json::Value;
 use toml::de::DeValue;
@@ -17,7 +17,7 @@ use toml::de::DeValue;
 use super::manifest::MANIFEST_BYTES_MAX;
 use crate::files::scan::{FileId, PathState};
 use crate::files::writers::{BEING_WRITTEN, Writers};
-use crate::schedule::{SCHEDULES_FILE, Schedule, Wanted};
+use crate::schedule::{SCHEDULES_FILE, Schedule, Wanted, Wrong};
 
 /// The debounce delay: the file is read once it has been unchanged for this long, because it may still be being written.
 const LEFT_ALONE: Duration = Duration::from_millis(500);
@@ -36,7 +36,8 @@ pub struct FileSchedules {
     pub schedules: NamedSchedules,
     /// Whether `schedules` is the complete list. False if the file couldn't be read or parsed.
     pub is_whole: bool,
-    /// Its errors in the order of the file, each after the name of its table. If it is not whole, that is the file's name.
+    /// The errors in file order, each after the name of its table. If the whole file is rejected,
+    /// that name is the file's.
     pub errors: Vec<(String, String)>,
 }
 
@@ -45,7 +46,7 @@ impl FileSchedules {
     pub fn read(path: &Path) -> Self {
         match PathState::at(path) {
             PathState::Missing => Self::unreadable("expected a file, found none"),
-            PathState::Unreadable(why) => Self::unreadable(&why),
+            PathState::Unreadable(reason) => Self::unreadable(&reason),
             PathState::File(id) => {
                 read(path, &id).unwrap_or_else(|| Self::unreadable("it is being written"))
             }
@@ -57,8 +58,23 @@ impl FileSchedules {
         self.errors.iter().map(|(_, error)| error.clone()).collect()
     }
 
-    fn unreadable(why: &str) -> Self {
-        Self::rejected(vec![format!("{SCHEDULES_FILE}: {why}")])
+    fn log_errors(&self, path: &Path) {
+        if self.is_whole {
+            for (_, error) in &self.errors {
+                tracing::error!(error, "a schedule is not valid: it stays as it was");
+            }
+        } else {
+            let error = self.problems().join("\n");
+            tracing::error!(
+                file = %path.display(),
+                error,
+                "cannot read the schedules: they stay as they are"
+            );
+        }
+    }
+
+    fn unreadable(reason: &str) -> Self {
+        Self::rejected(vec![format!("{SCHEDULES_FILE}: {reason}")])
     }
 
     fn rejected(errors: Vec<String>) -> Self {
@@ -103,42 +119,43 @@ impl SchedulesFile {
         now: Monotonic,
     ) -> Option<Arc<FileSchedules>> {
         let path = dir.join(SCHEDULES_FILE);
+        let is_first_poll = self.seen.is_none();
         let mut state = PathState::at(&path);
-        writers.check(&path, &mut state, self.seen.is_none());
-        let at_start = self.seen.is_none() && state != PathState::Missing;
+        writers.check(&path, &mut state, is_first_poll);
+
         if self.seen.as_ref() != Some(&state) {
-            (self.seen, self.since) = (Some(state.clone()), now);
+            self.seen = Some(state.clone());
+            self.since = now;
         }
-        let is_written = matches!(&state, PathState::Unreadable(why) if why == BEING_WRITTEN);
-        let at_start = at_start && !is_written;
-        let patience = if state == PathState::Missing || is_written {
+        if self.read.as_ref() == Some(&state) {
+            return None;
+        }
+
+        let is_being_written =
+            matches!(&state, PathState::Unreadable(reason) if reason == BEING_WRITTEN);
+        let delay = if state == PathState::Missing || is_being_written {
             GONE_FOR
+        } else if is_first_poll {
+            Duration::ZERO
         } else {
             LEFT_ALONE
         };
-        if self.read.as_ref() == Some(&state)
-            || !at_start && now.duration_since(self.since) < patience
-        {
+        if now.duration_since(self.since) < delay {
             return None;
         }
-        let said = match &state {
+
+        let file = match &state {
             PathState::Missing => FileSchedules {
                 is_whole: true,
                 ..FileSchedules::default()
             },
-            PathState::Unreadable(why) => FileSchedules::unreadable(why),
+            PathState::Unreadable(reason) => FileSchedules::unreadable(reason),
             PathState::File(id) => read(&path, id)?,
         };
-        if said.is_whole {
-            for (_, error) in &said.errors {
-                tracing::error!(error, "a schedule is not valid: it stays as it was");
-            }
-        } else {
-            let error = said.problems().join("\n");
-            tracing::error!(file = %path.display(), error, "cannot read the schedules: they stay as they are");
-        }
+        file.log_errors(&path);
+
         self.read = Some(state);
-        Some(Arc::new(said))
+        Some(Arc::new(file))
     }
 
     /// Whether a change is still unread, so that another scan should follow soon.
@@ -160,12 +177,13 @@ fn read(path: &Path, id: &FileId) -> Option<FileSchedules> {
             Err(error) => Err(format!("cannot be read: {error}")),
         }
     };
+
     Some(match text {
         Ok(text) => FileSchedules {
             changed_ms: id.modified_ms(),
             ..parse(&text)
         },
-        Err(why) => FileSchedules::unreadable(&why),
+        Err(reason) => FileSchedules::unreadable(&reason),
     })
 }
 
@@ -180,6 +198,7 @@ pub fn parse(text: &str) -> FileSchedules {
         is_whole: true,
         ..FileSchedules::default()
     };
+
     let mut tables = Vec::from_iter(&table);
     tables.sort_by_key(|(key, _)| key.span().start);
     for (key, value) in tables {
@@ -190,6 +209,7 @@ pub fn parse(text: &str) -> FileSchedules {
             );
             return FileSchedules::rejected([file.problems(), vec![last]].concat());
         }
+
         match Name::new(key.get_ref()) {
             Ok(name) => {
                 let schedule = read_schedule(&name, &document.item(key.get_ref(), key, value));
@@ -197,14 +217,13 @@ pub fn parse(text: &str) -> FileSchedules {
             }
             Err(error) => document.stray(key, &error.to_string()),
         }
-        let errors = document
-            .problems()
-            .0
-            .into_iter()
-            .take(PROBLEMS_MAX - file.errors.len());
-        file.errors
-            .extend(errors.map(|error| (key.get_ref().to_string(), error)));
+
+        let room = PROBLEMS_MAX - file.errors.len();
+        for error in document.problems().0.into_iter().take(room) {
+            file.errors.push((key.get_ref().to_string(), error));
+        }
     }
+
     file
 }
 
@@ -216,38 +235,53 @@ fn read_schedule(name: &Name, item: &Item<'_>) -> Option<Schedule> {
     {
         return keys.take(key, |item| item.wrong(Wanted::WHY_REFUSED));
     }
-    let mut is_fine = true;
-    let mut wanted = Wanted::of(Wanted::KEYS.map(|key| {
-        let value = keys.take(key, |item| {
-            let read = match (key, item.value()) {
-                ("payload", _)
-                | ("max_attempts" | "ordering_key" | "limit_key", DeValue::Integer(_)) => {
-                    payload(&item)
-                }
-                ("cron" | "until", DeValue::Datetime(time)) => Some(time.to_string()),
-                _ => item.text("a text in quotes").map(str::to_owned),
-            };
-            is_fine &= read.is_some();
-            read
+
+    let mut has_valid_types = true;
+    let mut input = Wanted::of(Wanted::KEYS.map(|key| {
+        let text = keys.take(key, |item| {
+            let text = read_part_as_text(key, &item);
+            has_valid_types &= text.is_some();
+            text
         });
-        (key, value)
+        (key, text)
     }));
-    match keys.take("meta", |item| Some(meta(&item))) {
-        Some(None) => is_fine = false,
-        meta => wanted.meta = meta.flatten().unwrap_or_default(),
-    }
-    let schedule = is_fine.then(|| wanted.read(name));
-    if let Some(Err(wrong)) = &schedule {
-        let said = keys.take(wrong.key, |item| {
-            let _: Option<()> = item.wrong(&wrong.message);
-            Some(())
-        });
-        if said.is_none() {
-            let _: Option<()> = item.wrong(&wrong.to_string());
+    let pairs = keys.take("meta", |item| {
+        let pairs = meta(&item);
+        has_valid_types &= pairs.is_some();
+        pairs
+    });
+    input.meta = pairs.unwrap_or_default();
+
+    let mut schedule = None;
+    if has_valid_types {
+        match input.read(name) {
+            Ok(parsed) => schedule = Some(parsed),
+            Err(error) => report_error(&error, &keys, item),
         }
     }
-    let has_strangers = keys.end();
-    schedule?.ok().filter(|_| !has_strangers)
+
+    let has_unknown_keys = keys.end();
+    if has_unknown_keys { None } else { schedule }
+}
+
+/// Reads the value of `key` as the text that a command would give for it.
+fn read_part_as_text(key: &str, item: &Item<'_>) -> Option<String> {
+    match (key, item.value()) {
+        ("payload", _) | ("max_attempts" | "ordering_key" | "limit_key", DeValue::Integer(_)) => {
+            payload(item)
+        }
+        ("cron" | "until", DeValue::Datetime(time)) => Some(time.to_string()),
+        _ => item.text("a text in quotes").map(str::to_owned),
+    }
+}
+
+/// Reports the error at the line of its key, or at the table if that key is missing.
+fn report_error(error: &Wrong, keys: &Keys<'_>, table: &Item<'_>) {
+    if keys.item(error.key).is_some() {
+        keys.take(error.key, |item| item.wrong::<()>(&error.message));
+    } else {
+        table.wrong::<()>(&error.to_string());
+    }
 }
 
 fn meta(item: &Item<'_>) -> Option<Vec<(String, String)>> {
@@ -255,7 +289,9 @@ fn meta(item: &Item<'_>) -> Option<Vec<(String, String)>> {
         Some((key.to_owned(), value.text("a text in quotes")?.to_owned()))
     };
     let pairs = item.keys("a table of texts")?.each(pair);
-    (pairs.len() == item.value().as_table()?.len()).then_some(pairs)
+
+    let are_all_valid = pairs.len() == item.value().as_table()?.len();
+    are_all_valid.then_some(pairs)
 }
 
 /// Reads a payload: a string is used as it is, and any other value is converted to JSON.
@@ -274,13 +310,10 @@ fn json(value: &DeValue<'_>) -> Option<Value> {
         DeValue::Integer(number) => {
             Value::from(i64::from_str_radix(number.as_str(), number.radix()).ok()?)
         }
-        DeValue::Float(number) => Value::from(
-            number
-                .as_str()
-                .parse::<f64>()
-                .ok()
-                .filter(|n| n.is_finite())?,
-        ),
+        DeValue::Float(number) => {
+            let number: f64 = number.as_str().parse().ok()?;
+            number.is_finite().then(|| Value::from(number))?
+        }
         DeValue::Boolean(value) => Value::from(*value),
         DeValue::Datetime(time) => Value::String(time.to_string()),
         DeValue::Array(items) => Value::Array(
@@ -290,12 +323,11 @@ fn json(value: &DeValue<'_>) -> Option<Value> {
                 .collect::<Option<_>>()?,
         ),
         DeValue::Table(table) => {
-            let entry =
-                |(key, value): (
-                    &toml::Spanned<toml::de::DeString<'_>>,
-                    &toml::Spanned<DeValue<'_>>,
-                )| { Some((key.get_ref().to_string(), json(value.get_ref())?)) };
-            Value::Object(table.iter().map(entry).collect::<Option<_>>()?)
+            let mut object = serde_json::Map::new();
+            for (key, value) in table {
+                object.insert(key.get_ref().to_string(), json(value.get_ref())?);
+            }
+            Value::Object(object)
         }
     })
 }
@@ -338,10 +370,11 @@ mod tests {
             cron = "@daily"
             payload = { rate = inf }
         "#;
+
         let FileSchedules {
             schedules, errors, ..
         } = parse(text);
-        let of = |name: &str| {
+        let schedule = |name: &str| {
             schedules
                 .iter()
                 .find(|(known, _)| known.as_str() == name)
@@ -349,7 +382,7 @@ mod tests {
                 .1
                 .clone()
         };
-        let nightly = of("nightly").expect("valid");
+        let nightly = schedule("nightly").expect("valid");
         assert_eq!(
             (&*nightly.tz, nightly.kind.as_str(), nightly.queue.as_str()),
             ("Europe/Berlin", "report", "report")
@@ -360,13 +393,20 @@ mod tests {
             (Missed::All, Overlap::Skip, 30_000)
         );
         assert_eq!(nightly.until_ms, Some(1_893_452_400_000));
-        let plain = of("plain").expect("valid");
+
+        let plain = schedule("plain").expect("valid");
         assert_eq!(
             (&*plain.payload, plain.kind.as_str(), &*plain.tz),
             (r#"{"a": 1}"#, "plain", "UTC")
         );
+
         assert_eq!(
-            [of("wrong"), of("none"), of("typo"), of("inf")],
+            [
+                schedule("wrong"),
+                schedule("none"),
+                schedule("typo"),
+                schedule("inf")
+            ],
             [None, None, None, None]
         );
         for ((_, problem), part) in errors.iter().zip([
@@ -385,17 +425,18 @@ mod tests {
 
     #[test]
     fn a_file_with_too_many_errors_is_refused_whole() {
-        let wrong = |count| {
+        let invalid_tables = |count| {
             (0..count)
                 .map(|n| format!("[s{n}]\ncron = 'x'\n"))
                 .collect::<String>()
         };
-        let all = parse(&wrong(PROBLEMS_MAX));
+        let all = parse(&invalid_tables(PROBLEMS_MAX));
         assert_eq!(
             (all.is_whole, all.schedules.len(), all.errors.len()),
             (true, PROBLEMS_MAX, PROBLEMS_MAX)
         );
-        let refused = parse(&wrong(PROBLEMS_MAX + 1));
+
+        let refused = parse(&invalid_tables(PROBLEMS_MAX + 1));
         assert!(!refused.is_whole && refused.schedules.is_empty());
         let refused = refused.problems().join("\n");
         assert!(
@@ -412,13 +453,13 @@ mod tests {
         };
         // A read would notice that the file has another size, and return `None`.
         id.len = MANIFEST_BYTES_MAX + 1;
-        let why = format!(
+        let reason = format!(
             "expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
             id.len
         );
         assert_eq!(
             read(file.path(), &id),
-            Some(FileSchedules::unreadable(&why))
+            Some(FileSchedules::unreadable(&reason))
         );
     }
 }

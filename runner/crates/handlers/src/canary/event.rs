@@ -3,7 +3,7 @@
 use hourhand_core::spelled;
 use serde::{Deserialize, Serialize};
 
-/// Something that has happened to a canary.
+/// An entry in a canary's history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// When, in milliseconds since 1970.
@@ -17,12 +17,13 @@ pub struct Event {
     pub what: What,
     /// The share from then on, in percent.
     pub percent: u8,
-    /// Why, with the numbers.
+    /// The reason, with the counts behind it.
     pub why: String,
 }
 
 impl Event {
-    /// The candidate for people, as [`Versions::candidate_name`](super::Versions::candidate_name).
+    /// The candidate's display name, as
+    /// [`Versions::candidate_name`](super::Versions::candidate_name).
     pub fn candidate_name(&self) -> String {
         super::versions::name(&self.candidate, self.candidate_manifest.as_deref())
     }

@@ -7,20 +7,32 @@
 
 use statrs::function::beta::{beta_reg, ln_beta};
 
-/// The logarithm of the evidence.
-pub(super) fn evidence(of_candidate: u64, all: u64, share: f64) -> f64 {
-    if all == 0 || share <= 0.0 || share >= 1.0 {
+/// The weight of the beta prior, in failures.
+const PRIOR_WEIGHT: f64 = 10.0;
+
+/// The logarithm of the evidence that a candidate with this share of the jobs is worse.
+pub(super) fn evidence(candidate_failures: u64, all_failures: u64, share: f64) -> f64 {
+    if all_failures == 0 || share <= 0.0 || share >= 1.0 {
         return 0.0;
     }
-    let (x, n) = (of_candidate as f64, all as f64);
-    // The beta prior: centred on the share, with the weight of ten failures.
-    let (a, b) = (10.0 * share, 10.0 * (1.0 - share));
-    // The log of the probability that a Beta(`a`, `b`) variable exceeds the share. The probability is 0 for a candidate that is
-    // much better.
-    let above = |a: f64, b: f64| beta_reg(b, a, 1.0 - share).ln();
-    let likelihood =
-        ln_beta(a + x, b + n - x) - ln_beta(a, b) + above(a + x, b + n - x) - above(a, b);
-    likelihood - x * share.ln() - (n - x) * (1.0 - share).ln()
+
+    let x = candidate_failures as f64;
+    let n = all_failures as f64;
+
+    // The beta prior is centred on the share.
+    let prior_a = PRIOR_WEIGHT * share;
+    let prior_b = PRIOR_WEIGHT * (1.0 - share);
+    let posterior_a = prior_a + x;
+    let posterior_b = prior_b + n - x;
+
+    // The log of the probability that a Beta(`a`, `b`) variable exceeds the share. The probability
+    // is 0 for a candidate that is much better.
+    let ln_above_share = |a: f64, b: f64| beta_reg(b, a, 1.0 - share).ln();
+    let ln_likelihood = ln_beta(posterior_a, posterior_b) - ln_beta(prior_a, prior_b)
+        + ln_above_share(posterior_a, posterior_b)
+        - ln_above_share(prior_a, prior_b);
+
+    ln_likelihood - x * share.ln() - (n - x) * (1.0 - share).ln()
 }
 
 #[cfg(test)]

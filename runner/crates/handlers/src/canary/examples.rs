@@ -32,12 +32,15 @@ impl Example {
         let (Ok(queue), Ok(id)) = (Name::new(queue), JobId::new(id)) else {
             return Ok(true);
         };
-        let keeps_it = |view: &JobView| {
+
+        let is_same_recent_job = |view: &JobView| {
             let is_recent = view
                 .ended_us
-                .is_none_or(|us| now_ms.saturating_sub(us / 1_000) < JOURNAL_MS_MAX);
+                .is_none_or(|ended_us| now_ms.saturating_sub(ended_us / 1_000) < JOURNAL_MS_MAX);
             view.job.enqueued_ms == self.enqueued_ms && is_recent
         };
-        Ok(!store.find(Some(&queue), &id).await?.iter().any(keeps_it))
+        let jobs = store.find(Some(&queue), &id).await?;
+
+        Ok(!jobs.iter().any(is_same_recent_job))
     }
 }

@@ -1,4 +1,4 @@
-//! Compares the two sides of a canary on each ground that can speak against a candidate.
+//! Compares the two sides of a canary by each criterion on which a candidate can be worse.
 //!
 //! An abort needs strong evidence, and a doubt that makes a ramp wait needs little. Neither blames a candidate for jobs that the
 //! stable version can't do.
@@ -10,12 +10,12 @@ use super::{Sides, Tally};
 
 /// The evidence that is enough for a doubt.
 const DOUBT: f64 = 3.0;
-/// The stable version is broken if the part of its jobs that it completes is lower than the candidate's by this much.
+/// The stable version is broken if its completion rate is lower than the candidate's by this much.
 const BROKEN: f64 = 0.1;
 /// Fewer jobs of a kind can't show that the stable version is broken for it.
 const BROKEN_JOBS_MIN: u64 = 3;
 
-/// What can speak against a candidate.
+/// A criterion on which a candidate can be worse than the stable version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ground {
     /// Jobs that fail.
@@ -57,7 +57,8 @@ impl Ground {
         }
     }
 
-    /// How much larger the candidate's part of bad runs may be without a doubt. The load of a machine changes some of them.
+    /// How much higher the candidate's rate of bad runs may be without a doubt. The load of a
+    /// machine changes some of these rates.
     fn margin(self) -> f64 {
         match self {
             Self::Failed | Self::Snoozed => 0.01,
@@ -79,10 +80,19 @@ impl Ground {
     }
 }
 
+/// How much worse a candidate looks on one criterion.
+#[derive(Default)]
+struct CandidateAssessment {
+    /// The logarithm of the evidence that the candidate is worse.
+    log_evidence: f64,
+    /// The candidate's rate of bad runs minus that of the stable version.
+    excess_rate: f64,
+}
+
 impl Sides {
-    /// The bad runs and all runs of each side for one ground, the stable version first.
-    pub fn against(&self, ground: Ground) -> [(u64, u64); 2] {
-        let (bad, all) = match ground {
+    /// The bad runs and all runs of each side for one criterion, the stable version first.
+    pub fn against(&self, criterion: Ground) -> [(u64, u64); 2] {
+        let (bad, all) = match criterion {
             Ground::Failed => (self.both(|side| side.failed), self.both(|side| side.runs)),
             Ground::Snoozed => (self.both(|side| side.snoozed), self.both(Tally::jobs)),
             Ground::Slow => (self.slow(), self.both(Tally::samples)),
@@ -102,49 +112,53 @@ impl Sides {
                 ([failed_again.min(failed), failed], [failed, runs])
             }
         };
+
         [(bad[0], all[0]), (bad[1], all[1])]
     }
 
-    /// The first ground with enough evidence for an abort, if the candidate gets this share of the jobs. The chance of a false
-    /// abort is divided among so many `tests`.
-    pub(super) fn abort(&self, share: f64, tests: usize) -> Option<Ground> {
-        let [stable, candidate] =
-            [&self.stable, &self.candidate].map(|it| part(it.completed(), it.jobs()));
-        let is_fix = candidate - stable >= BROKEN;
+    /// The first criterion with enough evidence for an abort, if the candidate gets this share of
+    /// the jobs. The chance of a false abort is divided among `test_count` tests.
+    pub(super) fn abort(&self, share: f64, test_count: usize) -> Option<Ground> {
+        let completion_rate = |side: &Tally| part(side.completed(), side.jobs());
+        let is_fix = completion_rate(&self.candidate) - completion_rate(&self.stable) >= BROKEN;
         let running = self.both(Tally::running);
-        Ground::ALL.into_iter().find(|ground| {
-            let share = match ground {
+
+        Ground::ALL.into_iter().find(|criterion| {
+            let share = match criterion {
                 Ground::Slow | Ground::Fat if is_fix => return false,
                 // A job can't fail while it snoozes, so the stable version may have had less than its share of chances.
-                Ground::Failed if self.stable.snoozed > 0 => share.max(self.share_of(*ground)),
+                Ground::Failed if self.stable.snoozed > 0 => share.max(self.share_of(*criterion)),
                 _ => share,
             };
-            let enough = (tests as f64 / ground.false_aborts()).ln();
-            self.weigh(*ground, share, running).0 >= enough
+            let threshold = (test_count as f64 / criterion.false_aborts()).ln();
+            self.weigh(*criterion, share, running).log_evidence >= threshold
         })
     }
 
-    /// The first ground on which the candidate looks worse. The two sides may have run at different times.
-    pub(super) fn doubt(&self, tests: usize) -> Option<Ground> {
+    /// The first criterion on which the candidate looks worse. The two sides may have run at
+    /// different times.
+    pub(super) fn doubt(&self, test_count: usize) -> Option<Ground> {
         Ground::ALL
             .into_iter()
-            .find(|ground| self.has_doubt(*ground, tests))
+            .find(|criterion| self.has_doubt(*criterion, test_count))
     }
 
-    pub(super) fn has_doubt(&self, ground: Ground, tests: usize) -> bool {
-        let (evidence, excess) = self.weigh(ground, self.share_of(ground), [0, 0]);
-        evidence >= (DOUBT * tests as f64).ln() && excess > ground.margin()
+    pub(super) fn has_doubt(&self, criterion: Ground, test_count: usize) -> bool {
+        let assessment = self.weigh(criterion, self.share_of(criterion), [0, 0]);
+        let threshold = (DOUBT * test_count as f64).ln();
+
+        assessment.log_evidence >= threshold && assessment.excess_rate > criterion.margin()
     }
 
-    /// A ground with its numbers, for an event.
-    pub(super) fn why(&self, ground: Ground) -> String {
-        format!("{}: {}", ground.text(), self.numbers(ground))
+    /// A criterion with its counts, for an event.
+    pub(super) fn why(&self, criterion: Ground) -> String {
+        format!("{}: {}", criterion.text(), self.numbers(criterion))
     }
 
-    pub(super) fn numbers(&self, ground: Ground) -> String {
+    pub(super) fn numbers(&self, criterion: Ground) -> String {
         let [stable, candidate] = self
-            .against(ground)
-            .map(|(some, all)| format!("{some} of {all}"));
+            .against(criterion)
+            .map(|(bad, all)| format!("{bad} of {all}"));
         format!("{candidate} on the candidate, {stable} on the stable version")
     }
 
@@ -155,35 +169,44 @@ impl Sides {
         if candidate.begun() == 0 {
             return stable.begun() == 0;
         }
+
         let works = |side: &Tally| side.completed() > side.failed;
-        let is_broken = stable.jobs() >= BROKEN_JOBS_MIN && !works(stable);
-        works(candidate) || is_broken && (candidate.completed() > 0 || stable.completed() == 0)
+        let is_stable_broken = stable.jobs() >= BROKEN_JOBS_MIN && !works(stable);
+        let is_no_worse = candidate.completed() > 0 || stable.completed() == 0;
+
+        works(candidate) || (is_stable_broken && is_no_worse)
     }
 
-    /// The logarithm of the evidence that the candidate is worse, and by how much its part of bad runs is larger. So many
-    /// runs of each side `may_fail` yet.
-    fn weigh(&self, ground: Ground, share: f64, may_fail: [u64; 2]) -> (f64, f64) {
-        let [(stable, stable_all), (candidate, candidate_all)] = self.against(ground);
-        if candidate == 0 {
-            return (0.0, 0.0);
+    /// Compares the sides on one criterion. `may_fail` counts the runs of each side that may yet
+    /// fail.
+    fn weigh(&self, criterion: Ground, share: f64, may_fail: [u64; 2]) -> CandidateAssessment {
+        let [(stable_bad, stable_all), (candidate_bad, candidate_all)] = self.against(criterion);
+        if candidate_bad == 0 {
+            return CandidateAssessment::default();
         }
-        // A fix does jobs that the stable version fails or snoozes, and may need time for them. So what the stable version has
-        // more of on a graver ground counts against it here too.
-        let graver = match ground {
+
+        // A fix completes jobs that the stable version fails or snoozes, and may need time for
+        // them. So the stable version's surplus of graver outcomes counts as bad runs here too.
+        let [stable_graver, candidate_graver] = match criterion {
             Ground::Failed | Ground::FailedAlone | Ground::StillSnoozing => [0, 0],
             Ground::Snoozed | Ground::Unfinished => self.both(|side| side.failed),
             Ground::Slow | Ground::Fat => self.both(|side| side.failed + side.snoozed),
         };
-        let graver = [graver[0] + may_fail[0], graver[1] + may_fail[1]];
-        let stable =
-            stable + graver[0].saturating_sub((graver[1] as f64 * (1.0 - share) / share) as u64);
-        let excess = part(candidate, candidate_all) - part(stable, stable_all);
-        (evidence(candidate, stable + candidate, share), excess)
+        let [stable_may_fail, candidate_may_fail] = may_fail;
+        let expected_of_stable =
+            (candidate_graver + candidate_may_fail) as f64 * (1.0 - share) / share;
+        let surplus = (stable_graver + stable_may_fail).saturating_sub(expected_of_stable as u64);
+        let stable_bad = stable_bad + surplus;
+
+        CandidateAssessment {
+            log_evidence: evidence(candidate_bad, stable_bad + candidate_bad, share),
+            excess_rate: part(candidate_bad, candidate_all) - part(stable_bad, stable_all),
+        }
     }
 
-    /// The candidate's share of the runs that count for a ground.
-    fn share_of(&self, ground: Ground) -> f64 {
-        let [(_, stable), (_, candidate)] = self.against(ground);
+    /// The candidate's share of the runs that count for a criterion.
+    fn share_of(&self, criterion: Ground) -> f64 {
+        let [(_, stable), (_, candidate)] = self.against(criterion);
         part(candidate, stable + candidate)
     }
 
@@ -192,6 +215,6 @@ impl Sides {
     }
 }
 
-fn part(some: u64, all: u64) -> f64 {
-    some as f64 / all.max(1) as f64
+fn part(count: u64, total: u64) -> f64 {
+    count as f64 / total.max(1) as f64
 }

@@ -17,7 +17,7 @@ use super::{Canary, Ground, Sides, State, What};
 
 /// The jobs that a candidate has to complete in a step.
 const COMPLETED_MIN: u64 = 200;
-/// The jobs of the stable version that a candidate is compared with, at least.
+/// The minimum number of the stable version's jobs that a candidate is compared with.
 const STABLE_MIN: u64 = 100;
 /// Reasons to wait may alternate, and each event is an alert. One is not repeated within this time.
 const REPEAT_AFTER_MS: u64 = 600_000;
@@ -96,20 +96,23 @@ impl Canary {
         if self.state != State::Running {
             return Judged::Same;
         }
-        if self.decide_by(&self.step_until(u64::MAX, minutes), now_ms, version) {
+
+        let step = self.step_until(u64::MAX, minutes);
+        if self.decide_by(&step, now_ms, version) {
             return Judged::Decided;
         }
-        let closed = (now_ms / 60_000).saturating_sub(OPEN_MINUTES);
-        if closed < self.count.minute + KEPT_MINUTES {
+
+        let first_open_minute = (now_ms / 60_000).saturating_sub(OPEN_MINUTES);
+        if first_open_minute < self.count.minute + KEPT_MINUTES {
             return Judged::Same;
         }
-        let (step, earlier) = (
-            self.step_until(closed, minutes),
-            std::mem::take(&mut self.count.earlier),
-        );
+
+        // Copy the final counts into the record, before the store drops them.
+        let step = self.step_until(first_open_minute, minutes);
+        let earlier = std::mem::take(&mut self.count.earlier);
         self.count = Count {
             number: self.count.number,
-            minute: closed,
+            minute: first_open_minute,
             step,
             earlier,
             ..Count::default()
@@ -119,73 +122,81 @@ impl Canary {
 
     /// The counts of each kind in this step, before the minute `end`.
     fn step_until(&self, end: u64, minutes: &[KindMinute]) -> ByKind {
-        let Count {
-            number,
-            minute,
-            step,
-            sides,
-            before,
-            ..
-        } = &self.count;
-        let mut of_0_2 = sides.clone().plus(before);
-        let of_kind = |kind: &Name| {
-            let is_it =
-                |it: &&KindMinute| (*minute..end).contains(&it.minute) && it.kind == kind.as_str();
-            let mut sides = step
-                .get(kind)
-                .cloned()
-                .unwrap_or_default()
-                .plus(&std::mem::take(&mut of_0_2));
-            sides.add(*number, minutes.iter().filter(is_it));
-            (kind.clone(), sides)
-        };
-        self.kinds.iter().map(of_kind).collect()
+        let counts = &self.count;
+        // The counts of Hourhand 0.2 have no kind, so the first kind gets them.
+        let mut legacy = counts.sides.clone().plus(&counts.before);
+
+        let mut by_kind = ByKind::new();
+        for kind in &self.kinds {
+            let recorded = counts.step.get(kind).cloned().unwrap_or_default();
+            let mut tallies = recorded.plus(&std::mem::take(&mut legacy));
+
+            let unrecorded = minutes.iter().filter(|entry| {
+                (counts.minute..end).contains(&entry.minute) && entry.kind == kind.as_str()
+            });
+            tallies.add(counts.number, unrecorded);
+            by_kind.insert(kind.clone(), tallies);
+        }
+
+        by_kind
     }
 
-    /// Returns whether there is a new event.
+    /// Aborts, waits, raises the share or promotes. Returns whether there is a new event.
     fn decide_by(&mut self, step: &ByKind, now_ms: u64, version: u64) -> bool {
         let percent = self.percent();
-        let abort = |sides: &Sides, tests: usize| {
-            sides.abort(
-                f64::from(percent) / 100.0,
-                tests * self.ramp.steps.len().max(1),
-            )
-        };
-        if let Some(why) = first_ground(step, abort) {
-            self.decide(State::Aborted, now_ms, &why);
+        let share = f64::from(percent) / 100.0;
+        let step_count = self.ramp.steps.len().max(1);
+
+        let abort =
+            |tallies: &Sides, test_count: usize| tallies.abort(share, test_count * step_count);
+        if let Some(reason) = first_ground(step, abort) {
+            self.decide(State::Aborted, now_ms, &reason);
             return true;
         }
-        if self
+
+        let elapsed_ms = now_ms.saturating_sub(self.since_ms);
+        let has_lasted_long_enough = self
             .ramp
             .dwell_ms
-            .is_none_or(|dwell| now_ms.saturating_sub(self.since_ms) < dwell)
-        {
+            .is_some_and(|dwell_ms| elapsed_ms >= dwell_ms);
+        if !has_lasted_long_enough {
             return false;
         }
-        let (compared, is_last) = (self.compared(step), self.step + 1 >= self.ramp.steps.len());
-        let unproven = || self.unproven(step).filter(|_| is_last);
-        if let Some(why) = self.hindrance(step, &compared).or_else(unproven) {
-            return self.wait(why, now_ms);
+
+        let compared = self.compared(step);
+        if let Some(reason) = self.hindrance(step, &compared) {
+            return self.wait(reason, now_ms);
         }
-        let why = format!(
+        let is_last_step = self.step + 1 >= self.ramp.steps.len();
+        if is_last_step && let Some(reason) = self.unproven(step) {
+            return self.wait(reason, now_ms);
+        }
+
+        let reason = format!(
             "no worse at {percent} %: {}",
             pooled(&compared).numbers(Ground::Failed)
         );
-        if is_last {
-            self.decide(State::Promoted, now_ms, &why);
-            return true;
+        if is_last_step {
+            self.decide(State::Promoted, now_ms, &reason);
+        } else {
+            self.begin_next_step(step, now_ms, version, reason);
         }
+        true
+    }
+
+    fn begin_next_step(&mut self, step: &ByKind, now_ms: u64, version: u64, reason: String) {
         let earlier = step
             .iter()
-            .map(|(kind, it)| (kind.clone(), self.count.of_ramp(kind, it)))
+            .map(|(kind, tallies)| (kind.clone(), self.count.of_ramp(kind, tallies)))
             .collect();
         self.count = Count {
             earlier,
             ..Count::new(version, now_ms)
         };
-        (self.step, self.since_ms) = (self.step + 1, now_ms);
-        self.note(What::Raised, now_ms, why);
-        true
+
+        self.step += 1;
+        self.since_ms = now_ms;
+        self.note(What::Raised, now_ms, reason);
     }
 
     /// The counts of this step. If the stable version has too few in it, those of its earlier steps are added.
@@ -202,12 +213,16 @@ impl Canary {
     /// Why the ramp can't leave a step that has lasted long enough.
     fn hindrance(&self, step: &ByKind, compared: &ByKind) -> Option<String> {
         let Sides { stable, candidate } = pooled(compared);
-        let (jobs, completed, begun) = (stable.jobs(), candidate.completed(), candidate.begun());
-        let few = format!("the stable version has run {jobs} jobs, {STABLE_MIN} are needed");
-        if jobs < STABLE_MIN && self.percent() == 100 {
+        let stable_jobs = stable.jobs();
+        let completed = candidate.completed();
+        let begun = candidate.begun();
+
+        let shortfall =
+            format!("the stable version has run {stable_jobs} jobs, {STABLE_MIN} are needed");
+        if stable_jobs < STABLE_MIN && self.percent() == 100 {
             let kind = self.kinds.first().map_or("KIND", Name::as_str);
             return Some(format!(
-                "nothing to compare with: {few}, and it gets none at 100 %. Begin the ramp with a lower share, or run: \
+                "nothing to compare with: {shortfall}, and it gets none at 100 %. Begin the ramp with a lower share, or run: \
                  hourhand handler canary {kind} promote"
             ));
         }
@@ -216,24 +231,29 @@ impl Canary {
                 "too few jobs to say: {completed} of {begun} runs on the candidate have completed, {COMPLETED_MIN} are needed"
             ));
         }
-        if jobs < STABLE_MIN {
-            return Some(format!("too few jobs to compare with: {few}"));
+        if stable_jobs < STABLE_MIN {
+            return Some(format!("too few jobs to compare with: {shortfall}"));
         }
-        let is_alone = pooled(step).stable.jobs() < STABLE_MIN;
-        let of_retries = |sides: &Sides, tests| {
-            Some(Ground::FailedAlone).filter(|it| is_alone && sides.has_doubt(*it, tests))
+
+        let is_candidate_alone = pooled(step).stable.jobs() < STABLE_MIN;
+        let doubt_by_retries = |tallies: &Sides, test_count| {
+            let has_doubt =
+                is_candidate_alone && tallies.has_doubt(Ground::FailedAlone, test_count);
+            has_doubt.then_some(Ground::FailedAlone)
         };
-        let why =
-            first_ground(compared, Sides::doubt).or_else(|| first_ground(step, of_retries))?;
-        Some(format!("more {why}"))
+        let reason = first_ground(compared, Sides::doubt)
+            .or_else(|| first_ground(step, doubt_by_retries))?;
+        Some(format!("more {reason}"))
     }
 
-    /// A kind that has had jobs in this ramp, and that the candidate is not known to do. A rare one has too few for any test.
+    /// Describes a kind that has had jobs in this ramp, but that the candidate has not been shown
+    /// to handle. A rare kind has too few jobs for any statistical test.
     fn unproven(&self, step: &ByKind) -> Option<String> {
         let mut kinds = step
             .iter()
             .map(|(kind, sides)| (kind, self.count.of_ramp(kind, sides)));
         let (kind, sides) = kinds.find(|(_, sides)| !sides.is_proven())?;
+
         let [candidate, stable] = [sides.candidate, sides.stable]
             .map(|side| format!("{} of {}", side.completed(), side.begun()));
         Some(format!(
@@ -241,21 +261,23 @@ impl Canary {
         ))
     }
 
-    /// Notes why the ramp waits, if the reason has changed in more than its numbers. Returns whether it did.
-    fn wait(&mut self, why: String, now_ms: u64) -> bool {
-        let of_step = self
+    /// Records why the ramp waits, if the reason has changed in more than its numbers. Returns
+    /// whether there is a new event.
+    fn wait(&mut self, reason: String, now_ms: u64) -> bool {
+        let waits_newest_first = self
             .events
             .iter()
             .rev()
             .take_while(|event| event.what == What::Waiting);
-        let is_said = of_step.enumerate().any(|(later, event)| {
-            let is_recent = later == 0 || now_ms < event.at_ms + REPEAT_AFTER_MS;
-            is_recent && event.why.split(':').next() == why.split(':').next()
+        let is_repeat = waits_newest_first.enumerate().any(|(index, event)| {
+            let is_recent = index == 0 || now_ms < event.at_ms + REPEAT_AFTER_MS;
+            is_recent && event.why.split(':').next() == reason.split(':').next()
         });
-        if !is_said {
-            self.note(What::Waiting, now_ms, why);
+
+        if !is_repeat {
+            self.note(What::Waiting, now_ms, reason);
         }
-        !is_said
+        !is_repeat
     }
 }
 
@@ -263,24 +285,27 @@ fn pooled(by_kind: &ByKind) -> Sides {
     by_kind.values().fold(Sides::default(), Sides::plus)
 }
 
-/// Applies a test to all kinds together, and then to each alone, because a busy kind would hide a rare one. The test also gets
-/// the number of these applications. Returns the first ground that it finds, with the numbers.
+/// Applies a test to all kinds together, and then to each alone, because a busy kind would hide a
+/// rare one. The test also gets the number of these applications. Describes the first criterion
+/// that it returns.
 fn first_ground(
     by_kind: &ByKind,
     test: impl Fn(&Sides, usize) -> Option<Ground>,
 ) -> Option<String> {
-    let alone = if by_kind.len() > 1 { by_kind.len() } else { 0 };
-    let all = pooled(by_kind);
-    if let Some(ground) = test(&all, 1 + alone) {
-        return Some(all.why(ground));
+    let separate_tests = if by_kind.len() > 1 { by_kind.len() } else { 0 };
+    let test_count = 1 + separate_tests;
+
+    let total = pooled(by_kind);
+    if let Some(criterion) = test(&total, test_count) {
+        return Some(total.why(criterion));
     }
-    let why = |(kind, sides): (&Name, &Sides)| {
-        Some(format!(
-            "{}, of kind {kind}",
-            sides.why(test(sides, 1 + alone)?)
-        ))
-    };
-    by_kind.iter().take(alone).find_map(why)
+
+    for (kind, tallies) in by_kind.iter().take(separate_tests) {
+        if let Some(criterion) = test(tallies, test_count) {
+            return Some(format!("{}, of kind {kind}", tallies.why(criterion)));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Decides which promotions stand.
+//! Decides which promotions are in effect.
 //!
 //! Promotions form chains: after v1 → v2 and v2 → v3, a machine whose directory still has v1 serves v3 too.
 
@@ -6,14 +6,14 @@ use hourhand_core::names::Name;
 
 use super::{Canaries, Canary, State, Versions};
 
-/// What the record says about the promotion of a candidate over a stable version.
+/// The recorded status of a candidate's promotion over a stable version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Promotion {
     /// The candidate serves.
     Stands,
     /// The stable version serves: the candidate was aborted, is on trial, or was forgotten by `restart`.
     Withdrawn,
-    /// The record says nothing, as after a loss of data.
+    /// The record doesn't mention it, as after a loss of data.
     Unknown,
 }
 
@@ -28,21 +28,25 @@ impl Canaries {
         if is_on_trial {
             return Promotion::Withdrawn;
         }
+
         let all = self.promotions(kinds);
         let standing = standing(&all);
         if has_chain(&standing, versions) {
             return Promotion::Stands;
         }
+
         let stands_elsewhere = standing
             .iter()
             .any(|promoted| promoted.has_candidate_of(versions));
         if has_chain(&all, versions) || (!stands_elsewhere && self.has_seen(kinds, versions)) {
             return Promotion::Withdrawn;
         }
+
         Promotion::Unknown
     }
 
-    /// Whether a promotion over the module with this hash stands. The hash has at least 12 hex digits.
+    /// Whether a promotion over the module with this hash is in effect. The hash has at least 12
+    /// hex digits.
     pub fn has_successor(&self, kinds: &[Name], stable_hash: &str) -> bool {
         standing(&self.promotions(kinds))
             .iter()
@@ -55,6 +59,7 @@ impl Canaries {
         let mut current: Vec<&Canary> = self.entries(kinds).map(|(_, canary)| canary).collect();
         current.retain(|canary| is_promoted(canary));
         current.sort_by_key(|canary| canary.since_ms);
+
         let earlier = self
             .keys(kinds)
             .into_iter()
@@ -63,6 +68,7 @@ impl Canaries {
         let mut all: Vec<&Versions> = earlier
             .chain(current.iter().map(|canary| &canary.versions))
             .collect();
+
         // Hourhand 0.2 drops the manifests when it rewrites the record.
         all.retain(|promoted| !promoted.is_of_manifest() || promoted.stable_manifest.is_some());
         all.retain(|promoted| self.of(kinds, promoted).is_none_or(is_promoted));
@@ -77,40 +83,41 @@ pub(super) fn follows(next: &Versions, before: &Versions) -> bool {
 
 /// Whether the stable version of a promotion is this one. An unknown manifest matches any.
 fn starts_at(promoted: &Versions, module: &str, manifest: Option<&str>) -> bool {
-    promoted.stable == module
-        && promoted
-            .stable_manifest
-            .as_deref()
-            .zip(manifest)
-            .is_none_or(|(a, b)| a == b)
+    let is_same_manifest = match (promoted.stable_manifest.as_deref(), manifest) {
+        (Some(recorded), Some(given)) => recorded == given,
+        _ => true,
+    };
+    promoted.stable == module && is_same_manifest
 }
 
 /// Leaves out the promotions over a version that was itself promoted later.
 fn standing<'a>(all: &[&'a Versions]) -> Vec<&'a Versions> {
-    let stands = |place: &usize| {
-        !all[place + 1..]
+    let mut in_effect = Vec::new();
+    for (index, promotion) in all.iter().enumerate() {
+        let is_undone = all[index + 1..]
             .iter()
-            .any(|later| follows(all[*place], later))
-    };
-    (0..all.len())
-        .filter(stands)
-        .map(|place| all[place])
-        .collect()
+            .any(|later| follows(promotion, later));
+        if !is_undone {
+            in_effect.push(*promotion);
+        }
+    }
+    in_effect
 }
 
 /// Whether these promotions, in their order, lead from the stable version of `versions` to their candidate.
 fn has_chain(promotions: &[&Versions], versions: &Versions) -> bool {
     let mut reached: Vec<&Versions> = Vec::new();
     for promoted in promotions {
-        if starts_at(
+        let starts_chain = starts_at(
             promoted,
             &versions.stable,
             versions.stable_manifest.as_deref(),
-        ) || reached.iter().any(|before| follows(promoted, before))
-        {
+        );
+        if starts_chain || reached.iter().any(|before| follows(promoted, before)) {
             reached.push(promoted);
         }
     }
+
     reached
         .iter()
         .any(|promoted| promoted.has_candidate_of(versions))

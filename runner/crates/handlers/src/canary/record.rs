@@ -44,6 +44,17 @@ struct Earlier {
     is_open: bool,
 }
 
+/// Whether a candidate has had a canary, and whether it may get another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CandidateTrialStatus {
+    /// The record does not mention the candidate.
+    Unseen,
+    /// Its ramp may begin again.
+    MayRestart,
+    /// Its ramp does not begin by itself.
+    Tried,
+}
+
 impl Canaries {
     /// Reads the record of a store; empty text means no canaries.
     ///
@@ -53,12 +64,14 @@ impl Canaries {
         if record.is_empty() {
             return Ok(Self::default());
         }
+
         let mut all: Self = serde_json::from_str(record).map_err(|error| {
             let error = hourhand_util::problems::cut_short(error.to_string());
             StoreError::Refused(format!(
                 "the canaries cannot be read by this version: {error}"
             ))
         })?;
+
         for (kind, canary) in &mut all.kinds {
             canary.add_kinds(std::slice::from_ref(kind));
         }
@@ -71,16 +84,23 @@ impl Canaries {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Takes all that another store has under a kind, in place of its own.
+    /// Replaces everything under `kind` with what the record of another store has there.
     pub fn take(&mut self, kind: &Name, other: &Self) {
-        fn take<T: Clone>(own: &mut BTreeMap<Name, T>, kind: &Name, other: &BTreeMap<Name, T>) {
-            own.remove(kind);
-            own.extend(other.get(kind).map(|known| (kind.clone(), known.clone())));
+        fn copy_entry<T: Clone>(
+            target: &mut BTreeMap<Name, T>,
+            kind: &Name,
+            source: &BTreeMap<Name, T>,
+        ) {
+            match source.get(kind) {
+                Some(value) => target.insert(kind.clone(), value.clone()),
+                None => target.remove(kind),
+            };
         }
-        take(&mut self.kinds, kind, &other.kinds);
-        take(&mut self.tried, kind, &other.tried);
-        take(&mut self.earlier, kind, &other.earlier);
-        take(&mut self.promoted, kind, &other.promoted);
+
+        copy_entry(&mut self.kinds, kind, &other.kinds);
+        copy_entry(&mut self.tried, kind, &other.tried);
+        copy_entry(&mut self.earlier, kind, &other.earlier);
+        copy_entry(&mut self.promoted, kind, &other.promoted);
     }
 
     /// Whether any canary is running, and so needs judging.
@@ -95,36 +115,38 @@ impl Canaries {
         self.most_careful(kinds, versions).map(|(_, canary)| canary)
     }
 
-    /// The same, to change it.
+    /// The mutable form of [`of`](Self::of).
     pub fn of_mut(&mut self, kinds: &[Name], versions: &Versions) -> Option<&mut Canary> {
-        let key = self.most_careful(kinds, versions)?.0.clone();
+        let (key, _) = self.most_careful(kinds, versions)?;
+        let key = key.clone();
         self.kinds.get_mut(&key)
     }
 
     /// The latest canary of the module with these kinds, and the kind under which it is stored.
     pub fn latest(&self, kinds: &[Name]) -> Option<(&Name, &Canary)> {
-        let last = self
+        let (key, canary) = self
             .entries(kinds)
             .max_by_key(|(_, canary)| canary.since_ms)?;
-        self.most_careful(kinds, &last.1.versions).or(Some(last))
+        self.most_careful(kinds, &canary.versions)
+            .or(Some((key, canary)))
     }
 
     /// Whether this candidate has or had a canary, beside any stable version. Then its ramp does not begin by itself.
     pub fn has_tried(&self, kinds: &[Name], versions: &Versions) -> bool {
-        self.last_sight(kinds, versions)
-            .is_some_and(|is_open| !is_open)
+        self.last_sight(kinds, versions) == CandidateTrialStatus::Tried
     }
 
     /// Begins a canary in place of the one before. `kinds` are those of the module: at least one.
-    pub fn begin(&mut self, kinds: &[Name], mut canary: Canary, why: &str) {
-        let before = self.latest(kinds).map(|(_, before)| before.clone());
+    pub fn begin(&mut self, kinds: &[Name], mut canary: Canary, reason: &str) {
+        let previous = self.latest(kinds).map(|(_, previous)| previous.clone());
         let Some(key) = self.retire(kinds, &canary.versions) else {
             return;
         };
-        if let Some(before) = before {
-            canary.events = before.events;
-            if before.versions.matches(&canary.versions) {
-                canary.shadow = before.shadow;
+
+        if let Some(previous) = previous {
+            canary.events = previous.events;
+            if previous.versions.matches(&canary.versions) {
+                canary.shadow = previous.shadow;
             }
         }
         for kind in kinds {
@@ -133,8 +155,9 @@ impl Canaries {
                 canary.versions.candidate.clone(),
             );
         }
+
         canary.add_kinds(kinds);
-        canary.note(canary.state.begun(), canary.since_ms, why.to_owned());
+        canary.note(canary.state.begun(), canary.since_ms, reason.to_owned());
         self.kinds.insert(key, canary);
     }
 
@@ -145,15 +168,16 @@ impl Canaries {
         versions: &Versions,
         state: State,
         now_ms: u64,
-        why: &str,
+        reason: &str,
     ) -> bool {
-        let is_it = |canary: &&mut Canary| canary.is_of(kinds) && canary.versions.matches(versions);
-        let found: Vec<&mut Canary> = self.kinds.values_mut().filter(is_it).collect();
-        let has_any = !found.is_empty();
-        for canary in found {
-            canary.decide(state, now_ms, why);
+        let mut was_found = false;
+        for canary in self.kinds.values_mut() {
+            if canary.is_of(kinds) && canary.versions.matches(versions) {
+                canary.decide(state, now_ms, reason);
+                was_found = true;
+            }
         }
-        has_any
+        was_found
     }
 
     /// Forgets what was decided about these versions. Runners that serve their candidate go back to the stable version.
@@ -161,29 +185,27 @@ impl Canaries {
         let Some(key) = self.retire(kinds, versions) else {
             return;
         };
-        for (_, tried) in self
-            .tried
-            .iter_mut()
-            .filter(|(kind, _)| kinds.contains(kind))
-        {
-            tried.retain(|module| *module != versions.candidate);
+
+        for kind in kinds {
+            if let Some(tried) = self.tried.get_mut(kind) {
+                tried.retain(|module| *module != versions.candidate);
+            }
         }
-        remember(
-            self.earlier.entry(key).or_default(),
-            Earlier {
-                versions: versions.clone(),
-                is_open: true,
-            },
-        );
+
+        let forgotten = Earlier {
+            versions: versions.clone(),
+            is_open: true,
+        };
+        remember(self.earlier.entry(key).or_default(), forgotten);
     }
 
     /// Whether the record mentions this candidate.
     pub(crate) fn has_seen(&self, kinds: &[Name], versions: &Versions) -> bool {
-        self.last_sight(kinds, versions).is_some()
+        self.last_sight(kinds, versions) != CandidateTrialStatus::Unseen
     }
 
-    /// Whether the ramp of this candidate may begin again; `None` if the record does not mention the candidate.
-    fn last_sight(&self, kinds: &[Name], versions: &Versions) -> Option<bool> {
+    /// The status of a candidate according to the latest entry that mentions it.
+    fn last_sight(&self, kinds: &[Name], versions: &Versions) -> CandidateTrialStatus {
         let keys = self.keys(kinds);
         let earlier = keys
             .iter()
@@ -192,21 +214,28 @@ impl Canaries {
         let current = self
             .entries(kinds)
             .map(|(_, canary)| (&canary.versions, canary.is_gone));
-        let mut known: Vec<_> = earlier
-            .map(|it| (&it.versions, it.is_open))
+        let mentions: Vec<_> = earlier
+            .map(|past| (&past.versions, past.is_open))
             .chain(current)
+            .filter(|(recorded, _)| recorded.candidate == versions.candidate)
             .collect();
-        known.retain(|(known, _)| known.candidate == versions.candidate);
-        if known.is_empty() && !versions.is_of_manifest() {
+
+        // Hourhand 0.2 records earlier candidates only in `tried`, without their manifests.
+        if mentions.is_empty() && !versions.is_of_manifest() {
             let mut tried = keys.iter().filter_map(|key| self.tried.get(key));
-            return tried
-                .any(|tried| tried.contains(&versions.candidate))
-                .then_some(false);
+            if tried.any(|modules| modules.contains(&versions.candidate)) {
+                return CandidateTrialStatus::Tried;
+            }
         }
-        known
+
+        let latest = mentions
             .iter()
-            .rfind(|(known, _)| known.has_candidate_of(versions))
-            .map(|(_, is_open)| *is_open)
+            .rfind(|(recorded, _)| recorded.has_candidate_of(versions));
+        match latest {
+            Some((_, may_restart)) if *may_restart => CandidateTrialStatus::MayRestart,
+            Some(_) => CandidateTrialStatus::Tried,
+            None => CandidateTrialStatus::Unseen,
+        }
     }
 
     /// The entries of the module with these kinds. Only Hourhand 0.2 writes more than one.
@@ -228,66 +257,73 @@ impl Canaries {
         let found = self
             .entries(kinds)
             .filter(|(_, canary)| canary.versions.matches(versions));
-        found.min_by_key(|(_, it)| {
+        found.min_by_key(|(_, canary)| {
             (
-                it.percent(),
-                it.state != State::Aborted,
-                it.state == State::Promoted,
+                canary.percent(),
+                canary.state != State::Aborted,
+                canary.state == State::Promoted,
             )
         })
     }
 
-    /// Moves the module's canary into its past, and withdraws any promotion of `versions`. Returns the kind that now has the past.
+    /// Moves the module's canary into its history, and withdraws any promotion of `versions`.
+    /// Returns the kind under which the history is now stored.
     fn retire(&mut self, kinds: &[Name], versions: &Versions) -> Option<Name> {
         let key = kinds
             .iter()
             .find(|kind| self.kinds.contains_key(*kind))
             .or(kinds.first())?
             .clone();
+
         let mut promoted: Vec<Versions> = Vec::new();
-        for known in self
-            .promotions(kinds)
-            .into_iter()
-            .filter(|known| !known.matches(versions))
-        {
-            promoted.retain(|before| before != known);
-            promoted.push(known.clone());
+        for promotion in self.promotions(kinds) {
+            if !promotion.matches(versions) {
+                promoted.retain(|older| older != promotion);
+                promoted.push(promotion.clone());
+            }
         }
         shorten(&mut promoted);
-        let (keys, mut earlier) = (self.keys(kinds), Vec::new());
+
+        let keys = self.keys(kinds);
+        let mut earlier = Vec::new();
         for key in &keys {
             self.promoted.remove(key);
             earlier.extend(self.earlier.remove(key).unwrap_or_default());
         }
         for canary in keys.iter().filter_map(|key| self.kinds.remove(key)) {
-            remember(
-                &mut earlier,
-                Earlier {
-                    versions: canary.versions,
-                    is_open: canary.is_gone,
-                },
-            );
+            let retired = Earlier {
+                versions: canary.versions,
+                is_open: canary.is_gone,
+            };
+            remember(&mut earlier, retired);
         }
-        self.promoted
-            .extend((!promoted.is_empty()).then(|| (key.clone(), promoted)));
-        self.earlier
-            .extend((!earlier.is_empty()).then(|| (key.clone(), earlier)));
+
+        if !promoted.is_empty() {
+            self.promoted.insert(key.clone(), promoted);
+        }
+        if !earlier.is_empty() {
+            self.earlier.insert(key.clone(), earlier);
+        }
         Some(key)
     }
 }
 
-fn remember<T: PartialEq>(known: &mut Vec<T>, new: T) {
-    known.retain(|before| *before != new);
-    known.push(new);
-    known.drain(..known.len().saturating_sub(PAST_KEPT));
+/// Makes `new` the last entry, without a duplicate, and drops the oldest ones over the limit.
+fn remember<T: PartialEq>(history: &mut Vec<T>, new: T) {
+    history.retain(|entry| *entry != new);
+    history.push(new);
+    history.drain(..history.len().saturating_sub(PAST_KEPT));
 }
 
 /// Drops the oldest promotions. The start of a chain stays, because directories may still have that version.
 fn shorten(promoted: &mut Vec<Versions>) {
     while promoted.len() > PAST_KEPT {
         let oldest = promoted.remove(0);
-        if let Some(next) = promoted.first_mut().filter(|next| follows(next, &oldest)) {
-            (next.stable, next.stable_manifest) = (oldest.stable, oldest.stable_manifest);
+        if let Some(next) = promoted.first_mut()
+            && follows(next, &oldest)
+        {
+            next.stable = oldest.stable;
+            next.stable_manifest = oldest.stable_manifest;
         }
     }
 }

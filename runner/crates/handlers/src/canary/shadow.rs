@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Example;
 
-/// Most examples of differences.
+/// The maximum number of examples of differences.
 const EXAMPLES_MAX: usize = 10;
 
 /// The runs of a shadow.
@@ -29,14 +29,13 @@ pub struct Shadow {
 impl Shadow {
     /// One compared run, with its example if the candidate did something else.
     pub fn of(example: Option<Example>, duration_us: [u64; 2], memory_bytes: [u64; 2]) -> Self {
-        let (different, examples) = (u64::from(example.is_some()), example.into_iter().collect());
         Self {
             compared: 1,
-            different,
+            different: u64::from(example.is_some()),
             left_out: 0,
             duration_us,
             memory_bytes,
-            examples,
+            examples: example.into_iter().collect(),
         }
     }
 
@@ -45,10 +44,12 @@ impl Shadow {
         self.compared += more.compared;
         self.different += more.different;
         self.left_out += more.left_out;
+
         for side in 0..2 {
             self.duration_us[side] += more.duration_us[side];
             self.memory_bytes[side] = self.memory_bytes[side].max(more.memory_bytes[side]);
         }
+
         self.examples.extend(more.examples);
         let extra = self.examples.len().saturating_sub(EXAMPLES_MAX);
         self.examples.drain(..extra);

@@ -31,7 +31,7 @@ pub struct Tally {
     /// The durations of the completed runs, by fine bucket. The last zeros are left out.
     #[serde(default)]
     duration: Vec<u64>,
-    /// The most memory that they used, by fine bucket.
+    /// The peak memory of the completed runs, by fine bucket.
     #[serde(default)]
     memory: Vec<u64>,
 }
@@ -45,15 +45,22 @@ pub struct Sides {
     pub candidate: Tally,
 }
 
-/// The name under which stores count a side; `number` identifies the counting period.
-pub(super) fn name(number: u64, by_candidate: bool) -> String {
-    format!("{}{number}", if by_candidate { 'c' } else { 's' })
+/// The name under which stores count the stable version's runs in the counting period `number`.
+pub(super) fn stable_counter(number: u64) -> String {
+    format!("s{number}")
+}
+
+/// The name under which stores count the candidate's runs in the counting period `number`.
+pub(super) fn candidate_counter(number: u64) -> String {
+    format!("c{number}")
 }
 
 impl Sides {
     /// Adds the minutes that belong to the counting period `number`.
     pub(super) fn add<'a>(&mut self, number: u64, minutes: impl Iterator<Item = &'a KindMinute>) {
-        let (stable, candidate) = (name(number, false), name(number, true));
+        let stable = stable_counter(number);
+        let candidate = candidate_counter(number);
+
         for counts in minutes {
             if counts.handler == stable {
                 self.stable.add(counts);
@@ -74,7 +81,7 @@ impl Sides {
         beyond_usual([&self.stable.duration, &self.candidate.duration])
     }
 
-    /// The same for memory.
+    /// The stable version's and the candidate's runs that used more memory than usual.
     pub(super) fn fat(&self) -> [u64; 2] {
         beyond_usual([&self.stable.memory, &self.candidate.memory])
     }
@@ -125,15 +132,13 @@ impl Tally {
             ended_after_snooze,
         ] = counts.outcomes;
         let begun = counts.start_delay.iter().sum();
-        let [duration, memory] = counts
-            .fine
-            .as_deref()
-            .map_or_else(Default::default, |fine| {
-                fine.each_ref().map(|it| trimmed(it))
-            });
-        let runs = completed + failed;
+        let [duration, memory] = match counts.fine.as_deref() {
+            Some([duration, memory]) => [trimmed(duration), trimmed(memory)],
+            None => Default::default(),
+        };
+
         self.join(&Self {
-            runs,
+            runs: completed + failed,
             failed,
             failed_again,
             snoozed,
@@ -155,15 +160,16 @@ impl Tally {
         self.released += more.released;
         self.taken_back += more.taken_back;
         self.begun += more.begun;
-        for (sum, more) in [
-            (&mut self.duration, &more.duration),
-            (&mut self.memory, &more.memory),
-        ] {
-            sum.resize(sum.len().max(more.len()), 0);
-            sum.iter_mut()
-                .zip(more)
-                .for_each(|(sum, more)| *sum += more);
-        }
+
+        add_histogram(&mut self.duration, &more.duration);
+        add_histogram(&mut self.memory, &more.memory);
+    }
+}
+
+fn add_histogram(sums: &mut Vec<u64>, counts: &[u64]) {
+    sums.resize(sums.len().max(counts.len()), 0);
+    for (sum, count) in sums.iter_mut().zip(counts) {
+        *sum += count;
     }
 }
 
@@ -173,22 +179,31 @@ impl Tally {
 /// A batch on a busy machine has a long tail, which would hide any candidate. So four times the stable version's median is the
 /// limit if that is lower, and most runs of the candidate exceed it.
 fn beyond_usual([stable, candidate]: [&[u64]; 2]) -> [u64; 2] {
-    /// Fine buckets between a value and its double.
-    const TWICE: usize = 2;
+    const BUCKETS_PER_DOUBLING: usize = 2;
+
     let (Some(median), Some(tail)) = (percentile(stable, 50), percentile(stable, 95)) else {
         return [0, 0];
     };
-    let typical = Some(median + 2 * TWICE).filter(|limit| percentile(candidate, 50) > Some(*limit));
-    let limit = typical.unwrap_or(usize::MAX).min(tail + TWICE);
+
+    let twice_tail = tail + BUCKETS_PER_DOUBLING;
+    let four_times_median = median + 2 * BUCKETS_PER_DOUBLING;
+    let is_mostly_above =
+        percentile(candidate, 50).is_some_and(|bucket| bucket > four_times_median);
+    let limit = if is_mostly_above {
+        four_times_median.min(twice_tail)
+    } else {
+        twice_tail
+    };
+
     [stable, candidate].map(|side| side.iter().skip(limit + 1).sum())
 }
 
 /// The bucket of a percentile; `None` without any run.
 fn percentile(counts: &[u64], percent: u64) -> Option<usize> {
-    let mut left = (counts.iter().sum::<u64>() * percent).div_ceil(100);
+    let mut remaining = (counts.iter().sum::<u64>() * percent).div_ceil(100);
     counts.iter().position(|count| {
-        left = left.saturating_sub(*count);
-        left == 0
+        remaining = remaining.saturating_sub(*count);
+        remaining == 0
     })
 }
 

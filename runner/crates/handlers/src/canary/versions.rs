@@ -31,20 +31,23 @@ impl Versions {
         if has_same_module && (!has_own_manifest || stable.manifest == candidate.manifest) {
             return None;
         }
-        let parts = |version: &VersionKey| {
+
+        let split_name = |version: &VersionKey| {
             let name = version.full_name();
             match name.split_once('+') {
                 Some((module, manifest)) => (module.to_owned(), Some(manifest.to_owned())),
                 None => (name, None),
             }
         };
-        let ((stable, stable_manifest), (candidate, own)) = (parts(stable), parts(candidate));
+        let (stable, stable_manifest) = split_name(stable);
+        let (candidate, own_manifest) = split_name(candidate);
+
         Some(Self {
             stable,
             candidate,
             stable_manifest: stable_manifest.filter(|_| has_same_module),
             candidate_manifest: if has_own_manifest {
-                own
+                own_manifest
             } else {
                 Some(SHARED.to_owned())
             },
@@ -61,22 +64,25 @@ impl Versions {
         }
     }
 
-    /// Whether these recorded versions are the ones that a runner has `here`.
-    pub fn matches(&self, here: &Self) -> bool {
-        self.stable == here.stable
-            && self.stable_manifest == here.stable_manifest
-            && self.has_candidate_of(here)
+    /// Whether these recorded versions are a runner's `local` ones.
+    pub fn matches(&self, local: &Self) -> bool {
+        self.stable == local.stable
+            && self.stable_manifest == local.stable_manifest
+            && self.has_candidate_of(local)
     }
 
-    /// Whether the recorded candidate is the one that a runner has `here`, beside any stable version.
-    pub fn has_candidate_of(&self, here: &Self) -> bool {
-        self.candidate == here.candidate
-            && match (&self.candidate_manifest, here.own_manifest()) {
-                (None, _) => !here.is_of_manifest(),
-                // The candidate's manifest may have been moved onto that of the stable version.
-                (Some(_), None) => true,
-                (Some(recorded), Some(own)) => recorded == own,
-            }
+    /// Whether the recorded candidate is a runner's `local` one, beside any stable version.
+    pub fn has_candidate_of(&self, local: &Self) -> bool {
+        if self.candidate != local.candidate {
+            return false;
+        }
+
+        match (&self.candidate_manifest, local.own_manifest()) {
+            (None, _) => !local.is_of_manifest(),
+            // The candidate's manifest may have been moved onto that of the stable version.
+            (Some(_), None) => true,
+            (Some(recorded), Some(own)) => recorded == own,
+        }
     }
 
     /// Whether only the manifests differ.
@@ -101,20 +107,21 @@ impl Versions {
         full_name.starts_with(&self.candidate_name())
     }
 
-    /// The stable version for people: `MODULE`, or `MODULE+MANIFEST` if only the manifests differ.
+    /// The stable version's display name: `MODULE`, or `MODULE+MANIFEST` if only the manifests
+    /// differ.
     pub fn stable_name(&self) -> String {
         name(&self.stable, self.stable_manifest.as_deref())
     }
 
-    /// The candidate for people: `MODULE`, or `MODULE+MANIFEST` if it has its own manifest.
+    /// The candidate's display name: `MODULE`, or `MODULE+MANIFEST` if it has its own manifest.
     pub fn candidate_name(&self) -> String {
         name(&self.candidate, self.own_manifest())
     }
 }
 
 pub(super) fn name(module: &str, manifest: Option<&str>) -> String {
-    manifest.map_or_else(
-        || module.to_owned(),
-        |manifest| format!("{module}+{manifest}"),
-    )
+    match manifest {
+        Some(manifest) => format!("{module}+{manifest}"),
+        None => module.to_owned(),
+    }
 }

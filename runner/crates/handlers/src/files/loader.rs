@@ -10,6 +10,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender};
 use std::time::Duration;
 
 use hourhand_core::clock;
+use hourhand_core::names::Name;
 use hourhand_sandbox::{Format, HandlerMetadata, LoadError, Module, declared_in};
 use hourhand_util::loop_monitor::MonitoredLoop;
 
@@ -30,7 +31,7 @@ pub(crate) struct LoadOrder {
     pub(crate) id: FileId,
     /// Hashes that needn't be loaded again: those of the last module that loaded, and of the latest failures.
     pub(crate) known: Vec<String>,
-    /// If set, the contents are accepted only when their hash equals `read`, the hash from the previous read.
+    /// If set, the contents are accepted only when their hash equals that of the previous read.
     pub(crate) twice: bool,
     pub(crate) read: Option<String>,
 }
@@ -38,7 +39,7 @@ pub(crate) struct LoadOrder {
 /// The result of a load.
 #[derive(Debug)]
 pub(crate) enum Loaded {
-    /// The file has one of the `known` hashes.
+    /// The file has one of the request's known hashes.
     Known(String),
     Version(Arc<Module>),
     Failed {
@@ -60,49 +61,55 @@ struct NeedsCompiler(Vec<HandlerMetadata>);
 /// How often a new snapshot is published while more loads are queued.
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 
-/// Processes load orders until the sender is dropped. If `compiler` is set, modules that need compiling are forwarded to it.
+/// Processes load requests until the sender is dropped. If `compiler` is set, modules that need
+/// compiling are forwarded to it.
 pub(crate) fn run(
     shared: &Shared,
     monitored: &MonitoredLoop,
-    ordered: &Receiver<LoadOrder>,
+    requests: &Receiver<LoadOrder>,
     compiler: Option<&Sender<LoadOrder>>,
-    done: &SyncSender<()>,
+    wake_scanner: &SyncSender<()>,
 ) {
-    let mut published = clock::monotonic();
-    let at_rest = || {
+    let mut published_at = clock::monotonic();
+    let before_idle = || {
         shared.publish();
         // Wake the scan thread, so that it recomputes when its next scan is due. A full channel wakes it too.
-        let _ = done.try_send(());
+        let _ = wake_scanner.try_send(());
         shared.sandbox.trim_cache();
-        shared.config.versions.iter().for_each(Versions::trim);
+        if let Some(versions) = &shared.config.versions {
+            versions.trim();
+        }
     };
-    while let Some(order) = next(monitored, ordered, at_rest) {
+
+    while let Some(request) = next(monitored, requests, before_idle) {
         if shared.stopping.load(Ordering::Acquire) {
             return;
         }
+
         let blocked = monitored.blocked_on_os();
-        // Catch panics: an order without a result would leave its file pending forever.
-        let loaded = catch_unwind(AssertUnwindSafe(|| {
-            load(shared, &order, compiler.is_none())
-        }))
-        .unwrap_or_else(|_| Ok(Loaded::Unreadable("loading it panicked".to_owned())));
+        let may_compile = compiler.is_none();
+        // Catch panics: a request without a result would leave its file pending forever.
+        let loaded = catch_unwind(AssertUnwindSafe(|| load(shared, &request, may_compile)))
+            .unwrap_or_else(|_| Ok(Loaded::Unreadable("loading it panicked".to_owned())));
         drop(blocked);
+
         let now = clock::monotonic();
         let needs_compiler = loaded.is_err();
-        if let Some(entry) = shared.directory.lock().get_mut(&order.path) {
+        if let Some(entry) = shared.directory.lock().get_mut(&request.path) {
             match loaded {
-                Ok(loaded) => entry.loaded(&order, loaded, now, clock::wall_ms()),
-                Err(NeedsCompiler(declared)) => entry.compiles(&order, &declared, now),
+                Ok(loaded) => entry.loaded(&request, loaded, now, clock::wall_ms()),
+                Err(NeedsCompiler(declared)) => entry.compiles(&request, &declared, now),
             }
         }
-        if let Some(compiler) = compiler.filter(|_| needs_compiler) {
+        if needs_compiler && let Some(compiler) = compiler {
             // The receiver is gone only when this thread is about to end.
-            let _ = compiler.send(order);
+            let _ = compiler.send(request);
         }
-        if now.duration_since(published) >= PUBLISH_EVERY {
-            published = now;
+
+        if now.duration_since(published_at) >= PUBLISH_EVERY {
+            published_at = now;
             shared.publish();
-            let _ = done.try_send(());
+            let _ = wake_scanner.try_send(());
         }
     }
 }
@@ -118,143 +125,120 @@ pub(crate) enum Task {
 pub(crate) fn run_versions(
     shared: &Shared,
     monitored: &MonitoredLoop,
-    asked: &Receiver<Task>,
-    done: &SyncSender<()>,
+    tasks: &Receiver<Task>,
+    wake_scanner: &SyncSender<()>,
 ) {
     let versions = shared.config.versions.as_ref();
     if let Some(versions) = versions {
         versions.note_removed(|stem| shared.directory.lock().get(stem).is_some());
     }
-    while let Some(task) = next(monitored, asked, || {}) {
+
+    while let Some(task) = next(monitored, tasks, || {}) {
         if shared.stopping.load(Ordering::Acquire) {
             return;
         }
+
         let blocked = monitored.blocked_on_os();
-        let order = match task {
-            Task::Restore(order) => order,
+        let request = match task {
+            Task::Restore(request) => request,
             Task::Remember(update) => {
-                versions.inspect(|versions| versions.remember(&update));
+                if let Some(versions) = versions {
+                    versions.remember(&update);
+                }
                 continue;
             }
-            Task::Tell(done) => {
-                let _ = done.send(());
+            Task::Tell(reply) => {
+                let _ = reply.send(());
                 continue;
             }
         };
-        let restored = catch_unwind(AssertUnwindSafe(|| restore(shared, &order)))
+        let restored = catch_unwind(AssertUnwindSafe(|| restore(shared, &request)))
             .unwrap_or_else(|_| Err(RestoreError::Failed("loading it panicked".to_owned())));
         drop(blocked);
-        if let Some(entry) = shared.directory.lock().get_mut(&order.path) {
-            entry.restored(&order, restored, clock::wall_ms());
+
+        if let Some(entry) = shared.directory.lock().get_mut(&request.path) {
+            entry.restored(&request, restored, clock::wall_ms());
         }
         shared.publish();
-        let _ = done.try_send(());
+        let _ = wake_scanner.try_send(());
     }
 }
 
-/// The next order; `None` when the sender is dropped. Calls `before_rest` before it blocks on an empty queue.
+/// The next message; `None` when the sender is dropped. Calls `before_idle` before it blocks.
 fn next<T>(
     monitored: &MonitoredLoop,
-    ordered: &Receiver<T>,
-    before_rest: impl FnOnce(),
+    receiver: &Receiver<T>,
+    before_idle: impl FnOnce(),
 ) -> Option<T> {
-    if let Ok(order) = ordered.try_recv() {
-        return Some(order);
+    if let Ok(message) = receiver.try_recv() {
+        return Some(message);
     }
+
     let blocked = monitored.blocked_on_os();
-    before_rest();
+    before_idle();
     drop(blocked);
+
     let _idle = monitored.idle();
-    ordered.recv().ok()
+    receiver.recv().ok()
 }
 
 /// Loads a stored version; `None` when there is none.
 pub(crate) fn restore(
     shared: &Shared,
-    order: &RestoreOrder,
+    request: &RestoreOrder,
 ) -> Result<Option<Restored>, RestoreError> {
     let versions = shared.config.versions.as_ref();
     let mut was_removed = false;
-    let (stored, whose) = match &order.which {
+    let mut error_prefix = String::new();
+
+    let stored = match &request.which {
         Which::Pinned(pin) => {
             let wanted = pin.wanted.clone()?;
-            let stored = pins::find(
-                &order.path,
-                &wanted,
-                versions,
-                shared.config.module_bytes_max,
-            )?;
-            (Some(stored), format!("it is pinned to {wanted}: "))
+            error_prefix = format!("it is pinned to {wanted}: ");
+            let bytes_max = shared.config.module_bytes_max;
+            Some(pins::find(&request.path, &wanted, versions, bytes_max)?)
         }
         Which::Promoted(sha256) => {
-            let bytes = versions.and_then(|versions| versions.of_either(&order.stem, sha256));
-            let bytes = bytes
+            let bytes = versions
+                .and_then(|versions| versions.of_either(&request.stem, sha256))
                 .ok_or_else(|| "it is no longer kept: put it into the directory".to_owned())?;
-            (
-                Some(pins::StoredVersion {
-                    bytes,
-                    manifest: pins::StoredManifest::Unknown,
-                }),
-                String::new(),
-            )
+            Some(pins::StoredVersion {
+                bytes,
+                manifest: pins::StoredManifest::Unknown,
+            })
         }
         Which::WithSteps(kind) => {
-            let history = versions
-                .and_then(|it| it.history(&order.stem).ok())
-                .unwrap_or_default();
-            let served = history.served().iter().rev();
-            let mut kept =
-                served.filter_map(|it| versions?.stored(&order.stem, &it.version).ok()?);
-            (
-                kept.find(|it| file_check::kinds_with_steps(&it.bytes).contains(kind)),
-                String::new(),
-            )
+            versions.and_then(|versions| latest_with_steps(versions, &request.stem, kind))
         }
         Which::Last => {
-            let mut last = versions
-                .map(|it| it.last(&order.stem))
-                .transpose()?
-                .flatten();
-            if last.is_none() {
-                last = versions.and_then(|it| it.last_before_rollback(&order.stem));
-                was_removed = true;
-            }
-            (last, String::new())
+            let Some(versions) = versions else {
+                return Ok(None);
+            };
+            let last = versions.last(&request.stem)?;
+            was_removed = last.is_none();
+            last.or_else(|| versions.last_before_rollback(&request.stem))
         }
     };
     let Some(stored) = stored else {
         return Ok(None);
     };
+
     let sha256 = sha256_of(&stored.bytes);
-    if let (Which::Pinned(_), Some(versions)) = (&order.which, versions) {
-        versions.keep_if_new(&order.stem, &sha256, &stored.bytes);
+    if let (Which::Pinned(_), Some(versions)) = (&request.which, versions) {
+        versions.keep_if_new(&request.stem, &sha256, &stored.bytes);
     }
-    let format = Format::of_stored(&stored.bytes);
-    let module = match order.loaded.iter().find(|module| module.sha256() == sha256) {
-        Some(module) => Arc::clone(module),
-        None if order.compiled_only
-            && format == Format::Wasm
-            && !shared.sandbox.has_code(&stored.bytes, &sha256) =>
-        {
-            return Err(RestoreError::NotCompiled);
-        }
-        None => Arc::new(
-            shared
-                .sandbox
-                .load_as(format, served_stem(&order.stem), &stored.bytes)
-                .map_err(|error| format!("{whose}{error}"))?,
-        ),
-    };
+
+    let module = load_stored_module(shared, request, &stored.bytes, &sha256, &error_prefix)?;
     let manifest = match stored.applied_manifest() {
         pins::StoredManifest::Unknown => RestoredManifest::Directory,
         pins::StoredManifest::None => RestoredManifest::Own(None),
         pins::StoredManifest::Text(text) => {
-            let parsed = manifest_file::parsed(&format!("{}.toml", order.stem), text);
-            RestoredManifest::Own(Some(Arc::new(
-                parsed.map_err(|problems| format!("{whose}{problems}"))?,
-            )))
+            let parsed = manifest_file::parsed(&format!("{}.toml", request.stem), text)
+                .map_err(|problems| format!("{error_prefix}{problems}"))?;
+            RestoredManifest::Own(Some(Arc::new(parsed)))
         }
     };
+
     Ok(Some(Restored {
         module,
         manifest,
@@ -262,49 +246,89 @@ pub(crate) fn restore(
     }))
 }
 
-fn load(shared: &Shared, order: &LoadOrder, may_compile: bool) -> Result<Loaded, NeedsCompiler> {
-    let bytes = match read::unchanged(&order.path, &order.id, FileId::same_length) {
+/// The most recently served version that is still stored, and in which `kind` has steps.
+fn latest_with_steps(versions: &Versions, stem: &str, kind: &Name) -> Option<pins::StoredVersion> {
+    let history = versions.history(stem).ok()?;
+
+    history
+        .served()
+        .iter()
+        .rev()
+        .filter_map(|served| versions.stored(stem, &served.version).ok()?)
+        .find(|stored| file_check::kinds_with_steps(&stored.bytes).contains(kind))
+}
+
+/// Loads the bytes of a stored version, unless the request has that module already.
+fn load_stored_module(
+    shared: &Shared,
+    request: &RestoreOrder,
+    bytes: &[u8],
+    sha256: &str,
+    error_prefix: &str,
+) -> Result<Arc<Module>, RestoreError> {
+    if let Some(module) = request
+        .loaded
+        .iter()
+        .find(|module| module.sha256() == sha256)
+    {
+        return Ok(Arc::clone(module));
+    }
+
+    let format = Format::of_stored(bytes);
+    if request.compiled_only && format == Format::Wasm && !shared.sandbox.has_code(bytes, sha256) {
+        return Err(RestoreError::NotCompiled);
+    }
+
+    let module = shared
+        .sandbox
+        .load_as(format, served_stem(&request.stem), bytes)
+        .map_err(|error| format!("{error_prefix}{error}"))?;
+    Ok(Arc::new(module))
+}
+
+fn load(shared: &Shared, request: &LoadOrder, may_compile: bool) -> Result<Loaded, NeedsCompiler> {
+    let bytes = match read::unchanged(&request.path, &request.id, FileId::same_length) {
         Ok(Some(bytes)) => bytes,
         Ok(None) => return Ok(Loaded::Changed),
         // Deleted since the scan: the next scan sees that.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Loaded::Changed),
         Err(error) => return Ok(Loaded::Unreadable(error.to_string())),
     };
+
     let sha256 = sha256_of(&bytes);
-    if order.known.contains(&sha256) {
+    if request.known.contains(&sha256) {
         return Ok(Loaded::Known(sha256));
     }
-    if order.twice && order.read.as_ref() != Some(&sha256) {
+    if request.twice && request.read.as_ref() != Some(&sha256) {
         return Ok(Loaded::ReadOnce(sha256));
     }
-    let format = file_check::format_of(&order.path);
+
+    let format = file_check::format_of(&request.path);
     if !may_compile && format == Format::Wasm && !shared.sandbox.has_code(&bytes, &sha256) {
         // A module that cannot be parsed is refused at once.
         if let Ok(declared) = declared_in(&bytes) {
             return Err(NeedsCompiler(declared));
         }
     }
+
     let started = clock::monotonic();
-    Ok(
-        match shared
-            .sandbox
-            .load_as(format, served_stem(&order.stem), &bytes)
-        {
-            Ok(module) => {
-                let ms = clock::monotonic().duration_since(started).as_millis() as u64;
-                let cached = module.build().compile_ms.is_none();
-                tracing::info!(
-                    file = %order.path.display(), hash = &sha256[..12], duration_ms = ms, cached,
-                    "handler loaded"
-                );
-                if let Some(versions) = &shared.config.versions {
-                    versions.keep(&order.stem, &sha256, &bytes);
-                }
-                Loaded::Version(Arc::new(module))
-            }
-            // The contents didn't cause this failure, so their hash is not recorded as known.
-            Err(error @ LoadError::NotNow(_)) => Loaded::NotNow(error.to_string()),
-            Err(error) => Loaded::Failed { sha256, error },
-        },
-    )
+    let stem = served_stem(&request.stem);
+    let module = match shared.sandbox.load_as(format, stem, &bytes) {
+        Ok(module) => module,
+        // The contents didn't cause this failure, so their hash is not recorded as known.
+        Err(error @ LoadError::NotNow(_)) => return Ok(Loaded::NotNow(error.to_string())),
+        Err(error) => return Ok(Loaded::Failed { sha256, error }),
+    };
+
+    let duration_ms = clock::monotonic().duration_since(started).as_millis() as u64;
+    let cached = module.build().compile_ms.is_none();
+    tracing::info!(
+        file = %request.path.display(), hash = &sha256[..12], duration_ms, cached,
+        "handler loaded"
+    );
+
+    if let Some(versions) = &shared.config.versions {
+        versions.keep(&request.stem, &sha256, &bytes);
+    }
+    Ok(Loaded::Version(Arc::new(module)))
 }

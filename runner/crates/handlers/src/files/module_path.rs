@@ -22,41 +22,49 @@ pub(crate) fn all(
     file: &Path,
     was_webhook: WasWebhook<'_>,
 ) -> impl Iterator<Item = (PathState, PathBuf)> {
-    let found = |format: Format| {
+    let existing = |format: Format| {
         let path = file.with_extension(format.extension());
-        Some((PathState::at(&path), path)).filter(|(state, _)| *state != PathState::Missing)
+        let state = PathState::at(&path);
+        (state != PathState::Missing).then_some((state, path))
     };
-    match [Format::Wasm, Format::Sql].map(found) {
-        [None, None] => [
-            found(Format::Webhook).filter(|(_, path)| is_handler(path, was_webhook)),
-            None,
-        ],
-        modules => modules,
-    }
-    .into_iter()
-    .flatten()
+
+    let wasm = existing(Format::Wasm);
+    let sql = existing(Format::Sql);
+    let webhook = if wasm.is_none() && sql.is_none() {
+        existing(Format::Webhook).filter(|(_, path)| is_handler(path, was_webhook))
+    } else {
+        None
+    };
+
+    [wasm, sql, webhook].into_iter().flatten()
 }
 
 /// Whether a manifest without a module is a handler. A webhook that serves stays one whatever happens to its file, so
 /// that a typo doesn't remove it. The candidate of a webhook is expected to be one too.
 fn is_handler(manifest: &Path, was_webhook: WasWebhook<'_>) -> bool {
-    let (dir, stem) = (
-        manifest.parent().unwrap_or(Path::new("")),
-        stem_of(manifest),
-    );
-    let has_format = |stable| format_of(&first(dir, stable, was_webhook)) == Format::Webhook;
-    is_webhook(manifest) || was_webhook(&stem) || stable_stem(&stem).is_some_and(has_format)
+    let dir = manifest.parent().unwrap_or(Path::new(""));
+    let stem = stem_of(manifest);
+    let is_stable_webhook = |stable| format_of(&first(dir, stable, was_webhook)) == Format::Webhook;
+
+    is_webhook(manifest) || was_webhook(&stem) || stable_stem(&stem).is_some_and(is_stable_webhook)
 }
 
 /// Whether this manifest has the table `[webhook]`. Blocking.
 pub fn is_webhook(manifest: &Path) -> bool {
+    // A schedule may be named `webhook`.
+    if manifest.ends_with(SCHEDULES_FILE) {
+        return false;
+    }
+    let Ok(file) = read::open(manifest) else {
+        return false;
+    };
+
     let mut bytes = Vec::new();
-    // A schedule may have that name.
-    !manifest.ends_with(SCHEDULES_FILE)
-        && read::open(manifest)
-            .and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes))
-            .is_ok()
-        && Format::of_stored(&bytes) == Format::Webhook
+    let was_read = file
+        .take(MANIFEST_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .is_ok();
+    was_read && Format::of_stored(&bytes) == Format::Webhook
 }
 
 /// The module file of the name `stem` in `dir`. It need not exist.
@@ -66,7 +74,7 @@ pub(crate) fn first(dir: &Path, stem: &str, was_webhook: WasWebhook<'_>) -> Path
     first.map_or(default, |(_, path)| path)
 }
 
-/// Like [`first`], by the files alone.
+/// Like [`first`], but ignores which version served last.
 pub(crate) fn of(dir: &Path, stem: &str) -> PathBuf {
     first(dir, stem, &|_| false)
 }

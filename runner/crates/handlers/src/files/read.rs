@@ -20,6 +20,7 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     if file.metadata()?.is_file() {
         return Ok(file);
     }
+
     Err(io::Error::new(
         io::ErrorKind::InvalidInput,
         "expected a regular file, got a directory, pipe or device",
@@ -31,18 +32,22 @@ pub(crate) fn whole(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     hourhand_util::file::read_open(&open(path)?, bytes_max)
 }
 
-/// Reads the whole file; `None` unless it matches the scanned state `seen` both before and after the read.
+/// Reads the whole file; `None` unless it matches `scanned` both before and after the read.
 pub(crate) fn unchanged(
     path: &Path,
-    seen: &FileId,
-    same: impl Fn(&FileId, &FileId) -> bool,
+    scanned: &FileId,
+    is_same: impl Fn(&FileId, &FileId) -> bool,
 ) -> io::Result<Option<Vec<u8>>> {
     let mut file = open(path)?;
-    let is_same = |file: &File| Ok::<_, io::Error>(same(&FileId::of(&file.metadata()?), seen));
-    if !is_same(&file)? {
+    let matches_scan =
+        |file: &File| Ok::<_, io::Error>(is_same(&FileId::of(&file.metadata()?), scanned));
+    if !matches_scan(&file)? {
         return Ok(None);
     }
-    let mut bytes = Vec::with_capacity(seen.len as usize);
-    (&mut file).take(seen.len + 1).read_to_end(&mut bytes)?;
-    Ok((is_same(&file)? && bytes.len() as u64 == seen.len).then_some(bytes))
+
+    let mut bytes = Vec::with_capacity(scanned.len as usize);
+    (&mut file).take(scanned.len + 1).read_to_end(&mut bytes)?;
+
+    let is_unchanged = matches_scan(&file)? && bytes.len() as u64 == scanned.len;
+    Ok(is_unchanged.then_some(bytes))
 }

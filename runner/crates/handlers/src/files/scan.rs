@@ -105,6 +105,7 @@ impl PathState {
         if error.kind() != io::ErrorKind::NotFound {
             return Self::Unreadable(error.to_string());
         }
+
         match fs::symlink_metadata(path) {
             Ok(_) => Self::Unreadable("it is a link to a missing file".to_owned()),
             Err(_) => Self::Missing,
@@ -132,7 +133,7 @@ pub(crate) struct ScannedName {
     pub(crate) rolled_back: Option<RolledBack>,
 }
 
-/// What the scans of one directory remember.
+/// Scans the handlers directory, and tracks unfinished writes and stray files between scans.
 #[derive(Debug, Default)]
 pub(crate) struct Scanner {
     pub(crate) writers: Arc<Writers>,
@@ -147,7 +148,7 @@ impl Scanner {
         config: &RegistryConfig,
         was_webhook: WasWebhook<'_>,
     ) -> io::Result<Vec<ScannedName>> {
-        let (mut names, strays) = scan(config, was_webhook)?;
+        let (mut names, strays) = list_directory(config, was_webhook)?;
         let is_first = !self.has_scanned.swap(true, Ordering::Relaxed);
 
         let grace = if is_first { Duration::ZERO } else { FOLLOW };
@@ -158,11 +159,13 @@ impl Scanner {
             self.writers.check(&name.path, &mut name.module, is_first);
             self.writers.check(&manifest, &mut name.manifest, is_first);
         }
+
         Ok(names)
     }
 }
 
-fn scan(
+/// Groups the directory's files by handler name. Also returns the files that belong to no handler.
+fn list_directory(
     config: &RegistryConfig,
     was_webhook: WasWebhook<'_>,
 ) -> io::Result<(Vec<ScannedName>, Vec<IgnoredFile>)> {
@@ -177,7 +180,9 @@ fn scan(
         let name = name.to_string_lossy();
 
         if let Some(stem) = pins::stem(&name) {
-            pins.extend(pins::read(dir, stem).map(|pin| (stem.to_owned(), pin)));
+            if let Some(pin) = pins::read(dir, stem) {
+                pins.insert(stem.to_owned(), pin);
+            }
             files.insert(stem.to_owned(), entry.path());
         } else if let Some(stem) = file_check::stem(&name) {
             files.insert(stem.to_owned(), entry.path());
@@ -200,20 +205,24 @@ fn scan(
         };
 
         let versions = config.versions.as_ref();
-        let history = pin.as_ref().and_then(|_| versions?.history(&stem).ok());
+        let history = match versions {
+            Some(versions) if pin.is_some() => versions.history(&stem).ok(),
+            _ => None,
+        };
         let served = history.iter().flat_map(|history| history.served());
-        let served_before_pin = served.map(|it| it.version.clone()).collect();
+        let served_before_pin = served.map(|entry| entry.version.clone()).collect();
 
         names.push(ScannedName {
             served_before_pin,
             other_format: modules.next().map(|(_, path)| path),
             manifest: PathState::at(&manifest_of(&path)),
-            rolled_back: versions.and_then(|it| it.rolled_back(&stem).ok()),
+            rolled_back: versions.and_then(|kept| kept.rolled_back(&stem).ok()),
             stem,
             path,
             module,
             pin,
         });
     }
+
     Ok((names, strays))
 }

@@ -9,7 +9,8 @@ use hourhand_core::clock::Monotonic;
 use crate::IgnoredFile;
 use crate::schedule::SCHEDULES_FILE;
 
-/// These are no manifests. The last three are there if a project's directory is also the handlers directory.
+/// TOML files with another purpose. The last three exist if a project's directory is also the
+/// handlers directory.
 const OTHER_TOML: [&str; 4] = [
     SCHEDULES_FILE,
     "hourhand.toml",
@@ -21,7 +22,7 @@ const OTHER_TOML: [&str; 4] = [
 pub(crate) fn unpaired_manifest(file: &Path) -> Option<IgnoredFile> {
     let stem = file.file_stem()?.to_string_lossy();
     let is_manifest =
-        file.extension()? == "toml" && !OTHER_TOML.iter().any(|it| file.ends_with(it));
+        file.extension()? == "toml" && !OTHER_TOML.iter().any(|name| file.ends_with(name));
 
     is_manifest.then(|| IgnoredFile {
         file: file.to_owned(),
@@ -46,10 +47,10 @@ pub(crate) struct Strays(BTreeMap<IgnoredFile, Monotonic>);
 impl Strays {
     /// Applies a scan. A new file is reported only after `grace`, because a deploy copies one file after the other.
     pub(crate) fn take_in(&mut self, files: Vec<IgnoredFile>, grace: Duration, now: Monotonic) {
-        let before = std::mem::take(&mut self.0);
+        let previous = std::mem::take(&mut self.0);
         for file in files {
-            let due = before.get(&file).copied().unwrap_or(now + grace);
-            self.0.insert(file, due);
+            let report_at = previous.get(&file).copied().unwrap_or(now + grace);
+            self.0.insert(file, report_at);
         }
     }
 

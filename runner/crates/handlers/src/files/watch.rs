@@ -30,6 +30,7 @@ pub(crate) struct Watch {
     events: bool,
     hint: SyncSender<()>,
     writers: Arc<Writers>,
+    /// The device and inode numbers of the watched directory.
     watching: Option<(u64, u64)>,
     /// Events stop when this is dropped.
     watcher: Option<RecommendedWatcher>,
@@ -40,17 +41,18 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Watches the directory, and sends a hint for each relevant event. Logs how changes are detected.
+    /// Watches the directory, and wakes the scanner for each relevant event. Logs how changes are
+    /// detected.
     pub(crate) fn new(
         config: &RegistryConfig,
-        hint: SyncSender<()>,
+        wake_scanner: SyncSender<()>,
         writers: Arc<Writers>,
     ) -> Self {
         let mut watch = Self {
             dir: config.dir.clone(),
             scan_every: config.scan_every,
             events: config.events,
-            hint,
+            hint: wake_scanner,
             writers,
             watching: None,
             watcher: None,
@@ -58,6 +60,7 @@ impl Watch {
             refused_at: None,
             is_reported: false,
         };
+
         watch.follow();
         watch.log();
         watch
@@ -92,16 +95,19 @@ impl Watch {
         let Ok(metadata) = fs::metadata(&self.dir) else {
             return;
         };
-        let id = (metadata.dev(), metadata.ino());
-        let lost = self.lost.swap(false, Ordering::AcqRel);
+
+        let inode = (metadata.dev(), metadata.ino());
+        let was_lost = self.lost.swap(false, Ordering::AcqRel);
+        let was_replaced = was_lost || self.watching != Some(inode);
         let now = clock::monotonic();
-        let is_waiting = self
+        let is_retry_due = self
             .refused_at
-            .is_none_or(|at| now.duration_since(at) < RETRY);
-        if self.watching == Some(id) && !lost && is_waiting {
+            .is_some_and(|failed_at| now.duration_since(failed_at) >= RETRY);
+        if !was_replaced && !is_retry_due {
             return;
         }
-        self.watching = Some(id);
+
+        self.watching = Some(inode);
         match self.start() {
             Ok(watcher) => {
                 self.watcher = Some(watcher);
@@ -130,22 +136,27 @@ impl Watch {
     }
 
     fn start(&self) -> notify::Result<RecommendedWatcher> {
-        let (hint, lost, dir) = (self.hint.clone(), Arc::clone(&self.lost), self.dir.clone());
+        let wake_scanner = self.hint.clone();
+        let is_dir_lost = Arc::clone(&self.lost);
+        let dir = self.dir.clone();
         let writers = Arc::clone(&self.writers);
+
+        // Events were lost while there was no watch.
         writers.note(None);
+
         let mut watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
-            writers.note(event.as_ref().ok());
-            if event
-                .as_ref()
-                .is_ok_and(|event| ends_the_watch(event, &dir))
-            {
-                lost.store(true, Ordering::Release);
+            let event = event.as_ref().ok();
+            writers.note(event);
+
+            if event.is_some_and(|event| ends_the_watch(event, &dir)) {
+                is_dir_lost.store(true, Ordering::Release);
             }
-            if event.map_or(true, |event| may_be_change(&event)) {
-                // If the channel is full, a hint is already pending.
-                let _ = hint.try_send(());
+            if event.is_none_or(may_be_change) {
+                // If the channel is full, a wake-up is already pending.
+                let _ = wake_scanner.try_send(());
             }
         })?;
+
         watcher.watch(&self.dir, RecursiveMode::NonRecursive)?;
         Ok(watcher)
     }
@@ -153,12 +164,13 @@ impl Watch {
 
 /// Whether the event shows that the directory itself was moved or deleted.
 fn ends_the_watch(event: &Event, dir: &Path) -> bool {
-    let of_dir = event.paths.iter().any(|path| path == dir);
-    of_dir
-        && matches!(
-            event.kind,
-            EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_))
-        )
+    let is_about_dir = event.paths.iter().any(|path| path == dir);
+    let is_move_or_removal = matches!(
+        event.kind,
+        EventKind::Remove(_) | EventKind::Modify(ModifyKind::Name(_))
+    );
+
+    is_about_dir && is_move_or_removal
 }
 
 /// Whether an event may be a change. Reading files causes events too, which must not trigger another scan.
@@ -187,21 +199,22 @@ const NETWORK_FILE_SYSTEMS: [(i64, &str); 8] = [
 /// The name of the network file system that `path` is on, if it is on one.
 pub(crate) fn network_file_system(path: &Path) -> Option<&'static str> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    let mut facts = std::mem::MaybeUninit::<libc::statfs>::uninit();
+    let mut stats = std::mem::MaybeUninit::<libc::statfs>::uninit();
     // SAFETY: the path is a C string and the pointer is to a statfs of ours, which the call fills.
-    if unsafe { libc::statfs(path.as_ptr(), facts.as_mut_ptr()) } != 0 {
+    if unsafe { libc::statfs(path.as_ptr(), stats.as_mut_ptr()) } != 0 {
         return None;
     }
+
     // SAFETY: the call has succeeded, so it has initialised the struct.
-    let kind = unsafe { facts.assume_init() }.f_type;
+    let magic = unsafe { stats.assume_init() }.f_type;
     #[allow(
         clippy::useless_conversion,
         reason = "the field has another type on other systems"
     )]
-    let kind = i64::from(kind);
+    let magic = i64::from(magic);
     NETWORK_FILE_SYSTEMS
         .iter()
-        .find(|(number, _)| *number == kind)
+        .find(|(number, _)| *number == magic)
         .map(|(_, name)| *name)
 }
 

@@ -24,12 +24,18 @@ use super::watch::network_file_system;
 pub(crate) const BEING_WRITTEN: &str = "it is still being written";
 const UNCHANGED_FOR: Duration = Duration::from_secs(5);
 
-/// The writers of the files in one directory.
+/// Tracks which files of one directory are being written.
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
     events: Mutex<Events>,
-    /// The state of each file, and since when it has that, until it counts as whole.
-    seen: Mutex<HashMap<PathBuf, (FileId, Option<Monotonic>)>>,
+    seen: Mutex<HashMap<PathBuf, FileWriteProgress>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct FileWriteProgress {
+    fingerprint: FileId,
+    /// Since when the file has this fingerprint. `None` once the file counts as complete.
+    unfinished_since: Option<Monotonic>,
 }
 
 #[derive(Debug, Default)]
@@ -48,35 +54,37 @@ enum Last {
 }
 
 impl Writers {
-    /// Takes an event of the directory; `None` if events were lost.
+    /// Records an event of the directory; `None` if events were lost.
     pub(crate) fn note(&self, event: Option<&Event>) {
         let Events { last, moving } = &mut *self.events.lock();
         let Some(event) = event.filter(|event| !event.need_rescan()) else {
-            return last.clear();
+            last.clear();
+            return;
         };
         let Some(path) = event.paths.first() else {
             return;
         };
+
         let name = path.file_name().unwrap_or_default();
-        let id = || {
-            if let PathState::File(id) = PathState::at(path) {
-                Some(id)
-            } else {
-                None
-            }
+        let fingerprint = || match PathState::at(path) {
+            PathState::File(fingerprint) => Some(fingerprint),
+            _ => None,
         };
         let was_open = last.get(name) == Some(&Last::Write);
         // Setting a file's times has the event of a write too, but no close.
-        let is_write = |id: FileId| {
-            id.untouched_ms() == Some(0)
-                && !matches!(last.get(name), Some(Last::End(then)) if then.same_length(&id))
+        let is_write = |current: FileId| {
+            let is_still_finished = matches!(last.get(name), Some(Last::End(finished)) if finished.same_length(&current));
+            current.untouched_ms() == Some(0) && !is_still_finished
         };
-        let now = match event.kind {
-            EventKind::Modify(ModifyKind::Data(_)) if !was_open && id().is_some_and(is_write) => {
+
+        let latest = match event.kind {
+            EventKind::Modify(ModifyKind::Data(_))
+                if !was_open && fingerprint().is_some_and(is_write) =>
+            {
                 Some(Last::Write)
             }
             EventKind::Modify(ModifyKind::Name(RenameMode::From)) => {
-                *moving = event.tracker().filter(|_| was_open);
+                *moving = if was_open { event.tracker() } else { None };
                 None
             }
             EventKind::Modify(ModifyKind::Name(RenameMode::To))
@@ -85,66 +93,87 @@ impl Writers {
                 Some(Last::Write)
             }
             EventKind::Modify(ModifyKind::Name(RenameMode::To))
-            | EventKind::Access(AccessKind::Close(AccessMode::Write)) => id().map(Last::End),
+            | EventKind::Access(AccessKind::Close(AccessMode::Write)) => {
+                fingerprint().map(Last::End)
+            }
             EventKind::Create(_) | EventKind::Remove(_) => None,
             _ => return,
         };
-        match now {
-            Some(now) => last.insert(name.to_owned(), now),
+
+        match latest {
+            Some(latest) => last.insert(name.to_owned(), latest),
             None => last.remove(name),
         };
     }
 
-    /// Makes the state of a file that is being written [`BEING_WRITTEN`]. Blocking.
-    pub(crate) fn check(&self, path: &Path, state: &mut PathState, at_start: bool) {
-        let (PathState::File(id), true) = (&*state, is_text(path)) else {
-            self.seen.lock().remove(path);
-            return;
+    /// If the file is being written, sets `state` to unreadable with [`BEING_WRITTEN`]. Blocking.
+    pub(crate) fn check(&self, path: &Path, state: &mut PathState, is_first_scan: bool) {
+        let fingerprint = match *state {
+            PathState::File(fingerprint) if is_text(path) => fingerprint,
+            _ => {
+                self.seen.lock().remove(path);
+                return;
+            }
         };
-        let since = match self.seen.lock().get(path).filter(|(known, _)| known == id) {
-            Some((_, None)) => return,
-            Some((_, Some(since))) => *since,
-            None => clock::monotonic(),
+
+        let unchanged_since = match self.seen.lock().get(path) {
+            Some(known) if known.fingerprint == fingerprint => match known.unfinished_since {
+                Some(since) => since,
+                None => return,
+            },
+            _ => clock::monotonic(),
         };
-        let by_events = || match self.events.lock().last.get(path.file_name()?)? {
-            Last::Write => Some(true),
-            Last::End(then) => then.same_length(id).then_some(false),
+
+        let min_age_ms = UNCHANGED_FOR.as_millis() as u64;
+        // The file's times may come from another machine's clock, so its age counts only at the
+        // start.
+        let is_old = fingerprint
+            .untouched_ms()
+            .is_some_and(|ms| ms >= min_age_ms)
+            || (is_first_scan && fingerprint.age_ms(clock::wall_ms()) >= min_age_ms);
+        let is_being_written = by_lease(path)
+            .or_else(|| self.has_writer_by_events(path, &fingerprint))
+            .unwrap_or(!is_old && unchanged_since.elapsed() < UNCHANGED_FOR);
+
+        let progress = FileWriteProgress {
+            fingerprint,
+            unfinished_since: is_being_written.then_some(unchanged_since),
         };
-        let most_ms = UNCHANGED_FOR.as_millis() as u64;
-        // Its times may come from another machine's clock, so its age counts only at the start.
-        let is_old = id.untouched_ms() >= Some(most_ms)
-            || at_start && id.age_ms(clock::wall_ms()) >= most_ms;
-        let is_written = by_lease(path)
-            .or_else(by_events)
-            .unwrap_or(!is_old && since.elapsed() < UNCHANGED_FOR);
-        self.seen
-            .lock()
-            .insert(path.to_owned(), (*id, is_written.then_some(since)));
-        if is_written {
+        self.seen.lock().insert(path.to_owned(), progress);
+        if is_being_written {
             *state = PathState::Unreadable(BEING_WRITTEN.to_owned());
+        }
+    }
+
+    /// Whether the file is open for writing; `None` if its events don't show that.
+    fn has_writer_by_events(&self, path: &Path, fingerprint: &FileId) -> Option<bool> {
+        match self.events.lock().last.get(path.file_name()?)? {
+            Last::Write => Some(true),
+            Last::End(finished) if finished.same_length(fingerprint) => Some(false),
+            Last::End(_) => None,
         }
     }
 
     /// Whether a file is being written, so that another scan should follow soon. Forgets deleted files.
     pub(crate) fn are_at_work(&self) -> bool {
-        let mut seen = self.seen.lock();
-        seen.retain(|path, (_, since)| since.is_none() || path.exists());
-        seen.values().any(|(_, since)| since.is_some())
+        let mut files = self.seen.lock();
+        files.retain(|path, file| file.unfinished_since.is_none() || path.exists());
+        files.values().any(|file| file.unfinished_since.is_some())
     }
 }
 
 /// For a command that reads a file once: whether it is being written. Where that can't be seen, this waits until a text file
 /// is old enough, and the caller must check that it is unchanged.
-pub(crate) fn is_written_after_a_wait(path: &Path, id: &FileId) -> bool {
-    by_lease(path).unwrap_or_else(|| {
-        let age = Duration::from_millis(id.age_ms(clock::wall_ms()));
-        std::thread::sleep(if is_text(path) {
-            UNCHANGED_FOR.saturating_sub(age)
-        } else {
-            Duration::ZERO
-        });
-        false
-    })
+pub(crate) fn is_written_after_a_wait(path: &Path, fingerprint: &FileId) -> bool {
+    if let Some(has_writer) = by_lease(path) {
+        return has_writer;
+    }
+
+    if is_text(path) {
+        let age = Duration::from_millis(fingerprint.age_ms(clock::wall_ms()));
+        std::thread::sleep(UNCHANGED_FOR.saturating_sub(age));
+    }
+    false
 }
 
 /// Whether a process is known to have the file open for writing.
@@ -152,14 +181,16 @@ pub fn is_open_for_writing(path: &Path) -> bool {
     by_lease(path) == Some(true)
 }
 
-/// A network file system refuses leases for other reasons, and has writers on other machines.
+/// Whether a process has the file open for writing; `None` if a file lease can't show that.
 fn by_lease(path: &Path) -> Option<bool> {
-    network_file_system(path)
-        .is_none()
-        .then(|| file::is_open_for_writing(path))?
+    // A network file system refuses leases for other reasons, and has writers on other machines.
+    if network_file_system(path).is_some() {
+        return None;
+    }
+    file::is_open_for_writing(path)
 }
 
-/// A cut module doesn't load.
+/// Only text files need tracking, because a truncated `.wasm` file fails to load.
 fn is_text(path: &Path) -> bool {
     path.extension()
         .is_some_and(|extension| extension == "sql" || extension == "toml")

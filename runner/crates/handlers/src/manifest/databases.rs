@@ -14,8 +14,11 @@ use hourhand_util::secret_source::SecretSource;
 
 use super::CONCURRENCY_MAX;
 
+/// How long an outbox table keeps the rows that are sent.
 const KEEP_SENT_ROWS: Duration = Duration::from_secs(3_600);
 const HOLD_JOBS_MS: u64 = 30_000;
+const OUTBOX_HOLD_MS_MAX: u64 = 86_400_000;
+/// The allowed retention of receipts and of sent outbox rows.
 const KEEP_MS: std::ops::RangeInclusive<u64> = 1_000..=366 * 86_400_000;
 /// MySQL counts this timeout in whole seconds.
 const IDLE_TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1_000..=3_600_000;
@@ -25,24 +28,20 @@ pub fn read_databases(item: Item<'_>, dir: &Path) -> Option<BTreeMap<Name, Arc<S
     let keys = item.keys("tables, as in [databases.shop]")?;
     let databases = keys.each(|key, entry| {
         let name = database_name(&entry, key)?;
-        Some((name.clone(), Arc::new(database(name, entry, dir)?)))
+        let settings = database(name.clone(), entry, dir)?;
+        Some((name, Arc::new(settings)))
     });
     Some(databases.into_iter().collect())
 }
 
 fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
     let keys = item.keys("a table with url, as in [databases.shop]")?;
-    let url = keys.take("url", |item| match item.is_table() {
-        true => SecretSource::parse(item).map(UrlSource::Secret),
-        false => item.parsed(
-            "{ env = \"VARIABLE\" }, { file = \"/path\" } or a URL in quotes",
-            |text| UrlSource::written(text, dir),
-        ),
-    });
     let duration = |key, bounds| {
         keys.take(key, |item| item.duration_ms(bounds))
             .map(Duration::from_millis)
     };
+
+    let url = keys.take("url", |item| read_url(item, dir));
     let keep_receipts = duration("keep_receipts", KEEP_MS);
     let idle_timeout = duration("idle_timeout", IDLE_TIMEOUT_MS);
     let connections = keys.take("connections", |item| item.whole_u32(1..=CONCURRENCY_MAX));
@@ -53,9 +52,11 @@ fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
     let outbox = keys.take("outbox", outbox);
     let has_url = keys.item("url").is_some();
     keys.end();
+
     if !has_url {
         return item.wrong("expected url, such as url = { env = \"SHOP_URL\" }, got none");
     }
+
     let default = Settings::new(name, url?);
     Some(Settings {
         connections,
@@ -68,25 +69,36 @@ fn database(name: Name, item: Item<'_>, dir: &Path) -> Option<Settings> {
     })
 }
 
+fn read_url(item: Item<'_>, dir: &Path) -> Option<UrlSource> {
+    if item.is_table() {
+        return SecretSource::parse(item).map(UrlSource::Secret);
+    }
+
+    item.parsed(
+        "{ env = \"VARIABLE\" }, { file = \"/path\" } or a URL in quotes",
+        |text| UrlSource::written(text, dir),
+    )
+}
+
 fn outbox(item: Item<'_>) -> Option<Outbox> {
     let keys = item.keys("a table with kinds, as in outbox = { kinds = [\"order_*\"] }")?;
-    let (kinds, queues) = (
-        keys.take("kinds", kind_patterns),
-        keys.take("queues", kind_patterns),
-    );
+    let kinds = keys.take("kinds", kind_patterns);
+    let queues = keys.take("queues", kind_patterns);
     let keep = keys
         .take("keep", |item| item.duration_ms(KEEP_MS))
         .map_or(KEEP_SENT_ROWS, Duration::from_millis);
     let hold_ms = keys
-        .take("hold", |item| item.duration_ms(0..=86_400_000))
+        .take("hold", |item| item.duration_ms(0..=OUTBOX_HOLD_MS_MAX))
         .unwrap_or(HOLD_JOBS_MS);
     let has_kinds = keys.item("kinds").is_some();
     keys.end();
+
     if !has_kinds {
         return item.wrong(
             "expected kinds, the kinds that rows may name, such as [\"order_*\"], got none",
         );
     }
+
     Some(Outbox {
         kinds: kinds?,
         queues: queues.unwrap_or_else(|| vec!["*".to_owned()]),

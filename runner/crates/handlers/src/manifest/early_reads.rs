@@ -8,7 +8,8 @@ use super::{EnvAsk, EnvValue, Manifest};
 /// The longest text of a module in a message, in characters.
 const TEXT_MAX: usize = 200;
 
-/// The warnings about such variables. All handlers of a module share its top-level code.
+/// Returns warnings about variables that the module read during its build. All handlers of a module
+/// share its top-level code.
 /// `granted` has the values that a runner passes through, as far as they are known.
 ///
 /// # Errors
@@ -18,44 +19,62 @@ pub(crate) fn check(
     manifest: Option<&Manifest>,
     granted: &[&(String, String)],
 ) -> Result<Vec<String>, Problems> {
-    let (mut problems, mut notes) = (Problems::default(), Vec::new());
+    let mut problems = Problems::default();
+    let mut notes = Vec::new();
     let Some(Manifest { file, allow, .. }) = manifest else {
         return Ok(notes);
     };
+
     for EnvAsk { name, value } in &allow.env {
         let value = match value {
             EnvValue::Text(text) => Some(text),
             EnvValue::Runner(_) => granted
                 .iter()
-                .find(|(it, _)| it == name)
+                .find(|(granted_name, _)| granted_name == name)
                 .map(|(_, text)| text),
         };
-        let may_fit = |read: &EarlyRead| {
-            read.assumed
-                .iter()
-                .any(|it| value.is_none_or(|value| value == it))
-        };
-        let reads = declared.iter().flat_map(|handler| &handler.early_env);
-        let missed = reads.filter(|read| covers(read, name) && !may_fit(read));
-        let Some(read) = missed.min_by_key(|read| read.warn_only) else {
+        let Some(read) = most_severe_stale_read(declared, name, value) else {
             continue;
         };
-        let place = shown(&read.place);
+
+        let location = shown(&read.place);
         let remedy = shown(read.remedy.as_deref().unwrap_or("read it inside a handler"));
-        let what = if read.name == "*" {
+        let variables = if read.name == "*" {
             "all variables"
         } else {
             "this variable"
         };
-        let fact = format!("{file}: allow.env.{name}: {place} read {what} during the build");
-        match read.warn_only {
-            true => notes.push(format!(
+        let fact =
+            format!("{file}: allow.env.{name}: {location} read {variables} during the build");
+        if read.warn_only {
+            notes.push(format!(
                 "{fact}, and may ignore the value: apply it inside a handler"
-            )),
-            false => problems.push(format!("{fact}, so jobs would ignore it: {remedy}")),
+            ));
+        } else {
+            problems.push(format!("{fact}, so jobs would ignore it: {remedy}"));
         }
     }
+
     problems.or(notes)
+}
+
+/// Finds a build-time read of the variable that did not assume `value`, preferring an error to a
+/// warning. An unknown `value` may equal any assumed one.
+fn most_severe_stale_read<'a>(
+    declared: &'a [HandlerMetadata],
+    variable: &str,
+    value: Option<&String>,
+) -> Option<&'a EarlyRead> {
+    let may_have_assumed_value = |read: &EarlyRead| match value {
+        Some(value) => read.assumed.contains(value),
+        None => !read.assumed.is_empty(),
+    };
+
+    declared
+        .iter()
+        .flat_map(|handler| &handler.early_env)
+        .filter(|read| covers(read, variable) && !may_have_assumed_value(read))
+        .min_by_key(|read| read.warn_only)
 }
 
 fn shown(text: &str) -> String {
@@ -66,9 +85,12 @@ fn shown(text: &str) -> String {
 }
 
 fn covers(read: &EarlyRead, variable: &str) -> bool {
-    let (name, part) = match read.name.strip_suffix('*') {
-        Some(prefix) => (prefix, variable.get(..prefix.len())),
-        None => (&*read.name, Some(variable)),
-    };
-    part.is_some_and(|part| part == name || read.any_case && part.eq_ignore_ascii_case(name))
+    let is_same = |a: &str, b: &str| a == b || (read.any_case && a.eq_ignore_ascii_case(b));
+
+    match read.name.strip_suffix('*') {
+        Some(prefix) => variable
+            .get(..prefix.len())
+            .is_some_and(|start| is_same(start, prefix)),
+        None => is_same(variable, &read.name),
+    }
 }

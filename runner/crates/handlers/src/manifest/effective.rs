@@ -13,7 +13,7 @@ use crate::canary::Ramp;
 use crate::schedule::{Schedule, Wanted};
 
 use super::operator::Operator;
-use super::{Fleet, Keep, Manifest, Record, early_reads};
+use super::{Fleet, Keep, Manifest, Record, Retry, early_reads};
 
 /// The effective limits and grants of a handler.
 #[derive(Debug, Clone, PartialEq)]
@@ -50,39 +50,39 @@ pub struct Effective {
     pub schedule: Option<Schedule>,
     /// The requests of the module or the manifest that were reduced or not granted.
     pub not_granted: Vec<String>,
-    /// Those, and other warnings.
+    /// The lines of `not_granted`, and other warnings.
     pub notes: Vec<String>,
 }
 
 /// The kinds that a module serves: those in its manifest, else those in its metadata, else the one in its file name.
 ///
 /// # Errors
-/// Why it cannot serve them.
+/// The manifest names a kind that the module lacks, or the file name is not a valid kind.
 pub fn kinds(
     stem: &str,
     declared: &[HandlerMetadata],
     manifest: Option<&Manifest>,
 ) -> Result<Vec<Name>, Problems> {
-    let named = manifest.and_then(|manifest| manifest.kinds.as_ref());
-    if let Some((kinds, origin)) = named {
-        let unknown =
-            |kind: &&Name| !declared.is_empty() && !declared.iter().any(|d| d.kind == **kind);
-        return match kinds.iter().find(unknown) {
-            None => Ok(kinds.clone()),
-            Some(unknown) => {
-                let there: Vec<&str> = declared.iter().map(|d| d.kind.as_str()).collect();
-                let there = there.join(", ");
-                Err(Problems::one(format!(
-                    "{origin}: expected kinds that the module has handlers for ({there}), got {unknown}"
-                )))
-            }
-        };
+    let declared_kinds = || declared.iter().map(|handler| &handler.kind);
+
+    if let Some((kinds, location)) = manifest.and_then(|manifest| manifest.kinds.as_ref()) {
+        let is_unknown =
+            |kind: &&Name| !declared.is_empty() && !declared_kinds().any(|known| known == *kind);
+        if let Some(unknown) = kinds.iter().find(is_unknown) {
+            let available: Vec<&str> = declared_kinds().map(Name::as_str).collect();
+            let available = available.join(", ");
+            return Err(Problems::one(format!(
+                "{location}: expected kinds that the module has handlers for ({available}), got {unknown}"
+            )));
+        }
+        return Ok(kinds.clone());
     }
+
     if !declared.is_empty() {
-        return Ok(declared.iter().map(|d| d.kind.clone()).collect());
+        return Ok(declared_kinds().cloned().collect());
     }
-    let kind = Name::new(stem);
-    kind.map(|kind| vec![kind]).map_err(|error| {
+
+    Name::new(stem).map(|kind| vec![kind]).map_err(|error| {
         Problems::one(format!(
             "it declares no kind, and its file name is not a valid one: {error}; name a kind in its manifest"
         ))
@@ -99,26 +99,26 @@ pub fn effective_of(
     manifest: Option<&Manifest>,
     operator: &Operator,
 ) -> Result<Vec<(Name, Effective)>, Problems> {
-    let of_kind = |kind: &Name| {
-        let declared = declared.iter().find(|declared| declared.kind == *kind);
-        Ok((kind.clone(), effective(kind, declared, manifest, operator)?))
-    };
-    let mut all = kinds
-        .iter()
-        .map(of_kind)
-        .collect::<Result<Vec<_>, Problems>>()?;
-    let granted: Vec<_> = all
+    let mut by_kind = Vec::new();
+    for kind in kinds {
+        let metadata = declared.iter().find(|handler| handler.kind == *kind);
+        let settings = effective(kind, metadata, manifest, operator)?;
+        by_kind.push((kind.clone(), settings));
+    }
+
+    let granted_env: Vec<_> = by_kind
         .iter()
         .flat_map(|(_, effective)| &effective.grants.env)
         .collect();
-    let notes = match early_reads::check(declared, manifest, &granted) {
+    let notes = match early_reads::check(declared, manifest, &granted_env) {
         Err(problems) if operator.allows_early_reads => problems.0,
         checked => checked?,
     };
-    if let Some((_, first)) = all.first_mut() {
+    if let Some((_, first)) = by_kind.first_mut() {
         first.notes.extend(notes);
     }
-    Ok(all)
+
+    Ok(by_kind)
 }
 
 /// The effective limits and grants of the handler of `kind`.
@@ -131,80 +131,113 @@ pub fn effective(
     manifest: Option<&Manifest>,
     operator: &Operator,
 ) -> Result<Effective, Problems> {
-    let (no_manifest, no_asks) = (Manifest::default(), Asks::default());
-    let written = manifest.unwrap_or(&no_manifest);
-    let mut layers = Layers {
-        asks: declared.map_or(&no_asks, |declared| &declared.asks),
+    let no_manifest = Manifest::default();
+    let no_requests = Asks::default();
+    let configured = manifest.unwrap_or(&no_manifest);
+    let mut resolver = Layers {
+        asks: declared.map_or(&no_requests, |declared| &declared.asks),
         operator,
         narrowing: Narrowing::new(manifest.map(|manifest| manifest.file.as_str()), kind),
         problems: Problems::default(),
     };
-    let schedule = match declared.and_then(|declared| declared.cron.clone()) {
-        Some((cron, tz)) => {
-            let read = Wanted::of([("cron", Some(cron)), ("tz", tz)]).read(kind);
-            Some(read.map_err(|wrong| Problems::one(format!("the schedule of {kind}: {wrong}")))?)
-        }
-        None => None,
-    };
-    let limits = layers.limits(declared, written);
+
+    let schedule = declared_schedule(kind, declared)?;
+    let limits = resolver.limits(declared, configured);
+
     // The manifest overrides the module here, even with a larger number, because a job's own number overrides both anyway.
-    let attempts = written
+    let attempts = configured
         .retry
         .attempts
-        .or(declared.and_then(|d| d.max_attempts));
+        .or(declared.and_then(|handler| handler.max_attempts));
     let attempts_cap = operator.limits.attempts;
     let max_attempts =
-        layers
+        resolver
             .narrowing
             .count("attempts", attempts, MAX_ATTEMPTS_DEFAULT, attempts_cap);
-    let concurrency = match (written.concurrency, operator.limits.concurrency) {
+    let concurrency = match (configured.concurrency, operator.limits.concurrency) {
         (None, cap) => cap,
-        (asked, cap) => Some(layers.narrowing.count("concurrency", asked, 0, cap)),
+        (requested, cap) => Some(resolver.narrowing.count("concurrency", requested, 0, cap)),
     };
-    let module = declared.and_then(|d| d.backoff).unwrap_or_default();
-    let base_ms = written.retry.base_ms.unwrap_or(module.base_ms);
-    let (mut grants, steps) = (layers.grants(written), declared.is_some_and(|d| d.steps));
-    let withheld = steps
-        .then(|| withhold_from_steps(kind, &mut grants))
-        .flatten();
-    let not_granted = layers.narrowing.into_notes();
+
+    let mut grants = resolver.grants(configured);
+    let has_steps = declared.is_some_and(|handler| handler.steps);
+    let withheld_note = if has_steps {
+        withhold_from_steps(kind, &mut grants)
+    } else {
+        None
+    };
+    let not_granted = resolver.narrowing.into_notes();
+
     let effective = Effective {
         limits,
         max_attempts,
         attempts_cap,
-        backoff: Backoff {
-            base_ms,
-            // The module's longest delay doesn't shorten what the manifest asks for.
-            max_ms: written.retry.max_ms.unwrap_or(module.max_ms.max(base_ms)),
-            jitter: written.retry.jitter.unwrap_or(module.jitter),
-        },
-        keep_results: written
+        backoff: effective_backoff(declared, &configured.retry),
+        keep_results: configured
             .results
-            .unwrap_or_else(|| declared.is_some_and(|d| d.keep_results)),
-        steps,
+            .unwrap_or_else(|| declared.is_some_and(|handler| handler.keep_results)),
+        steps: has_steps,
         grants,
         concurrency,
-        weight: written.weight.unwrap_or(1),
-        fleet: written.fleet.clone(),
-        ramp: written.ramp.clone(),
-        record: written.record,
-        retention_finished: written.retention_finished,
-        retention_dead: written.retention_dead,
+        weight: configured.weight.unwrap_or(1),
+        fleet: configured.fleet.clone(),
+        ramp: configured.ramp.clone(),
+        record: configured.record,
+        retention_finished: configured.retention_finished,
+        retention_dead: configured.retention_dead,
         schedule,
-        notes: not_granted.iter().cloned().chain(withheld).collect(),
+        notes: not_granted.iter().cloned().chain(withheld_note).collect(),
         not_granted,
     };
-    layers.problems.or(effective)
+
+    resolver.problems.or(effective)
+}
+
+/// Parses the cron schedule in the module's metadata, if it has one.
+fn declared_schedule(
+    kind: &Name,
+    declared: Option<&HandlerMetadata>,
+) -> Result<Option<Schedule>, Problems> {
+    let Some((cron, tz)) = declared.and_then(|handler| handler.cron.clone()) else {
+        return Ok(None);
+    };
+
+    match Wanted::of([("cron", Some(cron)), ("tz", tz)]).read(kind) {
+        Ok(schedule) => Ok(Some(schedule)),
+        Err(error) => Err(Problems::one(format!("the schedule of {kind}: {error}"))),
+    }
+}
+
+/// Applies the manifest's `[retry]` to the module's backoff.
+fn effective_backoff(declared: Option<&HandlerMetadata>, retry: &Retry) -> Backoff {
+    let module = declared
+        .and_then(|handler| handler.backoff)
+        .unwrap_or_default();
+    let base_ms = retry.base_ms.unwrap_or(module.base_ms);
+
+    Backoff {
+        base_ms,
+        // The module's longest delay doesn't shorten what the manifest asks for.
+        max_ms: retry.max_ms.unwrap_or(module.max_ms.max(base_ms)),
+        jitter: retry.jitter.unwrap_or(module.jitter),
+    }
 }
 
 /// Removes the grants that would let code outside of steps have effects, and returns a note if there were any. Other kinds
 /// of the module may need them, so the manifest is valid.
 fn withhold_from_steps(kind: &Name, grants: &mut Grants) -> Option<String> {
-    const WHY: &str = "its code outside of steps runs many times. Write in a job of another kind";
-    let had_any = grants.state.take().is_some() || grants.dirs.iter().any(|dir| dir.writable);
-    grants.dirs.iter_mut().for_each(|dir| dir.writable = false);
-    had_any
-        .then(|| format!("{kind} has steps, so it gets no state and no writable directory: {WHY}"))
+    const REASON: &str =
+        "its code outside of steps runs many times. Write in a job of another kind";
+
+    let had_state = grants.state.take().is_some();
+    let had_writable_dir = grants.dirs.iter().any(|dir| dir.writable);
+    for dir in &mut grants.dirs {
+        dir.writable = false;
+    }
+
+    (had_state || had_writable_dir).then(|| {
+        format!("{kind} has steps, so it gets no state and no writable directory: {REASON}")
+    })
 }
 
 /// The sources of settings that are being combined, with the notes and errors collected so far.
@@ -216,38 +249,50 @@ pub(crate) struct Layers<'a> {
 }
 
 impl Layers<'_> {
-    fn limits(&mut self, declared: Option<&HandlerMetadata>, written: &Manifest) -> Limits {
-        let (default, most) = (Limits::default(), &self.operator.limits);
-        let memory_max = Some(most.memory_bytes.unwrap_or(default.memory_bytes));
+    fn limits(&mut self, declared: Option<&HandlerMetadata>, manifest: &Manifest) -> Limits {
+        let default = Limits::default();
+        let ceiling = &self.operator.limits;
         let smaller = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
-        let timeout = smaller(declared.and_then(|d| d.timeout_ms), written.timeout_ms);
-        let memory = smaller(self.asks.memory_bytes, written.memory_bytes);
-        let (output, log) = (default.output_bytes as u64, default.log_bytes as u64);
-        let (narrowing, bytes) = (&mut self.narrowing, units_of_bytes);
+
+        let module_timeout_ms = declared.and_then(|handler| handler.timeout_ms);
+        let timeout_ms = self.narrowing.limit(
+            "timeout",
+            smaller(module_timeout_ms, manifest.timeout_ms),
+            default.timeout_ms,
+            ceiling.timeout_ms,
+            units_of_ms,
+        );
+
+        // Memory always has an upper bound, because the sandbox's pool cannot grow.
+        let memory_max = ceiling.memory_bytes.unwrap_or(default.memory_bytes);
+        let memory_bytes = self.narrowing.limit(
+            "memory",
+            smaller(self.asks.memory_bytes, manifest.memory_bytes),
+            default.memory_bytes,
+            Some(memory_max),
+            units_of_bytes,
+        );
+
+        let output_bytes = self.narrowing.limit(
+            "output",
+            manifest.output_bytes,
+            default.output_bytes as u64,
+            ceiling.output_bytes,
+            units_of_bytes,
+        );
+        let log_bytes = self.narrowing.limit(
+            "logs",
+            manifest.log_bytes,
+            default.log_bytes as u64,
+            ceiling.log_bytes,
+            units_of_bytes,
+        );
+
         Limits {
-            timeout_ms: narrowing.limit(
-                "timeout",
-                timeout,
-                default.timeout_ms,
-                most.timeout_ms,
-                units_of_ms,
-            ),
-            memory_bytes: narrowing.limit(
-                "memory",
-                memory,
-                default.memory_bytes,
-                memory_max,
-                bytes,
-            ),
-            output_bytes: narrowing.limit(
-                "output",
-                written.output_bytes,
-                output,
-                most.output_bytes,
-                bytes,
-            ) as usize,
-            log_bytes: narrowing.limit("logs", written.log_bytes, log, most.log_bytes, bytes)
-                as usize,
+            timeout_ms,
+            memory_bytes,
+            output_bytes: output_bytes as usize,
+            log_bytes: log_bytes as usize,
         }
     }
 }

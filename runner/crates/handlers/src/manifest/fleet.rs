@@ -14,6 +14,9 @@ const INTERVAL_US_MAX: u64 = 31_557_600_000_000;
 /// The longest time in which a rate earns its burst. Stores add it to the clock, and Lua counts exactly only up to 285 years
 /// in microseconds.
 const BURST_YEARS_MAX: u64 = 20;
+/// The default burst covers a tenth of a second, so that a runner that wakes slightly late still
+/// reaches the full rate.
+const DEFAULT_BURST_WINDOW_US: u64 = 100_000;
 /// How two limits on starts are written.
 const TWO_RATES: &str =
     "for at most 10 a second and 2000 a day, write rate = \"1990/d\" and burst = 10";
@@ -39,28 +42,10 @@ impl Fleet {
 pub(crate) fn read(item: Item<'_>) -> Option<Fleet> {
     let keys = item.keys("a table, as in [fleet]")?;
     let kind = limits(&keys, &item)?;
-    let dead_keeps_key = keys.take("on_dead", |item| {
-        item.parsed("\"continue\" or \"hold\"", |text| {
-            match &*text.trim().to_ascii_lowercase() {
-                "continue" => Ok(false),
-                "hold" => Ok(true),
-                _ => Err(format!("expected \"continue\" or \"hold\", got {text:?}")),
-            }
-        })
-    });
-    let key = keys.take("key", |item| {
-        let keys = item.keys("a table, as in [fleet.key]")?;
-        let from = keys.take("from", |item| {
-            item.parsed("a JSON pointer, as in \"/customer/id\"", pointer)
-        });
-        let limits = limits(&keys, &item)?;
-        keys.end();
-        if limits == Limits::default() {
-            return item.wrong("expected concurrency or rate, got neither");
-        }
-        Some((limits, from))
-    });
+    let dead_keeps_key = keys.take("on_dead", read_dead_keeps_key);
+    let key = keys.take("key", read_key_table);
     keys.end();
+
     let (key, key_from) = key.unwrap_or_default();
     Some(Fleet {
         limits: FleetLimits {
@@ -72,56 +57,82 @@ pub(crate) fn read(item: Item<'_>) -> Option<Fleet> {
     })
 }
 
+fn read_dead_keeps_key(item: Item<'_>) -> Option<bool> {
+    item.parsed("\"continue\" or \"hold\"", |text| {
+        match &*text.trim().to_ascii_lowercase() {
+            "continue" => Ok(false),
+            "hold" => Ok(true),
+            _ => Err(format!("expected \"continue\" or \"hold\", got {text:?}")),
+        }
+    })
+}
+
+/// Reads `[fleet.key]`: the limits for each limit key, and the JSON pointer to that key.
+fn read_key_table(item: Item<'_>) -> Option<(Limits, Option<String>)> {
+    let keys = item.keys("a table, as in [fleet.key]")?;
+    let from = keys.take("from", |item| {
+        item.parsed("a JSON pointer, as in \"/customer/id\"", pointer)
+    });
+    let limits = limits(&keys, &item)?;
+    keys.end();
+
+    if limits == Limits::default() {
+        return item.wrong("expected concurrency or rate, got neither");
+    }
+    Some((limits, from))
+}
+
 fn limits(keys: &Keys<'_>, table: &Item<'_>) -> Option<Limits> {
     let concurrency = keys.take("concurrency", |item| item.whole_u32(1..=CONCURRENCY_MAX));
     let one_rate = format!("one rate, as in \"100/s\" ({TWO_RATES})");
     let interval_us = keys.take("rate", |item| item.parsed(&one_rate, interval_us));
     let burst = keys.take("burst", |item| item.whole_u32(1..=RATE_MAX as u32));
+
     if burst.is_some() && interval_us.is_none() {
         return table.wrong("expected a rate beside burst, got none");
     }
     if let Some((burst, interval_us)) = burst.zip(interval_us) {
-        let most = BURST_YEARS_MAX * INTERVAL_US_MAX / interval_us;
-        if u64::from(burst) > most {
+        let max_burst = BURST_YEARS_MAX * INTERVAL_US_MAX / interval_us;
+        if u64::from(burst) > max_burst {
             return table.wrong(&format!(
-                "expected a burst of at most {most}, which this rate starts in {BURST_YEARS_MAX} years, got {burst}"
+                "expected a burst of at most {max_burst}, which this rate starts in {BURST_YEARS_MAX} years, got {burst}"
             ));
         }
     }
-    // The default burst covers a tenth of a second, so that a runner that wakes slightly late still reaches the full rate.
-    let usual = |interval_us: u64| 100_000_u64.div_ceil(interval_us).max(1) as u32;
-    let rate = interval_us.map(|us| Rate {
-        interval_us: us,
-        burst: burst.unwrap_or_else(|| usual(us)),
+
+    let rate = interval_us.map(|interval_us| Rate {
+        interval_us,
+        burst: burst.unwrap_or_else(|| DEFAULT_BURST_WINDOW_US.div_ceil(interval_us).max(1) as u32),
     });
     Some(Limits { concurrency, rate })
 }
 
 /// Parses a rate such as `100/s` or `3/15m` into the interval between two starts, in microseconds.
 fn interval_us(text: &str) -> Result<u64, String> {
-    let wrong = |expected: &str| cut_short(format!("expected {expected}, got {text:?}"));
+    let error = |expected: &str| cut_short(format!("expected {expected}, got {text:?}"));
     if text.matches('/').count() > 1 {
-        return Err(wrong(&format!("one rate ({TWO_RATES})")));
+        return Err(error(&format!("one rate ({TWO_RATES})")));
     }
-    let parts = text.split_once('/');
-    let parts =
-        parts.and_then(|(starts, per)| Some((starts.trim().parse().ok()?, period_ms(per.trim())?)));
-    let (starts, period_ms): (u128, u64) = parts
-        .ok_or_else(|| wrong("starts and a duration, as in 100/s, 30/min, 2000/d or 3/15m"))?;
-    let interval_us = (u128::from(period_ms) * 1_000)
+
+    let malformed = || error("starts and a duration, as in 100/s, 30/min, 2000/d or 3/15m");
+    let (starts, period) = text.split_once('/').ok_or_else(malformed)?;
+    let starts: u128 = starts.trim().parse().map_err(|_| malformed())?;
+    let period_ms = period_ms(period.trim()).ok_or_else(malformed)?;
+
+    let period_us = u128::from(period_ms) * 1_000;
+    let interval_us = period_us
         .checked_div(starts)
         .and_then(|us| us.try_into().ok());
     interval_us
         .filter(|us| (1_000_000 / RATE_MAX..=INTERVAL_US_MAX).contains(us))
-        .ok_or_else(|| wrong(&format!("1 start a year to {RATE_MAX} a second")))
+        .ok_or_else(|| error(&format!("1 start a year to {RATE_MAX} a second")))
 }
 
-/// Parses the duration of a rate, in milliseconds. Its unit may be a word, and stands alone for one of it.
+/// Parses the duration of a rate, in milliseconds. The unit may be a word. A missing number is 1.
 fn period_ms(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(
-        text.trim_end_matches(|c: char| c.is_ascii_alphabetic())
-            .len(),
-    );
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = &text[number.len()..];
+
     let unit = match unit.strip_suffix('s').unwrap_or(unit) {
         "sec" | "second" => "s",
         "min" | "minute" => "m",
@@ -136,17 +147,19 @@ fn period_ms(text: &str) -> Option<u64> {
     } else {
         number.trim_end()
     };
+
     duration_ms(&format!("{number}{unit}")).ok()
 }
 
 pub(crate) fn pointer(text: &str) -> Result<String, String> {
-    let is_escaped = text
+    let has_valid_escapes = text
         .split('~')
         .skip(1)
         .all(|rest| rest.starts_with(['0', '1']));
-    if text.starts_with('/') && text.len() <= POINTER_BYTES_MAX && is_escaped {
+    if text.starts_with('/') && text.len() <= POINTER_BYTES_MAX && has_valid_escapes {
         return Ok(text.to_owned());
     }
+
     Err(format!(
         "expected a JSON pointer, as in /customer/id, got {text:?}"
     ))
@@ -172,7 +185,8 @@ mod tests {
         ] {
             assert_eq!(interval_us(text), Ok(us), "{text}");
         }
-        for (texts, said) in [
+
+        for (texts, expected) in [
             (
                 ["1/2y", "101/ms", "1/0s"],
                 "1 start a year to 100000 a second",
@@ -182,7 +196,7 @@ mod tests {
         ] {
             for text in texts {
                 assert!(
-                    interval_us(text).is_err_and(|error| error.contains(said)),
+                    interval_us(text).is_err_and(|error| error.contains(expected)),
                     "{text}"
                 );
             }

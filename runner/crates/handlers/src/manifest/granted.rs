@@ -10,32 +10,46 @@ use hourhand_sandbox::grants::{
 use hourhand_sql::Grant;
 
 use super::effective::Layers;
-use super::{Allow, EnvValue, Manifest, Operator, SecretAsk};
+use super::{Allow, EnvValue, Manifest, Operator, SecretAsk, is_printable_ascii};
+
+/// Whether a handler gets a secret that its manifest requests.
+pub(super) enum SecretAccess {
+    /// The value is `None` for commands that run no jobs.
+    Granted(Option<SecretText>),
+    Denied,
+}
 
 impl Layers<'_> {
     pub(crate) fn grants(&mut self, manifest: &Manifest) -> Grants {
-        let (allow, limits, asks) = (&manifest.allow, &self.operator.limits, self.asks);
+        let allow = &manifest.allow;
+        let limits = &self.operator.limits;
         let ceiling = &limits.allow;
+        let requested = self.asks;
+
         let private = limits.private.as_deref().unwrap_or_default();
-        let (url, mut rule) = (self.webhook_url(manifest), allow.http.clone());
-        if let Some(url) = &url {
-            rule.targets = Some(vec![url.origin.clone()]);
+        let webhook_url = self.webhook_url(manifest);
+        let mut http_rule = allow.http.clone();
+        if let Some(url) = &webhook_url {
+            http_rule.targets = Some(vec![url.origin.clone()]);
         }
-        let http = rule.grant(
+        let http = http_rule.grant(
             &ceiling.http,
             private,
-            asks.http.as_deref(),
+            requested.http.as_deref(),
             &mut self.narrowing,
         );
         let env = self.env(allow);
-        let (mut secrets, mut certificates) = (Vec::new(), Vec::new());
-        for ask in &allow.secrets {
-            let Some(value) = self.value_of(ask) else {
+
+        let mut secrets = Vec::new();
+        let mut certificates = Vec::new();
+        for request in &allow.secrets {
+            let SecretAccess::Granted(value) = self.value_of(request) else {
                 continue;
             };
-            certificates.extend(self.certificate(ask, value.as_ref(), &http));
-            secrets.extend(self.secret(ask, value, &http));
+            certificates.extend(self.certificate(request, value.as_ref(), &http));
+            secrets.extend(self.secret(request, value, &http));
         }
+
         let mut grants = Grants {
             env,
             secrets,
@@ -43,10 +57,10 @@ impl Layers<'_> {
             certificates,
             state: allow
                 .state
-                .grant(&ceiling.state, asks.state, &mut self.narrowing),
+                .grant(&ceiling.state, requested.state, &mut self.narrowing),
             enqueue: allow.enqueue.grant(
                 &ceiling.enqueue,
-                asks.enqueue.as_deref(),
+                requested.enqueue.as_deref(),
                 &mut self.narrowing,
             ),
             sql: self.sql(allow),
@@ -58,34 +72,37 @@ impl Layers<'_> {
                 .collect(),
             hidden: manifest.record_without.clone(),
             webhook: None,
-            manifest: Some(manifest.file.clone()).filter(|file| !file.is_empty()),
+            manifest: (!manifest.file.is_empty()).then(|| manifest.file.clone()),
             http,
         };
-        if let Some(url) = &url {
+        if let Some(url) = &webhook_url {
             self.add_webhook(manifest, url, &mut grants);
         }
-        for secret in &grants.secrets {
-            let values = self
-                .operator
-                .former_secrets
-                .get(&secret.name)
-                .into_iter()
-                .flatten()
-                .cloned();
-            grants
-                .former_secrets
-                .extend(values.map(|value| SecretGrant {
-                    value,
-                    ..secret.clone()
-                }));
-        }
+        self.add_former_secrets(&mut grants);
+
         for name in self.asks.secrets.iter().flatten() {
-            if !allow.secrets.iter().any(|ask| ask.name == *name) {
+            if !allow.secrets.iter().any(|request| request.name == *name) {
                 self.narrowing
                     .ungranted("allow.secrets", &format!("the secret {name}"));
             }
         }
+
         grants
+    }
+
+    /// Adds the values that the granted secrets had before a rotation, which are still scrubbed.
+    fn add_former_secrets(&self, grants: &mut Grants) {
+        for secret in &grants.secrets {
+            let Some(values) = self.operator.former_secrets.get(&secret.name) else {
+                continue;
+            };
+            for value in values {
+                grants.former_secrets.push(SecretGrant {
+                    value: value.clone(),
+                    ..secret.clone()
+                });
+            }
+        }
     }
 
     fn sql(&mut self, allow: &Allow) -> Vec<Grant> {
@@ -97,19 +114,15 @@ impl Layers<'_> {
             ..
         } = self.operator;
         let connects = !stands_in && !is_offline;
+
         for name in allow.sql.databases.iter().flat_map(BTreeMap::keys) {
             if databases.contains_key(name) {
                 continue;
             }
             if connects {
-                let there: Vec<&str> = databases.keys().map(Name::as_str).collect();
-                let there = if there.is_empty() {
-                    "it has none".to_owned()
-                } else {
-                    there.join(", ")
-                };
+                let available = join_names(databases.keys().map(Name::as_str));
                 self.problems.push(format!(
-                    "{}: expected one of the operator's databases, which [databases] in hourhand.toml names ({there}), \
+                    "{}: expected one of the operator's databases, which [databases] in hourhand.toml names ({available}), \
                      got {name}",
                     allow.sql.origin
                 ));
@@ -119,6 +132,7 @@ impl Layers<'_> {
                 ));
             }
         }
+
         let grant = |(name, access): (&Name, _)| Grant {
             name: name.clone(),
             access,
@@ -134,17 +148,13 @@ impl Layers<'_> {
 
     fn env(&mut self, allow: &Allow) -> Vec<(String, String)> {
         let mut env = Vec::new();
-        for ask in &allow.env {
-            let name = &ask.name;
-            if self
-                .asks
-                .env
-                .as_ref()
-                .is_some_and(|asked| !asked.contains(name))
-            {
+        for request in &allow.env {
+            let name = &request.name;
+            if is_excluded(self.asks.env.as_deref(), name) {
                 continue;
             }
-            match &ask.value {
+
+            match &request.value {
                 EnvValue::Text(text) => env.push((name.clone(), text.clone())),
                 EnvValue::Runner(from) if !self.operator.limits.env.contains(from) => {
                     self.narrowing.note(&format!(
@@ -159,80 +169,71 @@ impl Layers<'_> {
                 },
             }
         }
+
         for name in self.asks.env.iter().flatten() {
-            if !allow.env.iter().any(|ask| ask.name == *name) {
+            if !allow.env.iter().any(|request| request.name == *name) {
                 self.narrowing
                     .ungranted("allow.env", &format!("the variable {name}"));
             }
         }
+
         env
     }
 
-    /// `None` if the secret is not granted. Its value is `None` for commands that run no jobs.
-    pub(super) fn value_of(&mut self, ask: &SecretAsk) -> Option<Option<SecretText>> {
-        let name = &ask.name;
-        let stand_in = self.operator.stands_in.then(|| SecretText::stand_in(name));
-        let value = self
-            .operator
-            .secrets
-            .get(name)
-            .map(|value| value.clone().or_else(|| stand_in.clone()));
-        let Some(value) = value.or_else(|| stand_in.map(Some)) else {
-            let there: Vec<&str> = self.operator.secrets.keys().map(String::as_str).collect();
-            let there = if there.is_empty() {
-                "it has none".to_owned()
-            } else {
-                there.join(", ")
-            };
-            self.problems.push(format!(
-                "{}: expected one of the operator's secrets, which [secrets] in hourhand.toml names ({there}), got {name}",
-                ask.origin
-            ));
-            return None;
+    /// Finds the operator's secret, and checks that neither the operator nor the module excludes
+    /// it.
+    pub(super) fn value_of(&mut self, request: &SecretAsk) -> SecretAccess {
+        let name = &request.name;
+        let value = match self.operator.secrets.get(name) {
+            Some(Some(value)) => Some(value.clone()),
+            _ if self.operator.stands_in => Some(SecretText::stand_in(name)),
+            Some(None) => None,
+            None => {
+                let available = join_names(self.operator.secrets.keys().map(String::as_str));
+                self.problems.push(format!(
+                    "{}: expected one of the operator's secrets, which [secrets] in hourhand.toml names ({available}), got {name}",
+                    request.origin
+                ));
+                return SecretAccess::Denied;
+            }
         };
-        let of_operator = self.operator.limits.allow.secrets.as_ref();
-        if of_operator.is_some_and(|allowed| !allowed.contains(name)) {
+
+        if is_excluded(self.operator.limits.allow.secrets.as_deref(), name) {
             self.narrowing.note(&format!(
                 "allow.secrets: {name} is not allowed by [ceiling.allow] secrets"
             ));
-            return None;
+            return SecretAccess::Denied;
         }
-        if self
-            .asks
-            .secrets
-            .as_ref()
-            .is_some_and(|asked| !asked.contains(name))
-        {
-            return None;
+        if is_excluded(self.asks.secrets.as_deref(), name) {
+            return SecretAccess::Denied;
         }
-        Some(value)
+
+        SecretAccess::Granted(value)
     }
 
     fn certificate(
         &mut self,
-        ask: &SecretAsk,
+        request: &SecretAsk,
         value: Option<&SecretText>,
         http: &HttpGrant,
     ) -> Option<CertificateGrant> {
-        let to = common(&ask.certificate_to, &http.allow, Origin::covers);
+        let to = common(&request.certificate_to, &http.allow, Origin::covers);
         if to.is_empty() {
             return None;
         }
+
         // A replay opens no connection, and may have only a placeholder.
-        match value
-            .filter(|_| !self.operator.stands_in)
-            .map(ClientCertificate::parse)
-            .transpose()
-        {
+        let pem = if self.operator.stands_in { None } else { value };
+        match pem.map(ClientCertificate::parse).transpose() {
             Ok(certificate) => Some(CertificateGrant {
-                name: ask.name.clone(),
+                name: request.name.clone(),
                 to,
                 certificate,
             }),
             Err(got) => {
                 self.problems.push(format!(
                     "{}: expected a secret in PEM with a certificate and its private key, got {got}",
-                    ask.origin
+                    request.origin
                 ));
                 None
             }
@@ -241,65 +242,77 @@ impl Layers<'_> {
 
     fn secret(
         &mut self,
-        ask: &SecretAsk,
+        request: &SecretAsk,
         value: Option<SecretText>,
         http: &HttpGrant,
     ) -> Option<SecretGrant> {
-        let value = if ask.injections.is_empty() {
-            value
-        } else {
+        let is_sent_in_header = !request.injections.is_empty();
+        let value = if is_sent_in_header {
             value.map(SecretText::without_line_end)
+        } else {
+            value
         };
-        if let Some(SecretText(text)) = &value
-            && !ask.injections.is_empty()
+        if is_sent_in_header
+            && let Some(SecretText(text)) = &value
             && !text
                 .bytes()
-                .all(|b| b == b'\t' || (b' '..=b'~').contains(&b))
+                .all(|byte| byte == b'\t' || is_printable_ascii(byte))
         {
             self.problems.push(format!(
                 "{}: expected a secret of printable ASCII, which a header can carry, got one with other characters",
-                ask.origin
+                request.origin
             ));
             return None;
         }
+
         let mut injections = Vec::new();
-        for injection in &ask.injections {
+        for injection in &request.injections {
             // A target that is no longer allowed needs no secret.
-            for to in common(
-                std::slice::from_ref(&injection.to),
-                &http.allow,
-                Origin::covers,
-            ) {
+            let requested_target = std::slice::from_ref(&injection.to);
+            for to in common(requested_target, &http.allow, Origin::covers) {
                 injections.push(Injection {
                     to,
                     ..injection.clone()
                 });
             }
         }
+
         let value = value.unwrap_or_else(|| SecretText(String::new()));
-        let useful = ask.readable || !injections.is_empty();
-        useful.then(|| SecretGrant {
-            name: ask.name.clone(),
+        let is_used = request.readable || !injections.is_empty();
+        is_used.then(|| SecretGrant {
+            name: request.name.clone(),
             value,
-            readable: ask.readable,
+            readable: request.readable,
             injections,
         })
     }
 
-    /// Whether the directory is one that the operator lists, or below one.
+    /// Whether the operator lists the directory or one of its ancestors. Adds a note if not.
     fn dir(&mut self, dir: &DirGrant) -> bool {
-        let is_listed = self
-            .operator
-            .limits
-            .dirs
-            .iter()
-            .any(|top| dir.host.starts_with(top));
+        let listed = &self.operator.limits.dirs;
+        let is_listed = listed.iter().any(|root| dir.host.starts_with(root));
         if !is_listed {
             self.narrowing.note(&format!(
                 "allow.dirs: {} is not granted: [ceiling] dirs lists neither it nor a directory above it",
                 dir.host.display()
             ));
         }
+
         is_listed
+    }
+}
+
+/// Whether there is an allow list, and `name` is not on it.
+pub(super) fn is_excluded(allow_list: Option<&[String]>, name: &String) -> bool {
+    allow_list.is_some_and(|allowed| !allowed.contains(name))
+}
+
+/// Lists the names in a table of the operator, for a message.
+fn join_names<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let names: Vec<&str> = names.collect();
+    if names.is_empty() {
+        "it has none".to_owned()
+    } else {
+        names.join(", ")
     }
 }

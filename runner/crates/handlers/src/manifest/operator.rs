@@ -19,7 +19,7 @@ use hourhand_util::secret_source::{self, SecretSource};
 use ipnet::IpNet;
 
 pub use super::databases::read_databases;
-use super::{CONCURRENCY_MAX, secret};
+use super::{CONCURRENCY_MAX, read_variable_name, secret};
 
 /// How many former values of a secret are still scrubbed.
 const FORMER_VALUES_MAX: usize = 3;
@@ -61,7 +61,7 @@ pub struct AllowLimits {
     pub state: StateRule,
     /// Jobs that handlers may enqueue.
     pub enqueue: EnqueueRule,
-    /// The most access to each database.
+    /// The highest access level for each database.
     pub sql: SqlRule,
 }
 
@@ -100,57 +100,61 @@ pub struct Operator {
 }
 
 impl OperatorSettings {
-    /// Resolves secrets and variables. `variable` looks up an environment variable, and `read` reads a file.
+    /// Resolves secrets and environment variables.
     ///
     /// # Errors
     /// All secrets that cannot be read. Messages contain no values.
     pub fn resolve(
         &self,
-        variable: impl Fn(&str) -> Option<String>,
-        read: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
+        get_env: impl Fn(&str) -> Option<String>,
+        read_file: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
     ) -> Result<Operator, Problems> {
-        let (operator, problems) = self.resolve_some(variable, read);
+        let (operator, problems) = self.resolve_some(get_env, read_file);
         problems.or(operator)
     }
 
     /// Like `resolve`, but returns the secrets that could be read together with the errors of the others.
     pub fn resolve_some(
         &self,
-        variable: impl Fn(&str) -> Option<String>,
-        read: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
+        get_env: impl Fn(&str) -> Option<String>,
+        read_file: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
     ) -> (Operator, Problems) {
         let mut problems = Problems::default();
-        let mut operator = self.without_secrets(&variable);
-        for (name, (source, origin)) in &self.secrets {
-            match source.read_with(&variable, &read) {
+        let mut operator = self.without_secrets(&get_env);
+
+        for (name, (source, location)) in &self.secrets {
+            match source.read_with(&get_env, &read_file) {
                 Ok(text) => {
-                    _ = operator
+                    operator
                         .secrets
-                        .insert(name.clone(), Some(SecretText(text)))
+                        .insert(name.clone(), Some(SecretText(text)));
                 }
-                Err(message) => problems.push(format!("{origin}: {message}")),
+                Err(message) => problems.push(format!("{location}: {message}")),
             }
         }
+
         (operator, problems)
     }
 
     /// Like `resolve`, for commands that run no jobs: secrets have their names but no values.
-    pub fn without_secrets(&self, variable: impl Fn(&str) -> Option<String>) -> Operator {
-        let environment = self.limits.env.iter();
-        let environment = environment
-            .filter_map(|name| Some((name.clone(), variable(name)?)))
+    pub fn without_secrets(&self, get_env: impl Fn(&str) -> Option<String>) -> Operator {
+        let environment = self
+            .limits
+            .env
+            .iter()
+            .filter_map(|name| Some((name.clone(), get_env(name)?)))
             .collect();
         let secrets = self
             .secrets
             .keys()
             .map(|name| (name.clone(), None))
             .collect();
-        let (limits, databases) = (self.limits.clone(), self.databases.clone());
+
         Operator {
-            limits,
+            limits: self.limits.clone(),
             secrets,
             environment,
-            databases,
+            databases: self.databases.clone(),
             ..Operator::default()
         }
     }
@@ -169,7 +173,7 @@ impl OperatorSettings {
 }
 
 impl Operator {
-    /// The same with a new value of a secret.
+    /// Replaces the value of a secret, and keeps the old value for scrubbing.
     pub fn with_secret(mut self, name: &str, value: SecretText) -> Self {
         if let Some(Some(old)) = self.secrets.insert(name.to_owned(), Some(value)) {
             let former = self.former_secrets.entry(name.to_owned()).or_default();
@@ -179,7 +183,8 @@ impl Operator {
         self
     }
 
-    /// The terms for handlers from the store: their webhooks reach only the private networks that the operator lists.
+    /// The settings for handlers from the store. Their webhooks reach only the private networks
+    /// that the operator lists.
     pub fn for_releases(&self) -> Self {
         Self {
             is_of_releases: true,
@@ -188,11 +193,14 @@ impl Operator {
         }
     }
 
-    /// Resolves the links in directories with `real`. A directory that is missing stays as it is.
-    pub fn with_real_dirs(mut self, real: impl Fn(&Path) -> std::io::Result<PathBuf>) -> Self {
+    /// Resolves the symlinks in the allowed directories. A missing directory stays as it is.
+    pub fn with_real_dirs(
+        mut self,
+        canonicalize: impl Fn(&Path) -> std::io::Result<PathBuf>,
+    ) -> Self {
         for dir in &mut self.limits.dirs {
-            if let Ok(found) = real(dir) {
-                *dir = found;
+            if let Ok(canonical) = canonicalize(dir) {
+                *dir = canonical;
             }
         }
         self
@@ -212,9 +220,7 @@ pub fn read_limits(item: Item<'_>) -> Option<OperatorLimits> {
         private: keys.take("private", private_networks),
         env: keys
             .take("env", |item| {
-                item.list("a list of variables of the runner", |entry| {
-                    secret_source::variable(&entry, entry.text("the name of a variable in quotes")?)
-                })
+                item.list("a list of variables of the runner", read_variable_name)
             })
             .unwrap_or_default(),
         dirs: keys
@@ -227,6 +233,7 @@ pub fn read_limits(item: Item<'_>) -> Option<OperatorLimits> {
         allow: keys.take("allow", read_allow).unwrap_or_default(),
     };
     keys.end();
+
     Some(limits)
 }
 
@@ -235,15 +242,14 @@ fn read_allow(item: Item<'_>) -> Option<AllowLimits> {
     let allow = AllowLimits {
         http: HttpRule::read(&keys),
         secrets: keys.take("secrets", |item| {
-            item.list("a list of names of secrets", |entry| {
-                secret::name(&entry, entry.text("the name of a secret in quotes")?)
-            })
+            item.list("a list of names of secrets", secret::read_name)
         }),
         state: StateRule::of_ceiling(&keys),
         enqueue: EnqueueRule::of_ceiling(&keys),
         sql: SqlRule::of_ceiling(&keys),
     };
     keys.end();
+
     Some(allow)
 }
 
@@ -252,7 +258,8 @@ pub fn read_secrets(item: Item<'_>) -> Option<BTreeMap<String, (SecretSource, St
     let keys = item.keys("a table, as in [secrets]")?;
     let secrets = keys.each(|key, entry| {
         let name = secret::name(&entry, key)?;
-        Some((name, (SecretSource::parse(entry)?, entry.origin())))
+        let source = SecretSource::parse(entry)?;
+        Some((name, (source, entry.origin())))
     });
     Some(secrets.into_iter().collect())
 }

@@ -6,7 +6,7 @@ use super::fleet::pointer;
 use crate::canary::{Ramp, STEPS_MAX};
 
 /// The shortest and the longest step of a ramp, in milliseconds.
-const DWELL_MS: (u64, u64) = (1_000, 30 * 86_400_000);
+const DWELL_MS_RANGE: std::ops::RangeInclusive<u64> = 1_000..=30 * 86_400_000;
 /// The default duration of a ramp step, in milliseconds: 10 minutes.
 const DWELL_MS_DEFAULT: u64 = 600_000;
 /// The maximum number of JSON pointers in `record_without`.
@@ -26,28 +26,33 @@ pub enum Record {
 
 pub(crate) fn read_ramp(item: Item<'_>) -> Option<Ramp> {
     let keys = item.keys("a table, as in [canary]")?;
-    let steps = keys.take("ramp", |item| {
-        let steps = item.list("a list of percents, as in [1, 10, 50, 100]", |step| {
-            step.whole_u32(1..=100)
-        })?;
-        let rises = steps.windows(2).all(|pair| pair[0] < pair[1]);
-        if !rises || steps.last() != Some(&100) || steps.len() > STEPS_MAX {
-            return item.wrong(&format!(
-                "expected at most {STEPS_MAX} rising percents, the last one 100"
-            ));
-        }
-        Some(steps.into_iter().map(|step| step as u8).collect())
-    });
-    let dwell_ms = keys.take("dwell", |item| item.duration_ms(DWELL_MS.0..=DWELL_MS.1));
-    let is_missing = keys.item("ramp").is_none();
+    let steps = keys.take("ramp", read_ramp_steps);
+    let dwell_ms = keys.take("dwell", |item| item.duration_ms(DWELL_MS_RANGE));
+    let has_ramp = keys.item("ramp").is_some();
     keys.end();
-    if is_missing {
+
+    if !has_ramp {
         return item.wrong("expected a ramp, got none");
     }
     Some(Ramp {
         steps: steps?,
         dwell_ms: Some(dwell_ms.unwrap_or(DWELL_MS_DEFAULT)),
     })
+}
+
+fn read_ramp_steps(item: Item<'_>) -> Option<Vec<u8>> {
+    let steps = item.list("a list of percents, as in [1, 10, 50, 100]", |step| {
+        step.whole_u32(1..=100)
+    })?;
+
+    let is_rising = steps.windows(2).all(|pair| pair[0] < pair[1]);
+    if !is_rising || steps.last() != Some(&100) || steps.len() > STEPS_MAX {
+        return item.wrong(&format!(
+            "expected at most {STEPS_MAX} rising percents, the last one 100"
+        ));
+    }
+
+    Some(steps.into_iter().map(|step| step as u8).collect())
 }
 
 pub(crate) fn read_record(item: Item<'_>) -> Option<Record> {
@@ -74,5 +79,6 @@ pub(crate) fn read_without(item: Item<'_>) -> Option<Vec<String>> {
             pointers.len()
         ));
     }
+
     Some(pointers)
 }

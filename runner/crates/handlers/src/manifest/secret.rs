@@ -3,7 +3,7 @@
 use hourhand_sandbox::grants::{Injection, Origin, Scheme, common};
 use hourhand_util::document::Item;
 
-use super::SecretAsk;
+use super::{SecretAsk, is_printable_ascii, missing_keys};
 
 /// The longest name of a header, and the longest format of its value, in bytes.
 const HEADER_BYTES_MAX: usize = 256;
@@ -21,31 +21,37 @@ const RESERVED: [&str; 10] = [
     "upgrade",
 ];
 
-pub(crate) fn read(item: Item<'_>, http: &[Origin]) -> Option<Vec<SecretAsk>> {
+pub(crate) fn read(item: Item<'_>, allowed_targets: &[Origin]) -> Option<Vec<SecretAsk>> {
     if item.is_list() {
         return item.list("a list of names", |entry| {
-            let name = name(&entry, entry.text("the name of a secret in quotes")?)?;
+            let name = read_name(entry)?;
             Some(readable(name, &entry))
         });
     }
+
     let keys = item.keys("a list of names, or a table of names with what each is for")?;
-    let asks = keys.each(|key, entry| {
+    let secrets = keys.each(|key, entry| {
         let name = name(&entry, key)?;
-        ask(name, entry, http)
+        ask(name, entry, allowed_targets)
     });
-    for (n, one) in asks.iter().enumerate() {
-        for other in &asks[..n] {
-            if let Some(to) =
-                common(&one.certificate_to, &other.certificate_to, Origin::covers).first()
-            {
-                let (one, other) = (&one.name, &other.name);
+
+    for (index, secret) in secrets.iter().enumerate() {
+        for earlier in &secrets[..index] {
+            let shared_targets = common(
+                &secret.certificate_to,
+                &earlier.certificate_to,
+                Origin::covers,
+            );
+            if let Some(to) = shared_targets.first() {
                 return item.wrong(&format!(
-                    "expected one certificate for {to}, got {other} and {one}"
+                    "expected one certificate for {to}, got {} and {}",
+                    earlier.name, secret.name
                 ));
             }
         }
     }
-    Some(asks)
+
+    Some(secrets)
 }
 
 pub(super) fn readable(name: String, item: &Item<'_>) -> SecretAsk {
@@ -64,106 +70,108 @@ enum Use {
     Certificate(Origin),
 }
 
+pub(super) fn read_name(item: Item<'_>) -> Option<String> {
+    let text = item.text("the name of a secret in quotes")?;
+    name(&item, text)
+}
+
 /// Validates the name of a secret. It may have the characters of a variable name, plus `-` and `.`.
 pub(crate) fn name(item: &Item<'_>, text: &str) -> Option<String> {
-    let good = hourhand_core::names::Name::new(text).is_ok();
-    if good {
+    if hourhand_core::names::Name::new(text).is_ok() {
         return Some(text.to_owned());
     }
+
     // Not quoted: the value may be the secret itself.
     item.wrong("expected the name of a secret: 1 to 128 characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _")
 }
 
-fn ask(name: String, item: Item<'_>, http: &[Origin]) -> Option<SecretAsk> {
-    const WHAT: &str = "\"read\", or a table such as { to = \"https://api.example.com\", header = \"authorization\", \
+fn ask(name: String, item: Item<'_>, allowed_targets: &[Origin]) -> Option<SecretAsk> {
+    const EXPECTED: &str = "\"read\", or a table such as { to = \"https://api.example.com\", header = \"authorization\", \
                         format = \"Bearer {}\" }";
-    let mut ask = readable(name, &item);
-    if item.is_text() {
-        return match item.text(WHAT)? {
-            "read" => Some(ask),
-            _ => item.wrong(&format!("expected {WHAT}, got another text")),
-        };
-    }
-    if !item.is_list() && !item.is_table() {
-        item.text(WHAT)?;
-    }
-    let uses = if item.is_list() {
-        item.list(WHAT, |entry| one_use(entry, http))?
+
+    let mut secret = readable(name, &item);
+    let usages = if item.is_list() {
+        item.list(EXPECTED, |entry| one_use(entry, allowed_targets))?
+    } else if item.is_table() {
+        vec![one_use(item, allowed_targets)?]
     } else {
-        vec![one_use(item, http)?]
+        return match item.text(EXPECTED)? {
+            "read" => Some(secret),
+            _ => item.wrong(&format!("expected {EXPECTED}, got another text")),
+        };
     };
-    ask.readable = false;
-    for one in uses {
-        match one {
-            Use::Header(injection) => ask.injections.push(injection),
-            Use::Certificate(to) => ask.certificate_to.push(to),
+
+    secret.readable = false;
+    for usage in usages {
+        match usage {
+            Use::Header(injection) => secret.injections.push(injection),
+            Use::Certificate(to) => secret.certificate_to.push(to),
         }
     }
-    Some(ask)
+
+    Some(secret)
 }
 
-fn target(item: Item<'_>, http: &[Origin]) -> Option<Origin> {
+fn target(item: Item<'_>, allowed_targets: &[Origin]) -> Option<Origin> {
     let to = item.parsed(
         "a target such as \"https://api.example.com\"",
         Origin::parse,
     )?;
+
     if to.is_any_host() {
         return item.wrong(&format!(
             "expected a named target, got {to}, which would send the secret to any server"
         ));
     }
-    if http.iter().any(|allowed| allowed.covers(&to)) {
+    if allowed_targets.iter().any(|allowed| allowed.covers(&to)) {
         return Some(to);
     }
+
     item.wrong(&format!(
         "expected a target that allow.http has, got {to}: add it there"
     ))
 }
 
-fn one_use(item: Item<'_>, http: &[Origin]) -> Option<Use> {
+fn one_use(item: Item<'_>, allowed_targets: &[Origin]) -> Option<Use> {
     let keys = item
         .keys("a table such as { to = \"https://api.example.com\", header = \"authorization\" }")?;
-    let to = keys.take("to", |item| target(item, http));
+    let to = keys.take("to", |item| target(item, allowed_targets));
     let is_certificate = keys
         .take("certificate", |item| item.boolean())
         .unwrap_or(false);
     let header = keys.take("header", |item| item.parsed("the name of a header", header));
-    let format = keys.take("format", |item| {
-        let text = item.text("a text with {} for the secret")?;
-        let printable =
-            text.bytes().all(|b| (b' '..=b'~').contains(&b)) && text.len() <= HEADER_BYTES_MAX;
-        if !printable || text.matches("{}").count() != 1 || text.trim() != text {
-            return item.wrong(
-                "expected printable ASCII with {} once, for the secret, as in \"Bearer {}\"",
-            );
-        }
-        Some(text.to_owned())
-    });
-    let said = |key| keys.item(key).is_some();
-    let missing: Vec<&str> = ["to", "header"]
-        .into_iter()
-        .filter(|key| !said(key))
-        .collect();
-    let (has_to, has_header, has_format) = (said("to"), said("header"), said("format"));
+    let format = keys.take("format", read_header_format);
+
+    let missing = missing_keys(&keys, &["to", "header"]);
+    let has_to = keys.item("to").is_some();
+    let has_header = keys.item("header").is_some();
+    let has_format = keys.item("format").is_some();
     keys.end();
+
     if is_certificate {
-        return match to {
-            _ if has_header || has_format => {
-                item.wrong("expected a header or certificate = true, got both")
-            }
-            _ if !has_to => item.wrong("expected to and certificate, got no to"),
-            Some(to) if to.scheme != Scheme::Https => item.wrong(&format!(
+        if has_header || has_format {
+            return item.wrong("expected a header or certificate = true, got both");
+        }
+        if !has_to {
+            return item.wrong("expected to and certificate, got no to");
+        }
+
+        let to = to?;
+        if to.scheme != Scheme::Https {
+            return item.wrong(&format!(
                 "expected an https target for a certificate, got {to}"
-            )),
-            to => to.map(Use::Certificate),
-        };
+            ));
+        }
+        return Some(Use::Certificate(to));
     }
+
     if !missing.is_empty() {
         return item.wrong(&format!(
             "expected to and header, got no {}",
             missing.join(" and no ")
         ));
     }
+
     let format = if has_format { format? } else { "{}".to_owned() };
     Some(Use::Header(Injection {
         to: to?,
@@ -172,19 +180,36 @@ fn one_use(item: Item<'_>, http: &[Origin]) -> Option<Use> {
     }))
 }
 
+fn read_header_format(item: Item<'_>) -> Option<String> {
+    let text = item.text("a text with {} for the secret")?;
+
+    let fits_header = text.bytes().all(is_printable_ascii)
+        && text.len() <= HEADER_BYTES_MAX
+        && text.trim() == text;
+    let has_one_placeholder = text.matches("{}").count() == 1;
+    if !fits_header || !has_one_placeholder {
+        return item
+            .wrong("expected printable ASCII with {} once, for the secret, as in \"Bearer {}\"");
+    }
+
+    Some(text.to_owned())
+}
+
 pub(super) fn header(text: &str) -> Result<String, String> {
-    let token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
-    let lower = text.to_ascii_lowercase();
-    if text.is_empty() || text.len() > HEADER_BYTES_MAX || !text.bytes().all(token) {
+    let is_token_byte = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
+    let lowercase = text.to_ascii_lowercase();
+    if text.is_empty() || text.len() > HEADER_BYTES_MAX || !text.bytes().all(is_token_byte) {
         return Err(
             "expected the name of a header, such as \"authorization\", got something else"
                 .to_owned(),
         );
     }
-    if RESERVED.contains(&lower.as_str()) {
+
+    if RESERVED.contains(&lowercase.as_str()) {
         return Err(format!(
-            "expected a header that a handler may set, got {lower:?}, which the client sets itself"
+            "expected a header that a handler may set, got {lowercase:?}, which the client sets itself"
         ));
     }
-    Ok(lower)
+
+    Ok(lowercase)
 }

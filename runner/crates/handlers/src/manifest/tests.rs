@@ -144,6 +144,7 @@ fn every_key_is_read() {
         (manifest.concurrency, manifest.weight, manifest.results),
         (Some(4), Some(3), Some(true))
     );
+
     let keep = |age, count, bytes| Keep {
         age_ms: Some(age),
         count: Some(count),
@@ -157,6 +158,7 @@ fn every_key_is_read() {
         manifest.retention_dead,
         keep(Some(172_800_000), None, Some(1 << 20))
     );
+
     let retry = Retry {
         attempts: Some(9),
         base_ms: Some(1_000),
@@ -164,6 +166,7 @@ fn every_key_is_read() {
         jitter: Some(0.1),
     };
     assert_eq!(manifest.retry, retry);
+
     let Allow {
         http,
         env,
@@ -182,6 +185,7 @@ fn every_key_is_read() {
             "https://*.example.org"
         ]
     );
+
     let limits = HttpRule {
         targets: None,
         requests: Some(5),
@@ -198,6 +202,7 @@ fn every_key_is_read() {
         },
         limits
     );
+
     let ask = |name: &str, value| EnvAsk {
         name: name.to_owned(),
         value,
@@ -209,6 +214,7 @@ fn every_key_is_read() {
             ask("ZONE", EnvValue::Runner("TZ".to_owned()))
         ]
     );
+
     let secrets: Vec<_> = secrets
         .iter()
         .map(|s| (s.name.as_str(), s.readable, s.injections.len()))
@@ -221,6 +227,7 @@ fn every_key_is_read() {
             ("two", false, 2)
         ]
     );
+
     assert_eq!(
         state,
         StateRule {
@@ -230,6 +237,7 @@ fn every_key_is_read() {
             bytes: Some(1 << 10)
         }
     );
+
     let kinds = vec!["order_notify".to_owned(), "report_*".to_owned()];
     assert_eq!(
         enqueue,
@@ -239,6 +247,7 @@ fn every_key_is_read() {
             depth: Some(2)
         }
     );
+
     let dir = |host: &str, guest: &str, writable| DirGrant {
         host: host.into(),
         guest: guest.to_owned(),
@@ -263,6 +272,7 @@ fn limits_over_all_runners_are_read() {
         ),
         (None, None)
     );
+
     let rate = |interval_us, burst| Some(Rate { interval_us, burst });
     let all = "[fleet]\nconcurrency = 5\nrate = '100/s'\non_dead = 'hold'\n\
                [fleet.key]\nfrom = '/customer/id'\nconcurrency = 2\nrate = '30/m'\nburst = 4";
@@ -279,6 +289,7 @@ fn limits_over_all_runners_are_read() {
         key,
         dead_keeps_key: true,
     };
+
     assert_eq!(
         fleet(all),
         Fleet {
@@ -332,7 +343,7 @@ fn short_forms_mean_what_they_say() {
 
 #[test]
 fn each_mistake_names_file_line_key_and_what_is_allowed() {
-    for (text, said) in [
+    for (text, expected) in [
         (
             "timeot = '3s'",
             "m.toml:1: timeot: unknown key: expected one of allow, canary, concurrency, fleet, kinds",
@@ -543,8 +554,8 @@ fn each_mistake_names_file_line_key_and_what_is_allowed() {
         let messages = wrong(text);
         assert_eq!(messages.len(), 1, "{text}: {messages:?}");
         assert!(
-            messages[0].contains(said),
-            "{text}\n  said     {}\n  expected {said}",
+            messages[0].contains(expected),
+            "{text}\n  said     {}\n  expected {expected}",
             messages[0]
         );
         assert!(
@@ -592,9 +603,10 @@ fn no_message_has_a_secret_in_it() {
         ),
         format!("[allow.env]\nA = '{SECRET}\n"),
     ] {
-        let said = wrong(&text).join("\n");
-        assert!(!said.contains("hunter2"), "{text}: {said}");
+        let messages = wrong(&text).join("\n");
+        assert!(!messages.contains("hunter2"), "{text}: {messages}");
     }
+
     for text in [
         format!("[secrets]\na = '{SECRET}'"),
         format!("[secrets]\na = {{ env = '{SECRET}' }}"),
@@ -602,10 +614,10 @@ fn no_message_has_a_secret_in_it() {
         format!("[ceiling]\nenv = ['{SECRET}']"),
         format!("[ceiling.allow]\nsecrets = ['{SECRET}']"),
     ] {
-        let said = operator_settings(&text)
+        let messages = operator_settings(&text)
             .expect_err("it is wrong")
             .to_string();
-        assert!(!said.contains("hunter2"), "{text}: {said}");
+        assert!(!messages.contains("hunter2"), "{text}: {messages}");
     }
 }
 
@@ -618,6 +630,7 @@ fn kinds_come_from_the_manifest_or_the_module_or_the_file_s_name() {
             ..module(Asks::default())
         },
     ];
+
     assert_eq!(kinds("stem", &[], None), Ok(vec![name("stem")]));
     assert_eq!(
         kinds("stem", &declared, None),
@@ -631,6 +644,7 @@ fn kinds_come_from_the_manifest_or_the_module_or_the_file_s_name() {
         kinds("a b", &[], Some(&read("kinds = ['x', 'y']"))),
         Ok(vec![name("x"), name("y")])
     );
+
     let problem = kinds("stem", &declared, Some(&read("\nkinds = ['l', 'z']")))
         .unwrap_err()
         .to_string();
@@ -673,7 +687,7 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
         timeout_ms: Some(10_000),
         ..module(asks)
     };
-    let get = |manifest: &str, ceiling: &str| {
+    let resolve = |manifest: &str, ceiling: &str| {
         let manifest = read(manifest);
         effective(
             &name("k"),
@@ -684,9 +698,10 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
         .unwrap()
     };
     let limits = |manifest: &str, ceiling: &str| {
-        let limits = get(manifest, ceiling).limits;
+        let limits = resolve(manifest, ceiling).limits;
         (limits.timeout_ms, limits.memory_bytes >> 20)
     };
+
     assert_eq!(limits("", ""), (10_000, 96));
     assert_eq!(limits("timeout = '3s'\nmemory = '64MiB'", ""), (3_000, 64));
     assert_eq!(limits("timeout = '1h'\nmemory = '1GiB'", ""), (10_000, 96));
@@ -697,13 +712,14 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
         ),
         (1_000, 32)
     );
-    assert_eq!(get("timeout = '3s'", "").notes, Vec::<String>::new());
+    assert_eq!(resolve("timeout = '3s'", "").notes, Vec::<String>::new());
     assert_eq!(
-        get("timeout = '3s'", "[ceiling]\ntimeout = '1s'").notes,
+        resolve("timeout = '3s'", "[ceiling]\ntimeout = '1s'").notes,
         [
             "m.toml: timeout: 3s is more than the operator's limit of 1s, which applies (see [ceiling] in hourhand.toml)"
         ]
     );
+
     let all = "timeout = '3s'\nmemory = '1GiB'\noutput = '4MiB'\nlogs = '256KiB'\nconcurrency = 9\n[retry]\nattempts = 9";
     let low = "[ceiling]\ntimeout = '2s'\nmemory = '512MiB'\noutput = '2MiB'\nlogs = '8KiB'\nconcurrency = 2\nattempts = 3";
     let capped = of(all, &operator(low));
@@ -719,6 +735,7 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
         (Some(2), 3, Some(3))
     );
     assert_eq!(capped.notes.len(), 6, "{:?}", capped.notes);
+
     // Defaults are capped too, without a note.
     let silent = of("", &operator(low));
     assert_eq!(
@@ -730,6 +747,7 @@ fn of_each_limit_the_narrowest_of_three_layers_counts() {
         (2_000, 8 << 10, Some(2))
     );
     assert_eq!((silent.max_attempts, silent.notes.len()), (3, 0));
+
     // The pool is sized for 128 MiB unless the operator's limits set another size.
     let large = of("memory = '1GiB'", &Operator::default());
     assert_eq!(
@@ -751,7 +769,7 @@ fn retries_are_the_manifest_s_before_the_module_s_part_by_part() {
         keep_results: true,
         ..module(Asks::default())
     };
-    let get = |manifest: &str| {
+    let resolve = |manifest: &str| {
         effective(
             &name("k"),
             Some(&module),
@@ -760,11 +778,17 @@ fn retries_are_the_manifest_s_before_the_module_s_part_by_part() {
         )
         .unwrap()
     };
+
     assert_eq!(
-        (get("").max_attempts, get("").backoff, get("").keep_results),
+        (
+            resolve("").max_attempts,
+            resolve("").backoff,
+            resolve("").keep_results
+        ),
         (2, backoff, true)
     );
-    let some = get("[retry]\nattempts = 9\nmax = '1s'");
+
+    let some = resolve("[retry]\nattempts = 9\nmax = '1s'");
     assert_eq!(
         (some.max_attempts, some.backoff),
         (
@@ -775,13 +799,14 @@ fn retries_are_the_manifest_s_before_the_module_s_part_by_part() {
             }
         )
     );
-    let longer = get("[retry]\nbase = '500ms'").backoff;
+
+    let longer = resolve("[retry]\nbase = '500ms'").backoff;
     assert_eq!(
         (longer.base_ms, longer.max_ms),
         (500, 500),
         "the module's longest delay doesn't shorten it"
     );
-    assert!(!get("[retention]\nresults = false").keep_results);
+    assert!(!resolve("[retention]\nresults = false").keep_results);
 }
 
 #[test]
@@ -807,7 +832,7 @@ fn retention_changes_what_it_names_and_nothing_else() {
 
 #[test]
 fn http_is_what_all_three_layers_allow() {
-    let get = |manifest: &str, asked: Option<&[&str]>, ceiling: &str| {
+    let resolve = |manifest: &str, asked: Option<&[&str]>, ceiling: &str| {
         let http = asked.map(|list| {
             list.iter()
                 .map(|text| Origin::parse(text).unwrap())
@@ -834,8 +859,9 @@ fn http_is_what_all_three_layers_allow() {
             .map(ToString::to_string)
             .collect::<Vec<_>>()
     };
+
     let manifest = "[allow]\nhttp = ['https://*.example.com', 'http://x.org']";
-    let open = get(
+    let open = resolve(
         manifest,
         None,
         "[ceiling]\nprivate = ['10.1.0.0/16', '127.0.0.1']",
@@ -850,7 +876,8 @@ fn http_is_what_all_three_layers_allow() {
         .collect();
     assert_eq!(private, ["10.1.0.0/16", "127.0.0.1/32"]);
     assert_eq!(open.notes.len(), 0);
-    let narrowed = get(
+
+    let narrowed = resolve(
         manifest,
         None,
         "[ceiling.allow]\nhttp = ['https://api.example.com']",
@@ -864,7 +891,8 @@ fn http_is_what_all_three_layers_allow() {
         "{:?}",
         narrowed.notes
     );
-    let asked = get(
+
+    let asked = resolve(
         manifest,
         Some(&["https://a.example.com", "https://y.org"]),
         "",
@@ -874,16 +902,18 @@ fn http_is_what_all_three_layers_allow() {
         asked.notes,
         ["the module of k asks for https://y.org: m.toml does not grant it in allow.http"]
     );
+
     assert_eq!(
-        targets(&get(manifest, Some(&[]), "")),
+        targets(&resolve(manifest, Some(&[]), "")),
         Vec::<String>::new(),
         "it wants nothing"
     );
     assert_eq!(
-        targets(&get(manifest, None, "[ceiling.allow]\nhttp = []")),
+        targets(&resolve(manifest, None, "[ceiling.allow]\nhttp = []")),
         Vec::<String>::new()
     );
-    let limits = get(
+
+    let limits = resolve(
         "[allow.http_limits]\nrequests = 500\nsent = '1KiB'",
         None,
         "[ceiling.allow.http_limits]\nrequests = 50\nreceived = '2KiB'",
@@ -905,6 +935,7 @@ fn variables_of_the_runner_need_the_ceiling_s_word() {
     let env = |operator: &Operator| of(manifest, operator).grants.env;
     let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     assert_eq!(env(&Operator::default()), [pair("MODE", "live")]);
+
     let listed = operator("[ceiling]\nenv = ['TZ', 'HOME']");
     assert_eq!(
         env(&listed),
@@ -912,11 +943,12 @@ fn variables_of_the_runner_need_the_ceiling_s_word() {
         "HOME is not set"
     );
     assert!(of(manifest, &listed).notes[0].contains("HOME is not set"));
-    let none = module(Asks {
+
+    let metadata = module(Asks {
         env: Some(vec!["MODE".to_owned(), "X".to_owned()]),
         ..Asks::default()
     });
-    let effective = effective(&name("k"), Some(&none), Some(&read(manifest)), &listed).unwrap();
+    let effective = effective(&name("k"), Some(&metadata), Some(&read(manifest)), &listed).unwrap();
     assert_eq!(effective.grants.env, [pair("MODE", "live")]);
     assert!(
         effective.notes[0].contains("asks for the variable X"),
@@ -943,6 +975,7 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
         (false, &SecretText("value-of-file".to_owned())),
         "no line end"
     );
+
     let injected = |to: &str| Injection {
         to: Origin::parse(to).unwrap(),
         header: "x-key".to_owned(),
@@ -953,6 +986,7 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
         [injected("https://*.a.b"), injected("https://c.d")]
     );
     assert!(!format!("{grants:?}").contains("value-of"), "{grants:?}");
+
     // A secret is injected only for targets that requests may still reach.
     let narrow = operator(&format!(
         "{secrets}[ceiling.allow]\nhttp = ['https://x.a.b']\nsecrets = ['put']"
@@ -969,6 +1003,7 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
             .iter()
             .any(|note| note.contains("read_me is not allowed by [ceiling.allow] secrets"))
     );
+
     let unknown = effective(
         &name("k"),
         None,
@@ -982,6 +1017,7 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
         "{problem}"
     );
     assert!(problem.contains("(put), got read_me"), "{problem}");
+
     let odd = Operator {
         secrets: [
             ("put".to_owned(), Some(SecretText("a\nb".to_owned()))),
@@ -1000,7 +1036,7 @@ fn secrets_are_the_operator_s_and_go_where_both_layers_allow() {
 }
 
 #[test]
-fn state_enqueue_and_dirs_are_narrowed_by_each_layer() {
+fn state_and_enqueue_are_narrowed_by_each_layer() {
     let state = |manifest: &str, ceiling: &str| of(manifest, &operator(ceiling)).grants.state;
     let own = state("[allow]\nstate = true", "").unwrap();
     assert_eq!(
@@ -1017,6 +1053,7 @@ fn state_enqueue_and_dirs_are_narrowed_by_each_layer() {
         state("[allow]\nstate = true", "[ceiling.allow]\nstate = false"),
         None
     );
+
     let refuses = module(Asks {
         state: Some(false),
         enqueue: Some(vec!["a_b".to_owned()]),
@@ -1035,6 +1072,7 @@ fn state_enqueue_and_dirs_are_narrowed_by_each_layer() {
         (both.state, both.enqueue.unwrap().kinds),
         (None, vec!["a_b".to_owned()])
     );
+
     let enqueue = |ceiling: &str| {
         effective(&name("k"), None, Some(&manifest), &operator(ceiling))
             .unwrap()
@@ -1054,7 +1092,10 @@ fn state_enqueue_and_dirs_are_narrowed_by_each_layer() {
     );
     assert_eq!(enqueue("[ceiling.allow]\nenqueue = []"), None);
     assert!(open.allows("a_x") && open.allows("c") && !open.allows("cc") && !open.allows("b"));
+}
 
+#[test]
+fn only_directories_under_those_of_the_operator_are_granted() {
     let dirs =
         "[allow]\ndirs = [{ host = '/srv/x/a', guest = '/a' }, { host = '/srv/xy', guest = '/b' }]";
     assert_eq!(of(dirs, &Operator::default()).grants.dirs, []);
@@ -1074,21 +1115,22 @@ fn a_secret_that_is_not_to_be_had_is_named_without_its_value() {
         "/bytes" => Ok(vec![b'x', 0xff]),
         _ => Err(std::io::ErrorKind::NotFound.into()),
     };
+
     let problems = settings.unwrap().resolve(|_| None, read).unwrap_err().0;
-    for (problem, said) in problems.iter().zip([
+    for (problem, expected) in problems.iter().zip([
         "h.toml:2: secrets.a: the variable NONE is not set",
         "h.toml:3: secrets.b: cannot read /none",
         "h.toml:4: secrets.c: it is empty",
         "h.toml:5: secrets.d: /bytes: line 1: expected UTF-8",
     ]) {
-        assert!(problem.starts_with(said), "{problem}");
+        assert!(problem.starts_with(expected), "{problem}");
     }
     assert_eq!(problems.len(), 4);
 }
 
 #[test]
 fn a_ceiling_is_as_strict_as_a_manifest() {
-    for (text, said) in [
+    for (text, expected) in [
         (
             "[ceiling]\ntimeot = '1s'",
             "h.toml:2: ceiling.timeot: unknown key: expected one of allow, attempts, concurrency",
@@ -1116,7 +1158,7 @@ fn a_ceiling_is_as_strict_as_a_manifest() {
     ] {
         let problems = operator_settings(text).expect_err("it is wrong").0;
         assert_eq!(problems.len(), 1, "{text}: {problems:?}");
-        assert!(problems[0].contains(said), "{text}: {problems:?}");
+        assert!(problems[0].contains(expected), "{text}: {problems:?}");
     }
 }
 
@@ -1151,6 +1193,7 @@ fn the_examples_of_the_page_are_what_they_say() {
         stands_in: true,
         ..operator(&ceiling.replace("SIGNING_KEY", "SECRET"))
     };
+
     for text in manifests {
         let effective = effective(&name("order_close"), None, Some(&read(text)), &operator);
         let effective = effective.unwrap_or_else(|problems| panic!("{text}\n{problems}"));
@@ -1166,7 +1209,7 @@ fn the_examples_of_the_page_are_what_they_say() {
 #[test]
 fn the_page_has_every_key_and_default() {
     // The error for an unknown key lists the valid keys of its table.
-    for (text, read) in [
+    for (text, is_operator_setting) in [
         ("none = 1", false),
         ("[retention]\nnone = 1", false),
         ("[retry]\nnone = 1", false),
@@ -1177,7 +1220,7 @@ fn the_page_has_every_key_and_default() {
         ("[ceiling]\nnone = 1", true),
         ("[ceiling.allow]\nnone = 1", true),
     ] {
-        let problems = if read {
+        let problems = if is_operator_setting {
             operator_settings(text).unwrap_err().0
         } else {
             wrong(text)
@@ -1199,6 +1242,7 @@ fn the_page_has_every_key_and_default() {
             );
         }
     }
+
     let defaults = Limits::default();
     let http = hourhand_sandbox::grants::HttpGrant::default();
     for default in [
@@ -1271,8 +1315,13 @@ fn lists_and_tables_have_an_end_and_so_has_what_is_said_of_a_file() {
         let expected = format!("k.toml:{line}: {key}: expected at most 1000 entries, got 1001");
         assert_eq!(problems, [expected]);
     }
-    let most = parse("k.toml", &format!("kinds = [{}]", list(1_000, quoted))).unwrap();
-    assert_eq!(most.kinds.unwrap().0.len(), 1_000);
+
+    let largest = parse("k.toml", &format!("kinds = [{}]", list(1_000, quoted))).unwrap();
+    assert_eq!(largest.kinds.unwrap().0.len(), 1_000);
+}
+
+#[test]
+fn at_most_100_errors_of_a_file_are_reported() {
     let unknown: String = (0..500).map(|n| format!("unknown{n} = 1\n")).collect();
     assert_eq!(parse("k.toml", &unknown).unwrap_err().0.len(), 100);
 }
@@ -1295,13 +1344,12 @@ fn a_value_that_is_nested_too_deep_is_refused_before_it_is_parsed() {
 fn a_secret_for_a_wildcard_is_sent_by_one_rule_however_many_targets_are_below_it() {
     let text = "[allow]\nhttp = ['https://a.b.test', 'https://*.b.test', 'https://c.b.test']\n\
                 secrets.s = { to = 'https://*.b.test', header = 'x-key' }";
-    let (manifest, operator) = (
-        parse("k.toml", text).unwrap(),
-        Operator {
-            stands_in: true,
-            ..Operator::default()
-        },
-    );
+    let manifest = parse("k.toml", text).unwrap();
+    let operator = Operator {
+        stands_in: true,
+        ..Operator::default()
+    };
+
     let grants = effective(&Name::new("k").unwrap(), None, Some(&manifest), &operator)
         .unwrap()
         .grants;

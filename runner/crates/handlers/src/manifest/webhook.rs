@@ -2,11 +2,14 @@
 
 use hourhand_sandbox::grants::{Grants, Origin, SecretGrant, SecretText, WebhookGrant, WebhookUrl};
 use hourhand_util::document::Item;
-use hourhand_util::secret_source::variable;
 use ipnet::IpNet;
 
 use super::effective::Layers;
-use super::{CONCURRENCY_MAX, Manifest, Operator, SecretAsk, secret};
+use super::granted::{SecretAccess, is_excluded};
+use super::{
+    CONCURRENCY_MAX, Manifest, Operator, SecretAsk, is_printable_ascii, missing_keys,
+    read_variable_name, secret,
+};
 
 /// The private networks that a webhook reaches unless the operator lists some. Link-local addresses are left out, because
 /// clouds serve metadata there. The sandbox refuses the metadata addresses within these networks.
@@ -23,9 +26,9 @@ const PRIVATE: [&str; 7] = [
 const PRIVATE_ZONES: [&str; 4] = ["localhost", "local", "internal", "svc"];
 /// Stands for a URL whose variable is not set. No name in this zone resolves.
 const UNSET_URL: &str = "http://unset.invalid/";
-/// The most secrets that sign a request.
+/// The maximum number of secrets that sign a request.
 const SECRETS_MAX: usize = 4;
-/// The most bytes of all names and values in `headers`.
+/// The maximum total size of the names and values in `headers`, in bytes.
 const HEADERS_BYTES_MAX: usize = 8 << 10;
 
 /// The table `[webhook]`.
@@ -67,17 +70,16 @@ pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
         .take("require_outcome", |item| item.boolean())
         .unwrap_or(false);
     let parallel = keys.take("parallel", |item| item.whole_u32(1..=CONCURRENCY_MAX));
-    let missing: Vec<&str> = ["url", "secret"]
-        .into_iter()
-        .filter(|key| keys.item(key).is_none())
-        .collect();
+    let missing = missing_keys(&keys, &["url", "secret"]);
     keys.end();
+
     if !missing.is_empty() {
         return item.wrong(&format!(
             "expected url and secret, got no {}. If the file is no handler, move it to another directory",
             missing.join(" and no ")
         ));
     }
+
     Some(Webhook {
         url: url?,
         secrets: secrets?,
@@ -88,37 +90,41 @@ pub(super) fn read(item: Item<'_>) -> Option<Webhook> {
 }
 
 fn read_url(item: Item<'_>) -> Option<Url> {
-    const WHAT: &str = "a URL in quotes, or { env = \"NAME\" }";
+    const EXPECTED: &str = "a URL in quotes, or { env = \"NAME\" }";
+
     if !item.is_table() {
-        return item.parsed(WHAT, WebhookUrl::parse).map(Url::Written);
+        return item.parsed(EXPECTED, WebhookUrl::parse).map(Url::Written);
     }
-    let keys = item.keys(WHAT)?;
-    let name = keys.take("env", |item| {
-        variable(&item, item.text("the name of a variable in quotes")?)
-    });
-    let is_named = keys.item("env").is_some();
+
+    let keys = item.keys(EXPECTED)?;
+    let name = keys.take("env", read_variable_name);
+    let has_env = keys.item("env").is_some();
     keys.end();
-    if is_named {
-        name.map(Url::Variable)
-    } else {
-        item.wrong(&format!("expected {WHAT}, got no env"))
+
+    if !has_env {
+        return item.wrong(&format!("expected {EXPECTED}, got no env"));
     }
+    name.map(Url::Variable)
 }
 
 /// A manifest only names its secrets. If it could read variables and files, it would get around the operator's limits.
 fn read_secrets(item: Item<'_>) -> Option<Vec<SecretAsk>> {
     const HINT: &str = "the name of a secret that hourhand.toml defines, as in [secrets] shop = { env = \"SHOP_SECRET\" }";
-    let one = |item: Item<'_>| match item.text(HINT)? {
-        // Other messages would quote it.
-        text if text.starts_with("whsec_") => {
-            item.wrong(&format!("expected {HINT}, got a secret itself"))
+
+    let read_secret = |item: Item<'_>| {
+        let text = item.text(HINT)?;
+        // Rejected here, because later messages would quote the secret as a name.
+        if text.starts_with("whsec_") {
+            return item.wrong(&format!("expected {HINT}, got a secret itself"));
         }
-        text => Some(secret::readable(secret::name(&item, text)?, &item)),
+        let name = secret::name(&item, text)?;
+        Some(secret::readable(name, &item))
     };
+
     let secrets = if item.is_list() {
-        item.list("a list of names", one)?
+        item.list("a list of names", read_secret)?
     } else {
-        vec![one(item)?]
+        vec![read_secret(item)?]
     };
     if !(1..=SECRETS_MAX).contains(&secrets.len()) {
         return item.wrong(&format!(
@@ -126,26 +132,15 @@ fn read_secrets(item: Item<'_>) -> Option<Vec<SecretAsk>> {
             secrets.len()
         ));
     }
+
     Some(secrets)
 }
 
 fn read_headers(item: Item<'_>) -> Option<Vec<(String, String)>> {
     let headers = item
         .keys("a table such as { x-tenant = \"shop\" }")?
-        .each(|name, entry| {
-            let name = secret::header(name).map_or_else(|message| entry.wrong(&message), Some)?;
-            if WebhookGrant::HEADERS.contains(&name.as_str()) {
-                return entry.wrong(&format!(
-                    "expected another header than {name}, which the runner sets"
-                ));
-            }
-            let value =
-                entry.text("a text in quotes ([allow.secrets] puts a secret into a header)")?;
-            if !value.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
-                return entry.wrong("expected printable ASCII, got other characters");
-            }
-            Some((name, value.to_owned()))
-        });
+        .each(read_header);
+
     let bytes: usize = headers
         .iter()
         .map(|(name, value)| name.len() + value.len())
@@ -155,15 +150,35 @@ fn read_headers(item: Item<'_>) -> Option<Vec<(String, String)>> {
             "expected at most {HEADERS_BYTES_MAX} bytes, got {bytes}"
         ));
     }
+
     Some(headers)
+}
+
+fn read_header(name: &str, entry: Item<'_>) -> Option<(String, String)> {
+    let name = match secret::header(name) {
+        Ok(name) => name,
+        Err(message) => return entry.wrong(&message),
+    };
+    if WebhookGrant::HEADERS.contains(&name.as_str()) {
+        return entry.wrong(&format!(
+            "expected another header than {name}, which the runner sets"
+        ));
+    }
+
+    let value = entry.text("a text in quotes ([allow.secrets] puts a secret into a header)")?;
+    if !value.bytes().all(is_printable_ascii) {
+        return entry.wrong("expected printable ASCII, got other characters");
+    }
+
+    Some((name, value.to_owned()))
 }
 
 /// Whether the host is a name like `localhost`, or that of a container or a service of a cluster.
 fn looks_private(host: &str) -> bool {
-    !host.contains(':')
-        && host
-            .rsplit_once('.')
-            .is_none_or(|(_, zone)| PRIVATE_ZONES.contains(&zone))
+    let is_ipv6 = host.contains(':');
+    let zone = host.rsplit_once('.').map(|(_, zone)| zone);
+
+    !is_ipv6 && zone.is_none_or(|zone| PRIVATE_ZONES.contains(&zone))
 }
 
 impl Layers<'_> {
@@ -182,8 +197,11 @@ impl Layers<'_> {
             ..
         } = self.operator;
         let runs_no_jobs = *stands_in || *is_offline || secrets.values().any(Option::is_none);
+
         let url = match environment.get(name) {
-            Some(text) => WebhookUrl::parse(text.trim()).map_err(|why| format!("{name}: {why}")),
+            Some(text) => {
+                WebhookUrl::parse(text.trim()).map_err(|reason| format!("{name}: {reason}"))
+            }
             None if !limits.env.contains(name) && !stands_in => Err(format!(
                 "expected a variable that [ceiling] env in hourhand.toml lists, got {name}: add it there"
             )),
@@ -197,11 +215,12 @@ impl Layers<'_> {
                 "expected a URL in {name}, which is not set: set it, and restart the runner"
             )),
         };
-        url.map_err(|why| {
+
+        if let Err(reason) = &url {
             self.problems
-                .push(format!("{}: webhook.url: {why}", manifest.file))
-        })
-        .ok()
+                .push(format!("{}: webhook.url: {reason}", manifest.file));
+        }
+        url.ok()
     }
 
     /// Adds the webhook to the other grants. If the operator excludes its URL or a secret, the handler doesn't serve, so
@@ -212,110 +231,115 @@ impl Layers<'_> {
         url: &WebhookUrl,
         grants: &mut Grants,
     ) {
-        let Some(Webhook {
-            ref secrets,
-            ref headers,
-            requires_outcome,
-            parallel,
-            ..
-        }) = manifest.webhook
-        else {
+        let Some(webhook) = &manifest.webhook else {
             return;
         };
-        let (limits, file) = (&self.operator.limits, &manifest.file);
+        let limits = &self.operator.limits;
+
+        if limits.private.is_none() && !self.operator.is_of_releases {
+            grants.http.private = PRIVATE
+                .iter()
+                .flat_map(|network| network.parse::<IpNet>())
+                .collect();
+        }
+        self.check_webhook_is_reachable(&manifest.file, url, grants);
+
+        // The job's only request may take as long as the job.
+        if manifest.allow.http.timeout_ms.is_none()
+            && let Some(job_timeout_ms) = manifest.timeout_ms
+        {
+            let max_ms = limits.allow.http.timeout_ms.unwrap_or(job_timeout_ms);
+            grants.http.timeout_ms = job_timeout_ms.min(max_ms);
+        }
+
+        // The request's body nests the payload under `payload`.
+        for pointer in &manifest.record_without {
+            grants.hidden.push(format!("/payload{pointer}"));
+        }
+
+        for SecretAsk { name, origin, .. } in webhook.secrets.iter().chain(&manifest.allow.secrets)
+        {
+            if is_excluded(limits.allow.secrets.as_deref(), name) {
+                self.problems.push(format!(
+                    "{origin}: {name} is not allowed by [ceiling.allow] secrets"
+                ));
+            }
+        }
+
+        let signing_secrets = self.grant_signing_secrets(&webhook.secrets, grants);
+        let grant = WebhookGrant {
+            url: url.clone(),
+            headers: webhook.headers.clone(),
+            secrets: signing_secrets,
+            requires_outcome: webhook.requires_outcome,
+            parallel: webhook.parallel,
+        };
+        grants.webhook = Some(grant.into());
+    }
+
+    /// Adds a problem or a note if the HTTP grant denies requests to `url`, or probably does.
+    fn check_webhook_is_reachable(&mut self, file: &str, url: &WebhookUrl, grants: &Grants) {
         if grants.http.allow.is_empty() && url.to_string() != UNSET_URL {
             let origin = &url.origin;
             self.problems.push(format!(
                 "{file}: webhook.url: {origin} is not allowed by [ceiling.allow] http"
             ));
         }
-        let (
-            Operator {
-                is_of_releases,
-                stands_in,
-                ..
-            },
-            host,
-        ) = (self.operator, &url.origin.host);
-        if limits.private.is_none() && !is_of_releases {
-            grants.http.private = PRIVATE
-                .iter()
-                .flat_map(|network| network.parse::<IpNet>())
-                .collect();
-        }
+
+        let host = &url.origin.host;
+        let is_release = self.operator.is_of_releases;
         if url.is_ruled_out(&grants.http) {
             let denied = format!(
                 "webhook.url: {host} is not public, so every attempt is denied: [ceiling] private must have it, and \
                  [ceiling.allow] http, if set, must name it without *"
             );
             // Such a release doesn't load, so that its deploy fails and no job dies of it.
-            if *is_of_releases && !stands_in {
+            if is_release && !self.operator.stands_in {
                 self.problems.push(format!("{file}: {denied}"));
             } else {
                 self.narrowing.note(&denied);
             }
-        } else if *is_of_releases && grants.http.private.is_empty() && looks_private(host) {
+        } else if is_release && grants.http.private.is_empty() && looks_private(host) {
             self.narrowing.note(&format!(
                 "webhook.url: unless {host} has a public address, every attempt is denied: add its network to \
                  [ceiling] private"
             ));
         }
-        // The one request may take as long as its job.
-        if let (None, Some(ms)) = (manifest.allow.http.timeout_ms, manifest.timeout_ms) {
-            grants.http.timeout_ms = ms.min(limits.allow.http.timeout_ms.unwrap_or(ms));
-        }
-        // The request has the payload one level down.
-        grants.hidden.extend(
-            manifest
-                .record_without
-                .iter()
-                .map(|pointer| format!("/payload{pointer}")),
-        );
+    }
 
-        for SecretAsk { name, origin, .. } in secrets.iter().chain(&manifest.allow.secrets) {
-            if limits
-                .allow
-                .secrets
-                .as_ref()
-                .is_some_and(|allowed| !allowed.contains(name))
-            {
-                self.problems.push(format!(
-                    "{origin}: {name} is not allowed by [ceiling.allow] secrets"
-                ));
-            }
-        }
-        let mut webhook = WebhookGrant {
-            url: url.clone(),
-            headers: headers.clone(),
-            secrets: Vec::new(),
-            requires_outcome,
-            parallel,
-        };
-        for ask in secrets {
-            let Some(value) = self.value_of(ask) else {
+    /// Returns the valid secrets that sign requests. Also adds each secret to `grants.secrets`, so
+    /// that the scrubber hides it.
+    fn grant_signing_secrets(
+        &mut self,
+        requests: &[SecretAsk],
+        grants: &mut Grants,
+    ) -> Vec<SecretText> {
+        let mut signing_secrets = Vec::new();
+        for request in requests {
+            let SecretAccess::Granted(value) = self.value_of(request) else {
                 continue;
             };
             let value = value.map(SecretText::without_line_end);
-            if let Some(value) = value.as_ref().filter(|_| !self.operator.stands_in) {
+
+            if !self.operator.stands_in
+                && let Some(value) = &value
+            {
                 match WebhookGrant::key(value) {
-                    Ok(_) => webhook.secrets.push(value.clone()),
+                    Ok(_) => signing_secrets.push(value.clone()),
                     Err(message) => self
                         .problems
-                        .push(format!("{}: {}: {message}", ask.origin, ask.name)),
+                        .push(format!("{}: {}: {message}", request.origin, request.name)),
                 }
             }
-            // The scrubber hides the secrets of this list.
-            let (name, value) = (
-                ask.name.clone(),
-                value.unwrap_or_else(|| SecretText(String::new())),
-            );
+
             grants.secrets.push(SecretGrant {
-                name,
-                value,
+                name: request.name.clone(),
+                value: value.unwrap_or_else(|| SecretText(String::new())),
                 readable: false,
                 injections: Vec::new(),
             });
         }
-        grants.webhook = Some(webhook.into());
+
+        signing_secrets
     }
 }

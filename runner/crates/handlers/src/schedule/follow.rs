@@ -7,7 +7,7 @@ use hourhand_core::names::Name;
 use super::Record;
 use super::slots::AHEAD_MS;
 
-/// What has become of the job of a slot. Times are in milliseconds since 1970.
+/// The state of a slot's job. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SlotJob {
     /// It has not started.
@@ -27,45 +27,61 @@ pub enum SlotJob {
     Gone,
 }
 
-/// What [`Record::following`] has found out about waiting jobs. It serves the next change, and is not stored.
+/// The waiting jobs that [`Record::following`] found rescheduled. They are an input of the next
+/// change, and are not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Followed {
-    /// Slots whose jobs have another due time than the schedule gave them, with that time and their deadline.
-    moved: Vec<(u64, u64, Option<u64>)>,
+    jobs: Vec<RescheduledSlotJob>,
+}
+
+/// A job with another due time than its schedule gave it. Times are in milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct RescheduledSlotJob {
+    slot: u64,
+    due_ms: u64,
+    deadline_ms: Option<u64>,
 }
 
 impl Followed {
+    fn find(&self, slot: u64) -> Option<&RescheduledSlotJob> {
+        self.jobs.iter().find(|job| job.slot == slot)
+    }
+
+    pub(super) fn contains(&self, slot: u64) -> bool {
+        self.find(slot).is_some()
+    }
+
     /// The due time to which an operator has moved the job of a slot.
     pub(super) fn moved_to(&self, slot: u64) -> Option<u64> {
-        self.moved
-            .iter()
-            .find(|(moved, ..)| *moved == slot)
-            .map(|(_, due_ms, _)| *due_ms)
+        self.find(slot).map(|job| job.due_ms)
     }
 
     /// The slots whose jobs are moved to a time after `now_ms`.
     pub fn postponed(&self, now_ms: u64) -> impl Iterator<Item = u64> {
-        self.moved
+        self.jobs
             .iter()
-            .filter(move |(_, due_ms, _)| *due_ms > now_ms)
-            .map(|(slot, ..)| *slot)
+            .filter(move |job| job.due_ms > now_ms)
+            .map(|job| job.slot)
     }
 
-    /// A new job for a slot, with the due time and the deadline of the moved one.
+    /// Gives a new job for `slot` the due time and the deadline of the rescheduled one.
     pub(super) fn moving(&self, slot: u64, mut job: NewJob) -> Option<NewJob> {
-        let (_, due_ms, deadline_ms) = self.moved.iter().find(|(moved, ..)| *moved == slot)?;
+        let rescheduled = self.find(slot)?;
+
+        job.due = Due::At(rescheduled.due_ms);
         job.meta.retain(|(key, _)| key != META_DEADLINE);
-        job.meta
-            .extend(deadline_ms.map(|ms| (META_DEADLINE.to_owned(), format!("@{ms}"))));
-        Some(NewJob {
-            due: Due::At(*due_ms),
-            ..job
-        })
+        if let Some(deadline_ms) = rescheduled.deadline_ms {
+            job.meta
+                .push((META_DEADLINE.to_owned(), format!("@{deadline_ms}")));
+        }
+
+        Some(job)
     }
 }
 
 impl Record {
-    /// The record, given what has become of the jobs of some slots.
+    /// Updates the record from the states of some slots' jobs. A future slot whose job was started,
+    /// rescheduled or cancelled gets no other job.
     #[must_use]
     pub fn following(mut self, name: &Name, jobs: &[(u64, SlotJob)], now_ms: u64) -> Self {
         for &(slot, job) in jobs {
@@ -75,32 +91,40 @@ impl Record {
                     due_ms,
                     deadline_ms,
                 } => {
-                    let own_ms = self.schedule.due_ms(name, slot);
+                    let scheduled_ms = self.schedule.due_ms(name, slot);
                     // Version 0.3 makes no job due in the past.
-                    if due_ms != own_ms && due_ms != own_ms.max(enqueued_ms) {
-                        self.followed.moved.push((slot, due_ms, deadline_ms));
+                    if due_ms != scheduled_ms && due_ms != scheduled_ms.max(enqueued_ms) {
+                        self.followed.jobs.push(RescheduledSlotJob {
+                            slot,
+                            due_ms,
+                            deadline_ms,
+                        });
                     }
                 }
                 SlotJob::Started => {}
                 SlotJob::Ended | SlotJob::Gone => self.waiting.retain(|waiting| *waiting != slot),
             }
+
             let is_untouched =
-                matches!(job, SlotJob::Waits { .. }) && self.followed.moved_to(slot).is_none();
+                matches!(job, SlotJob::Waits { .. }) && !self.followed.contains(slot);
             if slot > now_ms && !is_untouched {
                 self.spent.add(slot, slot);
-                if matches!(job, SlotJob::Started | SlotJob::Ended) || self.has_ended(slot) {
+                let ran_early =
+                    matches!(job, SlotJob::Started | SlotJob::Ended) || self.has_ended(slot);
+                if ran_early {
                     self.early_ms = self.early_ms.max(Some(slot));
                 }
             }
         }
+
         self
     }
 
-    /// The record in which cancelled times that lie ahead fire again. A time that has run early doesn't.
+    /// Lets cancelled future slots fire again. A slot that has run early doesn't fire again.
     #[must_use]
     pub fn restored(mut self, now_ms: u64) -> Self {
-        self.spent
-            .forget_after(now_ms.max(self.looked_ms).max(self.early_ms.unwrap_or(0)));
+        let spent_until_ms = now_ms.max(self.looked_ms).max(self.early_ms.unwrap_or(0));
+        self.spent.forget_after(spent_until_ms);
         self
     }
 

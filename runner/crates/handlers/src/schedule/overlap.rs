@@ -10,7 +10,7 @@ use super::{CLOCK_MS, Overlap, Record, Times, slot_id};
 /// The job that took a schedule last. It holds the schedule until it ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// Its queue, which the schedule may have left.
+    /// The job's queue. The schedule may have changed its queue since.
     pub queue: Name,
     /// Its id.
     pub id: JobId,
@@ -29,6 +29,7 @@ impl Record {
             Overlap::Skip => self.started_ms?,
             Overlap::Allow => self.schedule.times().ok()?.until(now_ms)?,
         };
+
         Some(Holder {
             queue: self.schedule.queue.clone(),
             id: slot_id(name, since_ms)?,
@@ -38,17 +39,21 @@ impl Record {
 
     /// The slot that has started last, if the schedule leaves out overlaps and no end of its job is recorded.
     pub fn unfinished_ms(&self) -> Option<u64> {
-        let is_open = |slot: &u64| self.last.as_ref().is_none_or(|last| last.slot_ms < *slot);
-        self.started_ms
-            .filter(|slot| self.schedule.overlap == Overlap::Skip && is_open(slot))
+        let slot = self.started_ms?;
+        let is_unfinished = self.last.as_ref().is_none_or(|last| last.slot_ms < slot);
+
+        (self.schedule.overlap == Overlap::Skip && is_unfinished).then_some(slot)
     }
 
-    /// How many slots are left out since the last job started.
+    /// How many slots were skipped as overlaps since the last job started.
     pub fn count_left_out(&self, name: &Name, times: &Times, now_ms: u64) -> usize {
-        let holder = (self.schedule.overlap == Overlap::Skip)
-            .then(|| self.last_holder(name, now_ms))
-            .flatten();
-        let (from_ms, to_ms) = match (holder, &self.contenders(name, now_ms)[..]) {
+        let holder = match self.schedule.overlap {
+            Overlap::Skip => self.last_holder(name, now_ms),
+            Overlap::Allow => None,
+        };
+        let contenders = self.contenders(name, now_ms);
+
+        let (from_ms, to_ms) = match (holder, contenders.as_slice()) {
             (Some(holder), _) if self.unfinished_ms().is_some() => (holder.since_ms, now_ms),
             (_, [oldest, .., newest]) => (
                 oldest.saturating_sub(1),
@@ -57,6 +62,7 @@ impl Record {
             (Some(holder), _) => (holder.since_ms, self.skips_until_ms(now_ms)),
             (None, _) => return 0,
         };
+
         self.count_due(name, times, from_ms, to_ms)
     }
 
@@ -65,6 +71,7 @@ impl Record {
         let slots = std::iter::successors(Some(from_ms), |ms| self.schedule.slot_after(times, *ms));
         let is_due =
             |slot: &u64| *slot <= self.settled_ms && self.schedule.due_ms(name, *slot) < to_ms;
+
         slots
             .skip(1)
             .take(Self::LEFT_OUT_MAX)
@@ -81,12 +88,16 @@ impl Record {
 
     /// The due slots that may still start, in order. Empty if the schedule allows overlaps.
     pub fn contenders(&self, name: &Name, now_ms: u64) -> Vec<u64> {
+        if self.schedule.overlap != Overlap::Skip {
+            return Vec::new();
+        }
+
+        let due_window = self.skips_until_ms(now_ms)..=now_ms;
         let contends = |slot: &u64| {
-            self.schedule.overlap == Overlap::Skip
-                && self.started_ms != Some(*slot)
-                && (self.skips_until_ms(now_ms)..=now_ms)
-                    .contains(&self.schedule.due_ms(name, *slot))
+            self.started_ms != Some(*slot)
+                && due_window.contains(&self.schedule.due_ms(name, *slot))
         };
+
         self.waiting.iter().copied().filter(contends).collect()
     }
 }

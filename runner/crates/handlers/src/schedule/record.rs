@@ -1,12 +1,13 @@
 //! The stored record of a schedule, and the changes that update it.
 
+use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::{Away, Lane, ScheduleChange, ScheduleText, StoreError, StoredSchedule};
 use hourhand_util::problems::cut_short;
 use hourhand_util::units;
 use serde::{Deserialize, Serialize};
 
-use super::slots::{Plan, plan, unseen};
+use super::slots::{plan, unseen};
 use super::spent::REMEMBERED_MS;
 use super::{Followed, Holder, JITTER_MS_MAX, Overlap, Schedule, Spent, Times, slot_id};
 
@@ -43,7 +44,7 @@ pub struct Record {
     /// The end of the last attempt, or the due time of a slot to which an older one gave way. In milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ran_until_ms: Option<u64>,
-    /// See [`last_holder`](Self::last_holder).
+    /// The job that took the schedule last. Read it with [`last_holder`](Self::last_holder).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<Holder>,
     /// The slots that never get a job again.
@@ -52,7 +53,7 @@ pub struct Record {
     /// The latest slot whose job has run ahead of its time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub early_ms: Option<u64>,
-    /// See [`following`](Self::following).
+    /// The slots whose jobs are rescheduled, as [`following`](Self::following) found them.
     #[serde(skip)]
     pub followed: Followed,
     /// The last slot whose job has ended.
@@ -80,7 +81,7 @@ pub struct Declared {
     pub file: String,
     /// The runner whose file is in effect.
     pub runner: String,
-    /// The sessions whose files name it.
+    /// The runner sessions whose files declare the schedule.
     pub upheld: Vec<Upheld>,
     /// When a runner first noticed that none of these sessions is alive, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,16 +142,17 @@ impl Record {
         }
     }
 
-    /// Reads the record of a store.
+    /// Parses a stored record.
     ///
     /// # Errors
     /// When it is damaged, or a newer version of Hourhand has written it.
     pub fn read(stored: &StoredSchedule) -> Result<Self, StoreError> {
-        let inner = stored
+        let unwrapped = stored
             .record
             .strip_prefix(WITH_SETTINGS)
             .and_then(|rest| rest.strip_suffix('}'));
-        let text = inner.unwrap_or(&stored.record);
+        let text = unwrapped.unwrap_or(&stored.record);
+
         let record = serde_json::from_str(text).map_err(|error| cut_short(error.to_string()));
         record.and_then(Self::in_range).map_err(|error| {
             StoreError::Refused(format!(
@@ -167,6 +169,7 @@ impl Record {
             .max(self.looked_ms)
             .max(self.spent.latest_ms());
         let latest = self.waiting.iter().copied().fold(latest, u64::max);
+
         if self.schedule.jitter_ms > JITTER_MS_MAX || units::date_of(latest).is_none() {
             return Err(
                 "expected a jitter of at most 24h and times before the year 10000".to_owned(),
@@ -177,19 +180,22 @@ impl Record {
 
     /// The next slot, or the earlier time of a rescheduled job; `None` while it is paused, and after its end.
     pub fn next_ms(&self, times: &Times, now_ms: u64) -> Option<u64> {
+        if self.paused {
+            return None;
+        }
+
         let waiting = self
             .waiting
             .iter()
             .copied()
             .find(|slot| self.is_to_come(*slot, now_ms));
-        let moved = self
+        let next_slot = waiting.or_else(|| self.slot_after(times, now_ms));
+        let rescheduled = self
             .followed
             .postponed(now_ms)
             .filter_map(|slot| self.followed.moved_to(slot));
-        moved
-            .chain(waiting.or_else(|| self.slot_after(times, now_ms)))
-            .min()
-            .filter(|_| !self.paused)
+
+        rescheduled.chain(next_slot).min()
     }
 
     /// Whether it has a next slot.
@@ -199,7 +205,6 @@ impl Record {
             .is_ok_and(|times| self.next_ms(&times, now_ms).is_some())
     }
 
-    /// The first slot after a time that is not spent.
     pub(super) fn slot_after(&self, times: &Times, ms: u64) -> Option<u64> {
         self.spent
             .first_free(ms, |ms| self.schedule.slot_after(times, ms))
@@ -212,7 +217,7 @@ impl Record {
 
     /// Whether the job of a slot is neither due nor rescheduled. A change of the schedule deletes no other job.
     pub(super) fn is_upcoming(&self, name: &Name, slot: u64, now_ms: u64) -> bool {
-        self.schedule.due_ms(name, slot) > now_ms && self.followed.moved_to(slot).is_none()
+        self.schedule.due_ms(name, slot) > now_ms && !self.followed.contains(slot)
     }
 
     /// The change that writes this record, and leaves its jobs and its stored `wake_ms` alone.
@@ -237,45 +242,48 @@ impl Record {
             .times()
             .map_err(|error| StoreError::Refused(format!("schedule {name}: {error}")))?;
         self.spend_planned(&times);
-        let Plan {
-            slots,
-            waiting,
-            settled_ms,
-            wake_ms,
-            spent,
-        } = plan(&self, name, &times, now_ms, away);
-        if settled_ms > self.settled_ms.max(now_ms) {
+        let plan = plan(&self, name, &times, now_ms, away);
+
+        if plan.settled_ms > self.settled_ms.max(now_ms) {
             self.planned = times
-                .fixed_offset_s(settled_ms)
-                .map(|offset_s| (settled_ms, offset_s));
+                .fixed_offset_s(plan.settled_ms)
+                .map(|offset_s| (plan.settled_ms, offset_s));
         }
-        (self.waiting, self.settled_ms, self.looked_ms, self.spent) =
-            (waiting, settled_ms, now_ms, spent);
+        self.settled_ms = plan.settled_ms;
+        self.looked_ms = now_ms;
+        self.spent = plan.spent;
+
+        self.waiting = plan.waiting;
         self.waiting.extend(self.followed.postponed(now_ms));
         self.waiting.sort_unstable();
         self.waiting.dedup();
-        let mut change = self.written(name, version, wake_ms);
-        let unmoved = slots
-            .into_iter()
-            .filter(|slot| self.followed.moved_to(*slot).is_none());
-        change
-            .jobs
-            .extend(unmoved.filter_map(|slot| self.schedule.job_of(name, &times, slot)));
+
+        let mut change = self.written(name, version, plan.wake_ms);
+        for slot in plan.slots {
+            if !self.followed.contains(slot) {
+                change.jobs.extend(self.schedule.job_of(name, &times, slot));
+            }
+        }
+
         Ok(change)
     }
 
-    /// By other time zone data, the time of the day that was planned last may come later. It must not get a second job.
+    /// With other time zone data, the local time that was planned last may fall later. Marks the
+    /// difference as spent, so that this time gets no second job.
     fn spend_planned(&mut self, times: &Times) {
-        let Some((slot, then_s)) = self.planned.filter(|(slot, _)| *slot == self.settled_ms) else {
+        let Some((slot, planned_offset_s)) =
+            self.planned.filter(|(slot, _)| *slot == self.settled_ms)
+        else {
             return;
         };
-        let later_s = times
-            .fixed_offset_s(slot)
-            .map_or(0, |now_s| then_s.saturating_sub(now_s));
-        self.spent.add(
-            slot + 1,
-            slot + (u64::try_from(later_s).unwrap_or(0) * 1_000).min(REMEMBERED_MS),
-        );
+
+        let shift_s = match times.fixed_offset_s(slot) {
+            Some(offset_s) => planned_offset_s.saturating_sub(offset_s),
+            None => 0,
+        };
+        let shift_ms = u64::try_from(shift_s).unwrap_or(0) * 1_000;
+
+        self.spent.add(slot + 1, slot + shift_ms.min(REMEMBERED_MS));
     }
 
     /// The change that replaces, pauses or resumes the schedule. It withdraws jobs that are due later, and enqueues those of
@@ -291,72 +299,83 @@ impl Record {
         now_ms: u64,
         away: Option<Away>,
     ) -> Result<ScheduleChange, StoreError> {
-        if self.looked_ms > now_ms + REMEMBERED_MS {
+        let clock_was_corrected = self.looked_ms > now_ms + REMEMBERED_MS;
+        if clock_was_corrected {
             new.spent = Spent::default();
         }
+
         let name = &stored.name;
-        let goes = |slot: &&u64| {
+        let is_withdrawn = |slot: &&u64| {
             self.is_upcoming(name, **slot, now_ms) && (new.paused || new.is_to_come(**slot, now_ms))
         };
-        let (mut go, mut stay): (Vec<u64>, Vec<u64>) = self.waiting.iter().partition(goes);
-        // Rescheduled jobs get the new definition. A pause enqueues nothing, so that a full store takes it.
-        let mut moved = Vec::new();
-        for slot in self
-            .followed
-            .postponed(now_ms)
-            .filter(|_| new.paused == self.paused)
-        {
-            let job = new
-                .schedule
-                .times()
-                .ok()
-                .and_then(|times| new.schedule.job_of(name, &times, slot));
-            moved.extend(job.and_then(|job| self.followed.moving(slot, job)));
-            go.push(slot);
-        }
+        let (mut withdrawn, mut kept): (Vec<u64>, Vec<u64>) =
+            self.waiting.iter().partition(is_withdrawn);
         if new.lane() != self.lane() {
-            stay.clear();
+            kept.clear();
         }
-        // Past slots without a job can still get one, unless the expression, the zone or the pause changes.
-        let rule = |record: &Self| {
-            (
-                record.schedule.cron.clone(),
-                record.schedule.tz.clone(),
-                record.paused,
-            )
-        };
-        let settled_ms = if rule(&new) == rule(self) {
+
+        // Rescheduled jobs get the new definition. A pause enqueues nothing, so that a full store
+        // accepts it.
+        let mut replacements = Vec::new();
+        if new.paused == self.paused {
+            for slot in self.followed.postponed(now_ms) {
+                replacements.extend(self.replacement_job(&new.schedule, name, slot));
+                withdrawn.push(slot);
+            }
+        }
+
+        // Past slots without a job can still get one, unless the slots change.
+        let has_same_slots = new.schedule.cron == self.schedule.cron
+            && new.schedule.tz == self.schedule.tz
+            && new.paused == self.paused;
+        let settled_ms = if has_same_slots {
             self.settled_ms.min(now_ms)
         } else {
             now_ms
         };
+
         // A slot that falls due before the store takes the change has its job, and must not get another one.
         let due_ms = |slot: &u64| new.followed.moved_to(*slot).unwrap_or(*slot);
-        let before_ms = go
+        let before_ms = withdrawn
             .iter()
             .map(due_ms)
             .filter(|due_ms| *due_ms > now_ms)
             .min();
-        let holder = self
-            .last_holder(name, now_ms)
-            .filter(|_| new.schedule.overlap == Overlap::Skip);
+
+        let holder = match new.schedule.overlap {
+            Overlap::Skip => self.last_holder(name, now_ms),
+            Overlap::Allow => None,
+        };
         let new = Self {
-            waiting: stay,
+            waiting: kept,
             holder,
             settled_ms,
             ..new
         };
-        let away = unseen(stored.wake_ms, now_ms, away).filter(|_| !new.paused);
-        let mut change = new.look_after(&stored.name, stored.version, now_ms, away)?;
-        change.withdrawn.extend(self.jobs_of(name, &go));
-        change.jobs.extend(moved);
+        let away = if new.paused {
+            None
+        } else {
+            unseen(stored.wake_ms, now_ms, away)
+        };
+
+        let mut change = new.look_after(name, stored.version, now_ms, away)?;
+        change.withdrawn.extend(self.jobs_of(name, &withdrawn));
+        change.jobs.extend(replacements);
         Ok(ScheduleChange {
             before_ms,
             ..change
         })
     }
 
-    /// The change that deletes it, and adds `new` under its name. Nothing of its state passes to `new`.
+    /// The job that replaces the rescheduled job of `slot` when the definition becomes `schedule`.
+    fn replacement_job(&self, schedule: &Schedule, name: &Name, slot: u64) -> Option<NewJob> {
+        let times = schedule.times().ok()?;
+        let job = schedule.job_of(name, &times, slot)?;
+        self.followed.moving(slot, job)
+    }
+
+    /// The change that deletes this schedule, and adds `new` under its name. `new` inherits no
+    /// state.
     ///
     /// # Errors
     /// When this version does not know the expression.
@@ -367,9 +386,13 @@ impl Record {
         now_ms: u64,
     ) -> Result<ScheduleChange, StoreError> {
         let mut change = new.look_after(&stored.name, stored.version, now_ms, None)?;
-        // Also rescheduled jobs, because `new` may need their ids.
-        let later = Vec::from_iter(self.waiting.iter().copied().filter(|slot| *slot > now_ms));
-        change.withdrawn.extend(self.jobs_of(&stored.name, &later));
+
+        // Rescheduled jobs are withdrawn too, because `new` may need their ids.
+        let future_slots =
+            Vec::from_iter(self.waiting.iter().copied().filter(|slot| *slot > now_ms));
+        change
+            .withdrawn
+            .extend(self.jobs_of(&stored.name, &future_slots));
         Ok(change)
     }
 
@@ -386,15 +409,18 @@ impl Record {
         self.looked_ms > now_ms + CLOCK_MS
     }
 
-    /// The change by which a copy writes it. Slots that have had a job by the `other` store's record get no second one. Unless
-    /// paused, the schedule is due for an update at once.
+    /// The change that writes this record during a copy between stores. Slots that have had a job
+    /// according to the `other` store's record get no second one. Unless paused, the schedule is
+    /// due for an update at once.
     pub fn copied(mut self, other: Option<&Self>, name: &Name, version: u64) -> ScheduleChange {
         let passed_ms = other.map_or(0, |other| other.settled_ms.min(other.looked_ms));
         self.settled_ms = self.settled_ms.max(passed_ms);
-        self.written(name, version, (!self.paused).then_some(self.looked_ms))
+
+        let wake_ms = (!self.paused).then_some(self.looked_ms);
+        self.written(name, version, wake_ms)
     }
 
-    /// Where its jobs are.
+    /// The lane of the schedule's jobs.
     pub fn lane(&self) -> Lane {
         Lane {
             queue: self.schedule.queue.clone(),
@@ -402,6 +428,7 @@ impl Record {
         }
     }
 
+    /// The change that stores this record, without any jobs.
     pub(super) fn written(
         &self,
         name: &Name,
@@ -415,6 +442,7 @@ impl Record {
         } else {
             [WITH_SETTINGS, &record, "}"].concat()
         };
+
         ScheduleChange::new(
             name.clone(),
             version,

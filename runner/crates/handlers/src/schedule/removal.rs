@@ -15,29 +15,31 @@ impl Record {
         self.schedule.until_ms == REMOVED
     }
 
-    /// Whether it has a pause, a coming time that must not fire, or a job that others must not overlap.
+    /// Whether the record has a pause, a future slot that must not fire, or a job that others must
+    /// not overlap.
     pub fn is_needed(&self, now_ms: u64) -> bool {
         let ended_ms = self.last.as_ref().map_or(0, |last| last.ended_ms);
         let is_held = self
             .holder
             .as_ref()
             .is_some_and(|holder| ended_ms < holder.since_ms);
-        let may_run =
+        let may_be_running =
             (is_held || self.unfinished_ms().is_some()) && now_ms < self.looked_ms + UNFINISHED_MS;
-        self.paused || self.spent.latest_ms() > now_ms || may_run
+
+        self.paused || self.spent.latest_ms() > now_ms || may_be_running
     }
 
-    /// The change that removes it with its upcoming jobs. Due and rescheduled jobs stay.
+    /// The change that removes the schedule and its upcoming jobs. Due and rescheduled jobs stay.
     pub fn remove(&self, stored: &StoredSchedule, now_ms: u64) -> ScheduleChange {
         let (upcoming, waiting): (Vec<u64>, Vec<u64>) = self
             .waiting
             .iter()
             .partition(|slot| self.is_upcoming(&stored.name, **slot, now_ms));
-        let (payload, job) = (String::new(), JobSettings::default());
+
         let schedule = Schedule {
             until_ms: REMOVED,
-            payload,
-            job,
+            payload: String::new(),
+            job: JobSettings::default(),
             ..self.schedule.clone()
         };
         let mut removed = Self {
@@ -48,12 +50,14 @@ impl Record {
         if let Origin::Declared(declared) = &mut removed.origin {
             declared.upheld.clear();
         }
+
         let mut change = removed.written(&stored.name, stored.version, None);
-        change.becomes = change.becomes.filter(|_| self.is_needed(now_ms));
-        ScheduleChange {
-            withdrawn: self.jobs_of(&stored.name, &upcoming),
-            ..change
+        if !self.is_needed(now_ms) {
+            change.becomes = None;
         }
+        change.withdrawn = self.jobs_of(&stored.name, &upcoming);
+
+        change
     }
 
     /// A new record with the state of the `removed` one of the same owner. Only a file's schedule comes back paused.
@@ -62,20 +66,13 @@ impl Record {
         let Some(old) = removed.filter(|old| old.schedule.scope == self.schedule.scope) else {
             return self;
         };
-        let Self {
-            schedule,
-            origin,
-            settled_ms,
-            looked_ms,
-            ..
-        } = self;
-        let paused = old.paused && matches!(origin, Origin::Declared(_));
+
         Self {
-            schedule,
-            origin,
-            paused,
-            settled_ms,
-            looked_ms,
+            paused: old.paused && matches!(self.origin, Origin::Declared(_)),
+            schedule: self.schedule,
+            origin: self.origin,
+            settled_ms: self.settled_ms,
+            looked_ms: self.looked_ms,
             ..old.clone()
         }
     }

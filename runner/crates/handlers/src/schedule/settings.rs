@@ -28,7 +28,7 @@ impl JobSettings {
         *self == Self::default()
     }
 
-    /// Parses one setting. Returns false if the key is none of a job.
+    /// Parses one setting. Returns whether `key` names a job setting.
     pub(super) fn set(&mut self, key: &str, text: &str) -> Result<bool, String> {
         match key {
             "deadline" => self.deadline_ms = Some(units::rounded_ms(text)?),
@@ -44,23 +44,24 @@ impl JobSettings {
         Ok(true)
     }
 
-    /// The job of the scheduled time `at_ms`, with these settings.
+    /// Applies these settings to the job whose scheduled time is `at_ms`.
     pub(super) fn apply(&self, mut job: NewJob, at_ms: u64) -> NewJob {
+        let deadline = self
+            .deadline_ms
+            .map(|ms| format!("@{}", at_ms.saturating_add(ms)));
         let reserved = [
-            (
-                META_DEADLINE,
-                self.deadline_ms
-                    .map(|ms| format!("@{}", at_ms.saturating_add(ms))),
-            ),
+            (META_DEADLINE, deadline),
             (META_ORDERING_KEY, self.ordering_key.clone()),
             (META_LIMIT_KEY, self.limit_key.clone()),
         ];
+
         job.meta.extend(self.meta.clone());
-        job.meta.extend(
-            reserved
-                .into_iter()
-                .filter_map(|(key, value)| Some((key.to_owned(), value?))),
-        );
+        for (key, value) in reserved {
+            if let Some(value) = value {
+                job.meta.push((key.to_owned(), value));
+            }
+        }
+
         NewJob {
             priority: self.priority,
             max_attempts: self.max_attempts,
@@ -69,29 +70,28 @@ impl JobSettings {
         }
     }
 
-    /// Those that differ from the defaults, if any: `deadline 10m, priority high`.
+    /// Lists the settings that differ from the defaults, if any: `deadline 10m, priority high`.
     pub fn in_words(&self) -> Option<String> {
-        let named = [
+        let priority =
+            (self.priority != Priority::Normal).then(|| self.priority.as_str().to_owned());
+        let max_attempts = self.max_attempts.map(|number| number.to_string());
+        let settings = [
             ("deadline", self.deadline_ms.map(units_of_ms)),
-            (
-                "priority",
-                (self.priority != Priority::Normal).then(|| self.priority.as_str().to_owned()),
-            ),
-            (
-                "max attempts",
-                self.max_attempts.map(|number| number.to_string()),
-            ),
+            ("priority", priority),
+            ("max attempts", max_attempts),
             ("timeout", self.timeout_ms.map(units_of_ms)),
             ("ordering key", self.ordering_key.clone()),
             ("limit key", self.limit_key.clone()),
         ];
-        let named = named
+
+        let settings = settings
             .into_iter()
             .filter_map(|(name, value)| Some(format!("{name} {}", value?)));
         let meta = self
             .meta
             .iter()
             .map(|(key, value)| format!("{key}={value}"));
-        named.chain(meta).reduce(|a, b| format!("{a}, {b}"))
+
+        settings.chain(meta).reduce(|a, b| format!("{a}, {b}"))
     }
 }

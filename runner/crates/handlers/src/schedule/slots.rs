@@ -13,13 +13,13 @@ mod tests;
 pub(super) const AHEAD_MS: u64 = 10_000;
 /// If slots are closer together than this, in milliseconds, a runner updates the schedule this long before its first slot without a job.
 const SPARE_MS: u64 = 5_000;
-/// Most slots to catch up on if a schedule was not updated although runners were alive.
+/// The maximum number of slots to catch up on if live runners did not update a schedule.
 const LATE_MAX: usize = 100;
 
-/// Most waiting slots that a record tracks. With jitter, more jobs than this may be waiting.
+/// The maximum number of waiting slots that a record tracks. With jitter, more jobs may be waiting.
 const WAITING_MAX: usize = 1_000;
 
-/// What is to be done for a schedule now. Slots are in milliseconds since 1970.
+/// The jobs to enqueue for a schedule now, and its new state. Slots are in milliseconds since 1970.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     /// Slots that get their job.
@@ -34,34 +34,44 @@ pub(super) struct Plan {
     pub(super) spent: Spent,
 }
 
+/// A period without runners, and those of its slots that still run.
+struct OutageCatchUp {
+    outage: Away,
+    /// Newest first.
+    slots: Vec<u64>,
+}
+
 /// The period in which no runner updated a schedule that was due for an update at `wake_ms`. It can be longer than `away`, the
 /// last period without any runner, because the live runners may not have handled schedules.
 pub fn unseen(wake_ms: Option<u64>, now_ms: u64, away: Option<Away>) -> Option<Away> {
     let Some(wake_ms) = wake_ms.filter(|wake| wake + AWAY_MS < now_ms) else {
         return away;
     };
-    let before = away.filter(|away| away.to_ms >= wake_ms);
-    // Subtract 1 ms, so that the period includes the slot at its start.
-    let from_ms = before
-        .map_or(wake_ms, |away| away.from_ms.min(wake_ms))
-        .saturating_sub(1);
+
+    let start_ms = match away {
+        Some(away) if away.to_ms >= wake_ms => away.from_ms.min(wake_ms),
+        _ => wake_ms,
+    };
+
     Some(Away {
-        from_ms,
+        // Subtract 1 ms, so that the period includes the slot at its start.
+        from_ms: start_ms.saturating_sub(1),
         to_ms: now_ms,
     })
 }
 
 /// The slots until a time, newest first.
 fn slots_until(schedule: &Schedule, times: &Times, ms: u64) -> impl Iterator<Item = u64> {
-    let last = times.until(schedule.until_ms.map_or(ms, |until| until.min(ms)));
+    let end_ms = schedule.until_ms.map_or(ms, |until_ms| until_ms.min(ms));
+    let last = times.until(end_ms);
     std::iter::successors(last, |slot| times.until(slot.checked_sub(1)?))
 }
 
 /// The slots that fell due in a period without runners and are caught up on: the last ones, newest first.
 fn made_up(schedule: &Schedule, name: &Name, times: &Times, away: Away) -> Vec<u64> {
-    let near = slots_until(schedule, times, away.to_ms)
+    let candidates = slots_until(schedule, times, away.to_ms)
         .take_while(|slot| slot + schedule.jitter_ms > away.from_ms);
-    let missed = near
+    let missed = candidates
         .take(WAITING_MAX)
         .filter(|slot| passed_in(away, schedule.due_ms(name, *slot)));
     missed.take(schedule.missed.most()).collect()
@@ -77,26 +87,34 @@ impl Record {
     pub fn missed(&self, stored: &StoredSchedule, slots: &[u64], away: Away) -> Vec<u64> {
         // A runner that was gone again before it updated the schedule has not ended the outage.
         let away = unseen(stored.wake_ms, away.to_ms, Some(away)).unwrap_or(away);
+
         let mut slots = slots.to_vec();
         slots.retain(|slot| passed_in(away, self.schedule.due_ms(&stored.name, *slot)));
-        let Some(Ok(times)) = slots.first().map(|_| self.schedule.times()) else {
+        if slots.is_empty() {
+            return Vec::new();
+        }
+        let Ok(times) = self.schedule.times() else {
             return Vec::new();
         };
-        let made_up = made_up(&self.schedule, &stored.name, &times, away);
-        slots.retain(|slot| times.until(*slot) == Some(*slot) && !made_up.contains(slot));
+
+        let caught_up = made_up(&self.schedule, &stored.name, &times, away);
+        let is_current_slot = |slot: u64| times.until(slot) == Some(slot);
+        slots.retain(|slot| is_current_slot(*slot) && !caught_up.contains(slot));
         slots
     }
 
     /// The waiting slots that will not run: the missed ones, and all contenders but the newest and the oldest, which keeps
     /// the schedule's place in the queue.
     pub fn surplus(&self, stored: &StoredSchedule, now_ms: u64, away: Option<Away>) -> Vec<u64> {
-        let is_unmoved = |slot: &u64| self.followed.moved_to(*slot).is_none();
+        let is_unmoved = |slot: &u64| !self.followed.contains(*slot);
         let missed = away
             .map(|away| self.missed(stored, &self.waiting, away))
             .unwrap_or_default();
+
         let mut contenders = self.contenders(&stored.name, now_ms);
         contenders.retain(|slot| is_unmoved(slot) && !missed.contains(slot));
         contenders.pop();
+
         missed
             .into_iter()
             .filter(is_unmoved)
@@ -112,14 +130,13 @@ pub(super) fn plan(
     now_ms: u64,
     away: Option<Away>,
 ) -> Plan {
-    let Record {
-        schedule,
-        settled_ms,
-        ..
-    } = record;
-    let kept = away.map(|away| (away, made_up(schedule, name, times, away)));
+    let schedule = &record.schedule;
+    let catch_up = away.map(|outage| OutageCatchUp {
+        outage,
+        slots: made_up(schedule, name, times, outage),
+    });
     let mut waiting = record.waiting.clone();
-    let spent = spent(record, now_ms, kept.as_ref());
+    let spent = spent(record, now_ms, catch_up.as_ref());
     if record.paused {
         return Plan {
             slots: Vec::new(),
@@ -129,32 +146,45 @@ pub(super) fn plan(
             spent,
         };
     }
-    let mut slots = passed(record, name, times, now_ms, kept.as_ref());
+
+    let mut slots = passed(record, name, times, now_ms, catch_up.as_ref());
     slots.retain(|slot| !record.spent.has(*slot));
     waiting.extend(&slots);
 
-    let mut last = now_ms.max(*settled_ms);
-    let mut next = record.slot_after(times, last);
-    let mut ahead = waiting.iter().any(|slot| record.is_to_come(*slot, now_ms));
-    while let Some(slot) = next.filter(|slot| !ahead || *slot <= now_ms + AHEAD_MS) {
+    // Enqueue the slots of the near future, and at least one future slot.
+    let mut settled_ms = now_ms.max(record.settled_ms);
+    let mut next_slot = record.slot_after(times, settled_ms);
+    let mut has_future_job = waiting.iter().any(|slot| record.is_to_come(*slot, now_ms));
+    while let Some(slot) = next_slot {
+        if has_future_job && slot > now_ms + AHEAD_MS {
+            break;
+        }
         slots.push(slot);
         waiting.push(slot);
-        (last, ahead) = (slot, true);
-        next = record.slot_after(times, slot);
+        settled_ms = slot;
+        has_future_job = true;
+        next_slot = record.slot_after(times, slot);
     }
+
     // Stop tracking jobs that have been due for a while: they have started, or wait for a reason such as a paused queue.
     let contenders = record.contenders(name, now_ms);
     let may_contend = |slot: &u64| {
-        schedule.overlap == Overlap::Skip && slots.contains(slot) || contenders.contains(slot)
+        (schedule.overlap == Overlap::Skip && slots.contains(slot)) || contenders.contains(slot)
     };
     waiting.retain(|slot| *slot + schedule.jitter_ms + AHEAD_MS > now_ms || may_contend(slot));
     waiting.sort_unstable();
     waiting.drain(..waiting.len().saturating_sub(WAITING_MAX));
-    let wake_ms = ahead.then(|| next.map_or(last, |next| last.min(next - SPARE_MS)));
+
+    let wake_ms = match next_slot {
+        _ if !has_future_job => None,
+        Some(slot) => Some(settled_ms.min(slot - SPARE_MS)),
+        None => Some(settled_ms),
+    };
+
     Plan {
         slots,
         waiting,
-        settled_ms: last,
+        settled_ms,
         wake_ms,
         spent,
     }
@@ -162,17 +192,20 @@ pub(super) fn plan(
 
 /// The record's spent times, and those since its last update. Missed slots are not spent: the clock may have jumped over
 /// them, and be set back.
-fn spent(record: &Record, now_ms: u64, kept: Option<&(Away, Vec<u64>)>) -> Spent {
+fn spent(record: &Record, now_ms: u64, catch_up: Option<&OutageCatchUp>) -> Spent {
     let mut spent = record.spent.clone();
     let mut from_ms = record.looked_ms + 1;
-    if let Some((away, made_up)) = kept {
-        // Slots may have run while no runner updated the schedule: those that the last update enqueued.
-        spent.add(
-            from_ms,
-            away.from_ms.max(record.looked_ms + AHEAD_MS).min(now_ms),
-        );
-        from_ms = from_ms.max(made_up.last().copied().unwrap_or(away.to_ms + 1));
+
+    if let Some(OutageCatchUp { outage, slots }) = catch_up {
+        // The slots that the last update enqueued may have run while no runner updated the
+        // schedule.
+        let ran_until_ms = outage.from_ms.max(record.looked_ms + AHEAD_MS);
+        spent.add(from_ms, ran_until_ms.min(now_ms));
+
+        let resumed_ms = slots.last().copied().unwrap_or(outage.to_ms + 1);
+        from_ms = from_ms.max(resumed_ms);
     }
+
     spent.add(from_ms, now_ms);
     spent.forget_old(now_ms);
     spent
@@ -184,27 +217,28 @@ fn passed(
     name: &Name,
     times: &Times,
     now_ms: u64,
-    kept: Option<&(Away, Vec<u64>)>,
+    catch_up: Option<&OutageCatchUp>,
 ) -> Vec<u64> {
-    let Record {
-        schedule,
-        settled_ms,
-        ..
-    } = record;
-    let until = |ms| slots_until(schedule, times, ms).take_while(|slot| slot > settled_ms);
-    let mut slots: Vec<u64> = match kept {
-        None => until(now_ms).take(LATE_MAX).collect(),
-        Some((away, made_up)) => {
-            let after = until(now_ms).take_while(|slot| slot + schedule.jitter_ms > away.to_ms);
-            let outside = after
-                .chain(until(away.from_ms))
-                .filter(|slot| !passed_in(*away, schedule.due_ms(name, *slot)));
-            outside
-                .take(LATE_MAX)
-                .chain(made_up.iter().copied().filter(|slot| slot > settled_ms))
-                .collect()
+    let schedule = &record.schedule;
+    let is_unsettled = |slot: &u64| *slot > record.settled_ms;
+    let unsettled_until = |ms| slots_until(schedule, times, ms).take_while(is_unsettled);
+
+    let mut slots: Vec<u64> = match catch_up {
+        None => unsettled_until(now_ms).take(LATE_MAX).collect(),
+        Some(OutageCatchUp { outage, slots }) => {
+            let after_outage =
+                unsettled_until(now_ms).take_while(|slot| slot + schedule.jitter_ms > outage.to_ms);
+            let before_outage = unsettled_until(outage.from_ms);
+            let late = after_outage
+                .chain(before_outage)
+                .filter(|slot| !passed_in(*outage, schedule.due_ms(name, *slot)))
+                .take(LATE_MAX);
+            let caught_up = slots.iter().copied().filter(is_unsettled);
+
+            late.chain(caught_up).collect()
         }
     };
+
     slots.sort_unstable();
     slots.dedup();
     slots

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// How long a time is remembered, in milliseconds. A clock that is set back further counts as corrected.
 pub(super) const REMEMBERED_MS: u64 = 86_400_000;
-/// Most periods that a record keeps. The earliest ones go first.
+/// The maximum number of periods that a record keeps. The earliest ones are dropped first.
 const PERIODS_MAX: usize = 64;
 
 /// Periods whose slots have had their job, in order: first and last millisecond since 1970.
@@ -18,11 +18,11 @@ impl Spent {
         self.0.is_empty()
     }
 
-    /// The first slot after `ms` that is not spent. `after` returns the first slot after a time.
-    pub fn first_free(&self, ms: u64, after: impl Fn(u64) -> Option<u64>) -> Option<u64> {
-        let mut slot = after(ms)?;
+    /// The first slot after `ms` that is not spent.
+    pub fn first_free(&self, ms: u64, slot_after: impl Fn(u64) -> Option<u64>) -> Option<u64> {
+        let mut slot = slot_after(ms)?;
         while let Some(end) = self.end_of(slot) {
-            slot = after(end)?;
+            slot = slot_after(end)?;
         }
         Some(slot)
     }
@@ -35,21 +35,24 @@ impl Spent {
         self.0.iter().map(|(_, to)| *to).max().unwrap_or_default()
     }
 
-    /// Adds a period, unless it is empty.
+    /// Adds a period unless it is empty, and merges periods that overlap or touch.
     pub(super) fn add(&mut self, from: u64, to: u64) {
         if from > to {
             return;
         }
+
         self.0.push((from, to));
         self.0.sort_unstable();
-        self.0.dedup_by(|next, before| {
-            let touches = next.0 <= before.1 + 1;
+        self.0.dedup_by(|(next_from, next_to), (_, previous_to)| {
+            let touches = *next_from <= *previous_to + 1;
             if touches {
-                before.1 = before.1.max(next.1);
+                *previous_to = (*previous_to).max(*next_to);
             }
             touches
         });
-        self.0.drain(..self.0.len().saturating_sub(PERIODS_MAX));
+
+        let excess = self.0.len().saturating_sub(PERIODS_MAX);
+        self.0.drain(..excess);
     }
 
     pub(super) fn forget_old(&mut self, now_ms: u64) {

@@ -26,7 +26,7 @@ pub use zones::zone_data;
 const EXPRESSION_BYTES_MAX: usize = 256;
 /// The longest interval of `@every`, in milliseconds: 366 days.
 const EVERY_MS_MAX: u64 = 366 * 86_400_000;
-/// Most expressions in the cache of descriptions.
+/// The maximum number of expressions in the cache of descriptions.
 const WORDS_KEPT: usize = 10_000;
 
 /// The slots of a schedule. They are whole seconds, in milliseconds since 1970.
@@ -56,28 +56,36 @@ impl Times {
         expression: &str,
         zone: impl Into<Option<&'a str>>,
     ) -> Result<Self, (&'static str, String)> {
-        let wrong = |error| ("cron", error);
-        let given = zone
+        let cron_error = |error| ("cron", error);
+        let tz_error = |error| ("tz", error);
+
+        let given_zone = zone
             .into()
             .map(zones::named)
             .transpose()
-            .map_err(|error| ("tz", error))?;
-        let (text, own) =
-            expression::without_zone(of_right_size(expression.trim()).map_err(wrong)?);
-        let zone = match (own.map(zones::named).transpose().map_err(wrong)?, given) {
-            (Some(own), Some(given)) if own.iana_name() != given.iana_name() => {
-                let [own, given] = [&own, &given].map(|zone| zone.iana_name().unwrap_or_default());
-                return Err((
-                    "tz",
-                    format!("expected none, or {own} as in the expression, got {given}"),
-                ));
-            }
-            (own, given) => own.or(given).unwrap_or(TimeZone::UTC),
-        };
-        let text = expression::translate(text).map_err(wrong)?;
-        let rule = of_right_size(&text)
-            .and_then(|text| rule_of(text, &zone))
-            .map_err(wrong)?;
+            .map_err(tz_error)?;
+        let expression = of_right_size(expression.trim()).map_err(cron_error)?;
+        let (text, inline_zone) = expression::without_zone(expression);
+        let inline_zone = inline_zone
+            .map(zones::named)
+            .transpose()
+            .map_err(cron_error)?;
+
+        if let (Some(inline), Some(given)) = (&inline_zone, &given_zone)
+            && inline.iana_name() != given.iana_name()
+        {
+            let inline = inline.iana_name().unwrap_or_default();
+            let given = given.iana_name().unwrap_or_default();
+            return Err(tz_error(format!(
+                "expected none, or {inline} as in the expression, got {given}"
+            )));
+        }
+        let zone = inline_zone.or(given_zone).unwrap_or(TimeZone::UTC);
+
+        let text = expression::translate(text).map_err(cron_error)?;
+        of_right_size(&text).map_err(cron_error)?;
+        let rule = rule_of(&text, &zone).map_err(cron_error)?;
+
         Ok(Self { text, rule, zone })
     }
 
@@ -88,14 +96,15 @@ impl Times {
     pub fn accepted(expression: &str, zone: &str) -> Result<Self, String> {
         let is_plain =
             expression.len() <= EXPRESSION_BYTES_MAX && expression.split_whitespace().count() < 7;
-        match is_plain.then(|| Pattern::parse(expression)).flatten() {
-            Some(pattern) => Ok(Self {
+        if is_plain && let Some(pattern) = Pattern::parse(expression) {
+            return Ok(Self {
                 text: expression.to_owned(),
                 rule: Rule::Cron(Box::new(pattern)),
                 zone: zones::named(zone)?,
-            }),
-            None => Self::parse(expression, zone).map_err(|(key, error)| format!("{key}: {error}")),
+            });
         }
+
+        Self::parse(expression, zone).map_err(|(key, error)| format!("{key}: {error}"))
     }
 
     /// The first slot after this time.
@@ -103,8 +112,8 @@ impl Times {
         let second = ms / 1_000;
         let next = match &self.rule {
             Rule::Cron(pattern) => self.find(pattern, second, Seek::After)?,
-            Rule::Every(every) => (second / every + 1) * every,
-            Rule::Once(at) if *at > second => *at,
+            Rule::Every(interval_s) => (second / interval_s + 1) * interval_s,
+            Rule::Once(at_s) if *at_s > second => *at_s,
             Rule::Once(_) => return None,
         };
         next.checked_mul(1_000)
@@ -115,8 +124,8 @@ impl Times {
         let second = ms / 1_000;
         let last = match &self.rule {
             Rule::Cron(pattern) => self.find(pattern, second, Seek::Until)?,
-            Rule::Every(every) => second / every * every,
-            Rule::Once(at) if *at <= second => *at,
+            Rule::Every(interval_s) => second / interval_s * interval_s,
+            Rule::Once(at_s) if *at_s <= second => *at_s,
             Rule::Once(_) => return None,
         };
         last.checked_mul(1_000)
@@ -124,18 +133,23 @@ impl Times {
 
     /// Parses the end of a schedule, in milliseconds since 1970: a time, or a day, which counts to its last second.
     pub fn end_ms(&self, text: &str) -> Result<u64, String> {
-        let day = text
-            .parse::<Date>()
-            .ok()
-            .filter(|day| day.to_string() == text);
-        let end = match day.and_then(|day| day.tomorrow().ok()) {
-            Some(next) => moment(&format!("{next} 00:00"), &self.zone)
-                .ok()
-                .and_then(|next| next.checked_sub(1)),
-            None => None,
+        let end_s = match self.last_second_of_day(text) {
+            Some(second) => second,
+            None => moment(text, &self.zone)?,
         };
-        end.map_or_else(|| moment(text, &self.zone), Ok)
-            .map(|second| second * 1_000)
+        Ok(end_s * 1_000)
+    }
+
+    /// In seconds since 1970. `None` unless `text` is a date without a time.
+    fn last_second_of_day(&self, text: &str) -> Option<u64> {
+        let day: Date = text.parse().ok()?;
+        if day.to_string() != text {
+            return None;
+        }
+
+        let next_day = day.tomorrow().ok()?;
+        let midnight_s = moment(&format!("{next_day} 00:00"), &self.zone).ok()?;
+        midnight_s.checked_sub(1)
     }
 
     /// The zone's offset at a slot, in seconds, if the slots are times of the day and not intervals.
@@ -145,12 +159,12 @@ impl Times {
             Rule::Every(_) => false,
             Rule::Once(_) => true,
         };
-        Some(
-            self.at(ms / 1_000)
-                .filter(|_| is_fixed && self.zone() != "UTC")?
-                .offset()
-                .seconds(),
-        )
+        if !is_fixed || self.zone() == "UTC" {
+            return None;
+        }
+
+        let time = self.at(ms / 1_000)?;
+        Some(time.offset().seconds())
     }
 
     /// The expression as it is stored: in plain cron where that can express it, and without a zone.
@@ -182,18 +196,19 @@ impl Times {
         }
     }
 
-    /// In words: `at 02:00, on Monday`.
+    /// Describes the times in words: `at 02:00, on Monday`.
     pub fn in_words(&self) -> String {
         match &self.rule {
             Rule::Cron(pattern) => words_of(&self.text, pattern),
-            Rule::Every(every) => format!("every {}", units_of_ms(every * 1_000)),
-            Rule::Once(at) => format!("once, at {}", self.local(at * 1_000)),
+            Rule::Every(interval_s) => format!("every {}", units_of_ms(interval_s * 1_000)),
+            Rule::Once(at_s) => format!("once, at {}", self.local(at_s * 1_000)),
         }
     }
 
     fn find(&self, pattern: &Pattern, second: u64, seek: Seek) -> Option<u64> {
         let from = Timestamp::from_second(i64::try_from(second).ok()?).ok()?;
-        u64::try_from(pattern.find(from, &self.zone, seek)?.as_second()).ok()
+        let found = pattern.find(from, &self.zone, seek)?;
+        u64::try_from(found.as_second()).ok()
     }
 
     fn at(&self, second: u64) -> Option<ZonedDateTime> {
@@ -204,17 +219,20 @@ impl Times {
 
 /// Describes an expression in words. Cached, because describing is the slowest part of listing schedules, and many share an expression.
 fn words_of(expression: &str, pattern: &Pattern) -> String {
-    static KNOWN: LazyLock<Mutex<HashMap<String, String>>> = LazyLock::new(Mutex::default);
-    if let Some(words) = KNOWN.lock().get(expression) {
-        return words.clone();
+    static CACHE: LazyLock<Mutex<HashMap<String, String>>> = LazyLock::new(Mutex::default);
+
+    if let Some(description) = CACHE.lock().get(expression) {
+        return description.clone();
     }
-    let words = pattern.in_words();
-    let mut known = KNOWN.lock();
-    if known.len() >= WORDS_KEPT {
-        known.clear();
+
+    let description = pattern.in_words();
+    let mut cache = CACHE.lock();
+    if cache.len() >= WORDS_KEPT {
+        cache.clear();
     }
-    known.insert(expression.to_owned(), words.clone());
-    words
+    cache.insert(expression.to_owned(), description.clone());
+
+    description
 }
 
 fn of_right_size(text: &str) -> Result<&str, String> {
@@ -229,48 +247,50 @@ fn of_right_size(text: &str) -> Result<&str, String> {
 
 /// Parses an expression in its stored form.
 fn rule_of(text: &str, zone: &TimeZone) -> Result<Rule, String> {
-    if let Some(span) = text.strip_prefix("@every") {
-        let ms = units::duration_ms(span.trim()).map_err(|error| format!("@every: {error}"))?;
+    if let Some(interval) = text.strip_prefix("@every") {
+        let ms = units::duration_ms(interval.trim()).map_err(|error| format!("@every: {error}"))?;
         if !(1_000..=EVERY_MS_MAX).contains(&ms) || ms % 1_000 > 0 {
             return Err(format!(
                 "@every: expected whole seconds, from 1s to 366d, got {}",
-                span.trim()
+                interval.trim()
             ));
         }
         return Ok(Rule::Every(ms / 1_000));
     }
+
     if expression::is_time(text) {
         return moment(text, zone).map(Rule::Once);
     }
+
     let pattern = Pattern::parse(text).ok_or_else(|| format!("{EXPECTED}, got {text:?}"))?;
-    if pattern
-        .on_clock(
-            jiff::civil::date(1969, 12, 31).at(23, 59, 59, 0),
-            Seek::After,
-        )
-        .is_none()
-    {
+    let before_epoch = jiff::civil::date(1969, 12, 31).at(23, 59, 59, 0);
+    if pattern.on_clock(before_epoch, Seek::After).is_none() {
         return Err(format!("{text:?} names a date that never comes"));
     }
+
     Ok(Rule::Cron(Box::new(pattern)))
 }
 
 /// Parses one time, in seconds since 1970: with an offset, or as clocks show it in the zone.
 fn moment(text: &str, zone: &TimeZone) -> Result<u64, String> {
-    let fail = || {
+    let invalid = || {
         format!(
             "expected a time such as \"2026-12-31 18:00\" or \"2026-12-31T18:00:00Z\", got {text:?}"
         )
     };
-    let stamp = match text.parse::<Timestamp>() {
-        Ok(stamp) if !text.contains('[') => stamp,
-        _ => {
-            if text.contains('[') || !text.contains(':') {
-                return Err(fail());
-            }
-            let local: DateTime = text.parse().map_err(|_| fail())?;
-            zone.to_timestamp(local).map_err(|_| fail())?
+    let has_zone_annotation = text.contains('[');
+    if has_zone_annotation {
+        return Err(invalid());
+    }
+
+    let timestamp = match text.parse::<Timestamp>() {
+        Ok(timestamp) => timestamp,
+        Err(_) if text.contains(':') => {
+            let local: DateTime = text.parse().map_err(|_| invalid())?;
+            zone.to_timestamp(local).map_err(|_| invalid())?
         }
+        Err(_) => return Err(invalid()),
     };
-    u64::try_from(stamp.as_second()).map_err(|_| format!("{}: it is before 1970", fail()))
+
+    u64::try_from(timestamp.as_second()).map_err(|_| format!("{}: it is before 1970", invalid()))
 }

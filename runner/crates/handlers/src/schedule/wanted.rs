@@ -20,7 +20,7 @@ pub struct Wanted {
     pub meta: Vec<(String, String)>,
 }
 
-/// What is wrong with a part.
+/// An invalid part of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wrong {
     /// The part: `cron`.
@@ -54,7 +54,7 @@ impl Wanted {
         "ordering_key",
         "limit_key",
     ];
-    /// The settings of a job that a schedule refuses.
+    /// The job settings that a schedule rejects.
     pub const REFUSED: [&str; 9] = [
         "id",
         "id_until",
@@ -66,11 +66,11 @@ impl Wanted {
         "batch",
         "after_batch",
     ];
-    /// Why it refuses them.
+    /// The error message for a key in [`REFUSED`](Self::REFUSED).
     pub const WHY_REFUSED: &str = "a schedule sets the id and the due time of each job, and would keep a batch open \
         forever: leave out such settings. For an expiry, set deadline";
 
-    /// Those of the parts that are given.
+    /// Collects the parts that have a value.
     pub fn of(parts: impl IntoIterator<Item = (&'static str, Option<String>)>) -> Self {
         let parts = parts
             .into_iter()
@@ -87,25 +87,18 @@ impl Wanted {
     /// The first part that is wrong.
     pub fn read(&self, name: &Name) -> Result<Schedule, Wrong> {
         let text = |key| self.parts.get(key).map(String::as_str);
-        let name_of = |key| {
+        let parse_name = |key| {
             self.parsed(key, |text| {
                 Name::new(text).map_err(|error| error.to_string())
             })
         };
+
         let times = Times::parse(text("cron").unwrap_or_default(), text("tz"))
             .map_err(|(key, message)| wrong(key)(message))?;
-        let kind = name_of("kind")?.unwrap_or_else(|| name.clone());
+        let kind = parse_name("kind")?.unwrap_or_else(|| name.clone());
         let payload = text("payload").unwrap_or_default();
-        // As the store keeps it: in JSON, a line break is two characters.
-        let bytes = match payload.len() {
-            0..=PAYLOAD_BYTES_MAX => serde_json::Value::from(payload).to_string().len(),
-            more => more,
-        };
-        if bytes > PAYLOAD_BYTES_MAX {
-            return Err(wrong("payload")(format!(
-                "expected at most {PAYLOAD_BYTES_MAX} bytes as a text in JSON, got {bytes}"
-            )));
-        }
+        check_payload_size(payload).map_err(wrong("payload"))?;
+
         let jitter_ms = self.parsed("jitter", |text| match units::duration_ms(text)? {
             ms @ ..=JITTER_MS_MAX => Ok(ms),
             _ => Err(format!("expected at most 24h, got {text}")),
@@ -114,10 +107,11 @@ impl Wanted {
         let overlap = self.parsed("overlap", |text| {
             named(&Overlap::ALL, Overlap::as_str, text)
         })?;
+
         let schedule = Schedule {
             cron: times.expression().to_owned(),
             tz: times.zone().to_owned(),
-            queue: name_of("queue")?.unwrap_or_else(|| kind.clone()),
+            queue: parse_name("queue")?.unwrap_or_else(|| kind.clone()),
             kind,
             payload: payload.to_owned(),
             missed: missed.unwrap_or_default(),
@@ -128,53 +122,58 @@ impl Wanted {
             scope: None,
             job: JobSettings::default(),
         };
+
         Ok(Schedule {
             job: self.settings(name, &times, schedule.clone())?,
             ..schedule
         })
     }
 
-    /// Reads the settings of the jobs. A job of `trial` is validated after each, so that an error has its key.
+    /// Parses the job settings. Validates a job of `sample` after each, so that an error names its
+    /// key.
     fn settings(
         &self,
         name: &Name,
         times: &Times,
-        mut trial: Schedule,
+        mut sample: Schedule,
     ) -> Result<JobSettings, Wrong> {
         // The metadata must leave room for a token's scope, and for a deadline of any length.
-        trial.scope = Some(BatchScope::new(&[0; 32]));
-        let check = |trial: &Schedule| {
-            trial
-                .job_of(name, times, DELAY_MS_MAX)
-                .map_or(Ok(()), |job| job.validate())
+        sample.scope = Some(BatchScope::new(&[0; 32]));
+        let validate_job = |sample: &Schedule| match sample.job_of(name, times, DELAY_MS_MAX) {
+            Some(job) => job.validate(),
+            None => Ok(()),
         };
+
         for (key, text) in &self.parts {
-            if trial.job.set(key, text).map_err(wrong(key))? {
-                if trial
-                    .job
-                    .deadline_ms
-                    .is_some_and(|ms| ms <= trial.jitter_ms || ms > DELAY_MS_MAX)
-                {
-                    return Err(wrong(key)(format!(
-                        "expected more than 0s and any jitter, up to 100y, got {text}"
-                    )));
-                }
-                check(&trial).map_err(wrong(key))?;
+            let is_job_setting = sample.job.set(key, text).map_err(wrong(key))?;
+            if !is_job_setting {
+                continue;
             }
-        }
-        for (key, value) in &self.meta {
-            if key.starts_with(facts::PREFIX)
-                || trial.job.meta.insert(key.clone(), value.clone()).is_some()
+
+            if let Some(deadline_ms) = sample.job.deadline_ms
+                && (deadline_ms <= sample.jitter_ms || deadline_ms > DELAY_MS_MAX)
             {
+                return Err(wrong(key)(format!(
+                    "expected more than 0s and any jitter, up to 100y, got {text}"
+                )));
+            }
+            validate_job(&sample).map_err(wrong(key))?;
+        }
+
+        for (key, value) in &self.meta {
+            let is_reserved = key.starts_with(facts::PREFIX);
+            if is_reserved || sample.job.meta.contains_key(key) {
                 return Err(wrong("meta")(format!(
                     "expected each key once, and no reserved one, got {key:?}"
                 )));
             }
+            sample.job.meta.insert(key.clone(), value.clone());
         }
         if !self.meta.is_empty() {
-            check(&trial).map_err(wrong("meta"))?;
+            validate_job(&sample).map_err(wrong("meta"))?;
         }
-        Ok(trial.job)
+
+        Ok(sample.job)
     }
 
     fn parsed<T>(
@@ -187,6 +186,21 @@ impl Wanted {
             .map(|text| parse(text).map_err(wrong(key)))
             .transpose()
     }
+}
+
+/// Checks the size of a payload as the store keeps it. In JSON, a line break is two characters.
+fn check_payload_size(payload: &str) -> Result<(), String> {
+    let bytes = match payload.len() {
+        0..=PAYLOAD_BYTES_MAX => serde_json::Value::from(payload).to_string().len(),
+        too_many => too_many,
+    };
+
+    if bytes > PAYLOAD_BYTES_MAX {
+        return Err(format!(
+            "expected at most {PAYLOAD_BYTES_MAX} bytes as a text in JSON, got {bytes}"
+        ));
+    }
+    Ok(())
 }
 
 fn wrong(key: &'static str) -> impl Fn(String) -> Wrong {

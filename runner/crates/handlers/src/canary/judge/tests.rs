@@ -28,20 +28,22 @@ fn canary(steps: &[u8], dwell_ms: Option<u64>) -> Canary {
     canary
 }
 
-/// So many runs of each sort, on the stable version and on the candidate.
+/// Builds the store's counts from numbers of runs: the stable version's, then the candidate's.
 fn minutes(canary: &Canary, sides: [&[(u64, CanaryCount)]; 2]) -> Vec<KindMinute> {
-    let of = |by_candidate: bool| {
+    let side_counts = |by_candidate: bool| {
         let mut counts = KindMinute::new(
             canary.counts_since(),
             "mail",
             &canary.counted_as(by_candidate),
         );
         for (times, count) in sides[usize::from(by_candidate)] {
-            (0..*times).for_each(|_| counts.of_canary(*count));
+            for _ in 0..*times {
+                counts.of_canary(*count);
+            }
         }
         counts
     };
-    vec![of(false), of(true)]
+    vec![side_counts(false), side_counts(true)]
 }
 
 #[test]
@@ -54,6 +56,7 @@ fn a_ramp_goes_on_after_its_time_with_enough_jobs_and_ends_in_a_promotion() {
             &[(200, USUAL), (2, FAILED)],
         ],
     );
+
     assert_eq!(canary.judge(&even, START + MINUTE - 1, 3), Judged::Same);
     assert_eq!(canary.judge(&even, START + MINUTE, 3), Judged::Decided);
     assert_eq!(
@@ -61,9 +64,11 @@ fn a_ramp_goes_on_after_its_time_with_enough_jobs_and_ends_in_a_promotion() {
         (100, "c3".to_owned()),
         "counts begin again"
     );
+
     let alone = minutes(&canary, [&[], &[(200, USUAL)]]);
     assert_eq!(canary.judge(&alone, START + 2 * MINUTE, 4), Judged::Decided);
     assert_eq!((canary.state, canary.percent()), (State::Promoted, 100));
+
     let events: Vec<_> = canary
         .events
         .iter()
@@ -85,11 +90,13 @@ fn too_few_jobs_are_an_answer_and_a_single_failure_is_no_reason() {
         last.why,
         "too few jobs to say: 0 of 1 runs on the candidate have completed, 200 are needed"
     );
+
     assert_eq!(
         canary.judge(&few, START + 4 * MINUTE, 3),
         Judged::Same,
         "it is said once"
     );
+
     let others = minutes(&canary, [&[(99, USUAL)], &[(200, USUAL)]]);
     assert_eq!(
         canary.judge(&others, START + 5 * MINUTE, 3),
@@ -101,7 +108,7 @@ fn too_few_jobs_are_an_answer_and_a_single_failure_is_no_reason() {
 
 #[test]
 fn failures_snoozes_slow_jobs_and_memory_each_abort() {
-    for (count, ground) in [
+    for (count, criterion) in [
         (FAILED, "jobs failed"),
         (CanaryCount::Snoozed, "jobs snoozed"),
         (
@@ -121,14 +128,16 @@ fn failures_snoozes_slow_jobs_and_memory_each_abort() {
     ] {
         let mut canary = canary(&[10], None);
         let minutes = minutes(&canary, [&[(180, USUAL)], &[(20, count)]]);
+
         assert_eq!(
             canary.judge(&minutes, START + 2, 3),
             Judged::Decided,
-            "{ground}"
+            "{criterion}"
         );
         assert_eq!((canary.state, canary.percent()), (State::Aborted, 0));
-        let why = format!("{ground}: 20 of 20 on the candidate, 0 of 180 on the stable version");
-        assert_eq!(canary.events.last().unwrap().why, why);
+        let reason =
+            format!("{criterion}: 20 of 20 on the candidate, 0 of 180 on the stable version");
+        assert_eq!(canary.events.last().unwrap().why, reason);
     }
 }
 
@@ -142,11 +151,13 @@ fn counts_older_than_the_store_keeps_stay_in_the_record() {
         kind: "other".to_owned(),
         ..minutes[1].clone()
     });
+
     let seen = canary.sides(&minutes);
     assert_eq!(
         (seen.stable.runs, seen.stable.failed, seen.candidate.runs),
         (1, 1, 1)
     );
+
     assert_eq!(
         canary.judge(&minutes, START + 40 * MINUTE, 2),
         Judged::Counted
@@ -172,6 +183,7 @@ fn counts_of_the_second_release_still_count_and_its_keys_are_still_written() {
         .into_values()
         .next()
         .unwrap();
+
     assert_eq!(canary.judge(&[], START, 3), Judged::Counted);
     assert_eq!(canary.sides(&[]).against(Ground::Failed), [(4, 18), (0, 2)]);
     let count = serde_json::to_value(&canary.count).unwrap();

@@ -2,7 +2,7 @@ use super::*;
 use crate::canary::Ramp;
 
 #[test]
-fn a_record_reads_back_and_a_foreign_one_is_refused() {
+fn a_record_survives_a_round_trip() {
     let mut all = Canaries::default();
     let canary = Canary::new(
         Versions::of_modules("1".into(), "2".into()),
@@ -11,8 +11,13 @@ fn a_record_reads_back_and_a_foreign_one_is_refused() {
         1,
     );
     all.begin(&[Name::new("mail").unwrap()], canary, "test");
+
     assert_eq!(Canaries::read(&all.record()), Ok(all));
     assert_eq!(Canaries::read(""), Ok(Canaries::default()));
+}
+
+#[test]
+fn a_record_in_an_unknown_format_is_rejected() {
     let refused = Canaries::read("{\"kinds\":{\"mail\":{}}}")
         .unwrap_err()
         .to_string();

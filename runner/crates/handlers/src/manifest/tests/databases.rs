@@ -24,6 +24,7 @@ fn databases_have_their_settings_and_defaults() {
     let all = "[databases.all]\nurl = { file = '/run/url' }\nconnections = 3\nreceipts = false\n\
                keep_receipts = '1h'\nidle_timeout = '2s'\ntime_zone = 'server'\n[databases.server]\nurl = 'postgres://shop@db/shop'\n";
     let databases = operator(&format!("{TWO}{all}")).databases;
+
     let shop = Settings::new(
         name("shop"),
         UrlSource::Secret(SecretSource::Variable("SHOP_URL".into())),
@@ -37,6 +38,7 @@ fn databases_have_their_settings_and_defaults() {
         databases[&name("server")].address(),
         Address::parse("postgres://shop@db/shop")
     );
+
     let all = Settings {
         name: name("all"),
         url: UrlSource::Secret(SecretSource::File("/run/url".into())),
@@ -130,6 +132,7 @@ fn wrong_grants_say_why() {
             "{keys}: {problems:?}"
         );
     }
+
     read("[allow]\nsql = { a = 'autocommit', b = 'read' }\nstate = true");
     read("[allow]\nsql = { a = 'write', b = 'autocommit' }\nstate = false");
 }
@@ -161,10 +164,8 @@ fn a_ceiling_leaves_the_access_or_read_or_nothing() {
 
 #[test]
 fn only_a_runner_needs_the_database_and_gets_its_settings() {
-    let (operator, manifest) = (
-        operator(TWO),
-        "allow.sql = { shop = 'write', reports = 'read' }",
-    );
+    let operator = operator(TWO);
+    let manifest = "allow.sql = { shop = 'write', reports = 'read' }";
     let runner = of(manifest, &operator);
     assert_eq!(granted(&runner), "reports=read shop=write");
     assert!(
@@ -184,6 +185,7 @@ fn only_a_runner_needs_the_database_and_gets_its_settings() {
             && problem.ends_with("(reports, shop), got typo"),
         "{problem}"
     );
+
     let replay = of(
         manifest,
         &Operator {
@@ -198,6 +200,7 @@ fn only_a_runner_needs_the_database_and_gets_its_settings() {
             ..operator
         },
     );
+
     assert_eq!(
         test.notes,
         ["m.toml: allow.sql: a runner needs [databases.typo] in hourhand.toml"]

@@ -20,13 +20,12 @@ fn granted(
     let ceiling = ceiling
         .map(|list| format!("[ceiling.allow]\nhttp = {list:?}"))
         .unwrap_or_default();
-    let (module, manifest) = (
-        module(Asks {
-            http,
-            ..Asks::default()
-        }),
-        read(&format!("allow.http = {manifest:?}")),
-    );
+    let module = module(Asks {
+        http,
+        ..Asks::default()
+    });
+    let manifest = read(&format!("allow.http = {manifest:?}"));
+
     let http = effective(
         &name("k"),
         Some(&module),
@@ -36,6 +35,7 @@ fn granted(
     .unwrap()
     .grants
     .http;
+
     [true, false].map(|private| {
         http.allow
             .iter()
@@ -69,7 +69,7 @@ fn a_target_reaches_private_networks_only_if_every_list_names_it() {
 
 #[test]
 fn a_secret_needs_a_named_target_and_a_certificate_needs_https() {
-    for (secrets, why) in [
+    for (secrets, expected) in [
         (
             "a = { to = 'https://*', header = 'x' }",
             "would send the secret to any server",
@@ -96,7 +96,7 @@ fn a_secret_needs_a_named_target_and_a_certificate_needs_https() {
             "[allow]\nhttp = ['https://*:*', 'http://*']\n[allow.secrets]\n{secrets}"
         ));
         assert!(
-            matches!(&problems[..], [one] if one.contains(why)),
+            matches!(&problems[..], [problem] if problem.contains(expected)),
             "{secrets}: {problems:?}"
         );
     }
@@ -118,6 +118,7 @@ fn a_replay_needs_no_certificate_and_the_handler_gets_none_to_read() {
         grants.secrets.is_empty() && grants.certificates[0].certificate.is_none(),
         "{grants:?}"
     );
+
     let forbidden = operator("[secrets]\na = { env = 'SECRET_A' }\n[ceiling.allow]\nsecrets = []");
     assert_eq!(of(manifest, &forbidden).grants.certificates, []);
 }

@@ -40,6 +40,7 @@ impl Store {
         let name = Name::new("nightly").expect("a name");
         let record = Record::new(schedule, Origin::Added { by: String::new() }, START);
         let change = record.look_after(&name, 0, START, None).expect("known");
+
         let stored = StoredSchedule {
             name,
             version: 0,
@@ -65,6 +66,7 @@ impl Store {
             let (_, time) = id.as_str().split_once('@').expect("a slot");
             hourhand_util::units::instant_ms(time).expect("a time")
         };
+
         for (_, id) in &change.withdrawn {
             self.waiting.remove(&slot_of(id));
         }
@@ -77,31 +79,42 @@ impl Store {
             assert!(!self.ran.contains(&slot.slot_ms), "a slot that has run");
         }
         let text = change.becomes.expect("it stays");
-        (self.stored.wake_ms, self.stored.record) = (text.wake_ms, text.record);
+
+        self.stored.wake_ms = text.wake_ms;
+        self.stored.record = text.record;
         self.stored.version += 1;
     }
 
-    /// A runner at this time: it starts what is due, and looks after the schedule, in either order.
-    fn live(&mut self, now: u64, looks_first: bool) {
-        for looks in [looks_first, !looks_first] {
-            if looks {
-                if self.stored.wake_ms.is_some_and(|wake| wake <= now) {
-                    let change = self
-                        .record()
-                        .look_after(&self.stored.name, 1, now, self.away);
-                    self.take(change.expect("known"));
-                }
-                continue;
-            }
-            let record = self.record();
-            for slot in self.waiting.clone().range(..=now) {
-                self.waiting.remove(slot);
-                if self
-                    .away
-                    .is_none_or(|away| record.missed(&self.stored, &[*slot], away).is_empty())
-                {
-                    self.ran.push(*slot);
-                }
+    /// Simulates a runner at this time: updates the schedule and runs due jobs, in either order.
+    fn live(&mut self, now: u64, updates_first: bool) {
+        if updates_first {
+            self.update_schedule_if_due(now);
+            self.run_due_jobs(now);
+        } else {
+            self.run_due_jobs(now);
+            self.update_schedule_if_due(now);
+        }
+    }
+
+    fn update_schedule_if_due(&mut self, now: u64) {
+        if self.stored.wake_ms.is_some_and(|wake| wake <= now) {
+            let change = self
+                .record()
+                .look_after(&self.stored.name, 1, now, self.away);
+            self.take(change.expect("known"));
+        }
+    }
+
+    fn run_due_jobs(&mut self, now: u64) {
+        let record = self.record();
+        for slot in self.waiting.clone().range(..=now) {
+            self.waiting.remove(slot);
+
+            let is_missed = self
+                .away
+                .is_some_and(|away| !record.missed(&self.stored, &[*slot], away).is_empty());
+            if !is_missed {
+                self.ran.push(*slot);
             }
         }
     }
@@ -117,7 +130,7 @@ impl Store {
 fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
     let is_full = std::env::var_os("HOURHAND_TEST_FULL").is_some();
     // The seconds from slot to slot, and the seconds with runners before and after two weeks without.
-    for (cron, every, alive) in [
+    for (cron, interval, alive) in [
         ("* * * * * *", 1, 120),
         ("@every 5s", 5, 120),
         ("* * * * *", 60, 180),
@@ -125,28 +138,42 @@ fn each_slot_runs_once_and_missed_ones_as_the_schedule_says() {
     ] {
         let alive: u64 = if is_full { 3_600 } else { alive };
         for missed in [Missed::Skip, Missed::Once, Missed::All] {
-            for looks_first in [true, false] {
+            for updates_first in [true, false] {
                 let mut store = Store::new(schedule(cron, missed));
-                let (gone, back, end) = (alive, alive + 14 * 86_400, 2 * alive + 14 * 86_400);
-                (0..=gone).for_each(|second| store.live(START + second * 1_000 + 20, looks_first));
-                let (from_ms, to_ms) = (START + gone * 1_000 + 20, START + back * 1_000 + 20);
-                store.away = Some(Away { from_ms, to_ms });
-                (back..=end)
-                    .for_each(|second| store.live(START + second * 1_000 + 20, looks_first));
+                let outage_start = alive;
+                let outage_end = outage_start + 14 * 86_400;
+                let end = outage_end + alive;
+                let tick_ms = |second: u64| START + second * 1_000 + 20;
 
-                let first = START / 1_000 % every;
-                let is_slot = |second: &u64| (second + first).is_multiple_of(every) && *second > 0;
-                let newest_first: Vec<u64> = (gone + 1..=back)
+                for second in 0..=outage_start {
+                    store.live(tick_ms(second), updates_first);
+                }
+                store.away = Some(Away {
+                    from_ms: tick_ms(outage_start),
+                    to_ms: tick_ms(outage_end),
+                });
+                for second in outage_end..=end {
+                    store.live(tick_ms(second), updates_first);
+                }
+
+                let first = START / 1_000 % interval;
+                let is_slot =
+                    |second: &u64| (second + first).is_multiple_of(interval) && *second > 0;
+                let newest_first: Vec<u64> = (outage_start + 1..=outage_end)
                     .rev()
                     .filter(is_slot)
                     .take(missed.most())
                     .collect();
-                let expected: Vec<u64> = (1..=gone)
+                let expected: Vec<u64> = (1..=outage_start)
                     .filter(is_slot)
                     .chain(newest_first.into_iter().rev())
-                    .chain((back + 1..=end).filter(is_slot))
+                    .chain((outage_end + 1..=end).filter(is_slot))
                     .collect();
-                assert_eq!(store.seconds(), expected, "{cron} {missed:?} {looks_first}");
+                assert_eq!(
+                    store.seconds(),
+                    expected,
+                    "{cron} {missed:?} {updates_first}"
+                );
             }
         }
     }
@@ -162,6 +189,7 @@ fn a_change_after_a_time_without_runners_loses_nothing_that_is_made_up() {
         for away_is_known in [true, false] {
             let mut store = Store::new(schedule("@every 5s", missed));
             (0..=8).for_each(|second| store.live(START + second * 1_000, true));
+
             let now = START + 33_000;
             let away = Away {
                 from_ms: START + 8_000,
@@ -182,6 +210,7 @@ fn a_change_after_a_time_without_runners_loses_nothing_that_is_made_up() {
                     .change_to(new, &store.stored, now, known)
                     .expect("known"),
             );
+
             store.away = Some(away);
             store.live(now, true);
             assert_eq!(store.seconds(), expected, "{missed:?} {away_is_known}");
@@ -200,7 +229,7 @@ fn a_schedule_of_minutes_has_one_job_that_waits() {
 }
 
 #[test]
-fn an_end_and_a_single_time_are_the_last() {
+fn no_slot_runs_after_until() {
     let ends = Schedule {
         until_ms: Some(START + 3_000),
         ..schedule("* * * * * *", Missed::Once)
@@ -211,7 +240,10 @@ fn an_end_and_a_single_time_are_the_last() {
         (store.seconds(), store.stored.wake_ms),
         (vec![1, 2, 3], None)
     );
+}
 
+#[test]
+fn a_single_time_runs_once() {
     let mut store = Store::new(schedule("2026-12-31 18:00", Missed::Once));
     let slot = store.waiting.first().copied().expect("a slot");
     store.live(slot + 5, true);
@@ -234,6 +266,7 @@ fn a_change_moves_what_waits() {
             .expect("known"),
     );
     assert!(store.waiting.iter().all(|slot| slot % 420_000 == 0) && store.waiting.len() == 1);
+
     let record = store.record();
     let paused = Record {
         paused: true,
@@ -245,6 +278,7 @@ fn a_change_moves_what_waits() {
             .expect("known"),
     );
     assert_eq!((store.waiting.len(), store.stored.wake_ms), (0, None));
+
     let record = store.record();
     let resumed = Record {
         paused: false,
@@ -260,6 +294,7 @@ fn a_change_moves_what_waits() {
         store.waiting.len() == 1 && store.waiting.iter().all(|slot| *slot > later),
         "nothing is made up"
     );
+
     store.take(ScheduleChange {
         becomes: store.record().noted(&store.stored).becomes,
         ..store.record().remove(&store.stored, later)
@@ -272,6 +307,7 @@ fn a_clock_that_is_set_back_runs_no_slot_again_unless_by_more_than_a_day() {
     for (back_s, first_s) in [(30, 360), (200, 360), (2 * 86_400, 0)] {
         let mut store = Store::new(schedule("@every 10s", Missed::Once));
         (0..=355).for_each(|second| store.live(START + second * 1_000, true));
+
         let now = START + 355_000 - back_s * 1_000;
         let record = store.record();
         store.take(
@@ -279,6 +315,7 @@ fn a_clock_that_is_set_back_runs_no_slot_again_unless_by_more_than_a_day() {
                 .change_to(record.clone(), &store.stored, now, None)
                 .expect("known"),
         );
+
         let expected = if first_s == 0 {
             now + 5_000
         } else {
@@ -290,12 +327,14 @@ fn a_clock_that_is_set_back_runs_no_slot_again_unless_by_more_than_a_day() {
 
 #[test]
 fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
-    for (cron, most) in [("@every 1s", 18), ("@every 1m", 4)] {
+    for (cron, max_waiting) in [("@every 1s", 18), ("@every 1m", 4)] {
         let mut store = Store::new(Schedule {
             overlap: Overlap::Skip,
             ..schedule(cron, Missed::Skip)
         });
-        let (name, oldest) = (store.stored.name.clone(), store.waiting.first().copied());
+        let name = store.stored.name.clone();
+        let oldest = store.waiting.first().copied();
+
         for now in (0..900).map(|second| START + second * 1_000) {
             if store.stored.wake_ms.is_some_and(|wake| wake <= now) {
                 let waits = |slot: &u64| {
@@ -320,7 +359,12 @@ fn few_jobs_wait_however_long_none_can_start_if_they_must_not_overlap() {
                         .expect("known"),
                 );
             }
-            assert!(store.waiting.len() <= most, "{cron}: {:?}", store.waiting);
+
+            assert!(
+                store.waiting.len() <= max_waiting,
+                "{cron}: {:?}",
+                store.waiting
+            );
             assert_eq!(store.waiting.first().copied(), oldest, "{cron}");
         }
     }
@@ -354,6 +398,7 @@ fn with_jitter_a_slot_is_missed_by_its_due_time() {
         to_ms: START + 60_000,
     };
     let name = store.stored.name.clone();
+
     store.take(
         store
             .record()
@@ -367,6 +412,7 @@ fn with_jitter_a_slot_is_missed_by_its_due_time() {
         let runs = store.waiting.contains(&slot) && !missed.contains(&slot);
         assert_eq!(runs, jittery.due_ms(&name, slot) > away.to_ms, "{slot}");
     }
+
     let due_ms = jittery.due_ms(&name, START);
     let at_due_time = Away {
         from_ms: due_ms - 1,

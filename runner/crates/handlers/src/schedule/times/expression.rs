@@ -32,6 +32,7 @@ const WEEKDAYS: [&str; 7] = [
     "SATURDAY",
     "SUNDAY",
 ];
+const SATURDAY: usize = 6;
 
 /// A field of an expression.
 struct Field {
@@ -95,10 +96,23 @@ const FIELDS: [Field; 7] = [
         others: "",
     },
 ];
+
+// Indexes into `FIELDS`.
+pub(super) const SECOND: usize = 0;
+pub(super) const MINUTE: usize = 1;
+pub(super) const HOUR: usize = 2;
 pub(super) const DAY: usize = 3;
 pub(super) const MONTH: usize = 4;
 pub(super) const WEEKDAY: usize = 5;
 const YEAR: usize = 6;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CronDialect {
+    /// cron, Kubernetes and Spring: Sunday is 0 or 7.
+    Unix,
+    /// Quartz and AWS: Sunday is 1.
+    Quartz,
+}
 
 /// Splits off the zone that an expression names, as `CRON_TZ=ZONE` or `TZ=ZONE` in front, or as its last word.
 pub(super) fn without_zone(text: &str) -> (&str, Option<&str>) {
@@ -109,28 +123,21 @@ pub(super) fn without_zone(text: &str) -> (&str, Option<&str>) {
         let (zone, rest) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
         return (rest.trim_start(), Some(zone.trim_matches(['"', '\''])));
     }
+
     match text.rsplit_once(char::is_whitespace) {
         Some((rest, zone)) if zones::find(zone).is_some() => (rest.trim_end(), Some(zone)),
         _ => (text, None),
     }
 }
 
-/// Whether it is meant as a single time: no field of cron begins with four digits.
+/// Whether the text is meant as a single time. No cron expression begins with four digits.
 pub(super) fn is_time(text: &str) -> bool {
     text.bytes().take_while(u8::is_ascii_digit).count() >= 4 && text.split_whitespace().count() < 5
 }
 
 /// The stored form of an expression without a zone. Durations and single times are not checked here.
 pub(super) fn translate(text: &str) -> Result<String, String> {
-    let inside = |name| {
-        Some(
-            text.strip_prefix(name)?
-                .strip_prefix('(')?
-                .strip_suffix(')')?
-                .trim(),
-        )
-    };
-    if let Some(rate) = inside("rate") {
+    if let Some(rate) = call_argument(text, "rate") {
         return interval(rate).ok_or_else(|| {
             format!("expected minutes, hours or days, as in \"rate(5 minutes)\", got {text:?}")
         });
@@ -138,23 +145,25 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
     if let Some(every) = interval(text) {
         return Ok(every);
     }
-    if let Some(time) = inside("at").filter(|time| is_time(time)) {
+    if let Some(time) = call_argument(text, "at")
+        && is_time(time)
+    {
         return Ok(time.to_owned());
     }
     if text.starts_with("@every") || is_time(text) {
         return Ok(text.to_owned());
     }
-    if text
-        .split_whitespace()
-        .next()
-        .is_some_and(|word| word.eq_ignore_ascii_case("every"))
-    {
+
+    let first_word = text.split_whitespace().next();
+    if first_word.is_some_and(|word| word.eq_ignore_ascii_case("every")) {
         return Err(format!(
             "expected a number and a unit after every, as in \"every 30 minutes\", got {text:?}. For times of the clock, write \
              cron: \"0 * * * *\" is every hour, \"50 * * * *\" every hour at minute 50, and \"2 4 * * *\" every day at 04:02"
         ));
     }
-    let words: Vec<&str> = inside("cron").unwrap_or(text).split_whitespace().collect();
+
+    let fields = call_argument(text, "cron").unwrap_or(text);
+    let words: Vec<&str> = fields.split_whitespace().collect();
     if is_crontab_line(&words) {
         // The command is not quoted, because it may have a password.
         return Err(format!(
@@ -162,83 +171,119 @@ pub(super) fn translate(text: &str) -> Result<String, String> {
              name of a time zone"
         ));
     }
+
     if text.starts_with('@') {
-        return Pattern::parse(text).map(|_| text.to_owned()).ok_or_else(|| {
-            let why = if text == "@reboot" { ": a schedule belongs to no machine" } else { "" };
-            format!(
-                "expected @yearly, @monthly, @weekly, @daily, @hourly or @every with a duration, got {text:?}{why}"
-            )
-        });
+        check_nickname(text)?;
+        return Ok(text.to_owned());
     }
-    // Quartz and AWS demand a `?` for the day or the weekday. Its place shows whether six fields end with a year.
-    let has_mark = |places: [usize; 2]| places.iter().any(|place| words[*place] == "?");
-    let (first, is_quartz) = match (words.len(), inside("cron").is_some()) {
-        (6, is_aws) if is_aws || has_mark([2, 4]) => (1, true),
-        (7, _) if has_mark([DAY, WEEKDAY]) => (0, true),
-        (5, false) => (1, false),
-        (6, false) if is_time(words[5]) => {
-            return Err(format!(
-                "expected a weekday as the last of 6 fields, got {:?}. For a year, write AWS's 6 fields in cron(…), or \
-                 Quartz's 7",
-                words[5]
-            ));
-        }
-        (6, false) => (0, false),
-        (count, true) => {
-            return Err(format!(
-                "cron(…): expected the 6 fields of AWS (minute, hour, day, month, weekday, year), got {count}"
-            ));
-        }
-        (count, false) => {
-            let why = if count == 7 {
+    translate_fields(text, &words)
+}
+
+/// The text between the parentheses of AWS's `rate(…)`, `at(…)` or `cron(…)`.
+fn call_argument<'a>(text: &'a str, function: &str) -> Option<&'a str> {
+    let parenthesized = text.strip_prefix(function)?;
+    let argument = parenthesized.strip_prefix('(')?.strip_suffix(')')?;
+    Some(argument.trim())
+}
+
+/// Validates a name such as `@daily`.
+fn check_nickname(text: &str) -> Result<(), String> {
+    if Pattern::parse(text).is_some() {
+        return Ok(());
+    }
+
+    let hint = if text == "@reboot" {
+        ": a schedule belongs to no machine"
+    } else {
+        ""
+    };
+    Err(format!(
+        "expected @yearly, @monthly, @weekly, @daily, @hourly or @every with a duration, got {text:?}{hint}"
+    ))
+}
+
+/// The index in [`FIELDS`] of the expression's first word, and the expression's dialect.
+fn detect_layout(text: &str, words: &[&str]) -> Result<(usize, CronDialect), String> {
+    let is_aws = call_argument(text, "cron").is_some();
+    // Quartz and AWS demand a `?` for the day or the weekday. Its position shows whether six fields
+    // end with a year.
+    let has_question_mark =
+        |first_field: usize| words[DAY - first_field] == "?" || words[WEEKDAY - first_field] == "?";
+
+    match words.len() {
+        6 if is_aws || has_question_mark(MINUTE) => Ok((MINUTE, CronDialect::Quartz)),
+        7 if has_question_mark(SECOND) => Ok((SECOND, CronDialect::Quartz)),
+        count if is_aws => Err(format!(
+            "cron(…): expected the 6 fields of AWS (minute, hour, day, month, weekday, year), got {count}"
+        )),
+        5 => Ok((MINUTE, CronDialect::Unix)),
+        6 if is_time(words[5]) => Err(format!(
+            "expected a weekday as the last of 6 fields, got {:?}. For a year, write AWS's 6 fields in cron(…), or \
+             Quartz's 7",
+            words[5]
+        )),
+        6 => Ok((SECOND, CronDialect::Unix)),
+        count => {
+            let hint = if count == 7 {
                 ". Quartz's 7 fields need ? as the day or the weekday"
             } else {
                 ""
             };
-            return Err(format!(
-                "{EXPECTED}: that is 5 fields (minute, hour, day, month, weekday), or 6 with seconds first, got {count}{why}"
-            ));
+            Err(format!(
+                "{EXPECTED}: that is 5 fields (minute, hour, day, month, weekday), or 6 with seconds first, got {count}{hint}"
+            ))
         }
-    };
-    let mut fields = ["0", "*", "*", "*", "*", "*", "*"].map(str::to_owned);
-    let order = if (first, words.len()) == (0, 6) {
+    }
+}
+
+/// The stored form of the expression `text`, whose fields are `words`.
+fn translate_fields(text: &str, words: &[&str]) -> Result<String, String> {
+    let (first_field, dialect) = detect_layout(text, words)?;
+    let order_hint = if first_field == SECOND && words.len() == 6 {
         " (6 fields begin with the second)"
     } else {
         ""
     };
-    for (place, word) in (first..).zip(&words) {
-        fields[place] = match word.to_ascii_uppercase() {
-            last if place == DAY && last == "$" => "L".to_owned(),
+
+    let mut fields = ["0", "*", "*", "*", "*", "*", "*"].map(str::to_owned);
+    for (index, word) in (first_field..).zip(words) {
+        fields[index] = match (index, word.to_ascii_uppercase().as_str()) {
+            (DAY, "$") => "L".to_owned(),
             // The last day of Quartz's week. Spring rejects it.
-            last if place == WEEKDAY && last == "L" && words.len() > 5 => "SAT".to_owned(),
-            _ => field(place, word, is_quartz)
-                .map_err(|error| format!("{}: {error}{order}", FIELDS[place].name))?,
+            (WEEKDAY, "L") if words.len() > 5 => "SAT".to_owned(),
+            _ => field(index, word, dialect)
+                .map_err(|error| format!("{}: {error}{order_hint}", FIELDS[index].name))?,
         };
     }
+
     let is_any = |field: &str| field == "*" || field == "?";
-    let has_both = !is_any(&fields[DAY]) && !is_any(&fields[WEEKDAY]);
-    if has_both && is_quartz {
+    let has_day_and_weekday = !is_any(&fields[DAY]) && !is_any(&fields[WEEKDAY]);
+    if has_day_and_weekday && dialect == CronDialect::Quartz {
         return Err(
             "expected ? as the day or the weekday, as AWS does, got values for both".to_owned(),
         );
     }
-    if has_both && fields[DAY].starts_with("L-") && !fields[WEEKDAY].starts_with('+') {
+    if has_day_and_weekday && fields[DAY].starts_with("L-") && !fields[WEEKDAY].starts_with('+') {
         return Err(format!(
             "weekday: expected * beside {}, or + in front for days that match both, got {:?}",
             fields[DAY], fields[WEEKDAY]
         ));
     }
+
+    // Only Quartz's seven fields can store a year, and they need a `?`.
     if fields[YEAR] != "*" {
         if fields[DAY] != "?" {
-            fields[if is_any(&fields[WEEKDAY]) {
+            let unused = if is_any(&fields[WEEKDAY]) {
                 WEEKDAY
             } else {
                 DAY
-            }] = "?".to_owned();
+            };
+            fields[unused] = "?".to_owned();
         }
         return Ok(fields.join(" "));
     }
-    let stored = &fields[first..YEAR];
+
+    let stored = &fields[first_field..YEAR];
     Ok(if stored == words {
         text.to_owned()
     } else {
@@ -252,6 +297,7 @@ fn interval(text: &str) -> Option<String> {
     let (["every" | "@every", count, unit] | [count, unit]) = words[..] else {
         return None;
     };
+
     let is_unit =
         ["second", "minute", "hour", "day"].contains(&unit.strip_suffix('s').unwrap_or(unit));
     (is_unit && count.parse::<f64>().is_ok()).then(|| format!("@every {count}{}", &unit[..1]))
@@ -259,199 +305,262 @@ fn interval(text: &str) -> Option<String> {
 
 /// Whether a whole expression is followed by a word that is no field.
 fn is_crontab_line(words: &[&str]) -> bool {
-    let is_word = |word: &&str| {
+    let is_command_word = |word: &&str| {
         let word = word.to_ascii_uppercase();
-        let letters = word
+        let longest_letter_run = word
             .split(|c: char| !c.is_ascii_alphabetic())
             .map(str::len)
             .max()
             .unwrap_or_default();
-        let is_path = letters > 0 && word.starts_with(['/', '.', '~', '$']);
-        is_path || letters > 3 && !WEEKDAYS.iter().any(|day| word.contains(&day[..3]))
+        let is_path = longest_letter_run > 0 && word.starts_with(['/', '.', '~', '$']);
+        let names_weekday = WEEKDAYS.iter().any(|day| word.contains(&day[..3]));
+        is_path || (longest_letter_run > 3 && !names_weekday)
     };
-    matches!(words, [name, _, ..] if name.starts_with('@')) || words.iter().skip(5).any(is_word)
+
+    let has_words_after_nickname = matches!(words, [name, _, ..] if name.starts_with('@'));
+    has_words_after_nickname || words.iter().skip(5).any(is_command_word)
 }
 
-/// The stored form of one field. `is_quartz` if weekdays count from 1 for Sunday.
-fn field(place: usize, word: &str, is_quartz: bool) -> Result<String, String> {
+/// The stored form of the field at `index` of [`FIELDS`].
+fn field(index: usize, word: &str, dialect: CronDialect) -> Result<String, String> {
+    let is_quartz_weekday = dialect == CronDialect::Quartz && index == WEEKDAY;
+    let always_translates = is_quartz_weekday || index == YEAR;
+    if word == "*" || (!always_translates && is_valid_field(index, word)) {
+        return Ok(word.to_owned());
+    }
+
+    let mut text = word.to_ascii_uppercase();
+    for name in FIELDS[index].names {
+        text = text.replace(name, &name[..3]);
+    }
+    reject_step_after_name(index, &text)?;
+
+    // A leading `+` means that both the day and the weekday must match.
+    let (plus, list) = text.split_at(usize::from(text.starts_with('+')));
+    let mut entries = Vec::new();
+    for entry in list.split(',') {
+        let translated = if is_quartz_weekday {
+            translate_quartz_weekdays(entry, word)?
+        } else {
+            part(index, entry, dialect)?
+        };
+        entries.push(translated);
+    }
+
+    let stored = format!("{plus}{}", entries.join(","));
+    if is_valid_field(index, &stored) {
+        return Ok(stored);
+    }
+
     let Field {
         first,
         last,
-        names,
         others,
         ..
-    } = FIELDS[place];
-    let is_valid = |text: &str| {
-        let mut alone = ["*"; 7];
-        alone[place] = text;
-        Pattern::parse(&alone.join(" ")).is_some()
-    };
-    let renumbers = is_quartz && place == WEEKDAY;
-    if word == "*" || !renumbers && place != YEAR && is_valid(word) {
-        return Ok(word.to_owned());
-    }
-    let text = names.iter().fold(word.to_ascii_uppercase(), |text, name| {
-        text.replace(name, &name[..3])
-    });
-    let steps_from_a_name = |part: &&str| {
-        names
-            .iter()
-            .any(|name| part.starts_with(&format!("{}/", &name[..3])))
-    };
-    if let Some((from, step)) = text
-        .split(',')
-        .find(steps_from_a_name)
-        .map(|part| part.split_at(3))
-    {
-        let lists = match place {
-            WEEKDAY => to_the_end(from, step),
-            _ => listed(place, &format!("{from}-DEC{step}")),
-        };
-        return Err(format!(
-            "expected a list, because Quartz ignores a step after a name: write {lists}"
-        ));
-    }
-    let (both, list) = text.split_at(usize::from(text.starts_with('+')));
-    let translated = |text: &str| {
-        if !renumbers {
-            return part(place, text, is_quartz);
-        }
-        let named = weekday_names(text, 1).ok_or_else(|| {
-            format!("expected 1 (Sunday) to 7 (Saturday) as in Quartz and AWS, or SUN to SAT, got {word:?}")
-        })?;
-        let stored = part(place, &named, is_quartz)?;
-        // Quartz counts the steps of numbers, but would ignore them after their names.
-        Ok(if text.starts_with(char::is_alphabetic) {
-            stored
-        } else {
-            listed(place, &stored)
-        })
-    };
-    let parts: Result<Vec<String>, String> = list.split(',').map(translated).collect();
-    let stored = format!("{both}{}", parts?.join(","));
-    if is_valid(&stored) {
-        return Ok(stored);
-    }
-    let numbers = || {
-        text.split(|c: char| !c.is_ascii_digit())
-            .filter_map(|number| number.parse::<usize>().ok())
-    };
-    let why = if text
-        .split(|c: char| !c.is_ascii_alphabetic())
-        .any(|word| word == "H")
-        || text.contains('~')
-    {
-        ". For a time by chance, as with Jenkins's H, write a number and set jitter"
-    } else if place < DAY && text.starts_with("*/") && numbers().any(|step| step > last) {
-        ". For a longer step, write @every with a duration"
-    } else {
-        ""
-    };
+    } = FIELDS[index];
+    let hint = invalid_field_hint(index, &text);
     Err(format!(
-        "expected {first} to {last}, {others}*, lists, ranges or steps such as */2, got {word:?}{why}"
+        "expected {first} to {last}, {others}*, lists, ranges or steps such as */2, got {word:?}{hint}"
     ))
 }
 
-/// Rewrites a step from a value, and a range that wraps. Other entries of a list stay as they are.
-fn part(place: usize, text: &str, is_quartz: bool) -> Result<String, String> {
+fn is_valid_field(index: usize, text: &str) -> bool {
+    let mut fields = ["*"; 7];
+    fields[index] = text;
+    Pattern::parse(&fields.join(" ")).is_some()
+}
+
+/// Rejects entries such as `MON/2`, and suggests a list instead.
+fn reject_step_after_name(index: usize, text: &str) -> Result<(), String> {
+    let names = FIELDS[index].names;
+    let has_step_after_name = |entry: &&str| {
+        names
+            .iter()
+            .any(|name| entry.starts_with(&format!("{}/", &name[..3])))
+    };
+    let Some(entry) = text.split(',').find(has_step_after_name) else {
+        return Ok(());
+    };
+
+    let (from, step) = entry.split_at(3);
+    let lists = match index {
+        WEEKDAY => to_the_end(from, step),
+        _ => listed(index, &format!("{from}-DEC{step}")),
+    };
+    Err(format!(
+        "expected a list, because Quartz ignores a step after a name: write {lists}"
+    ))
+}
+
+/// Translates one list entry of Quartz's weekday field into names. Errors quote `whole_field`.
+fn translate_quartz_weekdays(entry: &str, whole_field: &str) -> Result<String, String> {
+    let Some(named) = weekday_names(entry, 1) else {
+        return Err(format!(
+            "expected 1 (Sunday) to 7 (Saturday) as in Quartz and AWS, or SUN to SAT, got {whole_field:?}"
+        ));
+    };
+    let stored = part(WEEKDAY, &named, CronDialect::Quartz)?;
+
+    // Quartz counts the steps of numbers, but would ignore them after their names.
+    if entry.starts_with(char::is_alphabetic) {
+        Ok(stored)
+    } else {
+        Ok(listed(WEEKDAY, &stored))
+    }
+}
+
+/// The advice at the end of the error about an invalid field. Empty if there is none.
+fn invalid_field_hint(index: usize, text: &str) -> &'static str {
+    let mut words = text.split(|c: char| !c.is_ascii_alphabetic());
+    let is_random = words.any(|word| word == "H") || text.contains('~');
+    if is_random {
+        return ". For a time by chance, as with Jenkins's H, write a number and set jitter";
+    }
+
+    let is_time_step = index < DAY && text.starts_with("*/");
+    let mut numbers = text
+        .split(|c: char| !c.is_ascii_digit())
+        .filter_map(|number| number.parse::<usize>().ok());
+    if is_time_step && numbers.any(|step| step > FIELDS[index].last) {
+        return ". For a longer step, write @every with a duration";
+    }
+
+    ""
+}
+
+/// Parses a number or a three-letter name that the field at `index` allows.
+fn parse_field_value(index: usize, text: &str) -> Option<usize> {
+    let spec = &FIELDS[index];
+    let value = match spec.names.iter().position(|name| name[..3] == *text) {
+        Some(position) => position + 1,
+        None => text.parse().ok()?,
+    };
+
+    let is_sunday_as_zero = index == WEEKDAY && value == 0;
+    ((spec.first..=spec.last).contains(&value) || is_sunday_as_zero).then_some(value)
+}
+
+/// Parses a step such as `/5`. A missing step is 1.
+fn parse_step(step: &str) -> Option<usize> {
+    let Some(digits) = step.get(1..) else {
+        return Some(1);
+    };
+    let size: u8 = digits.parse().ok()?;
+    (size > 0).then_some(usize::from(size))
+}
+
+/// Rewrites a step from a value (`5/10`) and a range that wraps (`22-2`). Other list entries stay.
+fn part(index: usize, text: &str, dialect: CronDialect) -> Result<String, String> {
     let Field {
         first, last, names, ..
-    } = FIELDS[place];
+    } = FIELDS[index];
+    let is_quartz = dialect == CronDialect::Quartz;
     let (range, step) = text.split_at(text.find('/').unwrap_or(text.len()));
-    let value = |text: &str| {
-        let named = names
-            .iter()
-            .position(|name| name[..3] == *text)
-            .map(|index| index + 1);
-        let is_known =
-            |value: &usize| (first..=last).contains(value) || (place, *value) == (WEEKDAY, 0);
-        named.or_else(|| text.parse().ok()).filter(is_known)
+
+    let steps_over_all = matches!(range, "" | "*") && !step.is_empty();
+    if steps_over_all {
+        return Ok(match index {
+            YEAR => format!("{first}-{last}{step}"),
+            WEEKDAY if is_quartz => format!("SUN-SAT{step}"),
+            _ => format!("*{step}"),
+        });
+    }
+
+    let (from, to) = match range.split_once('-') {
+        Some((from, to)) => (from, Some(to)),
+        None => (range, None),
     };
+    let start = parse_field_value(index, from);
+    let end = to.and_then(|to| parse_field_value(index, to));
+    let has_invalid_bound = start.is_none() || (to.is_some() && end.is_none());
+    if index == YEAR && has_invalid_bound {
+        return Err(format!("expected {first} to {last}, got {text:?}"));
+    }
+    let Some((start, step_size)) = start.zip(parse_step(step)) else {
+        return Ok(text.to_owned());
+    };
+
     // Names stay names, because their numbers differ between dialects.
-    let show = |value: usize| match names.get(value.wrapping_sub(1)) {
+    let format_value = |value: usize| match names.get(value.wrapping_sub(1)) {
         Some(name) if range.contains(char::is_alphabetic) => name[..3].to_owned(),
         _ => value.to_string(),
     };
-    let (from, to) = range
-        .split_once('-')
-        .map_or((range, None), |(from, to)| (from, Some(to)));
-    let by = step
-        .get(1..)
-        .map_or(Some(1), |by| by.parse::<u8>().ok())
-        .filter(|by| *by > 0)
-        .map(usize::from);
-    let is_all = matches!(range, "" | "*") && !step.is_empty();
-    Ok(match (value(from), to.map(value), by) {
-        _ if is_all && place == YEAR => format!("{first}-{last}{step}"),
-        _ if is_all && place == WEEKDAY && is_quartz => format!("SUN-SAT{step}"),
-        _ if is_all => format!("*{step}"),
-        (None, ..) | (_, Some(None), _) if place == YEAR => {
-            return Err(format!("expected {first} to {last}, got {text:?}"));
-        }
-        (Some(start), None, Some(by)) if !step.is_empty() => match place {
-            WEEKDAY if is_quartz => format!("{from}-SAT{step}"),
-            WEEKDAY if start > 0 && (last - start) % by == 0 => {
-                return Err(format!(
-                    "expected a list for {text:?}, because Spring counts up to Sunday and Kubernetes up to \
-                     Saturday: write {}",
-                    to_the_end(from, step)
-                ));
-            }
-            WEEKDAY => format!("{from}-{}{step}", show(6)),
-            _ if start == first && place != YEAR => format!("*{step}"),
-            _ => format!("{from}-{}{step}", show(last)),
-        },
-        (Some(start), Some(Some(end)), Some(by))
-            if start > end && place != YEAR && from != "SUN" =>
-        {
-            // A step after a name stays, for the warning that Quartz ignores it.
-            let keeps_step = !step.is_empty() && from.starts_with(char::is_alphabetic);
-            let span = |from, to| {
-                if from == to && !(keeps_step && from == start) {
-                    show(from)
-                } else {
-                    format!("{}-{}{step}", show(from), show(to))
-                }
-            };
-            // The steps go on across the end of the field.
-            let again = first + by - 1 - (last - start) % by;
-            if again > end {
-                span(start, last)
-            } else {
-                format!("{},{}", span(start, last), span(again, end))
-            }
-        }
-        _ => text.to_owned(),
-    })
-}
 
-/// A field of months or weekdays with lists of names for its steps. Lists mean the same to all schedulers.
-pub(super) fn listed(place: usize, field: &str) -> String {
-    let names = FIELDS[place].names;
-    let list = |part: &str| {
-        let mut alone = ["*"; 6];
-        alone[place] = part;
-        let parts = Pattern::parse(&alone.join(" "))
-            .filter(|_| part.contains('/'))?
-            .cron
-            .pattern;
-        let values = if place == WEEKDAY {
-            parts.days_of_week
-        } else {
-            parts.months
-        }
-        .values();
-        let name = |value: &u16| &names[(usize::from(*value) + names.len() - 1) % names.len()][..3];
-        Some(values.iter().map(name).collect::<Vec<_>>().join(","))
+    let steps_from_value = to.is_none() && !step.is_empty();
+    if steps_from_value {
+        return match index {
+            WEEKDAY if is_quartz => Ok(format!("{from}-SAT{step}")),
+            WEEKDAY if start > 0 && (last - start) % step_size == 0 => Err(format!(
+                "expected a list for {text:?}, because Spring counts up to Sunday and Kubernetes up to \
+                 Saturday: write {}",
+                to_the_end(from, step)
+            )),
+            WEEKDAY => Ok(format!("{from}-{}{step}", format_value(SATURDAY))),
+            _ if start == first && index != YEAR => Ok(format!("*{step}")),
+            _ => Ok(format!("{from}-{}{step}", format_value(last))),
+        };
+    }
+
+    let wraps = |end: &usize| start > *end && index != YEAR && from != "SUN";
+    let Some(end) = end.filter(wraps) else {
+        return Ok(text.to_owned());
     };
-    field
-        .split(',')
-        .map(|part| list(part).unwrap_or_else(|| part.to_owned()))
-        .collect::<Vec<_>>()
-        .join(",")
+
+    // A step after a name stays, for the warning that Quartz ignores it.
+    let keeps_step = !step.is_empty() && from.starts_with(char::is_alphabetic);
+    let format_range = |from, to| {
+        if from == to && !(keeps_step && from == start) {
+            format_value(from)
+        } else {
+            format!("{}-{}{step}", format_value(from), format_value(to))
+        }
+    };
+
+    // The steps continue across the end of the field.
+    let before_wrap = format_range(start, last);
+    let first_after_wrap = first + step_size - 1 - (last - start) % step_size;
+    if first_after_wrap > end {
+        return Ok(before_wrap);
+    }
+    Ok(format!(
+        "{before_wrap},{}",
+        format_range(first_after_wrap, end)
+    ))
 }
 
-/// What a step from a weekday can mean: up to Sunday, or up to Saturday.
+/// Replaces the steps in a field of months or weekdays with lists of names, which mean the same to
+/// all schedulers.
+pub(super) fn listed(index: usize, field: &str) -> String {
+    let entries: Vec<String> = field
+        .split(',')
+        .map(|entry| expand_step(index, entry).unwrap_or_else(|| entry.to_owned()))
+        .collect();
+    entries.join(",")
+}
+
+/// Lists the months or weekdays that one entry matches. `None` if it has no step or is invalid.
+fn expand_step(index: usize, entry: &str) -> Option<String> {
+    if !entry.contains('/') {
+        return None;
+    }
+
+    let mut fields = ["*"; 6];
+    fields[index] = entry;
+    let parsed = Pattern::parse(&fields.join(" "))?.cron.pattern;
+    let matched = if index == WEEKDAY {
+        parsed.days_of_week
+    } else {
+        parsed.months
+    };
+
+    // The names count from 1, so 0 (Sunday) wraps to the last one.
+    let names = FIELDS[index].names;
+    let name = |value: &u16| &names[(usize::from(*value) + names.len() - 1) % names.len()][..3];
+    let listed: Vec<&str> = matched.values().iter().map(name).collect();
+    Some(listed.join(","))
+}
+
+/// The lists that a step from a weekday can mean: up to Sunday, or up to Saturday.
 fn to_the_end(from: &str, step: &str) -> String {
     let from = if from == "7" { "SUN" } else { from };
     let mut lists = ["SUN", "SAT"]
@@ -465,14 +574,17 @@ fn to_the_end(from: &str, step: &str) -> String {
 pub(super) fn weekday_names(field: &str, sunday: usize) -> Option<String> {
     let mut named = String::new();
     let mut rest = field;
+
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let (before, from_number) = rest.split_at(start);
         let end = from_number
             .find(|c: char| !c.is_ascii_digit())
             .unwrap_or(from_number.len());
         let (number, after) = from_number.split_at(end);
+
         named.push_str(before);
-        if before.ends_with(['/', '#']) {
+        let is_step_or_ordinal = before.ends_with(['/', '#']);
+        if is_step_or_ordinal {
             named.push_str(number);
         } else {
             let number = number
@@ -483,5 +595,6 @@ pub(super) fn weekday_names(field: &str, sunday: usize) -> Option<String> {
         }
         rest = after;
     }
+
     Some(named + rest)
 }

@@ -9,7 +9,8 @@ use jiff::civil::{Date, DateTime, Weekday};
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
-/// The most days that a search for `L-3` looks at: 40 years, in which every date meets every weekday.
+/// The number of days after which a search for `L-3` stops: 40 years, in which every date meets
+/// every weekday.
 const DAYS_MAX: usize = 40 * 366;
 
 /// The direction of a search.
@@ -39,59 +40,61 @@ struct BeforeLast {
 impl BeforeLast {
     fn parse(field: &str) -> Option<Self> {
         let rest = field.strip_prefix("L-")?;
-        let days = rest
-            .strip_suffix('W')
-            .unwrap_or(rest)
-            .parse()
-            .ok()
-            .filter(|days| (0..=30).contains(days))?;
-        Some(Self {
+        let digits = rest.strip_suffix('W').unwrap_or(rest);
+        let days = digits.parse().ok()?;
+
+        (0..=30).contains(&days).then_some(Self {
             days,
             nearest_weekday: rest.ends_with('W'),
         })
     }
 
     fn matches(self, date: Date) -> bool {
-        let last = date.days_in_month();
-        let Ok(named) = Date::new(date.year(), date.month(), last - self.days) else {
+        let last_day = date.days_in_month();
+        let Ok(target) = Date::new(date.year(), date.month(), last_day - self.days) else {
             return false;
         };
+
         // The nearest weekday is never in another month.
-        let moved = match (self.nearest_weekday, named.weekday()) {
-            (true, Weekday::Saturday) if named.day() == 1 => 2,
+        let shift_days = match (self.nearest_weekday, target.weekday()) {
+            (true, Weekday::Saturday) if target.day() == 1 => 2,
             (true, Weekday::Saturday) => -1,
-            (true, Weekday::Sunday) if named.day() == last => -2,
+            (true, Weekday::Sunday) if target.day() == last_day => -2,
             (true, Weekday::Sunday) => 1,
             _ => 0,
         };
-        date.day() == named.day() + moved
+
+        date.day() == target.day() + shift_days
     }
 }
 
 impl Pattern {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut fields: Vec<&str> = text.split_whitespace().collect();
+
         // The parser allocates memory for whatever number it reads.
-        let fits = |(place, field): (usize, &&str)| {
-            let digits = if place == 6 { 4 } else { 2 };
-            field
-                .split(|c: char| !c.is_ascii_digit())
-                .all(|number| number.len() <= digits)
-        };
-        fields.iter().enumerate().all(fits).then_some(())?;
-        let day = if fields.len() == 5 { 2 } else { 3 };
-        let before_last = BeforeLast::parse(fields.get(day).unwrap_or(&""));
-        if before_last.is_some() {
-            fields[day] = "*";
+        for (index, field) in fields.iter().enumerate() {
+            let is_year = index == 6;
+            let digits_max = if is_year { 4 } else { 2 };
+            let mut numbers = field.split(|c: char| !c.is_ascii_digit());
+            if numbers.any(|number| number.len() > digits_max) {
+                return None;
+            }
         }
+
+        let day_index = if fields.len() == 5 { 2 } else { 3 };
+        let before_last = BeforeLast::parse(fields.get(day_index).unwrap_or(&""));
+        if before_last.is_some() {
+            fields[day_index] = "*";
+        }
+
         let parser = CronParser::builder()
             .seconds(Seconds::Optional)
-            .year(Year::Optional);
-        let cron = parser
+            .year(Year::Optional)
             .fixed_time_rule(FixedTimeRule::NoWildcard)
-            .build()
-            .parse(&fields.join(" "))
-            .ok()?;
+            .build();
+        let cron = parser.parse(&fields.join(" ")).ok()?;
+
         Some(Self { cron, before_last })
     }
 
@@ -100,50 +103,51 @@ impl Pattern {
         self.cron.determine_job_type() == JobType::FixedTime
     }
 
-    /// Its next or last time in a zone.
+    /// Finds the next or the previous matching time in a zone.
     pub(super) fn find(&self, from: Timestamp, zone: &TimeZone, seek: Seek) -> Option<Timestamp> {
         if !self.is_fixed() {
-            return Some(
-                self.search(from.to_zoned_datetime(zone.clone()), seek)?
-                    .timestamp(),
-            );
+            let found = self.search(from.to_zoned_datetime(zone.clone()), seek)?;
+            return Some(found.timestamp());
         }
-        // The parser's own search in a zone loses a time whose gap ends on the next day.
-        let mut clock = zone.to_datetime(from);
-        if let AmbiguousOffset::Fold { before, .. } = zone.to_ambiguous_timestamp(clock).offset() {
+
+        // Search in civil time: croner's search in a zone loses a time whose gap ends on the next
+        // day.
+        let mut civil = zone.to_datetime(from);
+        if seek == Seek::Until
+            && let AmbiguousOffset::Fold { before, .. } =
+                zone.to_ambiguous_timestamp(civil).offset()
+        {
             // In the second pass of a repeated hour, all times of that hour are over.
-            clock = if seek == Seek::Until {
-                before.to_datetime(from)
-            } else {
-                clock
-            };
+            civil = before.to_datetime(from);
         }
+
         loop {
-            clock = self.on_clock(clock, seek)?;
-            let time = zone.to_ambiguous_timestamp(clock);
-            let at = match time.offset() {
-                AmbiguousOffset::Gap { .. } => {
-                    zone.following(time.earlier().ok()?).next()?.timestamp()
-                }
-                _ => time.earlier().ok()?,
+            civil = self.on_clock(civil, seek)?;
+            let ambiguous = zone.to_ambiguous_timestamp(civil);
+            let found = match ambiguous.offset() {
+                AmbiguousOffset::Gap { .. } => zone
+                    .following(ambiguous.earlier().ok()?)
+                    .next()?
+                    .timestamp(),
+                _ => ambiguous.earlier().ok()?,
             };
+
             match seek {
-                Seek::After if at > from => return Some(at),
-                Seek::Until if at <= from => return Some(at),
+                Seek::After if found > from => return Some(found),
+                Seek::Until if found <= from => return Some(found),
                 Seek::After => {}
-                Seek::Until => clock = clock.checked_sub(SignedDuration::from_secs(1)).ok()?,
+                Seek::Until => civil = civil.checked_sub(SignedDuration::from_secs(1)).ok()?,
             }
         }
     }
 
-    /// Its next or last time on a clock that never changes.
+    /// Finds the next or the previous matching time on a clock without summer time.
     pub(super) fn on_clock(&self, from: DateTime, seek: Seek) -> Option<DateTime> {
-        Some(
-            self.search(TimeZone::UTC.to_zoned_datetime(from).ok()?, seek)?
-                .datetime(),
-        )
+        let from = TimeZone::UTC.to_zoned_datetime(from).ok()?;
+        Some(self.search(from, seek)?.datetime())
     }
 
+    /// Searches with croner, and skips the days that don't match an `L-3`.
     fn search(&self, mut from: ZonedDateTime, seek: Seek) -> Option<ZonedDateTime> {
         for _ in 0..DAYS_MAX {
             let found = match seek {
@@ -153,37 +157,32 @@ impl Pattern {
             if self.before_last.is_none_or(|day| day.matches(found.date())) {
                 return Some(found);
             }
-            let day = if seek == Seek::After {
-                found.date().tomorrow().ok()?
-            } else {
-                found.date()
+
+            let second_before = |day: Date| {
+                let start = day.to_zoned_datetime(found.time_zone().clone()).ok()?;
+                start.checked_sub(SignedDuration::from_secs(1)).ok()
             };
-            let start = day.to_zoned_datetime(found.time_zone().clone()).ok()?;
-            let end = start.checked_sub(SignedDuration::from_secs(1)).ok()?;
-            // Where clocks went back over midnight, a day ends twice.
-            from = if seek == Seek::After {
-                end.max(found)
-            } else {
-                end
+            from = match seek {
+                // Where clocks went back over midnight, a day ends twice.
+                Seek::After => second_before(found.date().tomorrow().ok()?)?.max(found),
+                Seek::Until => second_before(found.date())?,
             };
         }
         None
     }
 
-    /// In words: `at 02:00, on Monday`.
+    /// Describes the pattern in words: `at 02:00, on Monday`.
     pub(super) fn in_words(&self) -> String {
         let described = self
             .cron
             .describe()
             .replace("At every", "Every")
             .replace(", of every", " of every");
-        let mut letters = described.trim_end_matches('.').chars();
-        let words: String = letters
-            .next()
-            .map(|first| first.to_ascii_lowercase())
-            .into_iter()
-            .chain(letters)
-            .collect();
+        let mut words = described.trim_end_matches('.').to_owned();
+        if let Some(first_letter) = words.get_mut(..1) {
+            first_letter.make_ascii_lowercase();
+        }
+
         let Some(BeforeLast {
             days,
             nearest_weekday,
@@ -191,6 +190,7 @@ impl Pattern {
         else {
             return words;
         };
+
         let nearest = if nearest_weekday {
             "on the weekday nearest to "
         } else {

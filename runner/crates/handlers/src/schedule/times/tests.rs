@@ -246,6 +246,7 @@ fn slots_are_those_of_the_table() {
             "{cron} {tz}"
         );
     }
+
     assert_eq!(
         slots("2026-12-31 18:00", "UTC", "2026-12-31T18:00:00Z", 1),
         Vec::<String>::new(),
@@ -318,6 +319,7 @@ fn the_slot_before_is_the_one_that_came() {
         state ^= state << 17;
         state % below
     };
+
     let zones = [
         "UTC",
         "America/New_York",
@@ -327,6 +329,7 @@ fn the_slot_before_is_the_one_that_came() {
         "Pacific/Apia",
     ];
     let hours = ["*", "*/2", "0", "1,2", "2", "0-3"];
+
     for _ in 0..2_000 {
         let zone = zones[random(6) as usize];
         let cron = match random(3) {
@@ -350,6 +353,7 @@ fn the_slot_before_is_the_one_that_came() {
             0 => ms("2026-03-07T00:00:00Z") + random(31 * 86_400_000),
             _ => ms("2026-09-01T00:00:00Z") + random(70 * 86_400_000),
         };
+
         let slot = times.after(from).expect("a slot");
         assert!(slot > from, "{cron} {zone} {from}");
         assert_eq!(times.until(slot), Some(slot), "{cron} {zone} {from}");
@@ -364,7 +368,7 @@ fn the_slot_before_is_the_one_that_came() {
 #[test]
 fn expressions_are_told_in_words_with_what_may_surprise() {
     let now = ms("2026-12-24T12:00:00Z");
-    for (cron, tz, words, surprise) in [
+    for (cron, tz, description, expected_warning) in [
         ("0 2 * * *", "UTC", "at 02:00", ""),
         ("0 */2 * * *", "UTC", "at minute 0 of every 2 hours", ""),
         ("0 9 * * 1-5", "UTC", "at 09:00, on Monday", ""),
@@ -398,20 +402,22 @@ fn expressions_are_told_in_words_with_what_may_surprise() {
     ] {
         let times = times(cron, tz);
         assert!(
-            times.in_words().contains(words),
+            times.in_words().contains(description),
             "{cron}: {}",
             times.in_words()
         );
-        let found = times.surprises(now, None).join("\n");
+
+        let warnings = times.surprises(now, None).join("\n");
         assert!(
-            if surprise.is_empty() {
-                found.is_empty()
+            if expected_warning.is_empty() {
+                warnings.is_empty()
             } else {
-                found.contains(surprise)
+                warnings.contains(expected_warning)
             },
-            "{cron}: {found}"
+            "{cron}: {warnings}"
         );
     }
+
     assert_eq!(
         times("@daily", "europe/berlin").local(now),
         "Thu 2026-12-24 13:00:00 +01:00"
@@ -436,6 +442,7 @@ fn a_long_zone_and_a_long_stored_expression_are_refused_by_their_size() {
             "expected a time zone such as Europe/Berlin or UTC, got 3000000 bytes"
         )
     );
+
     let refused = Times::accepted(&format!("{}1 * * * *", "1,".repeat(200)), "UTC").unwrap_err();
     assert!(
         refused.ends_with("of at most 256 bytes, got 409 bytes"),
