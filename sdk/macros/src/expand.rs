@@ -1,4 +1,4 @@
-//! The code that `#[handler]` writes beside the function.
+//! Generates the code that `#[handler]` adds to a function.
 
 use proc_macro2::{Ident, Literal, Span, TokenStream};
 use quote::{quote, quote_spanned};
@@ -6,19 +6,23 @@ use syn::ext::IdentExt;
 use syn::spanned::Spanned;
 use syn::{Error, Result};
 
-use crate::settings::{Settings, check_kind};
-use crate::signature::Signature;
+use crate::settings::{HandlerSettings, check_name};
+use crate::signature::HandlerSignature;
 
-/// The function, and either what makes it a handler or what is wrong with it. The function is there in
-/// both cases, so that one mistake does not look like many.
+/// Returns the function, followed by its `Handler` implementation or by compile errors.
+/// The function stays in both cases, so that one mistake causes no follow-up errors.
 pub(crate) fn handler(settings: TokenStream, item: TokenStream) -> TokenStream {
-    let added = parsed(settings, item.clone())
-        .and_then(|(settings, signature)| expanded(&settings, &signature))
+    let generated = parse_input(settings, item.clone())
+        .and_then(|(settings, signature)| generate_handler(&settings, &signature))
         .unwrap_or_else(Error::into_compile_error);
-    quote! { #item #added }
+    quote! { #item #generated }
 }
 
-fn parsed(settings: TokenStream, item: TokenStream) -> Result<(Settings, Signature)> {
+/// Parses the attribute and the function, and combines the errors of both.
+fn parse_input(
+    settings: TokenStream,
+    item: TokenStream,
+) -> Result<(HandlerSettings, HandlerSignature)> {
     match (syn::parse2(settings), syn::parse2(item)) {
         (Ok(settings), Ok(signature)) => Ok((settings, signature)),
         (Err(error), Ok(_)) | (Ok(_), Err(error)) => Err(error),
@@ -29,22 +33,29 @@ fn parsed(settings: TokenStream, item: TokenStream) -> Result<(Settings, Signatu
     }
 }
 
-fn expanded(settings: &Settings, signature: &Signature) -> Result<TokenStream> {
-    let kind = kind(settings, signature)?;
+/// Generates the handler's type, its registration, and its declaration for the runner.
+fn generate_handler(
+    settings: &HandlerSettings,
+    signature: &HandlerSignature,
+) -> Result<TokenStream> {
+    let kind = resolve_kind(settings, signature)?;
     let declaration = settings.declaration(&kind);
     let declaration_bytes = Literal::byte_string(declaration.as_bytes());
     let declaration_len = declaration.len();
-    let Signature {
+
+    let HandlerSignature {
         cfgs, vis, name, ..
     } = signature;
-    let [ctx, payload] = ["ctx", "payload"].map(|name| local(name, Span::call_site()));
-    let call = call(signature, &ctx, &payload);
+    let ctx = hygienic_variable("ctx", Span::call_site());
+    let payload = hygienic_variable("payload", Span::call_site());
+    let run_body = generate_run_body(signature, &ctx, &payload);
     let steps = settings.steps == Some(true);
     let symbol = format!("the handler of the kind {kind}");
-    let about = format!("The handler of the kind `{kind}`.");
+    let type_doc = format!("The handler of the kind `{kind}`.");
+
     Ok(quote! {
         #(#cfgs)*
-        #[doc = #about]
+        #[doc = #type_doc]
         #[allow(non_camel_case_types, dead_code)]
         #vis struct #name {}
 
@@ -58,19 +69,19 @@ fn expanded(settings: &Settings, signature: &Signature) -> Result<TokenStream> {
                     #ctx: &::hourhand_sdk::Context,
                     mut #payload: ::std::vec::Vec<u8>,
                 ) -> ::std::result::Result<::std::vec::Vec<u8>, ::hourhand_sdk::Failure> {
-                    #call
+                    #run_body
                 }
             }
 
-            // Natively nothing but tests calls the function, and that is no reason to warn.
+            // In native code only tests call the function. This use avoids a dead-code warning.
             const _: fn(
                 &::hourhand_sdk::Context,
                 ::std::vec::Vec<u8>,
             ) -> ::std::result::Result<::std::vec::Vec<u8>, ::hourhand_sdk::Failure> =
                 <#name as ::hourhand_sdk::Handler>::run;
 
-            // The symbol is what makes a second handler of the kind an error of the compiler or the linker,
-            // and what takes the handlers of a library crate along wherever that crate is linked.
+            // The exported symbol makes a second handler of the kind fail to compile or link.
+            // It also keeps the handlers of a library crate wherever that crate is linked.
             #[cfg(target_family = "wasm")]
             #[unsafe(export_name = #symbol)]
             extern "C" fn __hourhand_register() {
@@ -93,12 +104,13 @@ fn expanded(settings: &Settings, signature: &Signature) -> Result<TokenStream> {
 }
 
 /// The kind that the settings name, else the function's name.
-fn kind(settings: &Settings, signature: &Signature) -> Result<String> {
+fn resolve_kind(settings: &HandlerSettings, signature: &HandlerSignature) -> Result<String> {
     if let Some(kind) = &settings.kind {
         return Ok(kind.clone());
     }
+
     let kind = signature.name.unraw().to_string();
-    check_kind(&kind).map_err(|message| {
+    check_name(&kind).map_err(|message| {
         Error::new(
             signature.name.span(),
             format!("{message}; say it with kind = \"...\""),
@@ -107,28 +119,33 @@ fn kind(settings: &Settings, signature: &Signature) -> Result<String> {
     Ok(kind)
 }
 
-/// From the payload to the function, and from what it returns to bytes or a failure. The steps that a
-/// type can fail at are written at the place of that type, so that the compiler points there. Nothing is
-/// named here but by its full path, and variables are out of sight of the function's own names: a
-/// handler may be called `payload` and take a `Value`.
-fn call(signature: &Signature, ctx: &Ident, payload: &Ident) -> TokenStream {
+/// Generates the body of `Handler::run`, which decodes the payload, calls the function, and
+/// converts its return value.
+///
+/// Each conversion has the span of its type, so that compile errors point there. The code uses only
+/// full paths and hygienic variables, so a handler may be called `payload` and take a `Value`.
+fn generate_run_body(signature: &HandlerSignature, ctx: &Ident, payload: &Ident) -> TokenStream {
     let name = &signature.name;
-    let span = signature.output.resolved_at(Span::call_site());
-    let [returned, value, error] = ["returned", "value", "error"].map(|name| local(name, span));
+    let span = signature.return_span.resolved_at(Span::call_site());
+    let returned = hygienic_variable("returned", span);
+    let value = hygienic_variable("value", span);
+    let error = hygienic_variable("error", span);
+
     let ctx_argument = signature.takes_context.then(|| quote! { #ctx, });
-    let (read, payload_argument) = match &signature.payload {
+    let (decode_payload, payload_argument) = match &signature.payload {
         None => (TokenStream::new(), None),
         Some(ty) => {
             let span = ty.span().resolved_at(Span::call_site());
-            let slot = local("slot", span);
-            let read = quote_spanned! {span=>
+            let slot = hygienic_variable("slot", span);
+            let decode_payload = quote_spanned! {span=>
                 let #slot = ::hourhand_sdk::__private::Slot::<#ty>::new();
                 let #payload = #slot.how().take(&mut #payload)?;
             };
-            (read, Some(payload))
+            (decode_payload, Some(payload))
         }
     };
-    let answer = quote_spanned! {span=>
+
+    let convert_return_value = quote_spanned! {span=>
         match ::hourhand_sdk::__private::Returned(&#returned).how().split(#returned) {
             ::std::result::Result::Ok(#value) => {
                 ::hourhand_sdk::__private::Value(&#value).how().encode(#value)
@@ -138,20 +155,21 @@ fn call(signature: &Signature, ctx: &Ident, payload: &Ident) -> TokenStream {
             ),
         }
     };
+
     quote! {
         #[allow(unused_imports)]
         use ::hourhand_sdk::__private::{
             AnyProblem as _, AnyReturned as _, AnySlot as _, AnyValue as _, ErrorProblem as _,
         };
-        // Neither has to be of use to the function.
+        // The function may use neither, which must cause no warning.
         _ = (#ctx, &mut #payload);
-        #read
+        #decode_payload
         let #returned = #name(#ctx_argument #payload_argument);
-        #answer
+        #convert_return_value
     }
 }
 
-/// A variable that only generated code sees, at a place for messages.
-fn local(name: &str, place: Span) -> Ident {
-    Ident::new(name, place.resolved_at(Span::mixed_site()))
+/// A variable that only generated code can name. Compile errors point to `span`.
+fn hygienic_variable(name: &str, span: Span) -> Ident {
+    Ident::new(name, span.resolved_at(Span::mixed_site()))
 }

@@ -1,8 +1,7 @@
 //! The `#[handler]` attribute of `hourhand-sdk`: use it from there.
 //!
-//! `settings.rs` reads the attribute's settings, `signature.rs` the head of the function, and
-//! `expand.rs` writes the code. What is wrong with either is said at its own place in the source, all
-//! of it at once.
+//! `settings.rs` parses the attribute, `signature.rs` parses the function's signature, and
+//! `expand.rs` generates the code. All errors are reported together, each at its own span.
 
 mod expand;
 mod settings;
@@ -15,7 +14,7 @@ use proc_macro::TokenStream;
 /// # The function
 /// It may take a `&Context` first, and then a payload: any type that implements `Deserialize` is read
 /// from JSON, `Vec<u8>`, `&[u8]` and `Raw` take the bytes as they are. Without a payload parameter the
-/// job's payload is not looked at. An empty payload reads as JSON's `null`; a payload that does not
+/// job's payload is ignored. An empty payload reads as JSON's `null`; a payload that does not
 /// decode sends the job to the dead letters with the reason `decode`.
 ///
 /// It may return nothing, any type that implements `Serialize` (the result is its JSON), `Vec<u8>`,
@@ -23,34 +22,34 @@ use proc_macro::TokenStream;
 /// that is not a `Failure` is a retry, unless it is or wraps a `Permanent`. `()` and empty bytes are no result.
 ///
 /// # Settings
-/// | setting | value | when it is not there |
+/// | setting | value | default |
 /// |---|---|---|
 /// | `kind` | which jobs it serves: 1 to 128 characters of `A-Z a-z 0-9 _ . -` | the function's name |
 /// | `timeout` | wall time of an attempt, `"1ms"` to `"24h"` | 30 s |
-/// | `max_attempts` | 1 to 1000, for jobs that do not say | 5 |
+/// | `max_attempts` | 1 to 1000, for jobs that set none | 5 |
 /// | `backoff` | `"exp(15s, 1h)"` doubles from the first to the second; `"exp(15s, 1h, 10%)"` also sets the jitter (20 % by default); `"fixed(30s)"`; `"none"` retries at once | `"exp(15s, 1h)"` |
 /// | `keep_results` | `true` keeps results over 4 KiB | `false` |
 /// | `steps` | `true` lets it use `Context::step`, `sleep`, `wait_for` and `call` | `false` |
 /// | `memory` | memory of a job, `"64KiB"` to `"4GiB"` | 128 MiB |
 /// | `http` | where it sends requests, `["https://api.example.com", "https://*.example.com"]` | whatever its manifest grants |
-/// | `env` | variables that it looks at, `["MODE"]` | whatever its manifest grants |
+/// | `env` | environment variables that it reads, `["MODE"]` | whatever its manifest grants |
 /// | `secrets` | secrets that it uses, by name | whatever its manifest grants |
-/// | `state` | whether it remembers anything | whatever its manifest grants |
+/// | `state` | whether it keeps state between jobs | whatever its manifest grants |
 /// | `enqueue` | kinds that it enqueues, `["order_notify", "report_*"]` | whatever its manifest grants |
-/// | `cron` | when a job of the kind comes by itself: `"0 2 * * *"`, `"@daily"`, `"@every 30s"` | never |
+/// | `cron` | a schedule for jobs of the kind: `"0 2 * * *"`, `"@daily"`, `"@every 30s"` | none |
 /// | `tz` | the time zone of `cron`, `"Europe/Berlin"` | UTC |
 ///
-/// The five from `http` to `enqueue` grant nothing: a handler reaches what its manifest grants, and of that no more than it says here.
+/// The five settings from `http` to `enqueue` grant nothing. They only narrow the manifest's grants.
 ///
-/// Spans are numbers with `ms`, `s`, `m`, `h` or `d`: `"250ms"`, `"1m30s"`.
+/// Durations are numbers with `ms`, `s`, `m`, `h` or `d`: `"250ms"`, `"1m30s"`.
 ///
 /// # Several handlers
-/// A crate may have any number of them, in any of its modules, one a kind.
+/// A crate may have any number of handlers, in any of its modules, but only one for each kind.
 ///
-/// # What it makes
-/// The function stays as it is. Beside it comes a type of the same name that implements `Handler`, for
-/// `TestHost::run`; in a module it is also listed for the runner, and its settings are written to
-/// the custom section `hourhand.handlers`, one JSON object a line.
+/// # Generated code
+/// The function stays as it is. The macro adds a type of the same name that implements `Handler`, for
+/// `TestHost::run`. In WebAssembly it also registers the handler, and writes its settings to the
+/// custom section `hourhand.handlers`, as one line of JSON.
 #[proc_macro_attribute]
 pub fn handler(settings: TokenStream, item: TokenStream) -> TokenStream {
     expand::handler(settings.into(), item.into()).into()

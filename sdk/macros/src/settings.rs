@@ -1,4 +1,4 @@
-//! The settings in `#[handler(...)]`, checked, and the line that declares them to the runner.
+//! Parses and checks the settings in `#[handler(...)]`, and declares them to the runner as JSON.
 
 use std::fmt::Write;
 
@@ -13,15 +13,17 @@ const MAX_ATTEMPTS_MAX: u32 = 1_000;
 const TIMEOUT_MS_MAX: u64 = 24 * HOUR_MS;
 const BACKOFF_MS_MAX: u64 = 366 * DAY_MS;
 const JITTER_PERCENT_DEFAULT: u64 = 20;
+const MEMORY_BYTES_MIN: u64 = 64 << 10;
+const MEMORY_BYTES_MAX: u64 = 4 << 30;
 
 const SECOND_MS: u64 = 1_000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// What the attribute says; nothing is filled in.
+/// The settings in the attribute, without defaults.
 #[derive(Debug, Default)]
-pub(crate) struct Settings {
+pub(crate) struct HandlerSettings {
     pub(crate) kind: Option<String>,
     pub(crate) steps: Option<bool>,
     timeout_ms: Option<u64>,
@@ -45,10 +47,11 @@ struct Backoff {
     jitter_percent: u64,
 }
 
-impl Parse for Settings {
+impl Parse for HandlerSettings {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
         let mut settings = Self::default();
-        let mut wrong: Option<Error> = None;
+        let mut errors = None;
+
         while !input.is_empty() {
             let key = input.call(Ident::parse_any)?;
             if input.parse::<Option<Token![=]>>()?.is_none() {
@@ -57,91 +60,83 @@ impl Parse for Settings {
                     format!("`{key}` wants a value: {key} = ..."),
                 ));
             }
-            if let Err(error) = settings.set(&key, input) {
-                match &mut wrong {
-                    Some(all) => all.combine(error),
-                    None => wrong = Some(error),
-                }
+
+            if let Err(error) = settings.parse_value(&key, input) {
+                add_error(&mut errors, error);
                 skip_value(input)?;
             }
             if !input.is_empty() {
                 input.parse::<Token![,]>()?;
             }
         }
-        if settings.tz.is_some() && settings.cron.is_none() && wrong.is_none() {
+
+        if let Some(errors) = errors {
+            return Err(errors);
+        }
+        if settings.tz.is_some() && settings.cron.is_none() {
             return Err(input.error("`tz` is the time zone of `cron`, which is not set"));
         }
-        wrong.map_or(Ok(settings), Err)
+        Ok(settings)
     }
 }
 
-impl Settings {
-    /// Reads one value. May leave it behind when it is of the wrong type.
-    fn set(&mut self, key: &Ident, input: ParseStream<'_>) -> Result<()> {
+impl HandlerSettings {
+    /// Parses and stores the value of `key`. A value of the wrong type may stay in `input`.
+    fn parse_value(&mut self, key: &Ident, input: ParseStream<'_>) -> Result<()> {
         match key.to_string().as_str() {
             "kind" => {
                 let kind: LitStr = input.parse()?;
-                check_kind(&kind.value()).map_err(|message| Error::new(kind.span(), message))?;
-                once(&mut self.kind, key, kind.value())
+                check_name(&kind.value()).map_err(|message| Error::new(kind.span(), message))?;
+                set_once(&mut self.kind, key, kind.value())
             }
             "timeout" => {
-                let value = text(input, timeout_ms)?;
-                once(&mut self.timeout_ms, key, value)
+                let value = parse_string(input, parse_timeout_ms)?;
+                set_once(&mut self.timeout_ms, key, value)
             }
             "max_attempts" => {
-                let value: LitInt = input.parse()?;
-                let attempts = value
-                    .base10_parse()
-                    .ok()
-                    .filter(|n| (1..=MAX_ATTEMPTS_MAX).contains(n));
-                let attempts = attempts.ok_or_else(|| {
-                    Error::new(
-                        value.span(),
-                        format!("max_attempts is a number from 1 to {MAX_ATTEMPTS_MAX}"),
-                    )
-                })?;
-                once(&mut self.max_attempts, key, attempts)
+                let value = parse_max_attempts(input)?;
+                set_once(&mut self.max_attempts, key, value)
             }
             "backoff" => {
-                let value = text(input, backoff)?;
-                once(&mut self.backoff, key, value)
+                let value = parse_string(input, parse_backoff)?;
+                set_once(&mut self.backoff, key, value)
             }
             "keep_results" => {
                 let value = input.parse::<LitBool>()?.value;
-                once(&mut self.keep_results, key, value)
+                set_once(&mut self.keep_results, key, value)
             }
-            "steps" => once(&mut self.steps, key, input.parse::<LitBool>()?.value),
+            "steps" => set_once(&mut self.steps, key, input.parse::<LitBool>()?.value),
             "memory" => {
-                let value = text(input, memory_bytes)?;
-                once(&mut self.memory_bytes, key, value)
+                let value = parse_string(input, parse_memory_bytes)?;
+                set_once(&mut self.memory_bytes, key, value)
             }
             "http" => {
-                let value = texts(input, check_target)?;
-                once(&mut self.http, key, value)
+                let value = parse_string_list(input, check_http_target)?;
+                set_once(&mut self.http, key, value)
             }
             "env" => {
-                let value = texts(input, check_kind)?;
-                once(&mut self.env, key, value)
+                let value = parse_string_list(input, check_name)?;
+                set_once(&mut self.env, key, value)
             }
             "secrets" => {
-                let value = texts(input, check_kind)?;
-                once(&mut self.secrets, key, value)
+                let value = parse_string_list(input, check_name)?;
+                set_once(&mut self.secrets, key, value)
             }
             "state" => {
                 let value = input.parse::<LitBool>()?.value;
-                once(&mut self.state, key, value)
+                set_once(&mut self.state, key, value)
             }
             "enqueue" => {
-                let value = texts(input, check_kinds)?;
-                once(&mut self.enqueue, key, value)
+                let value = parse_string_list(input, check_kind_pattern)?;
+                set_once(&mut self.enqueue, key, value)
             }
             "cron" => {
-                let value = text(input, expression)?;
-                once(&mut self.cron, key, value)
+                let value = parse_string(input, parse_cron)?;
+                set_once(&mut self.cron, key, value)
             }
             "tz" => {
-                let value = text(input, zone)?;
-                once(&mut self.tz, key, value)
+                let value = parse_string(input, parse_time_zone)?;
+                set_once(&mut self.tz, key, value)
             }
             other => Err(Error::new(
                 key.span(),
@@ -153,7 +148,7 @@ impl Settings {
         }
     }
 
-    /// The line of the custom section: JSON with what was said, and no more.
+    /// The handler's line in the custom section: a JSON object with only the given settings.
     pub(crate) fn declaration(&self, kind: &str) -> String {
         // A kind has no character that JSON would escape.
         let mut line = format!("{{\"kind\":\"{kind}\"");
@@ -181,54 +176,69 @@ impl Settings {
         if self.steps == Some(true) {
             line.push_str(",\"steps\":true");
         }
+
         if let Some(bytes) = self.memory_bytes {
             _ = write!(line, ",\"memory_bytes\":{bytes}");
         }
-        for (key, list) in [
+
+        let lists = [
             ("http", &self.http),
             ("env", &self.env),
             ("secrets", &self.secrets),
             ("enqueue", &self.enqueue),
-        ] {
+        ];
+        for (key, list) in lists {
             let Some(list) = list else { continue };
-            // What was checked has no character that JSON would escape.
+            // The checks allow no character that JSON would escape.
             let quoted: Vec<String> = list.iter().map(|text| format!("\"{text}\"")).collect();
             _ = write!(line, ",\"{key}\":[{}]", quoted.join(","));
         }
         if let Some(state) = self.state {
             _ = write!(line, ",\"state\":{state}");
         }
+
         for (key, value) in [("cron", &self.cron), ("tz", &self.tz)] {
             if let Some(value) = value {
                 _ = write!(line, ",\"{key}\":\"{value}\"");
             }
         }
+
         line.push_str("}\n");
         line
     }
 }
 
-/// Whether `kind` follows the one rule for names.
-pub(crate) fn check_kind(kind: &str) -> std::result::Result<(), String> {
-    let letter = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    let first_ok = kind.bytes().next().is_some_and(letter);
-    let rest_ok = kind.bytes().all(|b| letter(b) || matches!(b, b'.' | b'-'));
-    if first_ok && rest_ok && kind.len() <= KIND_BYTES_MAX {
+/// Checks the name of a kind, a secret or an environment variable.
+pub(crate) fn check_name(name: &str) -> std::result::Result<(), String> {
+    let is_word_byte = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+    let first_ok = name.bytes().next().is_some_and(is_word_byte);
+    let rest_ok = name
+        .bytes()
+        .all(|b| is_word_byte(b) || matches!(b, b'.' | b'-'));
+    if first_ok && rest_ok && name.len() <= KIND_BYTES_MAX {
         return Ok(());
     }
+
     Err(format!(
-        "invalid name {kind:?}: expected 1 to {KIND_BYTES_MAX} characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _"
+        "invalid name {name:?}: expected 1 to {KIND_BYTES_MAX} characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _"
     ))
 }
 
-fn once<T>(slot: &mut Option<T>, key: &Ident, value: T) -> Result<()> {
+fn add_error(errors: &mut Option<Error>, error: Error) {
+    match errors {
+        Some(errors) => errors.combine(error),
+        None => *errors = Some(error),
+    }
+}
+
+fn set_once<T>(slot: &mut Option<T>, key: &Ident, value: T) -> Result<()> {
     if slot.replace(value).is_some() {
         return Err(Error::new(key.span(), format!("`{key}` is set twice")));
     }
     Ok(())
 }
 
-/// Goes on to the next setting after a wrong value.
+/// Skips the rest of an invalid value, up to the next comma.
 fn skip_value(input: ParseStream<'_>) -> Result<()> {
     while !input.is_empty() && !input.peek(Token![,]) {
         input.parse::<proc_macro2::TokenTree>()?;
@@ -236,13 +246,28 @@ fn skip_value(input: ParseStream<'_>) -> Result<()> {
     Ok(())
 }
 
-fn text<T>(input: ParseStream<'_>, read: fn(&str) -> std::result::Result<T, String>) -> Result<T> {
-    let literal: LitStr = input.parse()?;
-    read(&literal.value()).map_err(|message| Error::new(literal.span(), message))
+fn parse_max_attempts(input: ParseStream<'_>) -> Result<u32> {
+    let literal: LitInt = input.parse()?;
+    match literal.base10_parse() {
+        Ok(attempts @ 1..=MAX_ATTEMPTS_MAX) => Ok(attempts),
+        _ => Err(Error::new(
+            literal.span(),
+            format!("max_attempts is a number from 1 to {MAX_ATTEMPTS_MAX}"),
+        )),
+    }
 }
 
-/// A list of texts, each at its own place when it is wrong.
-fn texts(
+/// Parses a string literal, and converts its text. An error points to the literal.
+fn parse_string<T>(
+    input: ParseStream<'_>,
+    convert: fn(&str) -> std::result::Result<T, String>,
+) -> Result<T> {
+    let literal: LitStr = input.parse()?;
+    convert(&literal.value()).map_err(|message| Error::new(literal.span(), message))
+}
+
+/// Parses a list of string literals. Each invalid one gets its own error.
+fn parse_string_list(
     input: ParseStream<'_>,
     check: fn(&str) -> std::result::Result<(), String>,
 ) -> Result<Vec<String>> {
@@ -250,98 +275,103 @@ fn texts(
     syn::bracketed!(content in input);
     let literals =
         content.parse_terminated(|input: ParseStream<'_>| input.parse::<LitStr>(), Token![,])?;
-    let mut wrong: Option<Error> = None;
+
+    let mut errors = None;
     for literal in &literals {
-        let Err(message) = check(&literal.value()) else {
-            continue;
-        };
-        let error = Error::new(literal.span(), message);
-        match &mut wrong {
-            Some(all) => all.combine(error),
-            None => wrong = Some(error),
+        if let Err(message) = check(&literal.value()) {
+            add_error(&mut errors, Error::new(literal.span(), message));
         }
     }
-    match wrong {
-        Some(wrong) => Err(wrong),
+
+    match errors {
+        Some(errors) => Err(errors),
         None => Ok(literals.iter().map(LitStr::value).collect()),
     }
 }
 
-/// An expression of cron, roughly: the runner has the exact rule, and a module that breaks it does not load.
-fn expression(text: &str) -> std::result::Result<String, String> {
-    let fields = text.split_whitespace().count();
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b" */,-#+@:.?()=_".contains(&b);
-    if text.bytes().all(plain) && (text.contains(['@', '(']) || (5..=8).contains(&fields)) {
+/// Checks a cron expression roughly. The runner applies the exact rule when it loads the module.
+fn parse_cron(text: &str) -> std::result::Result<String, String> {
+    let field_count = text.split_whitespace().count();
+    let has_known_form = text.contains(['@', '(']) || (5..=8).contains(&field_count);
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b" */,-#+@:.?()=_".contains(&b);
+    if has_known_form && text.bytes().all(is_allowed) {
         return Ok(text.to_owned());
     }
+
     Err(format!(
         "cron is an expression such as \"0 2 * * *\", \"@daily\" or \"@every 30s\", not {text:?}"
     ))
 }
 
-/// The name of a time zone, roughly.
-fn zone(text: &str) -> std::result::Result<String, String> {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"/_+-".contains(&b);
-    if !text.is_empty() && text.bytes().all(plain) {
+/// Checks only the characters of a time zone's name.
+fn parse_time_zone(text: &str) -> std::result::Result<String, String> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"/_+-".contains(&b);
+    if !text.is_empty() && text.bytes().all(is_allowed) {
         return Ok(text.to_owned());
     }
+
     Err(format!(
         "tz is a time zone such as \"Europe/Berlin\", not {text:?}"
     ))
 }
 
-/// Whether `text` is a target of HTTP requests, roughly: the runner has the exact rule, and a module that breaks it does not load.
-fn check_target(text: &str) -> std::result::Result<(), String> {
+/// Checks a scheme, host and port roughly. The runner applies the exact rule when it loads the
+/// module.
+fn check_http_target(text: &str) -> std::result::Result<(), String> {
     let host = ["https://", "http://"]
         .iter()
         .find_map(|scheme| text.strip_prefix(scheme));
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._:*[]".contains(&b);
-    if host.is_some_and(|host| !host.is_empty() && host.bytes().all(plain)) {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._:*[]".contains(&b);
+    if host.is_some_and(|host| !host.is_empty() && host.bytes().all(is_allowed)) {
         return Ok(());
     }
+
     Err(format!(
         "http lists targets of scheme, host and port, as in \"https://api.example.com\" or \"https://*.example.com\", not {text:?}"
     ))
 }
 
-/// Whether `text` is a kind, or the beginning of kinds and a star.
-fn check_kinds(text: &str) -> std::result::Result<(), String> {
+/// Accepts a kind, or a prefix of kinds followed by `*`.
+fn check_kind_pattern(text: &str) -> std::result::Result<(), String> {
     match text.strip_suffix('*') {
         Some("") => Ok(()),
-        Some(start) => check_kind(start),
-        None => check_kind(text),
+        Some(prefix) => check_name(prefix),
+        None => check_name(text),
     }
 }
 
-fn memory_bytes(text: &str) -> std::result::Result<u64, String> {
-    let wrong = || format!("memory is a size from 64KiB to 4GiB, as in \"64MiB\", not {text:?}");
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let count: u64 = text[..digits].parse().map_err(|_| wrong())?;
-    let unit = match text[digits..].trim() {
+fn parse_memory_bytes(text: &str) -> std::result::Result<u64, String> {
+    let invalid = || format!("memory is a size from 64KiB to 4GiB, as in \"64MiB\", not {text:?}");
+
+    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    let count: u64 = text[..digit_count].parse().map_err(|_| invalid())?;
+    let unit = match text[digit_count..].trim() {
         "KiB" => 1 << 10,
         "MiB" => 1 << 20,
         "GiB" => 1 << 30,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    count
-        .checked_mul(unit)
-        .filter(|bytes| (64 << 10..=4 << 30).contains(bytes))
-        .ok_or_else(wrong)
+
+    match count.checked_mul(unit) {
+        Some(bytes @ MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX) => Ok(bytes),
+        _ => Err(invalid()),
+    }
 }
 
-fn timeout_ms(text: &str) -> std::result::Result<u64, String> {
-    match span_ms(text)? {
+fn parse_timeout_ms(text: &str) -> std::result::Result<u64, String> {
+    match parse_duration_ms(text)? {
         ms @ 1..=TIMEOUT_MS_MAX => Ok(ms),
         _ => Err(format!("timeout is a span from 1ms to 24h, not {text:?}")),
     }
 }
 
-fn backoff(text: &str) -> std::result::Result<Backoff, String> {
-    let wrong = || {
+fn parse_backoff(text: &str) -> std::result::Result<Backoff, String> {
+    let invalid = || {
         format!(
             "backoff is \"exp(15s, 1h)\" (first and longest wait), \"exp(15s, 1h, 10%)\" (with jitter), \"fixed(30s)\" or \"none\", not {text:?}"
         )
     };
+
     if text.trim() == "none" {
         return Ok(Backoff {
             base_ms: 0,
@@ -349,16 +379,19 @@ fn backoff(text: &str) -> std::result::Result<Backoff, String> {
             jitter_percent: 0,
         });
     }
-    let (name, rest) = text.trim().split_once('(').ok_or_else(wrong)?;
-    let inner = rest.strip_suffix(')').ok_or_else(wrong)?;
-    let parts: Vec<&str> = inner.split(',').map(str::trim).collect();
+
+    let (name, rest) = text.trim().split_once('(').ok_or_else(invalid)?;
+    let arguments = rest.strip_suffix(')').ok_or_else(invalid)?;
+    let parts: Vec<&str> = arguments.split(',').map(str::trim).collect();
     let (base, max, jitter) = match (name.trim_end(), parts.as_slice()) {
         ("exp", [base, max]) => (base, max, None),
         ("exp", [base, max, jitter]) => (base, max, Some(jitter)),
         ("fixed", [delay]) => (delay, delay, None),
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    let (base_ms, max_ms) = (span_ms(base)?, span_ms(max)?);
+
+    let base_ms = parse_duration_ms(base)?;
+    let max_ms = parse_duration_ms(max)?;
     if base_ms > max_ms {
         return Err(format!(
             "the first wait of a backoff is not longer than the longest: {base} > {max}"
@@ -367,14 +400,11 @@ fn backoff(text: &str) -> std::result::Result<Backoff, String> {
     if max_ms > BACKOFF_MS_MAX {
         return Err(format!("a backoff waits 366d at most, not {max}"));
     }
-    let jitter_percent = jitter.map_or(Ok(JITTER_PERCENT_DEFAULT), |text| {
-        let percent = text
-            .strip_suffix('%')
-            .and_then(|digits| digits.trim().parse().ok());
-        percent
-            .filter(|n| *n <= 100)
-            .ok_or_else(|| format!("jitter is 0% to 100%, not {text:?}"))
-    })?;
+
+    let jitter_percent = match jitter {
+        Some(jitter) => parse_jitter_percent(jitter)?,
+        None => JITTER_PERCENT_DEFAULT,
+    };
     Ok(Backoff {
         base_ms,
         max_ms,
@@ -382,33 +412,46 @@ fn backoff(text: &str) -> std::result::Result<Backoff, String> {
     })
 }
 
-/// A span such as `250ms`, `3s` or `1m30s`, in milliseconds.
-fn span_ms(text: &str) -> std::result::Result<u64, String> {
-    let wrong = || {
+fn parse_jitter_percent(text: &str) -> std::result::Result<u64, String> {
+    if let Some(digits) = text.strip_suffix('%')
+        && let Ok(percent @ 0..=100) = digits.trim().parse()
+    {
+        return Ok(percent);
+    }
+
+    Err(format!("jitter is 0% to 100%, not {text:?}"))
+}
+
+/// Parses a duration such as `250ms`, `3s` or `1m30s`.
+fn parse_duration_ms(text: &str) -> std::result::Result<u64, String> {
+    let invalid = || {
         format!("{text:?} is no span of time: expected a number and ms, s, m, h or d, as in \"3s\"")
     };
     let mut rest = text.trim();
-    let mut total: u64 = 0;
+    let mut total_ms: u64 = 0;
+
     loop {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let count: u64 = rest[..digits].parse().map_err(|_| wrong())?;
-        rest = &rest[digits..];
-        let letters = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
-        let unit_ms = match &rest[..letters] {
+        let digit_count = rest.bytes().take_while(u8::is_ascii_digit).count();
+        let count: u64 = rest[..digit_count].parse().map_err(|_| invalid())?;
+        rest = &rest[digit_count..];
+
+        let letter_count = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
+        let unit_ms = match &rest[..letter_count] {
             "ms" => 1,
             "s" => SECOND_MS,
             "m" => MINUTE_MS,
             "h" => HOUR_MS,
             "d" => DAY_MS,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
-        total = count
+
+        total_ms = count
             .checked_mul(unit_ms)
-            .and_then(|ms| total.checked_add(ms))
-            .ok_or_else(wrong)?;
-        rest = &rest[letters..];
+            .and_then(|ms| total_ms.checked_add(ms))
+            .ok_or_else(invalid)?;
+        rest = &rest[letter_count..];
         if rest.is_empty() {
-            return Ok(total);
+            return Ok(total_ms);
         }
     }
 }
@@ -418,13 +461,13 @@ mod tests {
     use super::*;
 
     fn declared(settings: &str) -> std::result::Result<String, String> {
-        let settings: Settings =
+        let settings: HandlerSettings =
             syn::parse_str(settings).map_err(|error: Error| error.to_string())?;
         Ok(settings.declaration("k"))
     }
 
     #[test]
-    fn the_declaration_says_what_was_said_and_no_more() {
+    fn the_declaration_has_only_the_given_settings() {
         assert_eq!(declared("").unwrap(), "{\"kind\":\"k\"}\n");
         assert_eq!(
             declared("keep_results = false").unwrap(),
@@ -444,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_handler_wants_to_reach_is_declared() {
+    fn memory_and_permissions_are_declared() {
         assert_eq!(
             declared(
                 r#"memory = "64MiB", http = ["https://a.b", "http://*.c.d:8080"], env = ["TZ"], secrets = [], state = true, enqueue = ["a", "b_*", "*"]"#
@@ -456,10 +499,18 @@ mod tests {
                 "\n"
             )
         );
+    }
+
+    #[test]
+    fn a_schedule_is_declared_with_its_time_zone() {
         assert_eq!(
             declared(r#"cron = "0 2 * * MON-FRI", tz = "Europe/Berlin""#).unwrap(),
             "{\"kind\":\"k\",\"cron\":\"0 2 * * MON-FRI\",\"tz\":\"Europe/Berlin\"}\n"
         );
+    }
+
+    #[test]
+    fn invalid_schedules_sizes_and_permissions_are_rejected() {
         for bad in [
             r#"cron = "0 2 * *""#,
             r#"cron = "0 2 * * \"""#,
@@ -486,13 +537,17 @@ mod tests {
         ] {
             assert!(declared(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn each_invalid_element_of_a_list_gets_its_own_error() {
         let error =
-            syn::parse_str::<Settings>(r#"http = ["a", "b"], enqueue = ["?"]"#).unwrap_err();
+            syn::parse_str::<HandlerSettings>(r#"http = ["a", "b"], enqueue = ["?"]"#).unwrap_err();
         assert_eq!(error.into_iter().count(), 3, "each at its own place");
     }
 
     #[test]
-    fn spans_are_numbers_with_units() {
+    fn durations_are_numbers_with_units() {
         for (text, ms) in [
             ("250ms", 250),
             ("3s", 3_000),
@@ -500,7 +555,7 @@ mod tests {
             ("2h", 7_200_000),
             ("1d", 86_400_000),
         ] {
-            assert_eq!(span_ms(text), Ok(ms), "{text}");
+            assert_eq!(parse_duration_ms(text), Ok(ms), "{text}");
         }
         for bad in [
             "",
@@ -515,7 +570,7 @@ mod tests {
             "99999999999999999h",
             "3é",
         ] {
-            assert!(span_ms(bad).is_err(), "{bad}");
+            assert!(parse_duration_ms(bad).is_err(), "{bad}");
         }
     }
 
@@ -526,16 +581,16 @@ mod tests {
             max_ms: 3_600_000,
             jitter_percent: 20,
         };
-        assert_eq!(backoff("exp(15s, 1h)"), Ok(exp));
+        assert_eq!(parse_backoff("exp(15s, 1h)"), Ok(exp));
         assert_eq!(
-            backoff("exp(15s,1h,0%)"),
+            parse_backoff("exp(15s,1h,0%)"),
             Ok(Backoff {
                 jitter_percent: 0,
                 ..exp
             })
         );
         assert_eq!(
-            backoff("fixed(30s)"),
+            parse_backoff("fixed(30s)"),
             Ok(Backoff {
                 base_ms: 30_000,
                 max_ms: 30_000,
@@ -543,7 +598,7 @@ mod tests {
             })
         );
         assert_eq!(
-            backoff("none"),
+            parse_backoff("none"),
             Ok(Backoff {
                 base_ms: 0,
                 max_ms: 0,
@@ -562,14 +617,14 @@ mod tests {
             "exp(1s, 9999d)",
             "lin(1s)",
         ] {
-            assert!(backoff(bad).is_err(), "{bad}");
+            assert!(parse_backoff(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn kinds_follow_the_rule_for_names() {
         for good in ["a", "order_close", "A-1.b", "_x", "0", &"k".repeat(128)] {
-            assert!(check_kind(good).is_ok(), "{good}");
+            assert!(check_name(good).is_ok(), "{good}");
         }
         for bad in [
             "",
@@ -583,14 +638,15 @@ mod tests {
             "a\n",
             &"k".repeat(129),
         ] {
-            assert!(check_kind(bad).is_err(), "{bad:?}");
+            assert!(check_name(bad).is_err(), "{bad:?}");
         }
     }
 
     #[test]
-    fn all_that_is_wrong_is_said_at_once() {
-        let error = syn::parse_str::<Settings>(r#"timeout = "abc", retries = 3, max_attempts = 0"#)
-            .unwrap_err();
+    fn all_invalid_settings_are_reported_together() {
+        let error =
+            syn::parse_str::<HandlerSettings>(r#"timeout = "abc", retries = 3, max_attempts = 0"#)
+                .unwrap_err();
         let messages: Vec<String> = error.into_iter().map(|error| error.to_string()).collect();
         assert_eq!(messages.len(), 3, "{messages:?}");
         assert!(
@@ -605,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_hold() {
+    fn settings_need_one_value_of_the_right_type_and_range() {
         for bad in [
             r#"timeout = "0s""#,
             r#"timeout = "25h""#,

@@ -1,16 +1,16 @@
-//! The head of a handler function: enough of it to call the function and to say what cannot work.
+//! Parses the signature of a handler function, and rejects signatures that cannot work.
 //!
-//! Read by hand, because syn's own parser of functions comes with a feature that doubles its compile
-//! time; the body is never looked at.
+//! syn's own parser of functions needs a feature that doubles its compile time, so this file parses
+//! the signature itself and skips the body.
 
 use proc_macro2::{Ident, Span, TokenStream, TokenTree};
 use syn::parse::{Parse, ParseStream};
 use syn::spanned::Spanned;
 use syn::{Attribute, Error, Generics, Result, ReturnType, Token, Type, Visibility};
 
-/// What is known of a handler function.
-pub(crate) struct Signature {
-    /// Its `#[cfg]`s, to be repeated on what is written beside it.
+/// The parts of a handler function that the generated code needs.
+pub(crate) struct HandlerSignature {
+    /// The function's `#[cfg]` attributes, which the generated items repeat.
     pub(crate) cfgs: Vec<Attribute>,
     pub(crate) vis: Visibility,
     pub(crate) name: Ident,
@@ -18,17 +18,18 @@ pub(crate) struct Signature {
     pub(crate) takes_context: bool,
     /// The type of the payload, if it takes one.
     pub(crate) payload: Option<Type>,
-    /// Where its return type is, for messages.
-    pub(crate) output: Span,
+    /// The span of the return type, for compile errors.
+    pub(crate) return_span: Span,
 }
 
-impl Parse for Signature {
+impl Parse for HandlerSignature {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
         let mut cfgs = input.call(Attribute::parse_outer)?;
         cfgs.retain(|attribute| attribute.path().is_ident("cfg"));
         let vis = input.parse()?;
-        qualifiers(input)?;
+        parse_fn_keyword(input)?;
         let name: Ident = input.parse()?;
+
         let generics: Generics = input.parse()?;
         if !generics.params.is_empty() {
             return Err(Error::new(
@@ -36,15 +37,17 @@ impl Parse for Signature {
                 "a handler cannot be generic: each kind is one function with one payload type",
             ));
         }
+
         let inner;
         let parentheses = syn::parenthesized!(inner in input);
-        let types = parameters(&inner)?;
-        let (takes_context, payload) = roles(types)?;
-        let output = match input.parse()? {
+        let types = parse_parameter_types(&inner)?;
+        let (takes_context, payload) = classify_parameters(types)?;
+        let return_span = match input.parse()? {
             ReturnType::Default => parentheses.span.close(),
             ReturnType::Type(_, ty) => ty.span(),
         };
-        // The where clause and the body.
+
+        // Skips the where clause and the body.
         input.parse::<TokenStream>()?;
         Ok(Self {
             cfgs,
@@ -52,44 +55,44 @@ impl Parse for Signature {
             name,
             takes_context,
             payload,
-            output,
+            return_span,
         })
     }
 }
 
-/// What stands between the visibility and the name.
-fn qualifiers(input: ParseStream<'_>) -> Result<()> {
+/// Consumes `fn` or `const fn`. Rejects `async`, `unsafe` and `extern`.
+fn parse_fn_keyword(input: ParseStream<'_>) -> Result<()> {
     input.parse::<Option<Token![const]>>()?;
-    if let Some(found) = input.parse::<Option<Token![async]>>()? {
+    if let Some(keyword) = input.parse::<Option<Token![async]>>()? {
         return Err(Error::new(
-            found.span,
+            keyword.span,
             "a handler cannot be async: a job runs alone in its sandbox",
         ));
     }
-    if let Some(found) = input.parse::<Option<Token![unsafe]>>()? {
+    if let Some(keyword) = input.parse::<Option<Token![unsafe]>>()? {
         return Err(Error::new(
-            found.span,
+            keyword.span,
             "a handler cannot be unsafe: nobody is there to keep its promises",
         ));
     }
-    if let Some(found) = input.parse::<Option<Token![extern]>>()? {
+    if let Some(keyword) = input.parse::<Option<Token![extern]>>()? {
         return Err(Error::new(
-            found.span,
+            keyword.span,
             "a handler cannot be extern: it is an ordinary function",
         ));
     }
+
     if input.parse::<Option<Token![fn]>>()?.is_none() {
         return Err(Error::new(input.span(), "#[handler] goes on a function"));
     }
     Ok(())
 }
 
-/// The types of the parameters.
-fn parameters(input: ParseStream<'_>) -> Result<Vec<Type>> {
+fn parse_parameter_types(input: ParseStream<'_>) -> Result<Vec<Type>> {
     let mut types = Vec::new();
     while !input.is_empty() {
         input.call(Attribute::parse_outer)?;
-        pattern(input)?;
+        skip_pattern(input)?;
         types.push(input.parse()?);
         if !input.is_empty() {
             input.parse::<Token![,]>()?;
@@ -99,7 +102,7 @@ fn parameters(input: ParseStream<'_>) -> Result<Vec<Type>> {
 }
 
 /// Skips a pattern and the colon after it.
-fn pattern(input: ParseStream<'_>) -> Result<()> {
+fn skip_pattern(input: ParseStream<'_>) -> Result<()> {
     loop {
         if input.peek(Token![::]) {
             input.parse::<Token![::]>()?;
@@ -116,13 +119,14 @@ fn pattern(input: ParseStream<'_>) -> Result<()> {
     }
 }
 
-/// Which parameter is what.
-fn roles(types: Vec<Type>) -> Result<(bool, Option<Type>)> {
+/// Returns whether the first parameter is the context, and the type of the payload, if any.
+fn classify_parameters(types: Vec<Type>) -> Result<(bool, Option<Type>)> {
     let mut types = types.into_iter();
     let (takes_context, payload) = match types.next() {
         Some(first) if is_context(&first) => (true, types.next()),
         first => (false, first),
     };
+
     if let Some(extra) = types.next() {
         let message = if is_context(&extra) && !takes_context {
             "the context comes first: `ctx: &Context, payload: ...`"
@@ -131,6 +135,7 @@ fn roles(types: Vec<Type>) -> Result<(bool, Option<Type>)> {
         };
         return Err(Error::new(extra.span(), message));
     }
+
     if let Some(ty) = &payload {
         check_payload(ty)?;
     }
@@ -138,18 +143,20 @@ fn roles(types: Vec<Type>) -> Result<(bool, Option<Type>)> {
 }
 
 fn check_payload(ty: &Type) -> Result<()> {
-    if named_context(ty) {
+    if is_named_context(ty) {
         return Err(Error::new(ty.span(), "the context is taken as `&Context`"));
     }
+
     let Type::Reference(reference) = ty else {
         return Ok(());
     };
-    if named_context(&reference.elem) {
+    if is_named_context(&reference.elem) {
         return Err(Error::new(
             ty.span(),
             "the context is taken as `&Context`, once",
         ));
     }
+
     let is_slice = matches!(*reference.elem, Type::Slice(_));
     if reference.mutability.is_some() || !is_slice {
         return Err(Error::new(
@@ -162,9 +169,17 @@ fn check_payload(ty: &Type) -> Result<()> {
 
 /// Whether a parameter of this type is the context: `&Context`, by whatever path.
 fn is_context(ty: &Type) -> bool {
-    matches!(ty, Type::Reference(reference) if reference.mutability.is_none() && named_context(&reference.elem))
+    let Type::Reference(reference) = ty else {
+        return false;
+    };
+    reference.mutability.is_none() && is_named_context(&reference.elem)
 }
 
-fn named_context(ty: &Type) -> bool {
-    matches!(ty, Type::Path(path) if path.path.segments.last().is_some_and(|last| last.ident == "Context"))
+fn is_named_context(ty: &Type) -> bool {
+    let Type::Path(type_path) = ty else {
+        return false;
+    };
+
+    let last_segment = type_path.path.segments.last();
+    last_segment.is_some_and(|segment| segment.ident == "Context")
 }
