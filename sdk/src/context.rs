@@ -1,4 +1,4 @@
-//! What a handler is told of the job that it runs.
+//! The [`Context`] of a handler: the running job, and the calls to its runner.
 
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};
@@ -6,12 +6,12 @@ use std::time::{Duration, SystemTime};
 use crate::log::{self, Level};
 use crate::{Refused, host};
 
-/// The fact in which the runner tells the backoff after this attempt.
+/// The name under which the runner passes the backoff after this attempt.
 pub(crate) const BACKOFF_FACT: &str = "backoff_ms";
-/// The backoff if the runner tells none.
+/// The backoff if the runner passes none.
 const BACKOFF_DEFAULT: Duration = Duration::from_secs(15);
-/// The most that a server can add to the backoff.
-const BEYOND_BACKOFF_MAX: Duration = Duration::from_secs(2 * 3600);
+/// The longest delay that a server can add to the backoff.
+const EXTRA_DELAY_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// The job that is running, and what it can do through its runner.
 #[derive(Debug, Clone)]
@@ -29,8 +29,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// The job's id. It is the same for every attempt, so it makes a good idempotency key; with [`enqueued_at`](Self::enqueued_at) where
-    /// later jobs get the same id.
+    /// The job's id. It is the same for every attempt, so it makes a good idempotency key.
+    /// If later jobs reuse the id, combine it with [`enqueued_at`](Self::enqueued_at).
     pub fn id(&self) -> &str {
         &self.id
     }
@@ -55,13 +55,14 @@ impl Context {
         self.max_attempts
     }
 
-    /// Whether a retry would be refused: the last chance to leave things tidy.
+    /// Whether no retry follows if this attempt fails. It is the last chance to clean up.
     pub fn is_last_attempt(&self) -> bool {
         self.attempt >= self.max_attempts
     }
 
-    /// The delay before a retry when a server has `asked` for one: at least the backoff after this attempt, and at most
-    /// two hours more. So a server can neither use up the attempts at once, nor put the job off for years.
+    /// The delay before a retry when a server has `requested` one: at least the backoff after this
+    /// attempt, and at most two hours more. So a server can neither use up the attempts at once,
+    /// nor delay the job for years.
     ///
     /// ```
     /// use hourhand_sdk::prelude::*;
@@ -73,12 +74,12 @@ impl Context {
     ///     assert_eq!(ctx.retry_delay(Some(hours(9_000))), hours(2) + seconds(30));
     /// });
     /// ```
-    pub fn retry_delay(&self, asked: Option<Duration>) -> Duration {
+    pub fn retry_delay(&self, requested: Option<Duration>) -> Duration {
         let backoff_ms = self.fact(BACKOFF_FACT).and_then(|ms| ms.parse().ok());
         let backoff = backoff_ms.map_or(BACKOFF_DEFAULT, Duration::from_millis);
-        asked
-            .unwrap_or_default()
-            .clamp(backoff, backoff + BEYOND_BACKOFF_MAX)
+
+        let requested = requested.unwrap_or_default();
+        requested.clamp(backoff, backoff + EXTRA_DELAY_MAX)
     }
 
     /// When the job was enqueued, by the store's clock.
@@ -86,7 +87,7 @@ impl Context {
         self.enqueued_at
     }
 
-    /// When the job was to start, by the store's clock.
+    /// When the job was due, by the store's clock.
     pub fn due_at(&self) -> SystemTime {
         self.due_at
     }
@@ -96,24 +97,24 @@ impl Context {
         self.deadline
     }
 
-    /// What is left until [`deadline`](Self::deadline); zero when it has passed.
+    /// The time left until the [`deadline`](Self::deadline), or zero if it has passed.
     pub fn remaining(&self) -> Duration {
         self.deadline
             .duration_since(self.now())
             .unwrap_or(Duration::ZERO)
     }
 
-    /// What time it is. Under a [`TestHost`](crate::testing::TestHost) it is the time that the test set.
+    /// The current time. A test can set it with a [`TestHost`](crate::testing::TestHost).
     pub fn now(&self) -> SystemTime {
         host::now()
     }
 
-    /// What the enqueuing side attached under `key`; the last of several.
+    /// The job's metadata under `key`. If the key occurs several times, its last value.
     pub fn meta(&self, key: &str) -> Option<&str> {
-        last(&self.meta, key)
+        last_value(&self.meta, key)
     }
 
-    /// All that the enqueuing side attached, in its order.
+    /// All metadata of the job, in the order in which it was attached.
     pub fn meta_all(&self) -> impl Iterator<Item = (&str, &str)> {
         self.meta
             .iter()
@@ -132,19 +133,22 @@ impl Context {
         self.fact("traceparent")
     }
 
-    /// A further fact that the runner tells by name.
+    /// A named value that the runner passes with the attempt, such as `backoff_ms`.
     pub fn fact(&self, name: &str) -> Option<&str> {
-        last(&self.facts, name)
+        last_value(&self.facts, name)
     }
 
-    /// Says how far the job has come, 0 to 100 (more counts as 100), and what it is at: `hourhand job show ID` tells it while the job
-    /// runs. The last word counts.
+    /// Reports the job's progress from 0 to 100, with a message. More counts as 100.
+    /// `hourhand job show ID` prints the latest report while the job runs.
     pub fn progress(&self, percent: u8, message: impl Display) {
         host::progress(percent.min(100), &message.to_string());
     }
 
-    /// Whether somebody has cancelled the job. A handler that asks every now and then has a second to end in good order once it
-    /// was; the others are stopped at once. Whatever it returns after a `true`, the job is cancelled, and its effects are dropped.
+    /// Whether the job has been cancelled. A handler that polls this gets one second to clean up
+    /// after a cancellation. The runner stops other handlers at once.
+    ///
+    /// After a `true`, the job is cancelled whatever the handler returns, and the jobs and state
+    /// that the handler has written are dropped.
     pub fn is_cancelled(&self) -> bool {
         host::is_cancelled()
     }
@@ -152,7 +156,7 @@ impl Context {
     /// The value of a secret that the manifest lets this handler read.
     ///
     /// # Errors
-    /// [`Refused::Denied`] when it does not.
+    /// [`Refused::Denied`] if the manifest doesn't grant the secret.
     pub fn secret(&self, name: impl AsRef<str>) -> Result<String, Refused> {
         host::secret(name.as_ref()).map_err(host::refused)
     }
@@ -183,7 +187,7 @@ impl Context {
     }
 }
 
-fn last<'a>(pairs: &'a [(String, String)], name: &str) -> Option<&'a str> {
+fn last_value<'a>(pairs: &'a [(String, String)], name: &str) -> Option<&'a str> {
     pairs
         .iter()
         .rev()

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 
-use crate::spans::whole_milliseconds;
+use crate::spans::millis_rounded_up;
 use crate::{Context, Raw, Refused, host};
 
 pub(crate) const META_DEADLINE: &str = "hourhand.deadline";
@@ -14,7 +14,7 @@ pub(crate) const META_DEADLINE: &str = "hourhand.deadline";
 pub enum Priority {
     /// Before all others.
     High,
-    /// What a job has unless somebody says otherwise.
+    /// The default.
     #[default]
     Normal,
     /// After all others.
@@ -24,13 +24,13 @@ pub enum Priority {
 /// When an enqueued job may start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Due {
-    /// So long after the job that enqueues it has completed.
+    /// This long after the parent job has completed.
     In(Duration),
-    /// At this instant; a job keeps one that has passed, and is ready at once.
+    /// At this time. A time in the past stays the job's due time, and the job is ready at once.
     At(SystemTime),
 }
 
-/// A job on its way to the host.
+/// A follow-up job, before the host has checked it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NewJob {
     pub(crate) kind: String,
@@ -44,7 +44,8 @@ pub(crate) struct NewJob {
     pub(crate) payload: Vec<u8>,
 }
 
-/// What can be a job's payload: whatever serde writes as JSON, or [`Raw`] for bytes as they are. `()` is an empty payload.
+/// A type that can be a job's payload: whatever serde writes as JSON, or [`Raw`] for plain bytes.
+/// `()` is an empty payload.
 #[diagnostic::on_unimplemented(
     message = "a job cannot have `{Self}` as its payload",
     note = "derive `Serialize` for it, or pass `Raw(bytes)` to give the bytes as they are"
@@ -62,12 +63,10 @@ impl<T: Serialize> IntoPayload for T {
         let bytes = serde_json::to_vec(&self).map_err(|error| {
             Refused::Invalid(format!("the payload cannot be written as JSON: {error}"))
         })?;
-        // `()` and unit structs say nothing.
-        Ok(if size_of::<T>() == 0 && bytes == b"null" {
-            Vec::new()
-        } else {
-            bytes
-        })
+
+        // `()` and unit structs are an empty payload, but `None` stays `null`.
+        let is_unit = size_of::<T>() == 0 && bytes == b"null";
+        Ok(if is_unit { Vec::new() } else { bytes })
     }
 }
 
@@ -77,19 +76,20 @@ impl IntoPayload for Raw {
     }
 }
 
-/// A job that is being described; [`send`](Self::send) enqueues it.
+/// A builder for a follow-up job. [`send`](Self::send) enqueues the job.
 ///
-/// It comes into being together with this job's completion, or not at all: an attempt that fails enqueues nothing.
+/// The job is committed together with its parent's completion. A failed attempt enqueues nothing.
 #[derive(Debug, Clone)]
 #[must_use = "nothing is enqueued until `.send()`"]
 pub struct Enqueue {
     job: NewJob,
-    /// Why the payload is none.
-    broken: Option<Refused>,
+    /// Set if the payload could not be serialized. `send` returns this error.
+    payload_error: Option<Refused>,
 }
 
 impl Context {
-    /// A job of `kind` for later, which [`Enqueue::send`] enqueues. The manifest says which kinds may be enqueued, and how many jobs.
+    /// Starts building a follow-up job of `kind`, which [`Enqueue::send`] enqueues.
+    /// The manifest limits the kinds and the number of such jobs.
     ///
     /// ```
     /// use hourhand_sdk::prelude::*;
@@ -112,10 +112,11 @@ impl Context {
     /// assert_eq!(run.enqueued[1].kind, "picture_scale");
     /// ```
     pub fn enqueue(&self, kind: impl Into<String>, payload: impl IntoPayload) -> Enqueue {
-        let (payload, broken) = match payload.into_payload() {
+        let (payload, payload_error) = match payload.into_payload() {
             Ok(bytes) => (bytes, None),
             Err(refused) => (Vec::new(), Some(refused)),
         };
+
         let job = NewJob {
             kind: kind.into(),
             queue: None,
@@ -127,7 +128,7 @@ impl Context {
             meta: Vec::new(),
             payload,
         };
-        Enqueue { job, broken }
+        Enqueue { job, payload_error }
     }
 
     /// Sends an event to the run of this kind and id. Returns the id of the event's job.
@@ -146,79 +147,85 @@ impl Context {
 }
 
 impl Enqueue {
-    /// Lets it start so long after this job has completed; at once when nobody says otherwise.
+    /// Makes the job due this long after its parent has completed. The default is no delay.
     pub fn delay(mut self, delay: Duration) -> Self {
         self.job.due = Due::In(delay);
         self
     }
 
-    /// Lets it start at this instant.
+    /// Makes the job due at this time.
     pub fn at(mut self, time: SystemTime) -> Self {
         self.job.due = Due::At(time);
         self
     }
 
-    /// Starts no attempt of it after this time. `Due::In(minutes(10))` counts from this job's completion.
+    /// Sets the time after which no attempt of the job starts. `Due::In(minutes(10))` counts from
+    /// the parent's completion.
     pub fn deadline(mut self, deadline: Due) -> Self {
         self.job.meta.retain(|(key, _)| key != META_DEADLINE);
-        match deadline {
-            Due::In(span) => self.meta(META_DEADLINE, whole_milliseconds(span).to_string()),
-            Due::At(time) => self.meta(META_DEADLINE, format!("@{}", since_1970_ms(time))),
-        }
+
+        let value = match deadline {
+            Due::In(duration) => millis_rounded_up(duration).to_string(),
+            Due::At(time) => format!("@{}", unix_ms(time)),
+        };
+        self.meta(META_DEADLINE, value)
     }
 
-    /// Chooses its id. If another job of the same queue has the id, or has ended with it within the last 12 hours, this one is not enqueued.
+    /// Sets the job's id. The job is not enqueued if another job of the same queue has the id, or
+    /// has ended with it within the last 12 hours.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.job.id = Some(id.into());
         self
     }
 
-    /// Names the queue in which it waits; its kind's own name when nobody says otherwise.
+    /// Sets the job's queue. The default is the name of its kind.
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
         self.job.queue = Some(queue.into());
         self
     }
 
-    /// Sets how urgent it is.
+    /// Sets the job's priority.
     pub fn priority(mut self, priority: Priority) -> Self {
         self.job.priority = priority;
         self
     }
 
-    /// Sets how many attempts it has, 1 to 1,000; its handler's number when nobody says otherwise.
+    /// Sets the job's number of attempts, 1 to 1,000. The default is its handler's number.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.job.max_attempts = Some(attempts);
         self
     }
 
-    /// Sets the wall time of an attempt, 1 ms to 24 h, which its handler's may shorten.
+    /// Limits the wall time of an attempt, 1 ms to 24 h. If the handler's timeout is shorter, that
+    /// one applies.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.job.timeout = Some(timeout);
         self
     }
 
-    /// Attaches a fact for its handler and for people. Keys that begin with `hourhand.` are the runner's own.
+    /// Attaches metadata to the job. Keys that begin with `hourhand.` are reserved.
     pub fn meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.job.meta.push((key.into(), value.into()));
         self
     }
 
-    /// Gives it an ordering key: jobs with the same one in a queue run one at a time, in order.
+    /// Sets the ordering key. Jobs of a queue with the same key run one at a time, in order.
     pub fn ordering_key(self, key: impl Into<String>) -> Self {
         self.meta("hourhand.ordering_key", key)
     }
 
-    /// Gives it a limit key: jobs with the same one share the limits that the manifest of their kind sets for each key.
+    /// Sets the limit key. Jobs with the same key share the per-key limits of their manifest.
     pub fn limit_key(self, key: impl Into<String>) -> Self {
         self.meta("hourhand.limit_key", key)
     }
 
-    /// Adds it to a batch.
+    /// Adds the job to a batch.
     pub fn batch(self, name: impl Into<String>) -> Self {
         self.meta("hourhand.batch", name)
     }
 
-    /// Lets it start once all jobs of a batch have ended. Its payload must be empty, `()`: it gets their numbers, as `{"batch":"night","jobs":3,"completed":2,"dead":1,"cancelled":0}`.
+    /// Starts the job once all jobs of a batch have ended. Pass `()` as its payload, because it
+    /// gets the batch's counts: `{"batch":"night","jobs":3,"completed":2,"dead":1,"cancelled":0}`.
     ///
     /// ```
     /// use hourhand_sdk::prelude::*;
@@ -238,12 +245,12 @@ impl Enqueue {
         self.meta("hourhand.after_batch", name)
     }
 
-    /// Says how long no other job may have its id: `"started"`, `"ended"`, or milliseconds from now on.
+    /// Sets how long the job reserves its id: `"started"`, `"ended"`, or milliseconds from now on.
     pub fn id_until(self, until: impl Into<String>) -> Self {
         self.meta("hourhand.id_until", until)
     }
 
-    /// Makes it an event for the run with this id, which has the same kind and queue.
+    /// Makes the job an event for the run with this id, which has the same kind and queue.
     pub fn event(self, id: &str, name: &str) -> Self {
         self.meta("hourhand.to", id).meta("hourhand.event", name)
     }
@@ -254,44 +261,48 @@ impl Enqueue {
         self.meta("hourhand.event_id", id)
     }
 
-    /// Enqueues it, and returns its id.
+    /// Enqueues the job, and returns its id.
     ///
     /// # Errors
-    /// [`Refused`]: the manifest does not grant it, there are too many, or something of it is not valid.
+    /// [`Refused`] if the manifest doesn't grant the job, a limit is reached, or the job is invalid.
     pub fn send(self) -> Result<String, Refused> {
-        host::jobs::enqueue(&self.for_host()?).map_err(host::refused)
+        let job = self.into_host_job()?;
+        host::jobs::enqueue(&job).map_err(host::refused)
     }
 
-    pub(crate) fn for_host(self) -> Result<host::jobs::NewJob, Refused> {
+    pub(crate) fn into_host_job(self) -> Result<host::jobs::NewJob, Refused> {
         let job = self.job;
         #[cfg(target_family = "wasm")]
-        let job = lowered(job);
-        self.broken.map_or(Ok(job), Err)
+        let job = to_wit_job(job);
+
+        match self.payload_error {
+            Some(error) => Err(error),
+            None => Ok(job),
+        }
     }
 }
 
-/// A time before 1970 is in the past.
-fn since_1970_ms(time: SystemTime) -> u64 {
-    whole_milliseconds(
-        time.duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default(),
-    )
+/// Milliseconds since 1970, rounded up. An earlier time becomes 0, which is in the past too.
+fn unix_ms(time: SystemTime) -> u64 {
+    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH);
+    millis_rounded_up(since_epoch.unwrap_or_default())
 }
 
 /// The job in the types of `wit/job.wit`.
 #[cfg(target_family = "wasm")]
-fn lowered(job: NewJob) -> host::jobs::NewJob {
+fn to_wit_job(job: NewJob) -> host::jobs::NewJob {
     use crate::host::jobs;
 
     let due = match job.due {
-        Due::In(delay) => jobs::Due::In(whole_milliseconds(delay)),
-        Due::At(time) => jobs::Due::At(since_1970_ms(time)),
+        Due::In(delay) => jobs::Due::In(millis_rounded_up(delay)),
+        Due::At(time) => jobs::Due::At(unix_ms(time)),
     };
     let priority = match job.priority {
         Priority::High => jobs::Priority::High,
         Priority::Normal => jobs::Priority::Normal,
         Priority::Low => jobs::Priority::Low,
     };
+
     jobs::NewJob {
         kind: job.kind,
         queue: job.queue,
@@ -299,7 +310,7 @@ fn lowered(job: NewJob) -> host::jobs::NewJob {
         priority,
         due,
         max_attempts: job.max_attempts,
-        timeout_ms: job.timeout.map(whole_milliseconds),
+        timeout_ms: job.timeout.map(millis_rounded_up),
         meta: job.meta,
         payload: job.payload,
     }

@@ -1,4 +1,4 @@
-//! How a handler says that its attempt did not succeed, and what is to become of the job.
+//! How a handler fails an attempt, and chooses between a retry, a snooze and a dead letter.
 
 use std::error::Error;
 use std::fmt;
@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The shortest snooze that hosts grant.
 const SNOOZE_MIN: Duration = Duration::from_secs(1);
 
-/// Why an attempt did not succeed, and what is to become of the job.
+/// Why an attempt did not succeed, and what happens to the job next.
 ///
 /// `?` turns an error into a retry:
 ///
@@ -29,23 +29,23 @@ const SNOOZE_MIN: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Failure {
-    /// Try again while attempts are left.
+    /// The runner retries the job while attempts are left.
     Retry {
-        /// What happened, for people.
+        /// The error message.
         message: String,
-        /// Wait this long instead of what the backoff says.
+        /// A delay that replaces the backoff.
         after: Option<Duration>,
     },
-    /// Trying again cannot help: to the dead letters. Holds what happened.
+    /// A retry cannot help, so the job becomes a dead letter. Holds the error message.
     Permanent(String),
-    /// Not now: come back after so long (a second at least); uses no attempt.
+    /// The job runs again after this delay, of at least a second. A snooze uses no attempt.
     Snooze(Duration),
-    /// The payload is not what this handler takes: to the dead letters. Holds what is wrong with it.
+    /// The payload is invalid, so the job becomes a dead letter. Holds the error message.
     Decode(String),
 }
 
 impl Failure {
-    /// Try again by the backoff policy, while attempts are left.
+    /// Retries the job after its backoff, while attempts are left.
     pub fn retry(message: impl fmt::Display) -> Self {
         Self::Retry {
             message: message.to_string(),
@@ -53,26 +53,27 @@ impl Failure {
         }
     }
 
-    /// Trying again cannot help: to the dead letters at once.
+    /// Makes the job a dead letter at once, because a retry cannot help.
     pub fn permanent(message: impl fmt::Display) -> Self {
         Self::Permanent(message.to_string())
     }
 
-    /// Not now: come back after `span`. Uses no attempt. Less than a second counts as one.
-    pub fn snooze(span: Duration) -> Self {
-        Self::Snooze(span.max(SNOOZE_MIN))
+    /// Runs the job again after `delay`, without using an attempt. The minimum is one second.
+    pub fn snooze(delay: Duration) -> Self {
+        Self::Snooze(delay.max(SNOOZE_MIN))
     }
 
-    /// The payload is not what this handler takes: to the dead letters, with the reason `decode`. For
-    /// handlers that read raw bytes; a typed payload that does not decode ends so by itself.
+    /// Makes the job a dead letter with the reason `decode`. Use it in a handler that parses raw
+    /// bytes. An invalid typed payload fails like this automatically.
     pub fn decode(message: impl fmt::Display) -> Self {
         Self::Decode(message.to_string())
     }
 
-    /// Sets how long the job waits: a retry instead of what the backoff says, a snooze instead of its
-    /// own span. A job on its way to the dead letters waits for nothing, so there it changes nothing.
+    /// Sets the delay of a retry or a snooze. It has no effect on a failure that makes the job a
+    /// dead letter.
     ///
-    /// Pass a span that a server names through [`Context::retry_delay`](crate::Context::retry_delay) first.
+    /// If a server has requested the delay, bound it with
+    /// [`Context::retry_delay`](crate::Context::retry_delay) first.
     ///
     /// ```
     /// use hourhand_sdk::prelude::*;
@@ -81,13 +82,13 @@ impl Failure {
     /// # assert!(matches!(failure, Failure::Retry { after: Some(wait), .. } if wait == hours(2)));
     /// ```
     #[must_use]
-    pub fn after(self, span: Duration) -> Self {
+    pub fn after(self, delay: Duration) -> Self {
         match self {
             Self::Retry { message, .. } => Self::Retry {
                 message,
-                after: Some(span),
+                after: Some(delay),
             },
-            Self::Snooze(_) => Self::snooze(span),
+            Self::Snooze(_) => Self::snooze(delay),
             dead @ (Self::Permanent(_) | Self::Decode(_)) => dead,
         }
     }
@@ -98,7 +99,7 @@ impl Failure {
 /// This covers every [`Error`], `anyhow::Error`, `Box<dyn Error>`, `String` and `&str`.
 impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for Failure {
     fn from(error: E) -> Self {
-        failure_of(&*error.into())
+        classify_error(&*error.into())
     }
 }
 
@@ -124,20 +125,20 @@ pub trait FailureExt<T> {
     /// [`Failure::Permanent`] with the error's message.
     fn or_permanent(self) -> Result<T, Failure>;
 
-    /// The error is a retry after `span`, whatever the backoff says. A [`Permanent`] stays permanent.
+    /// The error is a retry after `delay` instead of the backoff. A [`Permanent`] stays permanent.
     ///
     /// # Errors
     /// [`Failure::Retry`] with the error's message.
-    fn or_retry_after(self, span: Duration) -> Result<T, Failure>;
+    fn or_retry_after(self, delay: Duration) -> Result<T, Failure>;
 }
 
 impl<T, E: Error> FailureExt<T> for Result<T, E> {
     fn or_permanent(self) -> Result<T, Failure> {
-        self.map_err(|error| Failure::Permanent(chain(&error)))
+        self.map_err(|error| Failure::Permanent(message_with_sources(&error)))
     }
 
-    fn or_retry_after(self, span: Duration) -> Result<T, Failure> {
-        self.map_err(|error| Failure::from(error).after(span))
+    fn or_retry_after(self, delay: Duration) -> Result<T, Failure> {
+        self.map_err(|error| Failure::from(error).after(delay))
     }
 }
 
@@ -183,28 +184,28 @@ impl fmt::Display for Permanent {
 
 impl Error for Permanent {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(&NoRetry)
+        Some(&NoRetryMarker)
     }
 }
 
 /// The source of every [`Permanent`]. Transparent wrappers, such as those of anyhow and thiserror, hide the type of the
 /// error that they wrap, but not its source.
 #[derive(Debug)]
-struct NoRetry;
+struct NoRetryMarker;
 
-impl fmt::Display for NoRetry {
+impl fmt::Display for NoRetryMarker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a retry cannot help")
     }
 }
 
-impl Error for NoRetry {}
+impl Error for NoRetryMarker {}
 
-/// What an error means for the job.
-pub(crate) fn failure_of(error: &dyn Error) -> Failure {
-    let message = chain(error);
+/// A permanent failure if the error is or wraps a [`Permanent`], otherwise a retry.
+pub(crate) fn classify_error(error: &dyn Error) -> Failure {
+    let message = message_with_sources(error);
 
-    if sources(error).any(|source| source.is::<NoRetry>()) {
+    if sources(error).any(|source| source.is::<NoRetryMarker>()) {
         Failure::Permanent(message)
     } else {
         Failure::retry(message)
@@ -216,10 +217,10 @@ fn sources(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
 }
 
 /// The error's text, and those of its sources that it does not repeat already.
-fn chain(error: &dyn Error) -> String {
+fn message_with_sources(error: &dyn Error) -> String {
     let mut text = error.to_string();
 
-    for source in sources(error).filter(|source| !source.is::<NoRetry>()) {
+    for source in sources(error).filter(|source| !source.is::<NoRetryMarker>()) {
         let source_text = source.to_string();
         if !text.ends_with(&source_text) {
             text.push_str(": ");
@@ -234,15 +235,15 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Layer(&'static str, Option<Box<Layer>>);
+    struct ChainedError(&'static str, Option<Box<ChainedError>>);
 
-    impl fmt::Display for Layer {
+    impl fmt::Display for ChainedError {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str(self.0)
         }
     }
 
-    impl Error for Layer {
+    impl Error for ChainedError {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
             self.1
                 .as_deref()
@@ -252,9 +253,9 @@ mod tests {
 
     #[test]
     fn an_error_is_a_retry_that_names_its_sources_once() {
-        let root = Layer("refused", None);
-        let middle = Layer("connect: refused", Some(Box::new(root)));
-        let failure = Failure::from(Layer("no bank", Some(Box::new(middle))));
+        let root = ChainedError("refused", None);
+        let middle = ChainedError("connect: refused", Some(Box::new(root)));
+        let failure = Failure::from(ChainedError("no bank", Some(Box::new(middle))));
         assert_eq!(failure, Failure::retry("no bank: connect: refused"));
     }
 
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_letter_waits_for_nothing() {
+    fn after_does_not_change_a_permanent_or_decode_failure() {
         assert_eq!(
             Failure::permanent("no").after(SNOOZE_MIN),
             Failure::permanent("no")

@@ -1,4 +1,4 @@
-//! The module's side of `wit/job.wit`: takes a job from the host, runs its handler, answers.
+//! The module's side of `wit/job.wit`: runs the handler of a job, and returns the outcome.
 
 use std::io::Write;
 use std::panic::PanicHookInfo;
@@ -7,29 +7,29 @@ use std::time::{Duration, SystemTime};
 use crate::bindings;
 use crate::bindings::exports::hourhand::job::handler::{Failure as WitFailure, Guest, Job};
 use crate::bindings::hourhand::job::{host, types};
-use crate::handler::find;
+use crate::handler::find_handler;
 use crate::log::Level;
-use crate::spans::whole_milliseconds;
+use crate::spans::millis_rounded_up;
 use crate::{Context, Failure, Refused};
 
-// The functions of this file replace those with the same names.
+// The functions of this file shadow the imported ones with the same names.
 pub(crate) use host::*;
 
 /// Longest text that goes to the host, in bytes. The host keeps less; this bounds the copy.
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
-struct Module;
+struct ModuleExports;
 
-bindings::export!(Module with_types_in bindings);
+bindings::export!(ModuleExports with_types_in bindings);
 
-impl Guest for Module {
+impl Guest for ModuleExports {
     fn handle(job: Job) -> Result<Vec<u8>, WitFailure> {
         std::panic::set_hook(Box::new(report_panic));
         #[cfg(feature = "log")]
         crate::logger::install();
 
-        let (ctx, payload) = opened(job);
-        let outcome = match find(&ctx.kind) {
+        let (ctx, payload) = into_context_and_payload(job);
+        let outcome = match find_handler(&ctx.kind) {
             Ok(run) => run(&ctx, payload),
             Err(kinds) => Err(Failure::retry(format_args!(
                 "this module has no handler for the kind {:?}, only for {kinds:?}",
@@ -38,7 +38,7 @@ impl Guest for Module {
         };
 
         flush_stdout();
-        outcome.map_err(lowered)
+        outcome.map_err(to_wit_failure)
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn log(level: Level, message: &str) {
 }
 
 pub(crate) fn progress(percent: u8, message: &str) {
-    host::progress(percent, head(message));
+    host::progress(percent, truncate_for_host(message));
 }
 
 pub(crate) fn refused(refusal: types::Refusal) -> Refused {
@@ -72,49 +72,52 @@ pub(crate) fn refused(refusal: types::Refusal) -> Refused {
     }
 }
 
-/// Tells the host why this instance is about to trap.
+/// Passes the panic's message and location to the host, before the instance traps.
 fn report_panic(info: &PanicHookInfo<'_>) {
     let message = info.payload_as_str().unwrap_or("a panic without a text");
-    let (file, line) = info
-        .location()
-        .map_or(("", 0), |place| (place.file(), place.line()));
-    host::report_panic(head(message), file, line);
+    let (file, line) = match info.location() {
+        Some(location) => (location.file(), location.line()),
+        None => ("", 0),
+    };
+
+    host::report_panic(truncate_for_host(message), file, line);
     flush_stdout();
 }
 
-fn opened(job: Job) -> (Context, Vec<u8>) {
+fn into_context_and_payload(job: Job) -> (Context, Vec<u8>) {
     let ctx = Context {
         id: job.id,
         kind: job.kind,
         queue: job.queue,
         attempt: job.attempt,
         max_attempts: job.max_attempts,
-        enqueued_at: time(job.enqueued_at),
-        due_at: time(job.due_at),
-        deadline: time(job.deadline),
+        enqueued_at: from_unix_ms(job.enqueued_at),
+        due_at: from_unix_ms(job.due_at),
+        deadline: from_unix_ms(job.deadline),
         meta: job.meta,
         facts: job.facts,
     };
     (ctx, job.payload)
 }
 
-pub(crate) fn lowered(failure: Failure) -> WitFailure {
+pub(crate) fn to_wit_failure(failure: Failure) -> WitFailure {
     match failure {
         Failure::Retry { message, after } => WitFailure::Retry(types::Retry {
-            message: head(&message).to_owned(),
-            after_ms: after.map(whole_milliseconds),
+            message: truncate_for_host(&message).to_owned(),
+            after_ms: after.map(millis_rounded_up),
         }),
-        Failure::Permanent(message) => WitFailure::Permanent(head(&message).to_owned()),
-        Failure::Snooze(span) => WitFailure::Snooze(whole_milliseconds(span)),
-        Failure::Decode(message) => WitFailure::Decode(head(&message).to_owned()),
+        Failure::Permanent(message) => {
+            WitFailure::Permanent(truncate_for_host(&message).to_owned())
+        }
+        Failure::Snooze(delay) => WitFailure::Snooze(millis_rounded_up(delay)),
+        Failure::Decode(message) => WitFailure::Decode(truncate_for_host(&message).to_owned()),
     }
 }
 
-fn time(ms: u64) -> SystemTime {
+fn from_unix_ms(ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(ms)
 }
 
-/// The beginning of `text` that is sent.
-fn head(text: &str) -> &str {
+fn truncate_for_host(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }

@@ -1,58 +1,58 @@
-//! What `#[handler]` makes of a function, and how a module knows its handlers.
+//! The trait that `#[handler]` implements, and the registry of a module's handlers.
 //!
-//! In a module every handler puts itself into a list before the first call: the linker gathers the
-//! functions that `#[handler]` places in `.init_array` (rustc and wasm-ld know that section) into one
-//! start-up function, which the generated bindings call once per instance. So a crate may have any
-//! number of handlers in any of its modules, and nobody has to name them a second time. Those of a
-//! library crate count where that crate is linked, for which `use that_crate as _;` is enough.
+//! Each handler registers itself before the first call. `#[handler]` places a function in the
+//! section `.init_array`, which rustc and wasm-ld support. The linker joins these functions into one
+//! start-up function, which the generated bindings call once per instance. So a crate can have
+//! handlers in any of its modules, without listing them. The handlers of a library crate register
+//! wherever that crate is linked, for which `use that_crate as _;` is enough.
 
 use crate::{Context, Failure};
 
-/// A handler as the runner sees it: a kind, and bytes to bytes. `#[handler] fn order_close` makes a type
-/// of the same name that implements it.
+/// A handler as the runner calls it: a kind, and a function from payload bytes to result bytes.
+/// `#[handler] fn order_close` generates a type of the same name that implements this trait.
 pub trait Handler {
     /// The kind that it serves.
     const KIND: &'static str;
     /// Whether it declares `steps`.
     const STEPS: bool = false;
 
-    /// Reads the payload, calls the function, and writes down what it returns.
+    /// Decodes the payload, calls the function, and encodes its return value.
     ///
     /// # Errors
-    /// What the function returned, or [`Failure::Decode`] when the payload is not for it.
+    /// The function's error, or [`Failure::Decode`] if the payload is invalid.
     fn run(ctx: &Context, payload: Vec<u8>) -> Result<Vec<u8>, Failure>;
 }
 
 #[cfg(target_family = "wasm")]
-pub use listed::Entry;
+pub use registry::Entry;
 #[cfg(target_family = "wasm")]
-pub(crate) use listed::find;
+pub(crate) use registry::find_handler;
 
 #[cfg(target_family = "wasm")]
-mod listed {
+mod registry {
     use std::cell::Cell;
 
     use super::{Context, Failure, Handler};
 
-    type Run = fn(&Context, Vec<u8>) -> Result<Vec<u8>, Failure>;
+    type HandlerFn = fn(&Context, Vec<u8>) -> Result<Vec<u8>, Failure>;
 
-    /// One handler of this module: a link of the list.
+    /// A node in the linked list of this module's handlers.
     #[doc(hidden)]
     pub struct Entry {
         kind: &'static str,
-        run: Run,
+        run: HandlerFn,
         next: Cell<Option<&'static Entry>>,
     }
 
-    // A module has one thread.
+    // SAFETY: a module has one thread.
     unsafe impl Sync for Entry {}
 
-    struct Head(Cell<Option<&'static Entry>>);
+    struct HandlerListHead(Cell<Option<&'static Entry>>);
 
-    // A module has one thread.
-    unsafe impl Sync for Head {}
+    // SAFETY: a module has one thread.
+    unsafe impl Sync for HandlerListHead {}
 
-    static HEAD: Head = Head(Cell::new(None));
+    static HEAD: HandlerListHead = HandlerListHead(Cell::new(None));
 
     impl Entry {
         pub const fn new<H: Handler>() -> Self {
@@ -63,18 +63,21 @@ mod listed {
             }
         }
 
-        /// Puts it into the list; called once, before the first job.
+        /// Prepends the handler to the list. Called once, before the first job.
         pub fn register(&'static self) {
-            self.next.set(HEAD.0.replace(Some(self)));
+            let previous_head = HEAD.0.replace(Some(self));
+            self.next.set(previous_head);
         }
     }
 
-    /// What serves `kind`, or the kinds that there are. Two handlers of one kind do not link.
-    pub(crate) fn find(kind: &str) -> Result<Run, Vec<&'static str>> {
+    /// The handler of `kind`. The error lists the kinds that the module has.
+    /// A kind has at most one handler, because a second one fails to link.
+    pub(crate) fn find_handler(kind: &str) -> Result<HandlerFn, Vec<&'static str>> {
         let entries = std::iter::successors(HEAD.0.get(), |entry| entry.next.get());
-        let found = entries.clone().find(|entry| entry.kind == kind);
-        found
-            .map(|entry| entry.run)
-            .ok_or_else(|| entries.map(|entry| entry.kind).collect())
+
+        match entries.clone().find(|entry| entry.kind == kind) {
+            Some(entry) => Ok(entry.run),
+            None => Err(entries.map(|entry| entry.kind).collect()),
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The calls out of a handler: to the runner in a module, and to the thread's test host natively.
+//! Routes a handler's calls to the runner in WebAssembly, or to the test host in native code.
 //!
 //! Both sides have functions of the same names, so a new function of `wit/job.wit` needs no line here.
 
@@ -14,12 +14,13 @@ pub(crate) use crate::{
     sql::exchange::exchange as sql,
 };
 
-/// What time it is, for the handler.
+/// The system's time, unless a test has set another.
 pub(crate) fn now() -> SystemTime {
     #[cfg(not(target_family = "wasm"))]
-    if let Some(time) = time_of_test() {
+    if let Some(time) = mocked_time() {
         return time;
     }
+
     #[allow(
         clippy::disallowed_methods,
         reason = "the one place of the SDK that reads the clock"

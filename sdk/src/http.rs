@@ -1,6 +1,6 @@
 //! HTTP requests of a handler.
 //!
-//! The runner sends them, to where the manifest allows (`[allow] http`) and nowhere else.
+//! The runner sends them, and only to the hosts that the manifest grants (`[allow] http`).
 
 mod date;
 mod error;
@@ -14,8 +14,8 @@ mod url;
 pub use error::HttpError;
 #[cfg(target_family = "wasm")]
 pub(crate) use exchange::exchange;
+pub(crate) use request::OutgoingRequest;
 pub use request::Request;
-pub(crate) use request::Sent;
 #[cfg(not(target_family = "wasm"))]
 pub(crate) use request::is_token;
 pub use response::Response;
@@ -34,7 +34,7 @@ use crate::Context;
 /// }
 ///
 /// #[handler]
-/// fn look(ctx: &Context, order_id: u64) -> Result<String, Failure> {
+/// fn order_state(ctx: &Context, order_id: u64) -> Result<String, Failure> {
 ///     let response = ctx
 ///         .http()
 ///         .get(format!("https://orders.example.com/{order_id}"))
@@ -52,7 +52,7 @@ use crate::Context;
 ///     "https://orders.example.com/7" => Answer::new(200).body(r#"{"state":"paid"}"#),
 ///     _ => Answer::new(404),
 /// });
-/// let run = host.run::<look>("7");
+/// let run = host.run::<order_state>("7");
 /// assert_eq!(run.result::<String>(), "paid");
 /// assert_eq!(run.requests[0].method, "GET");
 /// ```
@@ -60,7 +60,7 @@ use crate::Context;
 pub struct Http(());
 
 impl Context {
-    /// The outside world, as far as the manifest allows it.
+    /// An HTTP client for the hosts that the manifest grants.
     pub fn http(&self) -> Http {
         Http(())
     }
@@ -97,7 +97,8 @@ impl Http {
         self.request("HEAD", url)
     }
 
-    /// A request with any method, written as it goes out. The URL begins with `https://` or `http://`.
+    /// A request with any method, which is sent as written. The URL begins with `https://` or
+    /// `http://`.
     pub fn request(&self, method: impl Into<String>, url: impl AsRef<str>) -> Request {
         Request::new(method.into(), url.as_ref())
     }

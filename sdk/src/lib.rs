@@ -194,7 +194,7 @@ pub use sql::SqlError;
 pub use state::State;
 pub use steps::{Event, StepFailed};
 
-/// What the code that `#[handler]` writes calls. No part of the interface.
+/// Items for the code that `#[handler]` generates. They are not part of the API.
 #[doc(hidden)]
 pub mod __private {
     #[cfg(target_family = "wasm")]
@@ -208,4 +208,4 @@ pub mod __private {
 #[cfg(doctest)]
 /// The examples of this page are tests.
 #[doc = include_str!("../../docs/handlers/rust.md")]
-struct Handbook;
+struct HandbookDoctests;

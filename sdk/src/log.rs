@@ -24,16 +24,16 @@ use crate::host;
 #[cfg(feature = "log")]
 pub use ::log::{debug, error, info, trace, warn};
 
-/// How much a line of the log matters.
+/// The severity of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Level {
     /// Something failed.
     Error,
-    /// Something is off, but the work goes on.
+    /// Something is unexpected, but the job continues.
     Warn,
-    /// What an operator wants to read.
+    /// Information for operators.
     Info,
-    /// What helps to find a fault.
+    /// Details for debugging.
     Debug,
     /// Every step.
     Trace,

@@ -35,7 +35,7 @@ impl Log for JobLogger {
             ::log::Level::Trace => Level::Trace,
         };
 
-        let mut line = Line(record.args().to_string());
+        let mut line = LogLineBuilder(record.args().to_string());
         _ = record.key_values().visit(&mut line);
         crate::log::log(level, line.0);
     }
@@ -44,9 +44,9 @@ impl Log for JobLogger {
 }
 
 /// A message, to which each pair of its record is added as ` key=value`.
-struct Line(String);
+struct LogLineBuilder(String);
 
-impl<'a> VisitSource<'a> for Line {
+impl<'a> VisitSource<'a> for LogLineBuilder {
     fn visit_pair(&mut self, key: Key<'a>, value: Value<'a>) -> Result<(), kv::Error> {
         self.0.push_str(&format!(" {key}={value}"));
         Ok(())

@@ -1,8 +1,8 @@
-//! From a job's bytes to what the handler takes.
+//! Decodes a job's payload into the handler's parameter.
 //!
-//! `Vec<u8>`, `&[u8]` and [`Raw`] take the bytes as they are, everything else is read as JSON. The
-//! choice is made by type and not by how the type is written, so aliases work: an inherent method of
-//! [`Slot`] for the byte types goes before the trait method that all types have.
+//! `Vec<u8>`, `&[u8]` and [`Raw`] take the bytes as they are. Every other type is read as JSON.
+//! Method resolution chooses the decoder, so type aliases work: for the byte types, [`Slot`] has an
+//! inherent method `how`, which takes precedence over that of the trait [`AnySlot`].
 
 use std::marker::PhantomData;
 
@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use crate::Failure;
 
-/// Bytes as they are: a payload that is not JSON, or a result that is not.
+/// Plain bytes, for a payload or a result that is not JSON.
 ///
 /// ```
 /// use hourhand_sdk::prelude::*;
@@ -41,7 +41,7 @@ impl From<Vec<u8>> for Raw {
     note = "derive `Deserialize` for it, or take `Raw` to get the bytes as they are"
 )]
 pub trait FromPayload<'a>: Sized {
-    /// Reads the payload; may take the bytes away.
+    /// Decodes the payload. An implementation may move the bytes out of the `Vec`.
     ///
     /// # Errors
     /// [`Failure::Decode`] when the bytes are not such a payload.
@@ -65,14 +65,17 @@ impl FromPayload<'_> for Raw {
     }
 }
 
-/// The place of a payload of type `T`: tells how it is filled.
+/// Selects the decoder for a payload of type `T`. Its method `how` returns that decoder.
 #[doc(hidden)]
 pub struct Slot<T>(PhantomData<fn() -> T>);
 
+/// The decoder that moves the payload into a `Vec<u8>`.
 #[doc(hidden)]
 pub struct OwnedBytes;
+/// The decoder that lends the payload as `&[u8]`.
 #[doc(hidden)]
 pub struct LentBytes;
+/// The decoder that uses [`FromPayload`].
 #[doc(hidden)]
 pub struct Decoded;
 
@@ -95,6 +98,7 @@ impl Slot<&[u8]> {
     }
 }
 
+/// The fallback for payload types other than `Vec<u8>` and `&[u8]`.
 #[doc(hidden)]
 pub trait AnySlot {
     fn how(&self) -> Decoded {

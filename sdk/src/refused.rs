@@ -1,13 +1,13 @@
-//! Why the runner did not do what a handler asked of it.
+//! The error of a call that the runner has refused.
 
 use std::error::Error;
 use std::fmt;
 
-/// Why the runner did not do what the handler asked of it.
+/// Why the runner has refused a call of the handler.
 ///
-/// With `?` it is a retry like any error: an operator may grant what is missing, and a store that is away comes back. What was
-/// [denied](Self::Denied), or over a [limit](Self::Limit), is also the reason in the job's record, `denied`, when the attempt
-/// fails after it.
+/// With `?` it is a retry like any error, because an operator may add the missing grant, and an
+/// unavailable store may recover. If the attempt fails after a call was [denied](Self::Denied) or
+/// exceeded a [limit](Self::Limit), the job's record has the reason `denied`.
 ///
 /// ```
 /// use hourhand_sdk::prelude::*;
@@ -16,8 +16,8 @@ use std::fmt;
 /// fn remind(ctx: &Context, address: String) -> Result<(), Failure> {
 ///     match ctx.secret("mail_key") {
 ///         Ok(_key) => Ok(()),
-///         // Without the key there is nothing to try again.
-///         Err(Refused::Denied(what)) => Err(Failure::permanent(what)),
+///         // Without the key, a retry cannot help.
+///         Err(Refused::Denied(message)) => Err(Failure::permanent(message)),
 ///         Err(other) => Err(other.into()),
 ///     }
 /// }
@@ -28,13 +28,13 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refused {
-    /// The manifest does not grant it. The text names the line that is missing, and the file that it belongs into.
+    /// The manifest doesn't grant the call. The message names the missing line and its file.
     Denied(String),
-    /// It is over one of the job's limits.
+    /// The call exceeds one of the job's limits.
     Limit(String),
-    /// It makes no sense. The text says what was expected and what came.
+    /// An argument is invalid. The message has the expected and the actual value.
     Invalid(String),
-    /// The runner could not ask its store; a later attempt may.
+    /// The runner could not reach its store. A later attempt may succeed.
     Unavailable(String),
 }
 

@@ -1,9 +1,10 @@
-//! From what a handler returns to a job's result, or its failure.
+//! Converts a handler's return value to the job's result or failure.
 //!
 //! A handler may return a plain value or a `Result` of one with any error. `Vec<u8>`, `&[u8]` and
 //! [`Raw`] are the result as they are, everything else becomes JSON, and `()` is no result. As with
-//! payloads the choice is made by type: the generated code asks [`Returned`], [`Value`] and
-//! [`Problem`], whose inherent methods go before those of the traits that all types have.
+//! payloads, method resolution chooses the conversion. The generated code calls `how` on
+//! [`Returned`], [`Value`] and [`Problem`], whose inherent methods take precedence over those of the
+//! fallback traits.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -11,7 +12,7 @@ use std::fmt::Display;
 
 use serde::Serialize;
 
-use crate::failure::failure_of;
+use crate::failure::classify_error;
 use crate::{Failure, Raw};
 
 /// What a handler can return as the job's result: whatever serde writes as JSON, or [`Raw`].
@@ -20,7 +21,7 @@ use crate::{Failure, Raw};
     note = "derive `Serialize` for it, or return `Raw` to give the bytes as they are"
 )]
 pub trait IntoResult {
-    /// The job's result; empty is none.
+    /// The bytes of the job's result. Empty bytes mean that the job has no result.
     ///
     /// # Errors
     /// [`Failure::Permanent`] when the value cannot be written as JSON.
@@ -29,13 +30,14 @@ pub trait IntoResult {
 
 impl<T: Serialize> IntoResult for T {
     fn into_result(self) -> Result<Vec<u8>, Failure> {
-        // The work is done, and another attempt would write the same value.
+        // The failure is permanent, because a retry would repeat the work and return the same value.
         let bytes = serde_json::to_vec(&self).map_err(|error| {
             Failure::permanent(format_args!(
                 "the result cannot be written as JSON: {error}"
             ))
         })?;
-        // `()` and unit structs say nothing; `None` does.
+
+        // `()` and unit structs are no result, but `None` stays `null`.
         let is_unit = size_of::<T>() == 0 && bytes == b"null";
         Ok(if is_unit { Vec::new() } else { bytes })
     }
@@ -47,13 +49,13 @@ impl IntoResult for Raw {
     }
 }
 
-/// What a handler can return as its error: [`Failure`], or whatever has a text; that is a retry.
+/// A type that a handler can return as its error: [`Failure`], or any [`Display`] type for a retry.
 #[diagnostic::on_unimplemented(
     message = "a handler cannot return `{Self}` as its error",
     note = "return `Failure`, or an error that implements `std::error::Error` or `Display`"
 )]
 pub trait IntoFailure {
-    /// The failure that it means.
+    /// Converts the error to the attempt's failure.
     fn into_failure(self) -> Failure;
 }
 
@@ -70,12 +72,14 @@ impl IntoFailure for Failure {
     }
 }
 
-/// What the handler returned: a `Result`, or a plain value?
+/// Distinguishes a returned `Result` from a plain value. `how().split()` makes a `Result` of both.
 #[doc(hidden)]
 pub struct Returned<'a, T>(pub &'a T);
 
+/// Marks a return value that is a `Result`.
 #[doc(hidden)]
 pub struct Fallible;
+/// Marks a return value that is not a `Result`.
 #[doc(hidden)]
 pub struct Plain;
 
@@ -85,6 +89,7 @@ impl<T, E> Returned<'_, Result<T, E>> {
     }
 }
 
+/// The fallback for return types other than `Result`.
 #[doc(hidden)]
 pub trait AnyReturned {
     fn how(&self) -> Plain {
@@ -106,12 +111,14 @@ impl Plain {
     }
 }
 
-/// What the handler gave on success: bytes, or a value?
+/// Selects the encoder for a handler's successful value. Its method `how` returns that encoder.
 #[doc(hidden)]
 pub struct Value<'a, T>(pub &'a T);
 
+/// The encoder that keeps bytes as they are.
 #[doc(hidden)]
 pub struct AsBytes;
+/// The encoder that uses [`IntoResult`].
 #[doc(hidden)]
 pub struct Encoded;
 
@@ -127,6 +134,7 @@ impl Value<'_, &[u8]> {
     }
 }
 
+/// The fallback for values other than `Vec<u8>` and `&[u8]`.
 #[doc(hidden)]
 pub trait AnyValue {
     fn how(&self) -> Encoded {
@@ -148,17 +156,21 @@ impl Encoded {
     }
 }
 
-/// What the handler gave on failure: an error with sources, or something else with a text?
+/// Selects how a handler's error becomes a [`Failure`]. Its method `how` returns the converter.
 #[doc(hidden)]
 pub struct Problem<'a, E>(pub &'a E);
 
+/// The converter for errors that convert to `Box<dyn Error>`.
 #[doc(hidden)]
 pub struct WithSources;
+/// The converter for `Box<dyn Error + Send + Sync>`.
 #[doc(hidden)]
 pub struct Boxed;
+/// The converter that uses [`IntoFailure`].
 #[doc(hidden)]
 pub struct WithText;
 
+/// Applies to errors that convert to `Box<dyn Error>`, and so may have sources.
 #[doc(hidden)]
 pub trait ErrorProblem {
     fn how(&self) -> WithSources {
@@ -174,7 +186,8 @@ impl Problem<'_, Box<dyn Error + Send + Sync + '_>> {
     }
 }
 
-/// One reference further away, so that it is asked last.
+/// The fallback for all other errors. It is implemented for a reference, so that method resolution
+/// tries it last.
 #[doc(hidden)]
 pub trait AnyProblem {
     fn how(&self) -> WithText {
@@ -192,7 +205,7 @@ impl WithSources {
 
 impl Boxed {
     pub fn failure(self, error: Box<dyn Error + Send + Sync + '_>) -> Failure {
-        failure_of(&*error)
+        classify_error(&*error)
     }
 }
 

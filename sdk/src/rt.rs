@@ -1,11 +1,12 @@
-//! What the generated bindings need at run time, in the little that they need of it.
+//! The minimal runtime of the generated bindings, which dictate the names in this file.
 //!
-//! It takes the place of the `wit-bindgen` crate, so that a handler's first build does not compile a
-//! bindings generator.
+//! It replaces the runtime of the crate `wit-bindgen`, so that a handler's first build doesn't
+//! compile a bindings generator. After upgrading the generator, compare this file with that crate's
+//! module `rt`. If an item is missing here, the bindings fail to compile for WebAssembly.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 
-/// Gives the host memory to put a job into: the canonical ABI's `realloc`.
+/// The canonical ABI's `realloc`, with which the host allocates memory in the module.
 #[unsafe(export_name = "cabi_realloc")]
 unsafe extern "C" fn cabi_realloc(
     old: *mut u8,
@@ -16,6 +17,7 @@ unsafe extern "C" fn cabi_realloc(
     if new_len == 0 {
         return std::ptr::without_provenance_mut(align);
     }
+
     // SAFETY: the host passes a power of two as alignment, and as `old` nothing or what this function
     // returned for `old_len` bytes before.
     unsafe {
@@ -26,6 +28,7 @@ unsafe extern "C" fn cabi_realloc(
             let layout = Layout::from_size_align_unchecked(old_len, align);
             (layout, realloc(old, layout, new_len))
         };
+
         if memory.is_null() {
             handle_alloc_error(layout);
         }
@@ -49,24 +52,26 @@ pub(crate) fn run_ctors_once() {
     unsafe extern "C" {
         fn __wasm_call_ctors();
     }
+
     if !RAN.swap(true, Ordering::Relaxed) {
         // SAFETY: the linker makes this function, and it is called once.
         unsafe { __wasm_call_ctors() };
     }
 }
 
-/// Memory for a list on its way to the host, given back when the call is over.
+/// Owns the memory of a list that is passed to the host, and frees it after the call.
 pub(crate) struct Cleanup {
     memory: *mut u8,
     layout: Layout,
 }
 
 impl Cleanup {
-    /// Memory of this layout and who gives it back; of nothing, a null pointer and nobody.
+    /// Allocates memory, and returns it with its guard. For size 0, returns null and no guard.
     pub(crate) fn new(layout: Layout) -> (*mut u8, Option<Self>) {
         if layout.size() == 0 {
             return (std::ptr::null_mut(), None);
         }
+
         // SAFETY: the size is not 0.
         let memory = unsafe { alloc(layout) };
         if memory.is_null() {
@@ -78,7 +83,7 @@ impl Cleanup {
 
 impl Drop for Cleanup {
     fn drop(&mut self) {
-        // SAFETY: allocated with this layout, and given back once.
+        // SAFETY: the memory was allocated with this layout, and is freed only here.
         unsafe { dealloc(self.memory, self.layout) };
     }
 }

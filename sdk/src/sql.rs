@@ -132,10 +132,10 @@ impl Sql {
         let rows = self.run(statement, parameters)?;
         let count = rows.iter().len();
         if count > 1 {
-            Err(SqlError::RowCount(count))
-        } else {
-            Ok(rows.read()?.pop())
+            return Err(SqlError::RowCount(count));
         }
+
+        Ok(rows.read()?.pop())
     }
 
     /// Runs a statement, and returns the whole answer: columns, values, matched rows, and the generated id.
@@ -143,6 +143,7 @@ impl Sql {
     /// # Errors
     /// [`SqlError::Failed`] or [`SqlError::Refused`].
     pub fn run(&self, statement: &str, parameters: impl Serialize) -> Result<Rows, SqlError> {
-        host::sql(&self.database, statement, parameters::all(&parameters)?)
+        let values = parameters::to_values(&parameters)?;
+        host::sql(&self.database, statement, values)
     }
 }

@@ -1,15 +1,15 @@
-//! What a handler remembers from job to job.
+//! The key-value state that a handler keeps between jobs.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::{Context, Refused, host};
 
-/// What the jobs of a kind remember: entries by key, which the manifest grants (`state`).
+/// Key-value entries that the jobs of a kind share. The manifest must grant `state`.
 ///
-/// What is read is what was there before this job, and what this job has changed itself. Changes are written together with this
-/// job's completion, or not at all. Had somebody else changed by then what this job has read, the job runs again, its
-/// attempt unspent: so two jobs at once never lose what the other wrote.
+/// A job reads the entries as they were before it, with its own changes. The changes are committed
+/// together with the job's completion. If an entry that the job has read was changed meanwhile, the
+/// job runs again without using an attempt. So concurrent jobs never lose each other's writes.
 ///
 /// ```
 /// use hourhand_sdk::prelude::*;
@@ -28,12 +28,12 @@ use crate::{Context, Refused, host};
 /// ```
 #[derive(Debug, Clone)]
 pub struct State {
-    /// What all keys begin with: nothing, or scopes that each end in a slash.
+    /// The prefix of all keys: empty, or scopes that each end in a slash.
     prefix: String,
 }
 
 impl Context {
-    /// What this kind's jobs remember.
+    /// The state that the jobs of this kind share.
     pub fn state(&self) -> State {
         State {
             prefix: String::new(),
@@ -42,8 +42,9 @@ impl Context {
 }
 
 impl State {
-    /// The part that belongs to one thing, such as a customer: the key `visits` of `customer-7` is `customer-7/visits` in the
-    /// whole. A slash in the scope's own name is written `%2F`, and a percent sign `%25`, so that two scopes never meet.
+    /// The entries of one scope, such as a customer. The key `visits` in the scope `customer-7` is
+    /// stored as `customer-7/visits`. In a scope's name, `/` becomes `%2F` and `%` becomes `%25`,
+    /// so that scopes never overlap.
     #[must_use]
     pub fn of(&self, scope: impl AsRef<str>) -> Self {
         let scope = scope.as_ref().replace('%', "%25").replace('/', "%2F");
@@ -52,73 +53,76 @@ impl State {
         }
     }
 
-    /// What was remembered under `key`, read as JSON.
+    /// The value under `key`, read as JSON.
     ///
     /// # Errors
-    /// [`Refused`]; [`Refused::Invalid`] also when it is no such value.
+    /// [`Refused`]. That includes [`Refused::Invalid`] if the value is not a `T`.
     pub fn get<T: DeserializeOwned>(&self, key: impl AsRef<str>) -> Result<Option<T>, Refused> {
-        let key = self.key(key);
+        let key = self.full_key(key);
         let Some(bytes) = host::state::get(&key).map_err(host::refused)? else {
             return Ok(None);
         };
+
         serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             Refused::Invalid(format!("the state entry {key:?} is no such value: {error}"))
         })
     }
 
-    /// The bytes that were remembered under `key`.
+    /// The bytes under `key`.
     ///
     /// # Errors
     /// [`Refused`].
     pub fn get_bytes(&self, key: impl AsRef<str>) -> Result<Option<Vec<u8>>, Refused> {
-        host::state::get(&self.key(key)).map_err(host::refused)
+        host::state::get(&self.full_key(key)).map_err(host::refused)
     }
 
-    /// Remembers `value` under `key`, written as JSON.
+    /// Stores `value` under `key`, as JSON.
     ///
     /// # Errors
-    /// [`Refused`]; [`Refused::Invalid`] also when it cannot be written as JSON.
+    /// [`Refused`]. That includes [`Refused::Invalid`] if the value cannot be written as JSON.
     pub fn set<T: Serialize + ?Sized>(
         &self,
         key: impl AsRef<str>,
         value: &T,
     ) -> Result<(), Refused> {
-        let key = self.key(key);
+        let key = self.full_key(key);
         let bytes = serde_json::to_vec(value).map_err(|error| {
             Refused::Invalid(format!(
                 "the state entry {key:?} cannot be written as JSON: {error}"
             ))
         })?;
+
         host::state::set(&key, &bytes).map_err(host::refused)
     }
 
-    /// Remembers these bytes under `key`.
+    /// Stores these bytes under `key`.
     ///
     /// # Errors
     /// [`Refused`].
     pub fn set_bytes(&self, key: impl AsRef<str>, bytes: impl AsRef<[u8]>) -> Result<(), Refused> {
-        host::state::set(&self.key(key), bytes.as_ref()).map_err(host::refused)
+        host::state::set(&self.full_key(key), bytes.as_ref()).map_err(host::refused)
     }
 
-    /// Forgets what was remembered under `key`, if anything.
+    /// Deletes the entry under `key`, if there is one.
     ///
     /// # Errors
     /// [`Refused`].
     pub fn delete(&self, key: impl AsRef<str>) -> Result<(), Refused> {
-        host::state::delete(&self.key(key)).map_err(host::refused)
+        host::state::delete(&self.full_key(key)).map_err(host::refused)
     }
 
-    /// Adds `by` to the whole number under `key` (none counts as 0), and returns what it would be now. It conflicts with no other
-    /// addition, so that any number of jobs may count at once; the returned number is then only about right. Whoever needs it
-    /// exactly reads it with [`get`](Self::get) as well.
+    /// Adds `by` to the integer under `key`, and returns the sum. A missing entry counts as 0.
+    ///
+    /// Increments don't conflict with each other, so any number of jobs can count concurrently.
+    /// The returned sum is then approximate. For an exact one, also call [`get`](Self::get).
     ///
     /// # Errors
-    /// [`Refused`]; [`Refused::Invalid`] also when the entry is no whole number of 64 bits, or would not be one any more.
+    /// [`Refused`]. That includes [`Refused::Invalid`] if the entry or the sum is not an `i64`.
     pub fn increment(&self, key: impl AsRef<str>, by: i64) -> Result<i64, Refused> {
-        host::state::increment(&self.key(key), by).map_err(host::refused)
+        host::state::increment(&self.full_key(key), by).map_err(host::refused)
     }
 
-    fn key(&self, key: impl AsRef<str>) -> String {
+    fn full_key(&self, key: impl AsRef<str>) -> String {
         format!("{}{}", self.prefix, key.as_ref())
     }
 }

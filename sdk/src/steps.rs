@@ -8,15 +8,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::host::steps::{self, Begun};
-use crate::spans::whole_milliseconds;
+use crate::spans::millis_rounded_up;
 use crate::{Context, Enqueue, Failure, FailureExt, IntoPayload};
 
 thread_local! {
-    /// The key of the open step.
-    pub(crate) static KEY: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// The idempotency key of the step that is running.
+    pub(crate) static CURRENT_STEP_KEY: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Why a step has failed for good, or why the child of a call has no result.
+/// Why a step has failed permanently, or why the child of a call has no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StepFailed {
@@ -57,9 +57,17 @@ impl Event {
     }
 }
 
+/// Whether a step's permanent failure ends the run, or is stored and returned to the handler.
+#[derive(PartialEq)]
+enum OnStepFailure {
+    FailRun,
+    Catch,
+}
+
+/// The stored outcome of one child of a call.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Answer<T> {
+enum ChildOutcome<T> {
     Result(T),
     Error(String),
 }
@@ -75,47 +83,53 @@ impl Context {
         name: &str,
         body: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        run(name, false, body).map_err(Failure::permanent)
+        run_step(name, OnStepFailure::FailRun, body).map_err(Failure::permanent)
     }
 
-    /// Like [`step`](Self::step), but if the step fails for good, the run goes on with the inner error.
+    /// Like [`step`](Self::step), but if the step fails permanently, the run continues with the
+    /// inner error.
     pub fn try_step<T: Serialize + DeserializeOwned>(
         &self,
         name: &str,
         body: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<Result<T, StepFailed>, Failure> {
-        // `caught` stays out of `run`, so that only modules with `try_step` import it.
-        Ok(run(name, true, body).map_err(|message| {
-            let (reason, refused) = steps::caught();
-            StepFailed {
-                message,
-                step: name.to_owned(),
-                reason,
-                refused,
-            }
+        let message = match run_step(name, OnStepFailure::Catch, body) {
+            Ok(value) => return Ok(Ok(value)),
+            Err(message) => message,
+        };
+
+        // `caught` stays out of `run_step`, so that only modules with `try_step` import it.
+        let (reason, refused) = steps::caught();
+        Ok(Err(StepFailed {
+            message,
+            step: name.to_owned(),
+            reason,
+            refused,
         }))
     }
 
     /// Marks a change of the code. Returns `false` where the run has passed this place before the change, and `true` from then on.
     ///
-    /// Each call in a loop has its own, lasting answer. A marker is not a step. Inside a step, the job fails for good.
+    /// Each call in a loop has its own stored answer. A marker is not a step. A call inside a step
+    /// fails the job permanently.
     pub fn changed(&self, name: &str) -> bool {
         steps::changed(name)
     }
 
-    /// An idempotency key that is the same in each attempt of this step. Outside a step, the job fails for good.
+    /// An idempotency key that is the same in each attempt of this step. A call outside a step
+    /// fails the job permanently.
     pub fn step_key(&self) -> String {
-        let outside = || {
-            fail(Failure::permanent(
+        match CURRENT_STEP_KEY.with_borrow(Option::clone) {
+            Some(key) => key,
+            None => fail(Failure::permanent(
                 "step_key outside a step: call it in the step's closure",
-            ))
-        };
-        KEY.with_borrow(Option::clone).unwrap_or_else(outside)
+            )),
+        }
     }
 
     /// Parks the run for this long.
     pub fn sleep(&self, name: &str, duration: Duration) -> Result<(), Failure> {
-        steps::sleep(name, whole_milliseconds(duration));
+        steps::sleep(name, millis_rounded_up(duration));
         Ok(())
     }
 
@@ -125,7 +139,7 @@ impl Context {
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
-        let Some(json) = steps::wait(name, whole_milliseconds(timeout)) else {
+        let Some(json) = steps::wait(name, millis_rounded_up(timeout)) else {
             return Ok(None);
         };
 
@@ -141,7 +155,7 @@ impl Context {
         timeout: Duration,
     ) -> Result<Option<Event>, Failure> {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        let received = steps::wait_any(&names, whole_milliseconds(timeout));
+        let received = steps::wait_any(&names, millis_rounded_up(timeout));
 
         Ok(received.map(|(name, json)| Event { name, json }))
     }
@@ -154,13 +168,10 @@ impl Context {
         payloads: impl IntoIterator<Item: IntoPayload>,
         timeout: Duration,
     ) -> Result<Vec<Result<T, StepFailed>>, Failure> {
-        self.call_jobs(
-            name,
-            payloads
-                .into_iter()
-                .map(|payload| self.enqueue(kind, payload)),
-            timeout,
-        )
+        let jobs = payloads
+            .into_iter()
+            .map(|payload| self.enqueue(kind, payload));
+        self.call_jobs(name, jobs, timeout)
     }
 
     /// Like [`call`](Self::call), for jobs with settings of their own: `ctx.enqueue(kind, payload).queue("slow")`.
@@ -172,43 +183,50 @@ impl Context {
     ) -> Result<Vec<Result<T, StepFailed>>, Failure> {
         let jobs = jobs
             .into_iter()
-            .map(Enqueue::for_host)
+            .map(Enqueue::into_host_job)
             .collect::<Result<Vec<_>, _>>()
             .or_permanent()?;
-        let answers: Vec<_> = stored(name, &steps::call(name, &jobs, whole_milliseconds(timeout)));
-        Ok(Vec::from_iter(answers.into_iter().map(
-            |answer| match answer {
-                Answer::Result(value) => Ok(value),
-                Answer::Error(message) => Err(StepFailed {
-                    message,
-                    step: name.to_owned(),
-                    reason: "error".to_owned(),
-                    refused: false,
-                }),
-            },
-        )))
+
+        let json = steps::call(name, &jobs, millis_rounded_up(timeout));
+        let outcomes: Vec<ChildOutcome<T>> = decode_or_fail(name, &json);
+
+        let results = outcomes.into_iter().map(|outcome| match outcome {
+            ChildOutcome::Result(value) => Ok(value),
+            ChildOutcome::Error(message) => Err(StepFailed {
+                message,
+                step: name.to_owned(),
+                reason: "error".to_owned(),
+                refused: false,
+            }),
+        });
+        Ok(results.collect())
     }
 }
 
-/// Runs a new step. For a stored step, returns its value or the message of its failure.
-fn run<T: Serialize + DeserializeOwned>(
+/// Returns the value or the failure message of a stored step. For a new step, runs `body` and
+/// never returns, because the host ends the attempt.
+fn run_step<T: Serialize + DeserializeOwned>(
     name: &str,
-    catches: bool,
+    on_failure: OnStepFailure,
     body: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, String> {
+    let catches = on_failure == OnStepFailure::Catch;
     match steps::begin(name, catches) {
-        Begun::Value(json) => return Ok(stored(name, &json)),
+        Begun::Value(json) => return Ok(decode_or_fail(name, &json)),
         Begun::Failed(message) => return Err(message),
-        Begun::Run(key) => KEY.set(Some(key)),
+        Begun::Run(key) => CURRENT_STEP_KEY.set(Some(key)),
     }
-    match serde_json::to_string(&body().unwrap_or_else(|failure| fail(failure))) {
+
+    let value = body().unwrap_or_else(|failure| fail(failure));
+    match serde_json::to_string(&value) {
         Ok(json) => steps::end(&json),
+        // The host rejects this text as invalid JSON, and fails the run with it.
         Err(error) => steps::end(&format!("cannot store it: {error}")),
     }
     unreachable!("the host has ended the attempt")
 }
 
-fn stored<T: DeserializeOwned>(name: &str, json: &str) -> T {
+fn decode_or_fail<T: DeserializeOwned>(name: &str, json: &str) -> T {
     decode(name, json).unwrap_or_else(|failure| fail(failure))
 }
 
@@ -229,7 +247,7 @@ fn decode_event<T: DeserializeOwned>(name: &str, json: &str) -> Result<T, Failur
 
 fn fail(failure: Failure) -> ! {
     #[cfg(target_family = "wasm")]
-    let failure = &crate::guest::lowered(failure);
+    let failure = &crate::guest::to_wit_failure(failure);
     steps::fail(failure);
     unreachable!("the host has ended the attempt")
 }

@@ -1,8 +1,8 @@
 //! Run handlers natively, under plain `cargo test`.
 //!
-//! A [`TestHost`] stands in for the runner: it says what the handler sees of its job and what time it
-//! is, serves its state and its secrets, and keeps what it logged, enqueued and remembered. It refuses what a runner refuses under any
-//! manifest. What a runner adds around it (the manifest, timeouts, memory limits, retries) is not there.
+//! A [`TestHost`] replaces the runner. It provides the job, the clock, state and secrets, and records
+//! the handler's logs, follow-up jobs and changes to state. It refuses the calls that a runner refuses
+//! under any manifest. It has no manifest, timeouts, memory limits or retries.
 //!
 //! ```
 //! use hourhand_sdk::prelude::*;
@@ -54,10 +54,10 @@ pub use http::{Answer, SentRequest};
 pub use run::{EnqueuedJob, LogLine, Outcome, Progress, TestRun};
 pub use sql::{SentStatement, SqlAnswer};
 
-use recorder::{Recorder, entered};
-use run::read;
+use recorder::{RecordingHost, with_host};
+use run::expect_json;
 
-/// What the job's timeout is until [`TestHost::timeout`] says otherwise.
+/// The default of [`TestHost::timeout`].
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Stands in for a runner. Every setting has a default: the first of 5 attempts of a job `test` that
@@ -72,11 +72,13 @@ pub struct TestHost {
     state: BTreeMap<String, Vec<u8>>,
     secrets: BTreeMap<String, String>,
     cancelled_after: Option<u32>,
-    answers: http::Answers,
-    databases: sql::Answers,
-    /// Those of the last run.
+    http: http::HttpMock,
+    sql: sql::SqlMock,
+    /// The statements of the last run.
     statements: RefCell<Vec<SentStatement>>,
-    life: steps::Life,
+    /// Has the test's events and child results. Each run starts with a copy.
+    initial_tracker: steps::StepTracker,
+    /// The labels of the last run's steps.
     steps: RefCell<Vec<String>>,
 }
 
@@ -101,6 +103,7 @@ impl TestHost {
             meta: Vec::new(),
             facts: Vec::new(),
         };
+
         Self {
             ctx,
             kind: None,
@@ -110,10 +113,10 @@ impl TestHost {
             state: BTreeMap::new(),
             secrets: BTreeMap::new(),
             cancelled_after: None,
-            answers: http::Answers::default(),
-            databases: sql::Answers::default(),
+            http: http::HttpMock::default(),
+            sql: sql::SqlMock::default(),
             statements: RefCell::default(),
-            life: steps::Life::default(),
+            initial_tracker: steps::StepTracker::default(),
             steps: RefCell::default(),
         }
     }
@@ -163,7 +166,7 @@ impl TestHost {
         self
     }
 
-    /// Attaches a piece of meta data.
+    /// Attaches metadata to the job.
     #[must_use]
     pub fn meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.ctx.meta.push((key.into(), value.into()));
@@ -186,7 +189,7 @@ impl TestHost {
         self
     }
 
-    /// Sets when the job was to start, which is also when it was enqueued; by default now.
+    /// Sets when the job was due and enqueued; by default now.
     #[must_use]
     pub fn due_at(mut self, due_at: SystemTime) -> Self {
         self.due_at = Some(due_at);
@@ -200,10 +203,10 @@ impl TestHost {
         self
     }
 
-    /// Puts a value, written as JSON, into the state that the handler finds.
+    /// Adds a value, as JSON, to the handler's initial state.
     ///
     /// # Panics
-    /// When it cannot be written as JSON: the test has failed.
+    /// If the value cannot be written as JSON.
     #[must_use]
     pub fn state<T: Serialize + ?Sized>(self, key: impl Into<String>, value: &T) -> Self {
         let key = key.into();
@@ -212,7 +215,7 @@ impl TestHost {
         self.state_bytes(key, bytes)
     }
 
-    /// Puts bytes into the state that the handler finds.
+    /// Adds bytes to the handler's initial state.
     #[must_use]
     pub fn state_bytes(mut self, key: impl Into<String>, value: impl Into<Vec<u8>>) -> Self {
         self.state.insert(key.into(), value.into());
@@ -249,12 +252,12 @@ impl TestHost {
     /// ```
     #[must_use]
     pub fn http(mut self, answers: impl Fn(&SentRequest) -> Answer + 'static) -> Self {
-        self.answers = http::Answers::new(answers);
+        self.http = http::HttpMock::new(answers);
         self
     }
 
-    /// Answers the handler's statements. Without this, all are denied. Grants and transactions are not there: to try
-    /// those, and the statements themselves, use `hourhand handler test` with a database.
+    /// Answers the handler's statements. Without this, all are denied. To test grants, transactions
+    /// and the SQL itself, use `hourhand handler test` with a database.
     ///
     /// ```
     /// use hourhand_sdk::prelude::*;
@@ -271,7 +274,7 @@ impl TestHost {
     /// ```
     #[must_use]
     pub fn sql(mut self, answers: impl Fn(&SentStatement) -> SqlAnswer + 'static) -> Self {
-        self.databases = sql::Answers::new(answers);
+        self.sql = sql::SqlMock::new(answers);
         self
     }
 
@@ -281,12 +284,13 @@ impl TestHost {
     /// The run reads each once, the oldest first. Events with the same time keep the order of the calls.
     #[must_use]
     pub fn event(mut self, name: &str, payload: impl Serialize, after: Duration) -> Self {
-        self.life.events.push(steps::GivenEvent {
+        let events = &mut self.initial_tracker.events;
+        events.push(steps::MockEvent {
             name: name.to_owned(),
             after,
             json: json!(payload).to_string(),
         });
-        self.life.events.sort_by_key(|event| event.after);
+        events.sort_by_key(|event| event.after);
         self
     }
 
@@ -294,18 +298,24 @@ impl TestHost {
     #[must_use]
     pub fn children(mut self, call: &str, answers: &[Result<impl Serialize, &str>]) -> Self {
         for answer in answers {
-            let json = answer
-                .as_ref()
-                .map_or_else(|why| json!({"error": why}), |it| json!({"result": it}));
-            self.life.answers.push((call.to_owned(), json.to_string()));
+            let json = match answer {
+                Ok(result) => json!({"result": result}),
+                Err(message) => json!({"error": message}),
+            };
+            self.initial_tracker
+                .child_outcomes
+                .push(steps::MockChildOutcome {
+                    call: call.to_owned(),
+                    json: json.to_string(),
+                });
         }
         self
     }
 
-    /// Cancels the job: [`Context::is_cancelled`] says no so many times, and then yes.
+    /// Cancels the job: [`Context::is_cancelled`] returns `false` for this many calls, then `true`.
     #[must_use]
-    pub fn cancelled_after(mut self, asked: u32) -> Self {
-        self.cancelled_after = Some(asked);
+    pub fn cancelled_after(mut self, calls: u32) -> Self {
+        self.cancelled_after = Some(calls);
         self
     }
 }
@@ -314,68 +324,64 @@ impl TestHost {
     /// Runs the handler `H` as a runner does: from the payload's bytes to the result's.
     /// After each step, it starts the handler from the top. A step has one attempt, and waiting only moves the clock.
     pub fn run<H: Handler>(&self, payload: impl Into<Vec<u8>>) -> TestRun {
-        let (mut ctx, payload, mut enqueued) = (self.context(H::KIND), payload.into(), Vec::new());
-        let (recorder, start) = (self.recorder(&ctx), ctx.deadline - self.timeout);
-        recorder.life.replace(self.life.clone());
-        recorder.life.borrow_mut().run = H::STEPS.then(|| ctx.id.clone());
+        let mut ctx = self.new_context(H::KIND);
+        let payload = payload.into();
+        let started_at = ctx.deadline - self.timeout;
+
+        let recorder = self.new_recorder(&ctx);
+        recorder.tracker.replace(self.initial_tracker.clone());
+        recorder.tracker.borrow_mut().run_id = H::STEPS.then(|| ctx.id.clone());
+
+        let mut enqueued = Vec::new();
         let outcome = loop {
-            let attempt = || catch_unwind(AssertUnwindSafe(|| H::run(&ctx, payload.clone())));
-            let outcome = match entered(recorder.clone(), attempt) {
-                _ if recorder.has_told_cancelled() => Outcome::Cancelled,
-                Ok(Ok(result)) => Outcome::Completed(result),
-                Ok(Err(failure)) => Outcome::Failed(failure),
-                Err(end) => end
-                    .downcast()
-                    .map_or_else(|panic| Outcome::Panicked(text(&*panic)), |end| *end),
-            };
+            let outcome = run_attempt::<H>(&recorder, &ctx, &payload);
             if matches!(outcome, Outcome::Completed(_)) {
                 enqueued.extend(recorder.jobs.borrow_mut().take());
             }
-            let Some(waited) = recorder
-                .life
-                .borrow_mut()
-                .store(outcome.clone(), ctx.attempt)
-            else {
+
+            let mut tracker = recorder.tracker.borrow_mut();
+            let Some(elapsed) = tracker.store_open_step(outcome.clone(), ctx.attempt) else {
                 break outcome;
             };
-            (ctx.due_at, ctx.deadline) = (start + waited, start + waited + self.timeout);
+
+            ctx.due_at = started_at + elapsed;
+            ctx.deadline = ctx.due_at + self.timeout;
             recorder.now.set(Some(ctx.due_at));
-            recorder.jobs.replace(jobs::Jobs::of(&ctx, enqueued.len()));
-        };
-        self.steps.replace(
             recorder
-                .life
-                .take()
-                .done
-                .into_iter()
-                .map(|step| step.label)
-                .collect(),
-        );
+                .jobs
+                .replace(jobs::FollowUpJobs::new(&ctx, enqueued.len()));
+        };
+
+        let stored_steps = recorder.tracker.take().stored_steps;
+        let labels = stored_steps.into_iter().map(|step| step.label).collect();
+        self.steps.replace(labels);
         self.statements.replace(recorder.statements.take());
-        let completed = matches!(outcome, Outcome::Completed(_));
+
+        let state = match outcome {
+            Outcome::Completed(_) => recorder.state.borrow_mut().take(),
+            _ => self.state.clone(),
+        };
         TestRun {
             logs: recorder.logs.take(),
             progress: recorder.progress.take(),
             requests: recorder.requests.take(),
             enqueued,
-            state: if completed {
-                recorder.state.borrow_mut().take()
-            } else {
-                self.state.clone()
-            },
+            state,
             outcome,
         }
     }
 
-    /// Calls `work` with a context, and with this host behind it.
+    /// Calls `work` with a context whose calls go to this host.
     pub fn enter<T>(&self, work: impl FnOnce(&Context) -> T) -> T {
-        let ctx = self.context("test");
-        let recorder = self.recorder(&ctx);
-        let returned = entered(recorder.clone(), || {
+        let ctx = self.new_context("test");
+        let recorder = self.new_recorder(&ctx);
+        let returned = with_host(recorder.clone(), || {
             catch_unwind(AssertUnwindSafe(|| work(&ctx)))
         });
         self.statements.replace(recorder.statements.take());
-        returned.unwrap_or_else(|end| match end.downcast::<Outcome>() {
+
+        // A call such as `step` ends the attempt by unwinding with an `Outcome`.
+        returned.unwrap_or_else(|unwound| match unwound.downcast::<Outcome>() {
             Ok(outcome) => panic!("{outcome:?}"),
             Err(panic) => std::panic::resume_unwind(panic),
         })
@@ -391,24 +397,25 @@ impl TestHost {
         self.steps.borrow().clone()
     }
 
-    fn recorder(&self, ctx: &Context) -> Rc<Recorder> {
-        Rc::new(Recorder::new(
+    fn new_recorder(&self, ctx: &Context) -> Rc<RecordingHost> {
+        Rc::new(RecordingHost::new(
             ctx,
             self.now,
             self.state.clone(),
             self.secrets.clone(),
             self.cancelled_after,
-            self.answers.clone(),
-            self.databases.clone(),
+            self.http.clone(),
+            self.sql.clone(),
         ))
     }
 
-    fn context(&self, kind: &str) -> Context {
+    fn new_context(&self, kind: &str) -> Context {
         let mut ctx = self.ctx.clone();
         ctx.kind = self.kind.clone().unwrap_or_else(|| kind.to_owned());
         if ctx.queue.is_empty() {
             ctx.queue.clone_from(&ctx.kind);
         }
+
         #[allow(
             clippy::disallowed_methods,
             reason = "a test host without a set time has the system's"
@@ -421,8 +428,30 @@ impl TestHost {
     }
 }
 
-fn text(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref().cloned())
-        .unwrap_or_else(|| "a panic without a text".to_owned())
+/// Calls the handler once, and converts its return value or its panic to an outcome.
+fn run_attempt<H: Handler>(recorder: &Rc<RecordingHost>, ctx: &Context, payload: &[u8]) -> Outcome {
+    let attempt = || match H::run(ctx, payload.to_vec()) {
+        Ok(result) => Outcome::Completed(result),
+        Err(failure) => Outcome::Failed(failure),
+    };
+    let returned = with_host(recorder.clone(), || catch_unwind(AssertUnwindSafe(attempt)));
+    if recorder.has_reported_cancellation() {
+        return Outcome::Cancelled;
+    }
+
+    // A step ends the attempt by unwinding with an `Outcome`. Anything else is a real panic.
+    returned.unwrap_or_else(|unwound| match unwound.downcast::<Outcome>() {
+        Ok(outcome) => *outcome,
+        Err(panic) => Outcome::Panicked(panic_message(&*panic)),
+    })
+}
+
+fn panic_message(panic: &(dyn Any + Send)) -> String {
+    if let Some(&message) = panic.downcast_ref::<&str>() {
+        message.to_owned()
+    } else if let Some(message) = panic.downcast_ref::<String>() {
+        message.clone()
+    } else {
+        "a panic without a text".to_owned()
+    }
 }

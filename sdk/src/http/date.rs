@@ -1,4 +1,4 @@
-//! Dates as HTTP has them (RFC 9110, 5.6.7): the form that servers send today, and the two older forms that clients still accept.
+//! Parses HTTP dates (RFC 9110, 5.6.7), in the current format and the two obsolete ones.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,69 +6,93 @@ const MONTHS: [&str; 12] = [
     "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
 ];
 
-/// Reads a date; `None` for anything else, and for what is before 1970. `now` gives a year of two digits its century.
+/// `None` for an invalid date, or one before 1970. `now` decides the century of a two-digit year.
 pub(super) fn parse(text: &str, now: SystemTime) -> Option<SystemTime> {
     let words: Vec<&str> = text.split_ascii_whitespace().collect();
     let (year, month, day, time) = match words[..] {
         // Sun, 06 Nov 1994 08:49:37 GMT
-        [_, day, month, year, time, "GMT"] => (number(year, 1970, 9999)?, month, day, time),
+        [_, day, month, year, time, "GMT"] => (parse_in_range(year, 1970, 9999)?, month, day, time),
         // Sunday, 06-Nov-94 08:49:37 GMT (RFC 850)
         [_, date, time, "GMT"] => {
             let (day, rest) = date.split_once('-')?;
             let (month, year) = rest.split_once('-')?;
-            (with_century(number(year, 0, 99)?, now)?, month, day, time)
+            (
+                with_century(parse_in_range(year, 0, 99)?, now)?,
+                month,
+                day,
+                time,
+            )
         }
         // Sun Nov  6 08:49:37 1994 (asctime)
-        [_, month, day, time, year] => (number(year, 1970, 9999)?, month, day, time),
+        [_, month, day, time, year] => (parse_in_range(year, 1970, 9999)?, month, day, time),
         _ => return None,
     };
+
     let month = MONTHS.iter().position(|name| *name == month)? as u64 + 1;
-    let day = number(day, 1, 31)?;
-    let mut time = time.split(':');
-    let hour = number(time.next()?, 0, 23)?;
-    let minute = number(time.next()?, 0, 59)?;
-    let second = number(time.next()?, 0, 60)?;
-    if time.next().is_some() {
+    let day = parse_in_range(day, 1, 31)?;
+    let second_of_day = parse_second_of_day(time)?;
+
+    let seconds = days_since_epoch(year, month, day) * 86_400 + second_of_day;
+    Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+}
+
+/// Converts a time such as `08:49:37` to seconds since midnight.
+fn parse_second_of_day(time: &str) -> Option<u64> {
+    let mut parts = time.split(':');
+    let hour = parse_in_range(parts.next()?, 0, 23)?;
+    let minute = parse_in_range(parts.next()?, 0, 59)?;
+    let second = parse_in_range(parts.next()?, 0, 60)?;
+    if parts.next().is_some() {
         return None;
     }
-    let seconds = days(year, month, day) * 86_400 + hour * 3_600 + minute * 60 + second;
-    Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+
+    Some(hour * 3_600 + minute * 60 + second)
 }
 
 /// The last year that ends in these two digits and is at most 50 years ahead; `None` before 1970.
 fn with_century(digits: u64, now: SystemTime) -> Option<u64> {
     const YEAR_SECONDS: u64 = 31_556_952;
-    let this_year =
-        1970 + now.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs() / YEAR_SECONDS;
-    let last = this_year + 50;
-    let year = last - (last - digits) % 100;
+
+    let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    let this_year = 1970 + since_epoch.as_secs() / YEAR_SECONDS;
+    let max_year = this_year + 50;
+
+    let year = max_year - (max_year - digits) % 100;
     (year >= 1970).then_some(year)
 }
 
-fn number(digits: &str, min: u64, max: u64) -> Option<u64> {
-    let value = digits
-        .bytes()
-        .all(|b| b.is_ascii_digit())
-        .then(|| digits.parse().ok())??;
+fn parse_in_range(digits: &str, min: u64, max: u64) -> Option<u64> {
+    if !digits.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+
+    let value = digits.parse().ok()?;
     (min..=max).contains(&value).then_some(value)
 }
 
-/// Days from 1970 to a day of the Gregorian calendar. Years begin in March here, so that a leap day is the last.
-fn days(year: u64, month: u64, day: u64) -> u64 {
+/// The days from 1970-01-01 to a date of the Gregorian calendar.
+fn days_since_epoch(year: u64, month: u64, day: u64) -> u64 {
+    /// The days from 0000-03-01 to 1970-01-01.
+    const EPOCH_DAYS: u64 = 719_468;
+
+    // Years begin in March here, so that a leap day is the last day of its year.
     let (year, month) = if month > 2 {
         (year, month - 3)
     } else {
         (year - 1, month + 9)
     };
-    let before = year * 365 + year / 4 - year / 100 + year / 400;
-    before + (month * 153 + 2) / 5 + day - 1 - 719_468
+
+    let days_before_year = year * 365 + year / 4 - year / 100 + year / 400;
+    // From March on, each five months have 153 days.
+    let days_before_month = (month * 153 + 2) / 5;
+    days_before_year + days_before_month + day - 1 - EPOCH_DAYS
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What is read at the end of 2026.
+    /// Parses a date to seconds since 1970, with the clock at the end of 2026.
     fn seconds(text: &str) -> Option<u64> {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_000_000);
         parse(text, now).map(|time| {
@@ -110,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_no_dates() {
+    fn malformed_dates_are_rejected() {
         for text in [
             "",
             "0",

@@ -1,33 +1,34 @@
-//! Why a request has no answer, or none that helps.
+//! The error of an HTTP request.
 
 use std::error::Error;
 use std::fmt;
 
-/// Why a request has no answer, or none that helps. With `?` it is a retry, like any error.
+/// Why a request has no usable response. With `?` it is a retry, like any error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HttpError {
-    /// The manifest does not allow it, or its address is a private one. Which line is missing stands in the job's log,
-    /// and in the job's record when the attempt fails.
+    /// The manifest doesn't grant the request, or its address is private. The job's log names the
+    /// missing grant. So does the job's record, if the attempt fails.
     Denied(String),
-    /// The request makes no sense. The text says what was expected and what came.
+    /// The request is invalid. The message has the expected and the actual value.
     Invalid(String),
-    /// It is over one of the job's limits: requests, connections, or bytes.
+    /// The request exceeds the job's limit on requests, connections or bytes.
     Limit(String),
-    /// It took too long.
+    /// The request timed out.
     TimedOut(String),
-    /// No connection, or one that broke.
+    /// The connection could not be opened, or broke.
     Connection(String),
-    /// The response is none: not HTTP, cut in the middle, or too many redirects.
+    /// The response is not HTTP or is truncated, or there were too many redirects.
     Response(String),
-    /// The response's status says that it failed: [`Response::error_unless_success`](super::Response::error_unless_success).
+    /// The status is not a success. See
+    /// [`Response::error_unless_success`](super::Response::error_unless_success).
     Status {
         /// The status.
         status: u16,
-        /// What was asked, and the beginning of what the server said.
+        /// The request's method and origin, and the beginning of the response's body.
         message: String,
     },
-    /// The body is not what the handler reads it as.
+    /// The body cannot be decoded as the requested type.
     Decode(String),
 }
 

@@ -1,80 +1,86 @@
-//! From a request to the response that counts: the first one, or where redirects lead.
+//! Sends a request, and follows its redirects.
 
-use super::{HttpError, Response, Sent};
+use super::{HttpError, OutgoingRequest, Response};
 use crate::host;
 
-/// Fields that are for one target alone.
-const PRIVATE: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
-/// Fields that tell of a body.
-const OF_BODY: &str = "content-";
+/// Headers that must not reach another origin.
+const CREDENTIAL_HEADERS: [&str; 3] = ["authorization", "cookie", "proxy-authorization"];
+/// The prefix of the headers that describe a body.
+const BODY_HEADER_PREFIX: &str = "content-";
 
-/// The statuses of redirects.
-pub(super) const ALL: &[u16] = &[301, 302, 303, 307, 308];
-/// Those that preserve method and body.
-pub(super) const PRESERVING: &[u16] = &[307, 308];
+pub(super) const ALL_STATUSES: &[u16] = &[301, 302, 303, 307, 308];
+/// The redirects that preserve method and body.
+pub(super) const PRESERVING_STATUSES: &[u16] = &[307, 308];
 
 /// The redirects that a request follows; by default none.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Redirects {
+pub(super) struct RedirectPolicy {
     pub(super) max: u32,
     pub(super) statuses: &'static [u16],
 }
 
-pub(super) fn send(mut sent: Sent, followed: Redirects) -> Result<Response, HttpError> {
-    let Redirects {
-        max: redirects_max,
-        statuses,
-    } = followed;
-    let mut redirects = 0;
+/// Sends the request, and follows redirects as the policy allows. Returns the last response.
+pub(super) fn send(
+    mut request: OutgoingRequest,
+    policy: RedirectPolicy,
+) -> Result<Response, HttpError> {
+    let mut redirect_count = 0;
+
     loop {
-        let response = host::http(&sent, redirects > 0)?;
-        let is_redirect = statuses.contains(&response.status());
-        let location = response
-            .header("location")
-            .filter(|_| is_redirect && redirects_max > 0);
-        let Some(location) = location else {
-            return Ok(response);
+        let is_redirect = redirect_count > 0;
+        let response = host::http(&request, is_redirect)?;
+
+        let should_follow = policy.max > 0 && policy.statuses.contains(&response.status());
+        let location = match response.header("location") {
+            Some(location) if should_follow => location,
+            _ => return Ok(response),
         };
-        if redirects == redirects_max {
-            let text = format!(
-                "{} {}: more than {redirects_max} redirects",
-                sent.method,
-                sent.url.origin()
-            );
-            return Err(HttpError::Response(text));
+        if redirect_count == policy.max {
+            let message = request.error_message(format_args!("more than {} redirects", policy.max));
+            return Err(HttpError::Response(message));
         }
-        redirects += 1;
-        follow(&mut sent, response.status(), location)?;
+
+        redirect_count += 1;
+        apply_redirect(&mut request, response.status(), location)?;
     }
 }
 
-/// Makes `sent` the request that a redirect asks for.
-fn follow(sent: &mut Sent, status: u16, location: &str) -> Result<(), HttpError> {
-    let to = sent.url.join(location).map_err(|why| {
-        HttpError::Invalid(format!(
-            "{} {}: no redirect can be followed there: {why}",
-            sent.method,
-            sent.url.origin()
-        ))
+/// Changes the request's URL, method, headers and body as the redirect requires.
+fn apply_redirect(
+    request: &mut OutgoingRequest,
+    status: u16,
+    location: &str,
+) -> Result<(), HttpError> {
+    let target = request.url.join(location).map_err(|error| {
+        let message =
+            request.error_message(format_args!("no redirect can be followed there: {error}"));
+        HttpError::Invalid(message)
     })?;
-    if !to.is_same_origin(&sent.url) {
-        sent.headers.retain(|(name, _)| {
-            !PRIVATE
-                .iter()
-                .any(|private| name.eq_ignore_ascii_case(private))
-        });
+
+    if !target.is_same_origin(&request.url) {
+        request
+            .headers
+            .retain(|(name, _)| !is_credential_header(name));
     }
-    sent.url = to;
+    request.url = target;
+
     let becomes_get = match status {
-        303 => sent.method != "HEAD",
-        301 | 302 => sent.method == "POST",
+        303 => request.method != "HEAD",
+        301 | 302 => request.method == "POST",
         _ => false,
     };
     if becomes_get {
-        sent.method = "GET".to_owned();
-        sent.body = None;
-        sent.headers
-            .retain(|(name, _)| !name.to_ascii_lowercase().starts_with(OF_BODY));
+        request.method = "GET".to_owned();
+        request.body = None;
+        request
+            .headers
+            .retain(|(name, _)| !name.to_ascii_lowercase().starts_with(BODY_HEADER_PREFIX));
     }
     Ok(())
+}
+
+fn is_credential_header(name: &str) -> bool {
+    CREDENTIAL_HEADERS
+        .iter()
+        .any(|header| name.eq_ignore_ascii_case(header))
 }

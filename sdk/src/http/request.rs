@@ -1,108 +1,135 @@
-//! A request that is being described, and sent.
+//! The builder for an HTTP request.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use serde::Serialize;
 
-use super::redirect::{self, Redirects};
+use super::redirect::{self, RedirectPolicy};
 use super::{HttpError, Response, Url};
 
-/// What a runner takes of header fields, with what each costs it beside its text.
-const FIELDS_BYTES_MAX: usize = 32 << 10;
-const FIELD_COSTS_BYTES: usize = 72;
+/// The runner's limit on the total size of a request's headers.
+const HEADERS_BYTES_MAX: usize = 32 << 10;
+/// The size that the runner counts for each header, in addition to its name and value.
+const HEADER_OVERHEAD_BYTES: usize = 72;
 
-/// A request that is being described; [`send`](Self::send) sends it.
+/// A builder for an HTTP request. [`send`](Self::send) sends the request.
 #[derive(Debug, Clone)]
 #[must_use = "nothing is sent until `.send()`"]
 pub struct Request {
-    sent: Result<Sent, HttpError>,
-    redirects: Redirects,
+    /// The request so far, or the first error of a builder method.
+    request: Result<OutgoingRequest, HttpError>,
+    redirects: RedirectPolicy,
 }
 
-/// One request as it goes out.
+/// A request as the host gets it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Sent {
+pub(crate) struct OutgoingRequest {
     pub(crate) method: String,
     pub(crate) url: Url,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Option<Vec<u8>>,
-    /// From here to the last byte of the response, redirects included.
+    /// The time limit until the last byte of the response, redirects included.
     pub(crate) timeout: Option<Duration>,
 }
 
-impl Sent {
-    /// What a runner has no good answer to: it ends a job whose header fields are too large.
-    fn fault_of_fields(&self) -> Option<&'static str> {
-        let length = header(&self.headers, "content-length").unwrap_or("0");
-        if self.body.is_none() && length.bytes().any(|b| b != b'0') {
-            return Some("there is no body of the Content-Length that it says");
+impl OutgoingRequest {
+    fn new(method: String, url: &str) -> Result<Self, HttpError> {
+        let url = Url::parse(url)?;
+        if !is_token(&method) {
+            return Err(HttpError::Invalid(format!(
+                "{method:?} is no method, as GET or POST are"
+            )));
         }
-        let bytes = |(name, value): &(String, String)| name.len() + value.len() + FIELD_COSTS_BYTES;
-        // The body's length is a field, too.
-        let own = if self.body.is_some() {
-            2 * FIELD_COSTS_BYTES
-        } else {
-            0
-        };
-        let all = own + self.headers.iter().map(bytes).sum::<usize>();
-        (all > FIELDS_BYTES_MAX).then_some(
-            "its header fields are too large, expected 32 KiB at most with 72 bytes for each",
-        )
+
+        Ok(Self {
+            method,
+            url,
+            headers: Vec::new(),
+            body: None,
+            timeout: None,
+        })
+    }
+
+    /// Puts the method and origin before `reason`. Path and query stay out, as they may be secret.
+    pub(crate) fn error_message(&self, reason: impl Display) -> String {
+        format!("{} {}: {reason}", self.method, self.url.origin())
+    }
+
+    /// Rejects headers for which the runner returns no useful error. For example, it would end
+    /// the job if they are too large.
+    fn check_headers(&self) -> Result<(), HttpError> {
+        let invalid = |reason: &str| HttpError::Invalid(self.error_message(reason));
+
+        let content_length = find_header(&self.headers, "content-length").unwrap_or("0");
+        if self.body.is_none() && content_length.bytes().any(|b| b != b'0') {
+            return Err(invalid(
+                "there is no body of the Content-Length that it says",
+            ));
+        }
+
+        if self.header_bytes() > HEADERS_BYTES_MAX {
+            return Err(invalid(
+                "its header fields are too large, expected 32 KiB at most with 72 bytes for each",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The size of the headers as the runner counts it.
+    fn header_bytes(&self) -> usize {
+        let mut bytes = 0;
+        for (name, value) in &self.headers {
+            bytes += name.len() + value.len() + HEADER_OVERHEAD_BYTES;
+        }
+
+        if self.body.is_some() {
+            // The runner adds a header with the body's length.
+            bytes += 2 * HEADER_OVERHEAD_BYTES;
+        }
+        bytes
     }
 }
 
 impl Request {
     pub(super) fn new(method: String, url: &str) -> Self {
-        let sent = Url::parse(url).and_then(|url| {
-            if !is_token(&method) {
-                return Err(HttpError::Invalid(format!(
-                    "{method:?} is no method, as GET or POST are"
-                )));
-            }
-            Ok(Sent {
-                method,
-                url,
-                headers: Vec::new(),
-                body: None,
-                timeout: None,
-            })
-        });
         Self {
-            sent,
-            redirects: Redirects::default(),
+            request: OutgoingRequest::new(method, url),
+            redirects: RedirectPolicy::default(),
         }
     }
 
-    fn with(mut self, change: impl FnOnce(&mut Sent)) -> Self {
-        if let Ok(sent) = &mut self.sent {
-            change(sent);
+    fn modify(mut self, change: impl FnOnce(&mut OutgoingRequest)) -> Self {
+        if let Ok(request) = &mut self.request {
+            change(request);
         }
         self
     }
 
-    /// Adds a header field. The runner itself says `Host`, `Connection` and how the body is framed.
+    /// Adds a header. The runner sets `Host`, `Connection` and the framing of the body itself.
     pub fn header(self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.with(|sent| sent.headers.push((name.into(), value.into())))
+        self.modify(|request| request.headers.push((name.into(), value.into())))
     }
 
-    /// Adds a pair to the URL's query, encoded as it must be.
+    /// Adds a pair to the URL's query, and percent-encodes it.
     pub fn query(self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
-        self.with(|sent| sent.url.add_query(name.as_ref(), value.as_ref()))
+        self.modify(|request| request.url.add_query(name.as_ref(), value.as_ref()))
     }
 
-    /// Sets the body to a value, written as JSON, and says so in `Content-Type` unless that is there already.
+    /// Sets the body to a value as JSON. Also sets `Content-Type`, unless the request has one.
     pub fn json<T: Serialize + ?Sized>(mut self, value: &T) -> Self {
         match serde_json::to_vec(value) {
-            Ok(body) => self.with(|sent| {
-                if header(&sent.headers, "content-type").is_none() {
-                    sent.headers
+            Ok(body) => self.modify(|request| {
+                if find_header(&request.headers, "content-type").is_none() {
+                    request
+                        .headers
                         .push(("content-type".to_owned(), "application/json".to_owned()));
                 }
-                sent.body = Some(body);
+                request.body = Some(body);
             }),
             Err(error) => {
-                let why = format!("the body cannot be written as JSON: {error}");
-                self.sent = self.sent.and(Err(HttpError::Invalid(why)));
+                let message = format!("the body cannot be written as JSON: {error}");
+                self.request = self.request.and(Err(HttpError::Invalid(message)));
                 self
             }
         }
@@ -110,28 +137,28 @@ impl Request {
 
     /// Sets the body.
     pub fn body(self, body: impl Into<Vec<u8>>) -> Self {
-        self.with(|sent| sent.body = Some(body.into()))
+        self.modify(|request| request.body = Some(body.into()))
     }
 
-    /// Sets how long all of it may take, from the connection to the last byte of the response, with all redirects that it follows. The
-    /// manifest's timeout for each step applies as well, and so does the job's own.
+    /// Limits the time from connecting to the last byte of the response, including redirects.
+    /// The manifest's timeout for each phase applies as well, and so does the job's own.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         if timeout.is_zero() {
-            let why = "a timeout of 0 leaves time for nothing".to_owned();
-            self.sent = self.sent.and(Err(HttpError::Invalid(why)));
+            let message = "a timeout of 0 leaves time for nothing".to_owned();
+            self.request = self.request.and(Err(HttpError::Invalid(message)));
         }
-        self.with(|sent| sent.timeout = Some(timeout))
+        self.modify(|request| request.timeout = Some(timeout))
     }
 
-    /// Follows so many redirects at most; none unless somebody says. Each must be allowed like the first. Where one leads to another
-    /// scheme, host or port, `Authorization` and `Cookie` are not sent along.
+    /// Follows up to `max` redirects. The default is none. The manifest must grant each target.
+    /// A redirect to another scheme, host or port drops `Authorization` and `Cookie`.
     ///
     /// As in a browser, 301, 302 and 303 turn a POST into a GET without the body. To deliver something, use
     /// [`follow_preserving_redirects`](Self::follow_preserving_redirects).
     pub fn follow_redirects(mut self, max: u32) -> Self {
-        self.redirects = Redirects {
+        self.redirects = RedirectPolicy {
             max,
-            statuses: redirect::ALL,
+            statuses: redirect::ALL_STATUSES,
         };
         self
     }
@@ -139,27 +166,22 @@ impl Request {
     /// Like [`follow_redirects`](Self::follow_redirects), but only for 307 and 308, which preserve method and body. Any other
     /// redirect is the response.
     pub fn follow_preserving_redirects(mut self, max: u32) -> Self {
-        self.redirects = Redirects {
+        self.redirects = RedirectPolicy {
             max,
-            statuses: redirect::PRESERVING,
+            statuses: redirect::PRESERVING_STATUSES,
         };
         self
     }
 
-    /// Sends it, and waits for all of the response. A response of any status is one.
+    /// Sends the request, and waits for the whole response. A response with any status is `Ok`.
     ///
     /// # Errors
-    /// [`HttpError`]: it is not allowed, makes no sense, or did not come about.
+    /// [`HttpError`] if the request is denied or invalid, or gets no response.
     pub fn send(self) -> Result<Response, HttpError> {
-        let sent = self.sent?;
-        if let Some(fault) = sent.fault_of_fields() {
-            return Err(HttpError::Invalid(format!(
-                "{} {}: {fault}",
-                sent.method,
-                sent.url.origin()
-            )));
-        }
-        redirect::send(sent, self.redirects)
+        let request = self.request?;
+        request.check_headers()?;
+
+        redirect::send(request, self.redirects)
     }
 }
 
@@ -171,8 +193,8 @@ pub(crate) fn is_token(text: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b))
 }
 
-/// The first field of this name, which is in lower case.
-pub(super) fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+/// The value of the first header with this name, ignoring case.
+pub(super) fn find_header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     headers
         .iter()
         .find(|(key, _)| key.eq_ignore_ascii_case(name))

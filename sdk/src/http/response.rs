@@ -1,29 +1,29 @@
-//! What a server has answered.
+//! The response to an HTTP request.
 
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use super::request::header;
-use super::{HttpError, Sent, date};
+use super::request::find_header;
+use super::{HttpError, OutgoingRequest, date};
 use crate::host;
 
-/// What of a failed response's body goes into an error, in bytes.
+/// How much of a failed response's body an error quotes.
 const EXCERPT_BYTES: usize = 200;
 
-/// What a server has answered, all of it.
+/// An HTTP response with its whole body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
     status: u16,
     headers: Vec<(String, String)>,
     body: Vec<u8>,
-    /// What was asked, without what may be secret in it.
+    /// The request's method and origin, for errors. Its path and query may be secret.
     asked: String,
 }
 
 impl Response {
     pub(crate) fn new(
-        sent: &Sent,
+        request: &OutgoingRequest,
         status: u16,
         headers: Vec<(String, String)>,
         body: Vec<u8>,
@@ -32,26 +32,26 @@ impl Response {
             status,
             headers,
             body,
-            asked: format!("{} {}", sent.method, sent.url.origin()),
+            asked: format!("{} {}", request.method, request.url.origin()),
         }
     }
 
-    /// Its status, such as 200.
+    /// The status code, such as 200.
     pub fn status(&self) -> u16 {
         self.status
     }
 
-    /// Whether the status says that it went well: 200 to 299.
+    /// Whether the status is 200 to 299.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
-    /// The first header field of this name, in whatever case.
+    /// The value of the first header with this name, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
-        header(&self.headers, name)
+        find_header(&self.headers, name)
     }
 
-    /// All header fields, names in lower case. Bytes that are no UTF-8 are replaced.
+    /// All headers, with names in lower case. Invalid UTF-8 is replaced.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
         self.headers
             .iter()
@@ -63,7 +63,7 @@ impl Response {
         &self.body
     }
 
-    /// The body, to keep.
+    /// Consumes the response, and returns its body.
     pub fn into_bytes(self) -> Vec<u8> {
         self.body
     }
@@ -81,7 +81,7 @@ impl Response {
     /// The body, read as JSON.
     ///
     /// # Errors
-    /// [`HttpError::Decode`] when it is something else.
+    /// [`HttpError::Decode`] if the body is not a `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
         serde_json::from_slice(&self.body).map_err(|error| {
             HttpError::Decode(format!(
@@ -91,59 +91,61 @@ impl Response {
         })
     }
 
-    /// How long the server asks to wait (`Retry-After`, seconds or a date); `None` when it does not say.
+    /// The delay in the header `Retry-After`, which has seconds or a date. `None` without one.
     /// It can be zero, or decades: [`Context::retry_delay`](crate::Context::retry_delay) bounds it.
     pub fn retry_after(&self) -> Option<Duration> {
         let value = self.header("retry-after")?.trim();
         if let Ok(seconds) = value.parse::<u32>() {
             return Some(Duration::from_secs(seconds.into()));
         }
+
         let now = host::now();
-        Some(
-            date::parse(value, now)?
-                .duration_since(now)
-                .unwrap_or(Duration::ZERO),
-        )
+        let retry_at = date::parse(value, now)?;
+        Some(retry_at.duration_since(now).unwrap_or(Duration::ZERO))
     }
 
-    /// Itself, if its status is 200 to 299.
+    /// Returns the response if its status is 200 to 299.
     ///
     /// # Errors
-    /// [`HttpError::Status`] for any other status. That includes a redirect: the server has not done what was asked.
+    /// [`HttpError::Status`] for any other status. That includes a redirect, because the server
+    /// has not carried out the request.
     pub fn error_unless_success(self) -> Result<Self, HttpError> {
         let response = self.error_for_status()?;
         if response.is_success() {
             return Ok(response);
         }
+
         let Self { status, asked, .. } = &response;
-        // Without the new URL, whose path or query may be a secret.
-        let why = match response.header("location") {
+        // The hint leaves out the new URL, whose path or query may be a secret.
+        let hint = match response.header("location") {
             Some(_) => "a redirect that is not followed: use the URL in its Location header",
             None => "expected 200 to 299",
         };
         Err(HttpError::Status {
             status: *status,
-            message: format!("{asked}: status {status}, {why}"),
+            message: format!("{asked}: status {status}, {hint}"),
         })
     }
 
-    /// Itself, unless its status is 400 or above. A redirect passes, unlike with
+    /// Returns the response unless its status is 400 or above. A redirect passes, unlike with
     /// [`error_unless_success`](Self::error_unless_success).
     ///
     /// # Errors
-    /// [`HttpError::Status`], with the beginning of what the server said.
+    /// [`HttpError::Status`], with the beginning of the body.
     pub fn error_for_status(self) -> Result<Self, HttpError> {
         if self.status < 400 {
             return Ok(self);
         }
+
         let text = String::from_utf8_lossy(&self.body);
         let text = text.trim();
-        let said = if text.is_empty() {
+        let excerpt = if text.is_empty() {
             String::new()
         } else {
             format!(": {}", &text[..text.floor_char_boundary(EXCERPT_BYTES)])
         };
-        let message = format!("{}: status {}{said}", self.asked, self.status);
+
+        let message = format!("{}: status {}{excerpt}", self.asked, self.status);
         Err(HttpError::Status {
             status: self.status,
             message,

@@ -1,4 +1,4 @@
-//! The parts of a URL, and how one leads to another. What a host name means is the runner's to judge.
+//! Parses URLs and resolves redirects. The runner decides which hosts are allowed.
 
 use super::HttpError;
 
@@ -8,47 +8,32 @@ pub(crate) struct Url {
     pub(crate) https: bool,
     /// Host and port, as written.
     pub(crate) authority: String,
-    /// Begins with a slash; only characters that may stand there.
+    /// Begins with a slash, and is percent-encoded.
     pub(crate) path_and_query: String,
 }
 
 impl Url {
-    /// Reads an absolute URL. What follows a `#` is not sent to anybody.
+    /// Parses an absolute URL, and drops its fragment.
     ///
     /// # Errors
-    /// What was expected. Never the URL itself or a part of it: there may be a password in it.
+    /// The message never quotes any part of the URL, which may contain a password.
     pub(crate) fn parse(text: &str) -> Result<Self, HttpError> {
-        let wrong = |what: &str| HttpError::Invalid(what.to_owned());
+        let invalid = |message: &str| HttpError::Invalid(message.to_owned());
+
         let (scheme, rest) = text.split_once("://").unwrap_or_default();
         let https = match scheme.to_ascii_lowercase().as_str() {
             "https" => true,
             "http" => false,
-            _ => return Err(wrong("a URL begins with https:// or http://")),
+            _ => return Err(invalid("a URL begins with https:// or http://")),
         };
-        let rest = rest.split('#').next().unwrap_or_default();
-        let end = rest.find(['/', '?', '\\']).unwrap_or(rest.len());
-        let (authority, path) = rest.split_at(end);
-        if authority.is_empty() {
-            return Err(wrong("the URL names no host"));
-        }
-        if authority.contains('@') {
-            return Err(wrong(
-                "a URL has no user name and no password: put credentials into a header",
-            ));
-        }
-        if !authority
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:[]".contains(&b))
-        {
-            return Err(wrong(
-                "the URL's host is written in ASCII, other scripts as in xn--bcher-kva.example",
-            ));
-        }
-        if !has_port(authority) {
-            return Err(wrong("the URL's port is a number from 1 to 65535"));
-        }
+
+        let rest = without_fragment(rest);
+        let authority_end = rest.find(['/', '?', '\\']).unwrap_or(rest.len());
+        let (authority, path) = rest.split_at(authority_end);
+        check_authority(authority).map_err(invalid)?;
+
         let slash = if path.starts_with('/') { "" } else { "/" };
-        let path_and_query = format!("{slash}{}", encoded(path));
+        let path_and_query = format!("{slash}{}", encode_path(path));
         Ok(Self {
             https,
             authority: authority.to_owned(),
@@ -58,31 +43,29 @@ impl Url {
 
     /// Adds a pair to the query.
     pub(crate) fn add_query(&mut self, name: &str, value: &str) {
-        let sign = if self.path_and_query.contains('?') {
+        let separator = if self.path_and_query.contains('?') {
             '&'
         } else {
             '?'
         };
+        let name = encode_component(name);
+        let value = encode_component(value);
+
         self.path_and_query
-            .push_str(&format!("{sign}{}={}", component(name), component(value)));
+            .push_str(&format!("{separator}{name}={value}"));
     }
 
-    /// Where a redirect to `location` leads.
+    /// Resolves the `location` of a redirect against this URL.
     pub(crate) fn join(&self, location: &str) -> Result<Self, HttpError> {
         let location = location.trim();
-        let has_scheme = location.split_once(':').is_some_and(|(scheme, _)| {
-            scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme
-                    .bytes()
-                    .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
-        });
-        if has_scheme {
+        if has_scheme(location) {
             return Self::parse(location);
         }
         if location.starts_with("//") {
             return Self::parse(&format!("{}:{location}", self.scheme()));
         }
-        let location = location.split('#').next().unwrap_or_default();
+
+        let location = without_fragment(location);
         let path = self.path_and_query.split('?').next().unwrap_or_default();
         let joined = if location.starts_with('/') {
             location.to_owned()
@@ -91,12 +74,15 @@ impl Url {
         } else if location.is_empty() {
             self.path_and_query.clone()
         } else {
-            let folder = path.rfind('/').map_or("/", |end| &path[..=end]);
-            format!("{folder}{location}")
+            let directory = path.rfind('/').map_or("/", |end| &path[..=end]);
+            format!("{directory}{location}")
         };
-        let (path, query) = joined.split_at(joined.find('?').unwrap_or(joined.len()));
+
+        let query_start = joined.find('?').unwrap_or(joined.len());
+        let (path, query) = joined.split_at(query_start);
+        let path = remove_dot_segments(path);
         Ok(Self {
-            path_and_query: encoded(&format!("{}{query}", without_dots(path))),
+            path_and_query: encode_path(&format!("{path}{query}")),
             ..self.clone()
         })
     }
@@ -128,35 +114,71 @@ impl std::fmt::Display for Url {
     }
 }
 
-/// Whether what follows the host is a port, or nothing. Else it might be a password, and errors name host and port.
-fn has_port(authority: &str) -> bool {
-    // An address in brackets has colons of its own.
-    let host_end = authority
-        .find(']')
-        .map(|end| end + 1)
-        .or_else(|| authority.find(':'));
-    match authority[host_end.unwrap_or(authority.len())..].strip_prefix(':') {
+fn without_fragment(url: &str) -> &str {
+    url.split('#').next().unwrap_or_default()
+}
+
+fn has_scheme(location: &str) -> bool {
+    let Some((scheme, _)) = location.split_once(':') else {
+        return false;
+    };
+
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"+-.".contains(&b);
+    scheme.starts_with(|c: char| c.is_ascii_alphabetic()) && scheme.bytes().all(is_allowed)
+}
+
+/// Checks the host and port of a URL.
+fn check_authority(authority: &str) -> Result<(), &'static str> {
+    if authority.is_empty() {
+        return Err("the URL names no host");
+    }
+    if authority.contains('@') {
+        return Err("a URL has no user name and no password: put credentials into a header");
+    }
+
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:[]".contains(&b);
+    if !authority.bytes().all(is_allowed) {
+        return Err(
+            "the URL's host is written in ASCII, other scripts as in xn--bcher-kva.example",
+        );
+    }
+    if !has_valid_or_no_port(authority) {
+        return Err("the URL's port is a number from 1 to 65535");
+    }
+    Ok(())
+}
+
+/// Anything else after the host might be a password, and errors quote host and port.
+fn has_valid_or_no_port(authority: &str) -> bool {
+    // An IPv6 address in brackets has colons of its own.
+    let host_end = match authority.find(']') {
+        Some(bracket) => bracket + 1,
+        None => authority.find(':').unwrap_or(authority.len()),
+    };
+
+    match authority[host_end..].strip_prefix(':') {
+        Some("") => true,
         Some(port) => {
             let is_number = port.bytes().all(|b| b.is_ascii_digit());
-            port.is_empty() || is_number && port.parse::<u16>().is_ok_and(|port| port > 0)
+            is_number && port.parse::<u16>().is_ok_and(|port| port > 0)
         }
         None => !authority.contains(']') || authority.ends_with(']'),
     }
 }
 
-/// A path and query with percent signs for what may not stand there. What is encoded already stays.
-fn encoded(path: &str) -> String {
-    encode(path, |b| {
+/// Percent-encodes the bytes that a path or query may not contain. Existing escapes stay.
+fn encode_path(path: &str) -> String {
+    percent_encode(path, |b| {
         b.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&b)
     })
 }
 
-/// A name or value of a query.
-fn component(text: &str) -> String {
-    encode(text, |b| b.is_ascii_alphanumeric() || b"-._~".contains(&b))
+/// Percent-encodes a name or a value of a query.
+fn encode_component(text: &str) -> String {
+    percent_encode(text, |b| b.is_ascii_alphanumeric() || b"-._~".contains(&b))
 }
 
-fn encode(text: &str, keep: impl Fn(u8) -> bool) -> String {
+fn percent_encode(text: &str, keep: impl Fn(u8) -> bool) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
         if keep(byte) {
@@ -168,23 +190,22 @@ fn encode(text: &str, keep: impl Fn(u8) -> bool) -> String {
     encoded
 }
 
-/// `/a/./b/../c` is `/a/c`.
-fn without_dots(path: &str) -> String {
-    let mut kept: Vec<&str> = Vec::new();
+/// Turns `/a/./b/../c` into `/a/c`.
+fn remove_dot_segments(path: &str) -> String {
     let segments: Vec<&str> = path.split('/').skip(1).collect();
-    for (n, segment) in segments.iter().enumerate() {
-        let is_last = n + 1 == segments.len();
-        match *segment {
-            "." | ".." => {
-                if *segment == ".." {
-                    kept.pop();
-                }
-                if is_last {
-                    kept.push("");
-                }
-            }
-            other => kept.push(other),
+
+    let mut kept: Vec<&str> = Vec::new();
+    for &segment in &segments {
+        match segment {
+            "." => {}
+            ".." => _ = kept.pop(),
+            _ => kept.push(segment),
         }
+    }
+
+    // A final `.` or `..` names a directory, so the path ends in a slash.
+    if matches!(segments.last(), Some(&("." | ".."))) {
+        kept.push("");
     }
     format!("/{}", kept.join("/"))
 }
@@ -198,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_read_and_what_may_not_stand_there_is_encoded() {
+    fn parse_normalizes_and_percent_encodes_a_url() {
         for (text, read) in [
             ("https://a.example", "https://a.example/"),
             ("HTTP://A.example:80?x", "http://A.example:80/?x"),
@@ -214,6 +235,10 @@ mod tests {
         ] {
             assert_eq!(url(text).to_string(), read);
         }
+    }
+
+    #[test]
+    fn add_query_percent_encodes_name_and_value() {
         let mut with_query = url("https://a.example/x?y=1");
         with_query.add_query("a&b", "c d=\u{20ac}");
         assert_eq!(
@@ -223,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_refused_with_what_was_expected() {
+    fn an_invalid_url_is_rejected_with_the_expected_form() {
         for (text, words) in [
             ("a.example/x", "begins with https://"),
             ("ftp://a.example/", "begins with https://"),
@@ -265,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_leads_where_the_rules_say() {
+    fn join_resolves_absolute_and_relative_locations() {
         let from = url("https://a.example/b/c?d");
         for (location, to) in [
             ("https://x.example/y", "https://x.example/y"),

@@ -1,4 +1,4 @@
-//! From the value of a column to what serde reads.
+//! Deserializes the value of one column.
 
 use std::{fmt, vec};
 
@@ -9,35 +9,36 @@ use serde::forward_to_deserialize_any;
 use super::Value;
 use super::times::TimeType;
 
-/// The largest integer up to which a float has all of them.
-const EXACT_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
+/// An `f64` represents every integer up to this one exactly.
+const EXACT_INTEGER_MAX: u64 = 1 << f64::MANTISSA_DIGITS;
 
-/// Why a value is not what it is read as. It never quotes the value, so it drops what serde says of it.
+/// Why a value cannot be read as the requested type. It must never quote the value, so it replaces
+/// serde's messages.
 #[derive(Debug)]
-pub(super) struct Mismatch {
-    pub(super) why: String,
+pub(super) struct DecodeError {
+    pub(super) reason: String,
     /// The index of the column, once it is known.
     pub(super) column: Option<usize>,
 }
 
-impl Mismatch {
-    pub(super) fn new(why: impl fmt::Display) -> Self {
+impl DecodeError {
+    pub(super) fn new(reason: impl fmt::Display) -> Self {
         Self {
-            why: why.to_string(),
+            reason: reason.to_string(),
             column: None,
         }
     }
 }
 
-impl fmt::Display for Mismatch {
+impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
+        f.write_str(&self.reason)
     }
 }
 
-impl std::error::Error for Mismatch {}
+impl std::error::Error for DecodeError {}
 
-impl de::Error for Mismatch {
+impl de::Error for DecodeError {
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self::new("the type that it is read as does not take this value")
     }
@@ -86,39 +87,51 @@ impl de::Error for Mismatch {
 }
 
 /// The value of a column, or an element of an array.
-pub(super) struct Cell<'a> {
+pub(super) struct CellDeserializer<'a> {
     pub(super) value: Value,
     /// The type of the column.
     pub(super) type_name: &'a str,
-    /// An element is text, whatever its type.
+    /// Whether the value is an element of an array. Elements arrive as text, whatever their type.
     pub(super) is_element: bool,
 }
 
 type JsonReader<'a> = serde_json::Deserializer<serde_json::de::IoRead<&'a [u8]>>;
 
+/// Calls `read` with a JSON deserializer for `text`, and rejects trailing characters.
 fn from_json<T>(
     text: &str,
     read: impl FnOnce(&mut JsonReader<'_>) -> serde_json::Result<T>,
-) -> Result<T, Mismatch> {
+) -> Result<T, DecodeError> {
     let mut reader = serde_json::Deserializer::from_reader(text.as_bytes());
-    read(&mut reader).and_then(|value| reader.end().map(|()| value)).map_err(|error| {
-        let (said, line, column) = (error.to_string(), error.line(), error.column());
-        Mismatch::new(match error.is_data() {
-            true if said.starts_with("missing field") => format!("its JSON has a {said}"),
-            true => {
-                format!("its JSON has another type or value than expected, at line {line} column {column}")
-            }
-            false => format!("expected JSON, got other text, at line {line} column {column}"),
-        })
-    })
+    let value = read(&mut reader).map_err(redact_json_error)?;
+    reader.end().map_err(redact_json_error)?;
+
+    Ok(value)
 }
 
-impl Cell<'_> {
-    /// The numbers from which this type is read, if it reads numbers and the cell has a time.
+/// Rewords an error of serde_json, so that it quotes no value.
+fn redact_json_error(error: serde_json::Error) -> DecodeError {
+    let original = error.to_string();
+    let line = error.line();
+    let column = error.column();
+
+    let reason = if !error.is_data() {
+        format!("expected JSON, got other text, at line {line} column {column}")
+    } else if original.starts_with("missing field") {
+        format!("its JSON has a {original}")
+    } else {
+        format!("its JSON has another type or value than expected, at line {line} column {column}")
+    };
+    DecodeError::new(reason)
+}
+
+impl CellDeserializer<'_> {
+    /// The cell's time as the list of numbers from which `target` deserializes.
+    /// `None` if the cell has no time, or if `target` reads no such list.
     fn time_numbers(
         &self,
         target: Option<TimeType>,
-    ) -> Option<SeqDeserializer<vec::IntoIter<i64>, Mismatch>> {
+    ) -> Option<SeqDeserializer<vec::IntoIter<i64>, DecodeError>> {
         let Value::Text(text) = &self.value else {
             return None;
         };
@@ -127,38 +140,50 @@ impl Cell<'_> {
         Some(SeqDeserializer::new(numbers.into_iter()))
     }
 
-    fn integer<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    /// Also accepts a float or a decimal's text, if it is exactly an integer.
+    fn deserialize_integer<'de, V: Visitor<'de>>(
+        self,
+        visitor: V,
+    ) -> Result<V::Value, DecodeError> {
         let text = match &self.value {
             Value::Text(text) => text,
-            &Value::Real(real) if real.fract() == 0.0 && real.abs() <= EXACT_MAX as f64 => {
+            &Value::Real(real) if real.fract() == 0.0 && real.abs() <= EXACT_INTEGER_MAX as f64 => {
                 return visitor.visit_i64(real as i64);
             }
             _ => return self.deserialize_any(visitor),
         };
-        let whole = text
-            .split_once('.')
-            .filter(|(_, places)| places.bytes().all(|digit| digit == b'0'));
-        let whole = whole.map_or(&**text, |(whole, _)| whole);
-        match (whole.parse(), whole.parse(), whole.parse(), whole.parse()) {
-            (Ok(number), ..) => visitor.visit_i64(number),
-            (_, Ok(number), ..) => visitor.visit_u64(number),
-            (.., Ok(number), _) => visitor.visit_i128(number),
-            (.., Ok(number)) => visitor.visit_u128(number),
-            _ => Err(de::Error::invalid_value(Unexpected::Unit, &visitor)),
+
+        let digits = match text.split_once('.') {
+            Some((whole, fraction)) if fraction.bytes().all(|digit| digit == b'0') => whole,
+            _ => text,
+        };
+
+        if let Ok(number) = digits.parse() {
+            visitor.visit_i64(number)
+        } else if let Ok(number) = digits.parse() {
+            visitor.visit_u64(number)
+        } else if let Ok(number) = digits.parse() {
+            visitor.visit_i128(number)
+        } else if let Ok(number) = digits.parse() {
+            visitor.visit_u128(number)
+        } else {
+            Err(de::Error::invalid_value(Unexpected::Unit, &visitor))
         }
     }
 
-    fn float<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    /// Rejects decimals and large integers, which would lose digits in a float.
+    fn deserialize_float<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let type_name = self.type_name.to_ascii_lowercase();
         let is_decimal = type_name.contains("numeric") || type_name.contains("decimal");
+
         match &self.value {
-            Value::Text(_) if is_decimal => Err(Mismatch::new(
+            Value::Text(_) if is_decimal => Err(DecodeError::new(
                 "expected a float, got a decimal: read it as String or a decimal type, or cast it in the statement",
             )),
             Value::Text(text) if self.is_element => {
                 visitor.visit_f64(text.parse().map_err(de::Error::custom)?)
             }
-            Value::Integer(number) if number.unsigned_abs() > EXACT_MAX => {
+            Value::Integer(number) if number.unsigned_abs() > EXACT_INTEGER_MAX => {
                 Err(de::Error::invalid_value(Unexpected::Unit, &visitor))
             }
             _ => self.deserialize_any(visitor),
@@ -166,7 +191,7 @@ impl Cell<'_> {
     }
 }
 
-impl<'de> IntoDeserializer<'de, Mismatch> for Cell<'_> {
+impl<'de> IntoDeserializer<'de, DecodeError> for CellDeserializer<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -174,20 +199,24 @@ impl<'de> IntoDeserializer<'de, Mismatch> for Cell<'_> {
     }
 }
 
-/// Methods that do what another one does.
-macro_rules! same {
+/// Defines deserializer methods that only call the method `$target`.
+macro_rules! forward_to {
     ($target:ident: $($method:ident($($type:ty),*))*) => {$(
-        fn $method<V: Visitor<'de>>(self, $(_: $type,)* visitor: V) -> Result<V::Value, Mismatch> {
+        fn $method<V: Visitor<'de>>(
+            self,
+            $(_: $type,)*
+            visitor: V,
+        ) -> Result<V::Value, DecodeError> {
             self.$target(visitor)
         }
     )*};
 }
 
-impl<'de> Deserializer<'de> for Cell<'_> {
-    type Error = Mismatch;
+impl<'de> Deserializer<'de> for CellDeserializer<'_> {
+    type Error = DecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        if let Some(numbers) = self.time_numbers(TimeType::of::<V::Value>()) {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        if let Some(numbers) = self.time_numbers(TimeType::detect::<V::Value>()) {
             return numbers.deserialize_any(visitor);
         }
 
@@ -200,7 +229,7 @@ impl<'de> Deserializer<'de> for Cell<'_> {
             Value::Bytes(bytes) => SeqDeserializer::new(bytes.into_iter()).deserialize_any(visitor),
             Value::Json(text) => from_json(&text, |json| json.deserialize_any(visitor)),
             Value::Texts(texts) => {
-                let cell = |text: Option<String>| Cell {
+                let cell = |text: Option<String>| CellDeserializer {
                     value: text.map_or(Value::Null, Value::Text),
                     type_name: self.type_name,
                     is_element: true,
@@ -210,7 +239,7 @@ impl<'de> Deserializer<'de> for Cell<'_> {
         }
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.value {
             Value::Integer(number @ (0 | 1)) => visitor.visit_bool(*number == 1),
             Value::Text(text)
@@ -222,28 +251,29 @@ impl<'de> Deserializer<'de> for Cell<'_> {
         }
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match self.value {
             Value::Integer(number) => visitor.visit_string(number.to_string()),
             Value::Real(number) => visitor.visit_string(number.to_string()),
             Value::Json(text) => visitor.visit_string(text),
             Value::Text(text) => {
-                let time = TimeType::of::<V::Value>().and_then(|it| it.text_from_column(&text));
+                let time = TimeType::detect::<V::Value>()
+                    .and_then(|time_type| time_type.text_from_column(&text));
                 visitor.visit_string(time.unwrap_or(text))
             }
             _ => self.deserialize_byte_buf(visitor),
         }
     }
 
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match self.value {
             Value::Bytes(bytes) => visitor.visit_byte_buf(bytes),
             _ => self.deserialize_any(visitor),
         }
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        if is_none(&self.value) {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        if is_null(&self.value) {
             visitor.visit_none()
         } else {
             visitor.visit_some(self)
@@ -254,31 +284,32 @@ impl<'de> Deserializer<'de> for Cell<'_> {
         self,
         name: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Mismatch> {
+    ) -> Result<V::Value, DecodeError> {
         match &self.value {
-            Value::Text(text) | Value::Json(text) if is_json(name) => {
+            Value::Text(text) | Value::Json(text) if is_json_wrapper(name) => {
                 from_json(text, |json| json.deserialize_newtype_struct(name, visitor))
             }
             _ => visitor.visit_newtype_struct(self),
         }
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         // A database without arrays keeps one as a JSON list of texts.
         if let Value::Text(text) | Value::Json(text) = &self.value
             && let Ok(texts) = serde_json::from_str(text)
         {
-            return Cell {
+            let array = CellDeserializer {
                 value: Value::Texts(texts),
                 ..self
-            }
-            .deserialize_any(visitor);
+            };
+            return array.deserialize_any(visitor);
         }
+
         self.deserialize_map(visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        if let Some(numbers) = self.time_numbers(TimeType::of::<V::Value>()) {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        if let Some(numbers) = self.time_numbers(TimeType::detect::<V::Value>()) {
             return numbers.deserialize_any(visitor);
         }
 
@@ -293,8 +324,9 @@ impl<'de> Deserializer<'de> for Cell<'_> {
         name: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Mismatch> {
-        match self.time_numbers((name == "SystemTime").then_some(TimeType::System)) {
+    ) -> Result<V::Value, DecodeError> {
+        let time_type = (name == "SystemTime").then_some(TimeType::System);
+        match self.time_numbers(time_type) {
             Some(numbers) => numbers.deserialize_any(visitor),
             None => self.deserialize_map(visitor),
         }
@@ -305,7 +337,7 @@ impl<'de> Deserializer<'de> for Cell<'_> {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Mismatch> {
+    ) -> Result<V::Value, DecodeError> {
         match &self.value {
             Value::Text(text) if !text.starts_with(['{', '"']) => {
                 visitor.visit_enum(text.as_str().into_deserializer())
@@ -317,27 +349,27 @@ impl<'de> Deserializer<'de> for Cell<'_> {
         }
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_unit()
     }
 
-    same! { integer:
+    forward_to! { deserialize_integer:
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
     }
-    same!(float: deserialize_f32() deserialize_f64());
-    same!(deserialize_string: deserialize_str());
-    same!(deserialize_byte_buf: deserialize_bytes());
-    same!(deserialize_seq: deserialize_tuple(usize) deserialize_tuple_struct(&str, usize));
+    forward_to!(deserialize_float: deserialize_f32() deserialize_f64());
+    forward_to!(deserialize_string: deserialize_str());
+    forward_to!(deserialize_byte_buf: deserialize_bytes());
+    forward_to!(deserialize_seq: deserialize_tuple(usize) deserialize_tuple_struct(&str, usize));
     forward_to_deserialize_any!(char unit unit_struct identifier);
 }
 
-/// Whether an `Option` reads this as `None`.
-pub(super) fn is_none(value: &Value) -> bool {
+/// Whether the value is SQL's `NULL` or JSON's `null`. An `Option` reads both as `None`.
+pub(super) fn is_null(value: &Value) -> bool {
     matches!(value, Value::Null) || matches!(value, Value::Json(text) if text == "null")
 }
 
 /// Whether this is the name of [`Json`](super::Json), or of serde_json's `RawValue`.
-pub(super) fn is_json(name: &str) -> bool {
-    name == super::value::JSON || name.starts_with("$serde_json")
+pub(super) fn is_json_wrapper(name: &str) -> bool {
+    name == super::value::JSON_NEWTYPE || name.starts_with("$serde_json")
 }

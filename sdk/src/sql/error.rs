@@ -1,11 +1,11 @@
-//! Why a statement has no answer, or none that the handler can read.
+//! The error of a SQL statement.
 
 use std::error::Error;
 use std::fmt;
 
 use crate::Refused;
 
-/// Why a statement has no answer, or none that the handler can read. With `?` it is a retry, like any error.
+/// Why a statement has failed, or its rows cannot be read. With `?` it is a retry, like any error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SqlError {
@@ -15,47 +15,41 @@ pub enum SqlError {
         sqlstate: String,
         /// The number of the error in MySQL or SQLite; 0 for PostgreSQL.
         code: u32,
-        /// What the server said.
+        /// The server's error message.
         message: String,
         /// The constraint that was violated, if the server names it.
         constraint: Option<String>,
     },
-    /// It is not granted, is over a limit, or makes no sense.
+    /// The statement is not granted, exceeds a limit, or is invalid.
     Refused(Refused),
-    /// A row is not what the handler reads it as. The text names the column, and never its value.
+    /// A row cannot be read as the requested type. The message names the column, never its value.
     Decode(String),
-    /// One row was expected, and so many came.
+    /// One row was expected. Holds the actual number of rows.
     RowCount(usize),
 }
 
 impl SqlError {
     /// The SQLSTATE, if the server rejected the statement.
     pub fn sqlstate(&self) -> Option<&str> {
-        if let Self::Failed { sqlstate, .. } = self {
-            Some(sqlstate)
-        } else {
-            None
+        match self {
+            Self::Failed { sqlstate, .. } => Some(sqlstate),
+            _ => None,
         }
     }
 
     /// The number of the error, if MySQL or SQLite rejected the statement.
     pub fn code(&self) -> Option<u32> {
-        if let Self::Failed {
-            code: code @ 1.., ..
-        } = self
-        {
-            Some(*code)
-        } else {
-            None
+        match self {
+            Self::Failed { code, .. } if *code != 0 => Some(*code),
+            _ => None,
         }
     }
 
     /// The constraint that was violated, if the server names it.
     pub fn constraint(&self) -> Option<&str> {
-        if let Self::Failed { constraint, .. } = self {
-            constraint.as_deref()
-        } else {
-            None
+        match self {
+            Self::Failed { constraint, .. } => constraint.as_deref(),
+            _ => None,
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Passes a statement to the runner, and takes its answer, in a module.
+//! Passes a statement from WebAssembly to the runner, and reads the result.
 
 use super::{Column, Rows, SqlError, Value};
 use crate::bindings::hourhand::job::sql::{self, DbError, Error};
 use crate::host;
 
-/// Converts between the two enums of values, which have the same cases.
-macro_rules! converted {
+/// Converts a list between the SDK's `Value` and that of the bindings, which has the same variants.
+macro_rules! convert_values {
     ($values:expr, $from:ident => $to:ident) => {
         Vec::from_iter($values.into_iter().map(|value| match value {
             $from::Null => $to::Null,
@@ -20,6 +20,7 @@ macro_rules! converted {
     };
 }
 
+/// Runs a statement through the runner.
 pub(crate) fn exchange(
     database: &str,
     statement: &str,
@@ -27,32 +28,35 @@ pub(crate) fn exchange(
 ) -> Result<Rows, SqlError> {
     use sql::Value as WitValue;
 
-    match sql::run(
-        database,
-        statement,
-        &converted!(parameters, Value => WitValue),
-    ) {
-        Ok(rows) => Ok(Rows {
-            columns: rows
-                .columns
-                .into_iter()
-                .map(|(name, type_name)| Column { name, type_name })
-                .collect(),
-            values: converted!(rows.values, WitValue => Value),
-            changed: rows.changed,
-            last_id: rows.last_id,
-        }),
-        Err(Error::Refused(refusal)) => Err(host::refused(refusal).into()),
-        Err(Error::Failed(DbError {
+    let parameters = convert_values!(parameters, Value => WitValue);
+    let rows = sql::run(database, statement, &parameters).map_err(from_wit_error)?;
+
+    let columns = rows
+        .columns
+        .into_iter()
+        .map(|(name, type_name)| Column { name, type_name })
+        .collect();
+    Ok(Rows {
+        columns,
+        values: convert_values!(rows.values, WitValue => Value),
+        changed: rows.changed,
+        last_id: rows.last_id,
+    })
+}
+
+fn from_wit_error(error: Error) -> SqlError {
+    match error {
+        Error::Refused(refusal) => host::refused(refusal).into(),
+        Error::Failed(DbError {
             sqlstate,
             code,
             message,
             constraint_name,
-        })) => Err(SqlError::Failed {
+        }) => SqlError::Failed {
             sqlstate,
             code,
             message,
             constraint: constraint_name,
-        }),
+        },
     }
 }

@@ -1,4 +1,4 @@
-//! From what serde writes to the parameters of a statement.
+//! Serializes Rust values to the parameters of a statement.
 
 use std::any::type_name;
 use std::fmt;
@@ -7,71 +7,85 @@ use std::time::SystemTime;
 use serde::ser::{self, Impossible, Serialize, Serializer};
 
 use super::times::{self, TimeType};
-use super::value::{JSON, JSON_TEXT, Value};
+use super::value::{JSON_NEWTYPE, JSON_TEXT_NEWTYPE, Value};
 use crate::Refused;
 
 /// `TestHost` shows decimals and the elements of lists as texts. A runner gets them as JSON, which has numbers.
 const NUMBERS_KEEP_THEIR_TYPE: bool = cfg!(target_family = "wasm");
 
-/// The parameters in a tuple or a list. A plain value is one parameter, as `(id)` is likely meant to be `(id,)`.
-pub(crate) fn all<T: Serialize + ?Sized>(parameters: &T) -> Result<Vec<Value>, Refused> {
-    if let Some(time) = time(parameters) {
+/// Converts a tuple or a list to one value for each parameter. A plain value is one parameter,
+/// because `(id)` is likely meant to be `(id,)`.
+pub(crate) fn to_values<T: Serialize + ?Sized>(parameters: &T) -> Result<Vec<Value>, Refused> {
+    if let Some(time) = to_time_value(parameters) {
         return Ok(vec![time]);
     }
 
-    match parameters.serialize(FLAT) {
-        Ok(Shape::Unit) => Ok(Vec::new()),
-        Ok(Shape::One(Value::Text(digits))) if is_decimal::<T>() => Ok(vec![exact_number(digits)]),
-        Ok(Shape::One(value)) => Ok(vec![value]),
-        Ok(Shape::List(list)) => Ok(list.values),
-        Err(Stop::Nested | Stop::SystemTime) => Err(Refused::Invalid(format!(
+    match parameters.serialize(SERIALIZER) {
+        Ok(SerializedParameter::Unit) => Ok(Vec::new()),
+        Ok(SerializedParameter::Single(Value::Text(digits))) if is_decimal::<T>() => {
+            Ok(vec![exact_number(digits)])
+        }
+        Ok(SerializedParameter::Single(value)) => Ok(vec![value]),
+        Ok(SerializedParameter::ListSerializer(list)) => Ok(list.values),
+        Err(FlattenError::Nested | FlattenError::SystemTime) => Err(Refused::Invalid(format!(
             "parameters: expected a tuple, a slice or (), got {}: write one parameter as (value,)",
             type_name::<T>()
         ))),
-        Err(Stop::Unwritable(name)) => Err(Refused::Invalid(format!(
+        Err(FlattenError::Unwritable(name)) => Err(Refused::Invalid(format!(
             "parameters: serde cannot write this {name}: in JSON, the keys of a map must be strings or numbers"
         ))),
     }
 }
 
-fn one<T: Serialize + ?Sized>(value: &T) -> Result<Value, Stop> {
-    if let Some(time) = time(value) {
+/// Converts one parameter. A struct, a map or a nested list becomes JSON.
+fn to_value<T: Serialize + ?Sized>(value: &T) -> Result<Value, FlattenError> {
+    if let Some(time) = to_time_value(value) {
         return Ok(time);
     }
 
-    match value.serialize(FLAT) {
-        Ok(Shape::Unit) => Ok(Value::Null),
-        Ok(Shape::One(Value::Text(digits))) if is_decimal::<T>() => Ok(exact_number(digits)),
-        Ok(Shape::One(value)) => Ok(value),
-        Ok(Shape::List(list)) => list.flat().map_or_else(|| json(value), Ok),
-        Err(Stop::Nested) => json(value),
-        Err(Stop::SystemTime) => system_time(value).ok_or(Stop::Unwritable(type_name::<T>())),
-        Err(stop) => Err(stop),
+    match value.serialize(SERIALIZER) {
+        Ok(SerializedParameter::Unit) => Ok(Value::Null),
+        Ok(SerializedParameter::Single(Value::Text(digits))) if is_decimal::<T>() => {
+            Ok(exact_number(digits))
+        }
+        Ok(SerializedParameter::Single(value)) => Ok(value),
+        Ok(SerializedParameter::ListSerializer(list)) => match list.into_flat_value() {
+            Some(flat) => Ok(flat),
+            None => to_json_value(value),
+        },
+        Err(FlattenError::Nested) => to_json_value(value),
+        Err(FlattenError::SystemTime) => {
+            to_system_time_value(value).ok_or(FlattenError::Unwritable(type_name::<T>()))
+        }
+        Err(error) => Err(error),
     }
 }
 
-fn json<T: Serialize + ?Sized>(value: &T) -> Result<Value, Stop> {
+fn to_json_value<T: Serialize + ?Sized>(value: &T) -> Result<Value, FlattenError> {
     serde_json::to_string(value)
         .map(Value::Json)
-        .map_err(|_| Stop::Unwritable(type_name::<T>()))
+        .map_err(|_| FlattenError::Unwritable(type_name::<T>()))
 }
 
 /// A time as the text that databases read. `None` if its form in serde needs no change.
-fn time<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
-    let time_type = TimeType::of::<T>()?;
-    let compact = Flat {
+fn to_time_value<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
+    let time_type = TimeType::detect::<T>()?;
+    let compact = ParameterSerializer {
         is_human_readable: false,
     };
 
     let text = match value.serialize(compact).ok()? {
-        Shape::One(Value::Text(text)) => times::moved_to_utc(&text)?,
-        Shape::List(list) => time_type.parameter_from_numbers(&list.integers()?)?,
-        Shape::Unit | Shape::One(_) => return None,
+        SerializedParameter::Single(Value::Text(text)) => times::moved_to_utc(&text)?,
+        SerializedParameter::ListSerializer(list) => {
+            time_type.parameter_from_numbers(&list.integers()?)?
+        }
+        SerializedParameter::Unit | SerializedParameter::Single(_) => return None,
     };
     Some(Value::Text(text))
 }
 
-fn system_time<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
+/// Converts a value that serializes like a `SystemTime` to RFC 3339 text.
+fn to_system_time_value<T: Serialize + ?Sized>(value: &T) -> Option<Value> {
     let json = serde_json::to_vec(value).ok()?;
     let time: SystemTime = serde_json::from_slice(&json).ok()?;
 
@@ -96,49 +110,51 @@ fn exact_number(digits: String) -> Value {
     }
 }
 
-enum Shape {
+enum SerializedParameter {
     Unit,
-    One(Value),
-    List(List),
+    Single(Value),
+    ListSerializer(ListSerializer),
 }
 
-/// Why [`Flat`] has no shape for a value.
+/// Why [`ParameterSerializer`] has produced neither a plain value nor a list.
 #[derive(Debug)]
-enum Stop {
-    /// It is to be JSON.
+enum FlattenError {
+    /// The value is a struct, a map or a variant with data, and must be sent as JSON.
     Nested,
+    /// The value is a `SystemTime`, and must be sent as text.
     SystemTime,
-    /// Has the name of the type. What serde said may quote the value.
+    /// Serialization has failed. Holds the type's name, as serde's message may quote the value.
     Unwritable(&'static str),
 }
 
-impl fmt::Display for Stop {
+impl fmt::Display for FlattenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("no plain value")
     }
 }
 
-impl std::error::Error for Stop {}
+impl std::error::Error for FlattenError {}
 
-impl ser::Error for Stop {
+impl ser::Error for FlattenError {
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self::Unwritable("value")
     }
 }
 
 #[derive(Default)]
-struct List {
+struct ListSerializer {
     values: Vec<Value>,
     /// The values that were `u8`.
     bytes: Vec<u8>,
 }
 
-/// Serde writes bytes like any other list. Only the type of its elements tells an empty one from an empty array.
+/// Serde writes bytes like any other list. Only the element type distinguishes empty bytes from an
+/// empty array.
 fn is_byte<T: ?Sized>() -> bool {
     type_name::<T>().trim_start_matches('&') == type_name::<u8>()
 }
 
-fn byte(value: &Value) -> Option<u8> {
+fn as_byte(value: &Value) -> Option<u8> {
     if let Value::Integer(number) = value {
         u8::try_from(*number).ok()
     } else {
@@ -146,10 +162,15 @@ fn byte(value: &Value) -> Option<u8> {
     }
 }
 
-impl List {
-    fn push<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), Stop> {
-        let value = one(element)?;
-        self.bytes.extend(byte(&value).filter(|_| is_byte::<T>()));
+impl ListSerializer {
+    fn push<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), FlattenError> {
+        let value = to_value(element)?;
+        if is_byte::<T>()
+            && let Some(byte) = as_byte(&value)
+        {
+            self.bytes.push(byte);
+        }
+
         self.values.push(value);
         Ok(())
     }
@@ -162,8 +183,9 @@ impl List {
         self.values.iter().map(integer).collect()
     }
 
-    /// The list as JSON, if it has a number or a boolean, and JSON has all its values.
-    fn typed(&self) -> Option<Value> {
+    /// The list as a JSON array, in which numbers and booleans keep their types.
+    /// `None` if it has only texts and nulls, or if an element is no JSON scalar.
+    fn to_json_array(&self) -> Option<Value> {
         let is_text = |value: &Value| matches!(value, Value::Null | Value::Text(_));
         if self.values.iter().all(is_text) {
             return None;
@@ -183,92 +205,107 @@ impl List {
         Some(Value::Json(format!("[{}]", elements.join(","))))
     }
 
-    /// Bytes or an array, unless something is nested in it.
-    fn flat(self) -> Option<Value> {
-        if !self.bytes.is_empty() && self.bytes.len() == self.values.len() {
+    /// The list as bytes or as a one-dimensional array. `None` if it has a nested element.
+    fn into_flat_value(self) -> Option<Value> {
+        let has_only_bytes = !self.bytes.is_empty() && self.bytes.len() == self.values.len();
+        if has_only_bytes {
             return Some(Value::Bytes(self.bytes));
         }
-        if NUMBERS_KEEP_THEIR_TYPE && let Some(typed) = self.typed() {
-            return Some(typed);
+        if NUMBERS_KEEP_THEIR_TYPE && let Some(array) = self.to_json_array() {
+            return Some(array);
         }
-        let texts = self.values.into_iter().map(|value| match value {
-            Value::Null => Some(None),
-            Value::Boolean(value) => Some(Some(value.to_string())),
-            Value::Integer(value) => Some(Some(value.to_string())),
-            Value::Real(value) => Some(Some(value.to_string())),
-            Value::Text(text) => Some(Some(text)),
-            Value::Bytes(_) | Value::Json(_) | Value::Texts(_) => None,
-        });
-        texts.collect::<Option<_>>().map(Value::Texts)
+
+        let mut texts = Vec::with_capacity(self.values.len());
+        for value in self.values {
+            texts.push(match value {
+                Value::Null => None,
+                Value::Boolean(boolean) => Some(boolean.to_string()),
+                Value::Integer(integer) => Some(integer.to_string()),
+                Value::Real(real) => Some(real.to_string()),
+                Value::Text(text) => Some(text),
+                Value::Bytes(_) | Value::Json(_) | Value::Texts(_) => return None,
+            });
+        }
+        Some(Value::Texts(texts))
     }
 }
 
-macro_rules! lists {
+macro_rules! impl_list_serializers {
     ($($kind:ident $method:ident),*) => {$(
-        impl ser::$kind for List {
-            type Ok = Shape;
-            type Error = Stop;
+        impl ser::$kind for ListSerializer {
+            type Ok = SerializedParameter;
+            type Error = FlattenError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), Stop> {
+            fn $method<T: Serialize + ?Sized>(&mut self, element: &T) -> Result<(), FlattenError> {
                 self.push(element)
             }
 
-            fn end(self) -> Result<Shape, Stop> {
-                Ok(Shape::List(self))
+            fn end(self) -> Result<SerializedParameter, FlattenError> {
+                Ok(SerializedParameter::ListSerializer(self))
             }
         }
     )*};
 }
 
-lists!(SerializeSeq serialize_element, SerializeTuple serialize_element, SerializeTupleStruct serialize_field);
+impl_list_serializers! {
+    SerializeSeq serialize_element,
+    SerializeTuple serialize_element,
+    SerializeTupleStruct serialize_field
+}
 
-/// Takes plain values and lists, and stops at all else.
-struct Flat {
+/// Serializes plain values and lists. Returns a [`FlattenError`] for everything else.
+struct ParameterSerializer {
     /// If false, the crate time writes numbers, whatever its features are.
     is_human_readable: bool,
 }
 
-const FLAT: Flat = Flat {
+const SERIALIZER: ParameterSerializer = ParameterSerializer {
     is_human_readable: true,
 };
 
-type Never = Impossible<Shape, Stop>;
+type UnsupportedSerializer = Impossible<SerializedParameter, FlattenError>;
 
-macro_rules! plain {
+macro_rules! serialize_scalars {
     ($($method:ident($type:ty) $case:ident),*) => {$(
-        fn $method(self, value: $type) -> Result<Shape, Stop> {
-            Ok(Shape::One(Value::$case(value.into())))
+        fn $method(self, value: $type) -> Result<SerializedParameter, FlattenError> {
+            Ok(SerializedParameter::Single(Value::$case(value.into())))
         }
     )*};
 }
 
-macro_rules! wide {
+/// Defines the methods for integers that may not fit an `i64`.
+macro_rules! serialize_wide_integers {
     ($($method:ident($type:ty)),*) => {$(
-        fn $method(self, value: $type) -> Result<Shape, Stop> {
-            Ok(Shape::One(i64::try_from(value).map_or_else(|_| exact_number(value.to_string()), Value::Integer)))
+        fn $method(self, value: $type) -> Result<SerializedParameter, FlattenError> {
+            let number = match i64::try_from(value) {
+                Ok(integer) => Value::Integer(integer),
+                Err(_) => exact_number(value.to_string()),
+            };
+            Ok(SerializedParameter::Single(number))
         }
     )*};
 }
 
-impl Serializer for Flat {
-    type Ok = Shape;
-    type Error = Stop;
-    type SerializeSeq = List;
-    type SerializeTuple = List;
-    type SerializeTupleStruct = List;
-    type SerializeTupleVariant = Never;
-    type SerializeMap = Never;
-    type SerializeStruct = Never;
-    type SerializeStructVariant = Never;
+impl Serializer for ParameterSerializer {
+    type Ok = SerializedParameter;
+    type Error = FlattenError;
+    type SerializeSeq = ListSerializer;
+    type SerializeTuple = ListSerializer;
+    type SerializeTupleStruct = ListSerializer;
+    type SerializeTupleVariant = UnsupportedSerializer;
+    type SerializeMap = UnsupportedSerializer;
+    type SerializeStruct = UnsupportedSerializer;
+    type SerializeStructVariant = UnsupportedSerializer;
 
-    plain! {
+    serialize_scalars! {
         serialize_bool(bool) Boolean, serialize_f32(f32) Real, serialize_f64(f64) Real,
-        serialize_i8(i8) Integer, serialize_i16(i16) Integer, serialize_i32(i32) Integer, serialize_i64(i64) Integer,
+        serialize_i8(i8) Integer, serialize_i16(i16) Integer,
+        serialize_i32(i32) Integer, serialize_i64(i64) Integer,
         serialize_u8(u8) Integer, serialize_u16(u16) Integer, serialize_u32(u32) Integer,
         serialize_char(char) Text, serialize_str(&str) Text, serialize_bytes(&[u8]) Bytes
     }
 
-    wide!(
+    serialize_wide_integers!(
         serialize_u64(u64),
         serialize_i128(i128),
         serialize_u128(u128)
@@ -278,23 +315,31 @@ impl Serializer for Flat {
         self.is_human_readable
     }
 
-    fn serialize_none(self) -> Result<Shape, Stop> {
-        Ok(Shape::One(Value::Null))
+    fn serialize_none(self) -> Result<SerializedParameter, FlattenError> {
+        Ok(SerializedParameter::Single(Value::Null))
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<Shape, Stop> {
-        one(value).map(Shape::One)
+    fn serialize_some<T: Serialize + ?Sized>(
+        self,
+        value: &T,
+    ) -> Result<SerializedParameter, FlattenError> {
+        to_value(value).map(SerializedParameter::Single)
     }
 
-    fn serialize_unit(self) -> Result<Shape, Stop> {
-        Ok(Shape::Unit)
+    fn serialize_unit(self) -> Result<SerializedParameter, FlattenError> {
+        Ok(SerializedParameter::Unit)
     }
 
-    fn serialize_unit_struct(self, _: &str) -> Result<Shape, Stop> {
-        Ok(Shape::Unit)
+    fn serialize_unit_struct(self, _: &str) -> Result<SerializedParameter, FlattenError> {
+        Ok(SerializedParameter::Unit)
     }
 
-    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Result<Shape, Stop> {
+    fn serialize_unit_variant(
+        self,
+        _: &str,
+        _: u32,
+        variant: &str,
+    ) -> Result<SerializedParameter, FlattenError> {
         self.serialize_str(variant)
     }
 
@@ -302,37 +347,45 @@ impl Serializer for Flat {
         self,
         name: &str,
         value: &T,
-    ) -> Result<Shape, Stop> {
-        if name == JSON {
-            return json(value).map(Shape::One);
+    ) -> Result<SerializedParameter, FlattenError> {
+        if name == JSON_NEWTYPE {
+            return to_json_value(value).map(SerializedParameter::Single);
         }
-        Ok(Shape::One(match one(value)? {
-            Value::Text(text) if name == JSON_TEXT => Value::Json(text),
-            value => value,
-        }))
+
+        let inner = match to_value(value)? {
+            Value::Text(text) if name == JSON_TEXT_NEWTYPE => Value::Json(text),
+            other => other,
+        };
+        Ok(SerializedParameter::Single(inner))
     }
 
-    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<Shape, Stop> {
-        let mut elements = elements.into_iter();
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(
+        self,
+        elements: I,
+    ) -> Result<SerializedParameter, FlattenError> {
+        let elements = elements.into_iter();
         if is_byte::<I::Item>() {
-            let bytes = elements.filter_map(|element| byte(&one(&element).ok()?));
-            return Ok(Shape::One(Value::Bytes(bytes.collect())));
+            let bytes = elements.filter_map(|element| as_byte(&to_value(&element).ok()?));
+            return Ok(SerializedParameter::Single(Value::Bytes(bytes.collect())));
         }
-        let mut list = List::default();
-        elements.try_for_each(|element| list.push(&element))?;
-        Ok(Shape::List(list))
+
+        let mut list = ListSerializer::default();
+        for element in elements {
+            list.push(&element)?;
+        }
+        Ok(SerializedParameter::ListSerializer(list))
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<List, Stop> {
-        Ok(List::default())
+    fn serialize_seq(self, _: Option<usize>) -> Result<ListSerializer, FlattenError> {
+        Ok(ListSerializer::default())
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<List, Stop> {
-        Ok(List::default())
+    fn serialize_tuple(self, _: usize) -> Result<ListSerializer, FlattenError> {
+        Ok(ListSerializer::default())
     }
 
-    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<List, Stop> {
-        Ok(List::default())
+    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<ListSerializer, FlattenError> {
+        Ok(ListSerializer::default())
     }
 
     fn serialize_newtype_variant<T: ?Sized>(
@@ -341,27 +394,38 @@ impl Serializer for Flat {
         _: u32,
         _: &str,
         _: &T,
-    ) -> Result<Shape, Stop> {
-        Err(Stop::Nested)
+    ) -> Result<SerializedParameter, FlattenError> {
+        Err(FlattenError::Nested)
     }
 
-    fn serialize_tuple_variant(self, _: &str, _: u32, _: &str, _: usize) -> Result<Never, Stop> {
-        Err(Stop::Nested)
+    fn serialize_tuple_variant(
+        self,
+        _: &str,
+        _: u32,
+        _: &str,
+        _: usize,
+    ) -> Result<UnsupportedSerializer, FlattenError> {
+        Err(FlattenError::Nested)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Never, Stop> {
-        Err(Stop::Nested)
+    fn serialize_map(self, _: Option<usize>) -> Result<UnsupportedSerializer, FlattenError> {
+        Err(FlattenError::Nested)
     }
 
-    fn serialize_struct(self, name: &str, _: usize) -> Result<Never, Stop> {
-        Err(if name == "SystemTime" {
-            Stop::SystemTime
-        } else {
-            Stop::Nested
-        })
+    fn serialize_struct(self, name: &str, _: usize) -> Result<UnsupportedSerializer, FlattenError> {
+        match name {
+            "SystemTime" => Err(FlattenError::SystemTime),
+            _ => Err(FlattenError::Nested),
+        }
     }
 
-    fn serialize_struct_variant(self, _: &str, _: u32, _: &str, _: usize) -> Result<Never, Stop> {
-        Err(Stop::Nested)
+    fn serialize_struct_variant(
+        self,
+        _: &str,
+        _: u32,
+        _: &str,
+        _: usize,
+    ) -> Result<UnsupportedSerializer, FlattenError> {
+        Err(FlattenError::Nested)
     }
 }

@@ -1,4 +1,4 @@
-//! From a row to what serde reads.
+//! Deserializes a row into a struct, a map, a tuple or a single value.
 
 use std::any::type_name;
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::vec;
 
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 
-use super::cell::{Cell, Mismatch, is_json, is_none};
+use super::cell::{CellDeserializer, DecodeError, is_json_wrapper, is_null};
 use super::times::TimeType;
 use super::{Column, Rows, SqlError, Value};
 
@@ -16,145 +16,163 @@ impl Rows {
     /// # Errors
     /// [`SqlError::Decode`].
     pub fn read<T: DeserializeOwned>(self) -> Result<Vec<T>, SqlError> {
-        let count = if self.columns.is_empty() {
-            0
-        } else {
-            self.iter().len()
-        };
-        let (columns, mut values) = (self.columns, self.values.into_iter());
-        let read = |_| {
-            T::deserialize(Row {
+        if self.columns.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let row_count = self.iter().len();
+        let columns = self.columns;
+        let mut values = self.values.into_iter();
+
+        let mut rows = Vec::new();
+        for _ in 0..row_count {
+            let deserializer = RowDeserializer {
                 columns: &columns,
                 values: &mut values,
-                next: 0,
-            })
-        };
-        (0..count)
-            .map(read)
-            .collect::<Result<_, _>>()
-            .map_err(|error| decode(&error, &columns, type_name::<T>()))
+                next_column: 0,
+            };
+            match T::deserialize(deserializer) {
+                Ok(row) => rows.push(row),
+                Err(error) => return Err(to_sql_error(&error, &columns, type_name::<T>())),
+            }
+        }
+        Ok(rows)
     }
 }
 
-fn decode(error: &Mismatch, columns: &[Column], target: &str) -> SqlError {
-    SqlError::Decode(
-        match (error.column.and_then(|index| columns.get(index)), columns) {
-            (Some(Column { name, type_name }), _) | (None, [Column { name, type_name }]) => {
-                let type_name = if type_name.is_empty() {
-                    String::new()
-                } else {
-                    format!(" ({type_name})")
-                };
-                format!("cannot read the column {name:?}{type_name}: {error}")
-            }
-            (None, _) => {
-                let names: Vec<&str> = columns.iter().map(|column| &*column.name).collect();
-                format!("cannot read the columns {names:?} as {target}: {error}")
-            }
-        },
-    )
+/// Adds the failed column to the error's message, or all columns if the failed one is unknown.
+fn to_sql_error(error: &DecodeError, columns: &[Column], target: &str) -> SqlError {
+    let failed_column = match columns {
+        [only] => Some(only),
+        _ => error.column.and_then(|index| columns.get(index)),
+    };
+    let Some(Column { name, type_name }) = failed_column else {
+        let names: Vec<&str> = columns.iter().map(|column| &*column.name).collect();
+        return SqlError::Decode(format!(
+            "cannot read the columns {names:?} as {target}: {error}"
+        ));
+    };
+
+    let type_hint = if type_name.is_empty() {
+        String::new()
+    } else {
+        format!(" ({type_name})")
+    };
+    SqlError::Decode(format!(
+        "cannot read the column {name:?}{type_hint}: {error}"
+    ))
 }
 
-/// The next row of an answer.
-struct Row<'a> {
+/// Reads one row from the front of `values`, which has all remaining rows.
+struct RowDeserializer<'a> {
     columns: &'a [Column],
     values: &'a mut vec::IntoIter<Value>,
-    /// The index of the next column.
-    next: usize,
+    next_column: usize,
 }
 
-/// Skips what was not read, so that the next row begins at its first column.
-impl Drop for Row<'_> {
+/// Skips the unread columns, so that the next row begins at its first column.
+impl Drop for RowDeserializer<'_> {
     fn drop(&mut self) {
-        self.values
-            .take(self.columns.len().saturating_sub(self.next))
-            .for_each(drop);
+        let unread = self.columns.len().saturating_sub(self.next_column);
+        self.values.take(unread).for_each(drop);
     }
 }
 
-impl<'a> Row<'a> {
-    fn cell(&mut self) -> Option<Cell<'a>> {
-        let type_name = &self.columns.get(self.next)?.type_name;
-        self.next += 1;
-        Some(Cell {
+impl<'a> RowDeserializer<'a> {
+    fn next_cell(&mut self) -> Option<CellDeserializer<'a>> {
+        let type_name = &self.columns.get(self.next_column)?.type_name;
+        self.next_column += 1;
+
+        Some(CellDeserializer {
             value: self.values.next()?,
             type_name,
             is_element: false,
         })
     }
 
-    /// For a row that is read as a single value.
-    fn only(mut self) -> Result<Cell<'a>, Mismatch> {
+    /// The cell of a row that is read as a single value. Fails unless the row has one column.
+    fn into_only_cell(mut self) -> Result<CellDeserializer<'a>, DecodeError> {
         let count = self.columns.len();
-        self.cell()
-            .filter(|_| count == 1)
-            .ok_or_else(|| de::Error::invalid_length(count, &"one column"))
+        match self.next_cell() {
+            Some(cell) if count == 1 => Ok(cell),
+            _ => Err(de::Error::invalid_length(count, &"one column")),
+        }
     }
 }
 
-impl<'de> de::SeqAccess<'de> for Row<'_> {
-    type Error = Mismatch;
+impl<'de> de::SeqAccess<'de> for RowDeserializer<'_> {
+    type Error = DecodeError;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
-    ) -> Result<Option<S::Value>, Mismatch> {
-        let column = Some(self.next);
-        self.cell()
-            .map(|cell| seed.deserialize(cell))
-            .transpose()
-            .map_err(|error| Mismatch { column, ..error })
+    ) -> Result<Option<S::Value>, DecodeError> {
+        let column = Some(self.next_column);
+        let Some(cell) = self.next_cell() else {
+            return Ok(None);
+        };
+
+        match seed.deserialize(cell) {
+            Ok(value) => Ok(Some(value)),
+            Err(error) => Err(DecodeError { column, ..error }),
+        }
     }
 }
 
-impl<'de> de::MapAccess<'de> for Row<'_> {
-    type Error = Mismatch;
+impl<'de> de::MapAccess<'de> for RowDeserializer<'_> {
+    type Error = DecodeError;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(
         &mut self,
         seed: S,
-    ) -> Result<Option<S::Value>, Mismatch> {
-        let name = self
-            .columns
-            .get(self.next)
-            .map(|column| column.name.as_str());
-        name.map(|name| seed.deserialize(name.into_deserializer()))
-            .transpose()
+    ) -> Result<Option<S::Value>, DecodeError> {
+        let Some(column) = self.columns.get(self.next_column) else {
+            return Ok(None);
+        };
+
+        let name = column.name.as_str().into_deserializer();
+        seed.deserialize(name).map(Some)
     }
 
-    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Mismatch> {
+    fn next_value_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<S::Value, DecodeError> {
         de::SeqAccess::next_element_seed(self, seed)?
-            .ok_or_else(|| Mismatch::new("no column is left"))
+            .ok_or_else(|| DecodeError::new("no column is left"))
     }
 }
 
-/// Methods that read the only column.
-macro_rules! single {
+/// Defines deserializer methods that read the row's only column.
+macro_rules! forward_to_only_cell {
     ($($method:ident($($name:ident: $type:ty),*))*) => {$(
-        fn $method<V: Visitor<'de>>(self, $($name: $type,)* visitor: V) -> Result<V::Value, Mismatch> {
-            self.only()?.$method($($name,)* visitor)
+        fn $method<V: Visitor<'de>>(
+            self,
+            $($name: $type,)*
+            visitor: V,
+        ) -> Result<V::Value, DecodeError> {
+            self.into_only_cell()?.$method($($name,)* visitor)
         }
     )*};
 }
 
-impl<'de> Deserializer<'de> for Row<'_> {
-    type Error = Mismatch;
+impl<'de> Deserializer<'de> for RowDeserializer<'_> {
+    type Error = DecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        if TimeType::of::<V::Value>().is_some() {
-            return self.only()?.deserialize_any(visitor);
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        if TimeType::detect::<V::Value>().is_some() {
+            return self.into_only_cell()?.deserialize_any(visitor);
         }
 
         let mut names = BTreeSet::new();
-        if let Some(Column { name, .. }) = self
-            .columns
-            .iter()
-            .find(|column| !names.insert(&column.name))
-        {
-            return Err(de::Error::custom(format_args!(
-                "two columns have the name {name:?}: rename one with AS"
-            )));
+        for Column { name, .. } in self.columns {
+            if !names.insert(name) {
+                return Err(de::Error::custom(format_args!(
+                    "two columns have the name {name:?}: rename one with AS"
+                )));
+            }
         }
+
         visitor.visit_map(self)
     }
 
@@ -163,18 +181,19 @@ impl<'de> Deserializer<'de> for Row<'_> {
         name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Mismatch> {
+    ) -> Result<V::Value, DecodeError> {
         match self.columns {
-            [only] if !fields.contains(&&*only.name) => {
-                self.only()?.deserialize_struct(name, fields, visitor)
-            }
+            // A single column that matches no field holds the whole struct, for example as JSON.
+            [only] if !fields.contains(&&*only.name) => self
+                .into_only_cell()?
+                .deserialize_struct(name, fields, visitor),
             _ => visitor.visit_map(self),
         }
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         if self.columns.len() == 1 {
-            self.only()?.deserialize_seq(visitor)
+            self.into_only_cell()?.deserialize_seq(visitor)
         } else {
             visitor.visit_seq(self)
         }
@@ -184,10 +203,10 @@ impl<'de> Deserializer<'de> for Row<'_> {
         self,
         length: usize,
         visitor: V,
-    ) -> Result<V::Value, Mismatch> {
+    ) -> Result<V::Value, DecodeError> {
         match self.columns.len() {
             count if count == length => visitor.visit_seq(self),
-            1 => self.only()?.deserialize_seq(visitor),
+            1 => self.into_only_cell()?.deserialize_seq(visitor),
             count => Err(de::Error::invalid_length(count, &visitor)),
         }
     }
@@ -197,14 +216,14 @@ impl<'de> Deserializer<'de> for Row<'_> {
         _: &str,
         length: usize,
         visitor: V,
-    ) -> Result<V::Value, Mismatch> {
+    ) -> Result<V::Value, DecodeError> {
         self.deserialize_tuple(length, visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        let is_none =
-            self.columns.len() == 1 && self.values.as_slice().first().is_some_and(is_none);
-        if is_none {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
+        let is_single_null =
+            self.columns.len() == 1 && self.values.as_slice().first().is_some_and(is_null);
+        if is_single_null {
             visitor.visit_none()
         } else {
             visitor.visit_some(self)
@@ -215,22 +234,25 @@ impl<'de> Deserializer<'de> for Row<'_> {
         self,
         name: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Mismatch> {
-        if is_json(name) {
-            return self.only()?.deserialize_newtype_struct(name, visitor);
+    ) -> Result<V::Value, DecodeError> {
+        if is_json_wrapper(name) {
+            return self
+                .into_only_cell()?
+                .deserialize_newtype_struct(name, visitor);
         }
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_unit()
     }
 
-    single! {
+    forward_to_only_cell! {
         deserialize_bool() deserialize_f32() deserialize_f64()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
-        deserialize_char() deserialize_str() deserialize_string() deserialize_bytes() deserialize_byte_buf()
+        deserialize_char() deserialize_str() deserialize_string()
+        deserialize_bytes() deserialize_byte_buf()
         deserialize_enum(name: &'static str, variants: &'static [&'static str])
     }
 

@@ -1,6 +1,8 @@
 //! Converts between the text of a time column and the types of `std`, chrono, jiff and time.
 //!
-//! The SDK depends on none of these crates, so it recognizes their types by name.
+//! The SDK depends on none of these crates, so it recognizes their types by name. If an upgrade
+//! renames a type, add its new `std::any::type_name` to [`TimeType::detect`].
+//! The end-to-end tests with `guest-examples/fixtures/sql_matrix` use the real types.
 
 use std::any::type_name;
 use std::time::{Duration, SystemTime};
@@ -12,7 +14,7 @@ const SECONDS_END: usize = 19;
 /// A type whose form in serde differs from that of a time column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TimeType {
-    /// `SystemTime`. Serde names it itself, so [`Self::of`] doesn't.
+    /// `SystemTime`. It is recognized by its struct name in serde, not by [`Self::detect`].
     System,
     /// Text with an offset: `chrono::DateTime` and `jiff::Timestamp`.
     TextWithOffset,
@@ -20,7 +22,7 @@ pub(super) enum TimeType {
     TextWithoutOffset,
     /// Text with the name of a zone: `jiff::Zoned`.
     TextWithZone,
-    /// The crate time has lists of numbers.
+    /// This and the following types are from the crate time, and serialize as lists of numbers.
     OffsetDateTime,
     UtcDateTime,
     PlainDateTime,
@@ -29,7 +31,7 @@ pub(super) enum TimeType {
 }
 
 impl TimeType {
-    pub(super) fn of<T: ?Sized>() -> Option<Self> {
+    pub(super) fn detect<T: ?Sized>() -> Option<Self> {
         Some(match crate_and_name::<T>()? {
             ("chrono", "DateTime") | ("jiff", "Timestamp") => Self::TextWithOffset,
             ("chrono", "NaiveDateTime") | ("jiff", "DateTime") => Self::TextWithoutOffset,
@@ -71,7 +73,7 @@ impl TimeType {
         let utc = time.to_utc(offset_seconds.unwrap_or(0));
 
         let year = utc.year();
-        let date = [year, utc.day() - first_day_of(year) + 1];
+        let date = [year, utc.days_since_epoch() - first_day_of(year) + 1];
         let [hour, minute, second] = utc.clock();
         let clock = [hour, minute, second, utc.nanos];
 
@@ -150,11 +152,11 @@ impl DateTime {
         let (whole_seconds, rest) = text.split_at_checked(SECONDS_END)?;
         let (date, clock) = whole_seconds.split_once(['T', ' '])?;
         // Prisma writes a space before the offset.
-        let (fraction, offset) =
-            rest.split_at(rest.find(['Z', '+', '-', ' ']).unwrap_or(rest.len()));
+        let offset_start = rest.find(['Z', '+', '-', ' ']).unwrap_or(rest.len());
+        let (fraction, offset) = rest.split_at(offset_start);
 
-        let [year, month, day] = numbers(date, '-')?;
-        let [hour, minute, second] = numbers(clock, ':')?;
+        let [year, month, day] = parse_numbers(date, '-')?;
+        let [hour, minute, second] = parse_numbers(clock, ':')?;
         let lengths = month_lengths(year);
         let earlier_months = usize::try_from(month - 1).ok()?;
         let is_date = (1..=*lengths.get(earlier_months)?).contains(&day);
@@ -163,14 +165,16 @@ impl DateTime {
         }
 
         let ordinal = lengths[..earlier_months].iter().sum::<i64>() + day;
-        let time = Self::from_numbers(&[year, ordinal, hour, minute, second, nanos(fraction)?])?;
+        let time =
+            Self::from_numbers(&[year, ordinal, hour, minute, second, parse_nanos(fraction)?])?;
         let offset_seconds = match offset {
             "" => None,
-            _ => Some(offset_seconds(offset.trim_start())?),
+            _ => Some(parse_offset_seconds(offset.trim_start())?),
         };
         Some((time, offset_seconds))
     }
 
+    /// Takes the year, the day of the year, the hour, minute, second and nanosecond.
     fn from_numbers(numbers: &[i64]) -> Option<Self> {
         let &[year, ordinal, hour, minute, second, nanos] = numbers else {
             return None;
@@ -188,15 +192,14 @@ impl DateTime {
         }
     }
 
-    /// Since 1970-01-01.
-    fn day(self) -> i64 {
+    fn days_since_epoch(self) -> i64 {
         self.seconds.div_euclid(SECONDS_PER_DAY)
     }
 
     fn year(self) -> i64 {
         // 400 years have 146,097 days, so this estimate is at most two years late.
-        let mut year = 1971 + (self.day() * 400).div_euclid(146_097);
-        while first_day_of(year) > self.day() {
+        let mut year = 1971 + (self.days_since_epoch() * 400).div_euclid(146_097);
+        while first_day_of(year) > self.days_since_epoch() {
             year -= 1;
         }
         year
@@ -215,7 +218,7 @@ impl DateTime {
     fn date_text(self) -> String {
         let year = self.year();
         let mut month = 1;
-        let mut day = self.day() - first_day_of(year) + 1;
+        let mut day = self.days_since_epoch() - first_day_of(year) + 1;
 
         for length in month_lengths(year) {
             if day <= length {
@@ -246,7 +249,7 @@ impl DateTime {
     }
 }
 
-fn numbers<const N: usize>(text: &str, separator: char) -> Option<[i64; N]> {
+fn parse_numbers<const N: usize>(text: &str, separator: char) -> Option<[i64; N]> {
     let mut numbers = Vec::new();
     for part in text.split(separator) {
         numbers.push(i64::from(part.parse::<u16>().ok()?));
@@ -255,24 +258,28 @@ fn numbers<const N: usize>(text: &str, separator: char) -> Option<[i64; N]> {
 }
 
 /// Reads an empty text, or a point with up to nine digits.
-fn nanos(fraction: &str) -> Option<i64> {
+fn parse_nanos(fraction: &str) -> Option<i64> {
     if fraction.is_empty() {
         return Some(0);
     }
-    let digits = fraction.strip_prefix('.').filter(|it| it.len() <= 9)?;
+
+    let digits = fraction.strip_prefix('.')?;
+    if digits.len() > 9 {
+        return None;
+    }
 
     format!("{digits:0<9}").parse().ok()
 }
 
 /// Reads `Z`, or an offset such as `+08:00`.
-fn offset_seconds(offset: &str) -> Option<i64> {
+fn parse_offset_seconds(offset: &str) -> Option<i64> {
     let (sign, amount) = match offset.split_at_checked(1)? {
         ("Z", "") => return Some(0),
         ("+", amount) => (1, amount),
         ("-", amount) => (-1, amount),
         _ => return None,
     };
-    let [hours, minutes] = numbers(amount, ':')?;
+    let [hours, minutes] = parse_numbers(amount, ':')?;
 
     Some(sign * (hours * 3_600 + minutes * 60))
 }

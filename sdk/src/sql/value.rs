@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The names by which parameters and columns know [`Json`] and [`Value::Json`] from other wrappers.
-pub(super) const JSON: &str = "$hourhand::Json";
-pub(super) const JSON_TEXT: &str = "$hourhand::JsonText";
+/// The newtype names that distinguish [`Json`] and [`Value::Json`] from other wrappers in serde.
+pub(super) const JSON_NEWTYPE: &str = "$hourhand::Json";
+pub(super) const JSON_TEXT_NEWTYPE: &str = "$hourhand::JsonText";
 
 /// The value of a column, or a parameter. A `Vec` of them suits parameters whose number and types vary.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,7 +36,7 @@ impl Serialize for Value {
             Self::Real(value) => value.serialize(serializer),
             Self::Text(text) => text.serialize(serializer),
             Self::Bytes(bytes) => serializer.serialize_bytes(bytes),
-            Self::Json(text) => serializer.serialize_newtype_struct(JSON_TEXT, text),
+            Self::Json(text) => serializer.serialize_newtype_struct(JSON_TEXT_NEWTYPE, text),
             Self::Texts(texts) => texts.serialize(serializer),
         }
     }
@@ -51,16 +51,16 @@ pub struct Json<T>(
     pub T,
 );
 
-/// A column of an answer.
+/// A column of a statement's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Column {
-    /// Its name.
+    /// The column's name.
     pub name: String,
-    /// Its type, in the database's words.
+    /// The database's name for the column's type.
     pub type_name: String,
 }
 
-/// The answer to a statement.
+/// The result of a statement.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Rows {

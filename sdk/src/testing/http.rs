@@ -1,5 +1,5 @@
-//! Answers to a handler's HTTP requests, in place of the network, and a runner's rules for them (`runner/crates/sandbox/src/capabilities/http`). A test of the
-//! runner compares the two.
+//! Mocks a handler's HTTP requests, and checks them by the runner's rules
+//! (`runner/crates/sandbox/src/capabilities/http`). A test of the runner compares the two.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -9,15 +9,15 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::http::{HttpError, Response, Sent, is_token};
+use crate::http::{HttpError, OutgoingRequest, Response, is_token};
 
 const METHOD_BYTES_MAX: usize = 64;
 const AUTHORITY_BYTES_MAX: usize = 512;
 const PATH_BYTES_MAX: usize = 16 << 10;
 const HOST_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
-/// Header fields that are the runner's to write, and that handlers do not see in responses.
-const RUNNERS_FIELDS: [&str; 9] = [
+/// Headers that only the runner may set. It also removes them from responses.
+const RESERVED_HEADERS: [&str; 9] = [
     "connection",
     "host",
     "http2-settings",
@@ -32,30 +32,31 @@ const RUNNERS_FIELDS: [&str; 9] = [
 /// An HTTP request that a handler sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SentRequest {
-    /// As in `POST`.
+    /// The method, such as `POST`.
     pub method: String,
-    /// All of it, encoded.
+    /// The whole URL, percent-encoded.
     pub url: String,
-    /// Names as the handler wrote them. What a runner adds (`Host`, secrets of the manifest) is not there.
+    /// The headers as the handler wrote them, without those that a runner adds, such as `Host` and
+    /// the manifest's secrets.
     pub headers: Vec<(String, String)>,
     /// The body; empty when there is none.
     pub body: Vec<u8>,
-    /// Where the handler set one.
+    /// The timeout, if the handler set one.
     pub timeout: Option<Duration>,
 }
 
 impl SentRequest {
-    pub(super) fn of(sent: &Sent) -> Self {
+    pub(super) fn from_outgoing(request: &OutgoingRequest) -> Self {
         Self {
-            method: sent.method.clone(),
-            url: sent.url.to_string(),
-            headers: sent.headers.clone(),
-            body: sent.body.clone().unwrap_or_default(),
-            timeout: sent.timeout,
+            method: request.method.clone(),
+            url: request.url.to_string(),
+            headers: request.headers.clone(),
+            body: request.body.clone().unwrap_or_default(),
+            timeout: request.timeout,
         }
     }
 
-    /// The first header field of this name, in whatever case.
+    /// The value of the first header with this name, ignoring case.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
@@ -66,23 +67,31 @@ impl SentRequest {
     /// The body, read as JSON.
     ///
     /// # Panics
-    /// When it is something else: the test has failed.
+    /// If the body is not a `T`.
     pub fn read<T: DeserializeOwned>(&self) -> T {
-        super::read(&self.body, "request's body")
+        super::expect_json(&self.body, "request's body")
     }
 }
 
-/// What a server answers in a test.
+/// A mock server's response to a request, or the request's error.
 #[derive(Debug, Clone)]
-pub struct Answer(Result<Parts, HttpError>);
+pub struct Answer(Result<MockResponse, HttpError>);
 
-/// Status, headers and body.
-type Parts = (u16, Vec<(String, String)>, Vec<u8>);
+#[derive(Debug, Clone)]
+struct MockResponse {
+    status: u16,
+    headers: Vec<(String, String)>,
+    body: Vec<u8>,
+}
 
 impl Answer {
     /// A response with this status and nothing else.
     pub fn new(status: u16) -> Self {
-        Self(Ok((status, Vec::new(), Vec::new())))
+        Self(Ok(MockResponse {
+            status,
+            headers: Vec::new(),
+            body: Vec::new(),
+        }))
     }
 
     /// No response: the request failed.
@@ -93,8 +102,9 @@ impl Answer {
     /// Adds a header field.
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        if let Ok((_, headers, _)) = &mut self.0 {
-            headers.push((name.into().to_ascii_lowercase(), value.into()));
+        if let Ok(response) = &mut self.0 {
+            let name = name.into().to_ascii_lowercase();
+            response.headers.push((name, value.into()));
         }
         self
     }
@@ -102,8 +112,8 @@ impl Answer {
     /// Sets the body.
     #[must_use]
     pub fn body(mut self, bytes: impl Into<Vec<u8>>) -> Self {
-        if let Ok((_, _, body)) = &mut self.0 {
-            *body = bytes.into();
+        if let Ok(response) = &mut self.0 {
+            response.body = bytes.into();
         }
         self
     }
@@ -111,7 +121,7 @@ impl Answer {
     /// Sets the body to a value, written as JSON.
     ///
     /// # Panics
-    /// When it cannot be written as JSON: the test has failed.
+    /// If the value cannot be written as JSON.
     #[must_use]
     pub fn json<T: Serialize + ?Sized>(self, value: &T) -> Self {
         let body =
@@ -120,141 +130,160 @@ impl Answer {
     }
 }
 
-/// Who answers.
+/// The test's function that answers requests. Without one, every request is denied.
 #[derive(Clone, Default)]
-pub(super) struct Answers(Option<Rc<Answering>>);
+pub(super) struct HttpMock(Option<Rc<HttpResponderFn>>);
 
-type Answering = dyn Fn(&SentRequest) -> Answer;
+type HttpResponderFn = dyn Fn(&SentRequest) -> Answer;
 
-impl Answers {
+impl HttpMock {
     pub(super) fn new(answers: impl Fn(&SentRequest) -> Answer + 'static) -> Self {
         Self(Some(Rc::new(answers)))
     }
 
-    pub(super) fn answer(&self, sent: &Sent, request: &SentRequest) -> Result<Response, HttpError> {
-        let Some(answers) = &self.0 else {
-            let what = format!(
-                "{} {}: the test answers nothing, see TestHost::http",
-                sent.method,
-                sent.url.origin()
-            );
-            return Err(HttpError::Denied(what));
+    pub(super) fn answer(
+        &self,
+        outgoing: &OutgoingRequest,
+        recorded: &SentRequest,
+    ) -> Result<Response, HttpError> {
+        let Some(respond) = &self.0 else {
+            let message = outgoing.error_message("the test answers nothing, see TestHost::http");
+            return Err(HttpError::Denied(message));
         };
-        let (status, mut headers, body) = answers(request).0?;
-        headers.retain(|(name, _)| !RUNNERS_FIELDS.contains(&&**name));
-        Ok(Response::new(sent, status, headers, body))
+
+        let Answer(result) = respond(recorded);
+        let MockResponse {
+            status,
+            mut headers,
+            body,
+        } = result?;
+        headers.retain(|(name, _)| !RESERVED_HEADERS.contains(&name.as_str()));
+        Ok(Response::new(outgoing, status, headers, body))
     }
 }
 
-impl fmt::Debug for Answers {
+impl fmt::Debug for HttpMock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() {
-            "Answers"
-        } else {
-            "no answers"
-        })
+        match self.0 {
+            Some(_) => f.write_str("Answers"),
+            None => f.write_str("no answers"),
+        }
     }
 }
 
-/// Refuses what a runner does not send, whatever its manifest allows.
-pub(super) fn check(sent: &Sent) -> Result<(), HttpError> {
-    let fault = fault_of_fields(sent).or_else(|| fault_of_target(sent).map(str::to_owned));
-    match fault {
-        Some(what) => Err(HttpError::Invalid(format!(
-            "{} {}: {what}",
-            sent.method,
-            sent.url.origin()
-        ))),
-        None => Ok(()),
-    }
+/// Rejects a request that a runner would not send under any manifest.
+pub(super) fn check_request(request: &OutgoingRequest) -> Result<(), HttpError> {
+    let invalid = |reason: &str| HttpError::Invalid(request.error_message(reason));
+
+    check_headers(&request.headers).map_err(|reason| invalid(&reason))?;
+    check_method_and_url(request).map_err(invalid)
 }
 
-fn fault_of_target(sent: &Sent) -> Option<&'static str> {
-    if matches!(&*sent.method, "TRACE" | "CONNECT") || sent.method.len() > METHOD_BYTES_MAX {
-        return Some("the method is not allowed");
+fn check_method_and_url(request: &OutgoingRequest) -> Result<(), &'static str> {
+    if matches!(&*request.method, "TRACE" | "CONNECT") || request.method.len() > METHOD_BYTES_MAX {
+        return Err("the method is not allowed");
     }
-    let authority = &sent.url.authority;
-    if authority.len() > AUTHORITY_BYTES_MAX || !is_host(authority) {
-        return Some("its host and port cannot be sent");
+
+    let authority = &request.url.authority;
+    if authority.len() > AUTHORITY_BYTES_MAX || !has_valid_host(authority) {
+        return Err("its host and port cannot be sent");
     }
-    (sent.url.path_and_query.len() > PATH_BYTES_MAX).then_some("its path and query cannot be sent")
+    if request.url.path_and_query.len() > PATH_BYTES_MAX {
+        return Err("its path and query cannot be sent");
+    }
+    Ok(())
 }
 
-/// Whether a host and port begin with a name or an address. The port is good: see [`Url`](crate::http::Url).
-fn is_host(authority: &str) -> bool {
-    if let Some((address, _)) = authority
-        .strip_prefix('[')
-        .and_then(|rest| rest.split_once(']'))
+/// Whether the host is a valid name or IP address. [`Url`](crate::http::Url) has checked the port.
+fn has_valid_host(authority: &str) -> bool {
+    if let Some(rest) = authority.strip_prefix('[')
+        && let Some((address, _)) = rest.split_once(']')
     {
         return address.parse::<Ipv6Addr>().is_ok();
     }
+
     let name = authority.split(':').next().unwrap_or_default();
     let name = name.strip_suffix('.').unwrap_or(name);
     let labels_fit = name
         .split('.')
         .all(|label| (1..=LABEL_BYTES_MAX).contains(&label.len()));
+
     labels_fit
         && name.len() <= HOST_BYTES_MAX
         && !name.contains(['[', ']'])
-        && !is_wrong_address(name)
+        && !is_malformed_ipv4(name)
 }
 
-/// A name whose last part is a number is an address in one of its notations (`127.1`, `0x7f000001`), or nothing.
-fn is_wrong_address(name: &str) -> bool {
-    let number = |part: &str| {
-        let (digits, radix) = match part.strip_prefix("0x").or_else(|| part.strip_prefix("0X")) {
-            Some("") => return Some(0),
-            Some(digits) => (digits, 16),
-            None if part.len() > 1 && part.starts_with('0') => (&part[1..], 8),
-            None => (part, 10),
-        };
-        let is_number = digits.chars().all(|digit| digit.is_digit(radix));
-        is_number.then(|| u64::from_str_radix(digits, radix).unwrap_or(u64::MAX))
-    };
+/// A name that ends in a number must be an IPv4 address in some notation, such as `127.1` or
+/// `0x7f000001`.
+fn is_malformed_ipv4(name: &str) -> bool {
+    const ADDRESS_BYTES: usize = 4;
+
     let parts: Vec<&str> = name.split('.').collect();
-    let Some((last, before)) = parts.split_last() else {
+    let Some((last, leading)) = parts.split_last() else {
         return false;
     };
-    if number(last).is_none() && !last.bytes().all(|b| b.is_ascii_digit()) {
+
+    let ends_in_number =
+        parse_ipv4_part(last).is_some() || last.bytes().all(|b| b.is_ascii_digit());
+    if !ends_in_number {
         return false;
     }
-    let room = 1_u64
-        .checked_shl(8 * (4_u32.saturating_sub(before.len() as u32)))
-        .unwrap_or(0);
-    let fits = before.len() < 4 && number(last).is_some_and(|last| last < room);
-    !(fits
-        && before
-            .iter()
-            .all(|part| number(part).is_some_and(|part| part < 256)))
+    if parts.len() > ADDRESS_BYTES {
+        return true;
+    }
+
+    // Each leading part is one byte, and the last part fills the remaining bytes.
+    let last_limit = 1_u64 << (8 * (ADDRESS_BYTES - leading.len()));
+    let is_below = |part: &str, limit| parse_ipv4_part(part).is_some_and(|number| number < limit);
+    let all_fit = is_below(last, last_limit) && leading.iter().all(|part| is_below(part, 256));
+    !all_fit
 }
 
-fn fault_of_fields(sent: &Sent) -> Option<String> {
-    let mut has_length = false;
-    for (name, value) in &sent.headers {
-        let lower = name.to_ascii_lowercase();
-        if RUNNERS_FIELDS.contains(&&*lower) {
-            return Some(format!("the header {name} is the runner's to say"));
+/// Parses a decimal, octal (`0177`) or hexadecimal (`0x7f`) number. Saturates on overflow.
+fn parse_ipv4_part(part: &str) -> Option<u64> {
+    let hex_digits = part.strip_prefix("0x").or_else(|| part.strip_prefix("0X"));
+    let (digits, radix) = match hex_digits {
+        Some("") => return Some(0),
+        Some(digits) => (digits, 16),
+        None if part.len() > 1 && part.starts_with('0') => (&part[1..], 8),
+        None => (part, 10),
+    };
+
+    let is_number = digits.chars().all(|digit| digit.is_digit(radix));
+    is_number.then(|| u64::from_str_radix(digits, radix).unwrap_or(u64::MAX))
+}
+
+fn check_headers(headers: &[(String, String)]) -> Result<(), String> {
+    let mut content_length_count = 0;
+
+    for (name, value) in headers {
+        let lowercase_name = name.to_ascii_lowercase();
+        if RESERVED_HEADERS.contains(&lowercase_name.as_str()) {
+            return Err(format!("the header {name} is the runner's to say"));
         }
-        let is_value = if lower == "content-length" {
-            !std::mem::replace(&mut has_length, true)
+
+        let is_valid_value = if lowercase_name == "content-length" {
+            content_length_count += 1;
+            content_length_count == 1
                 && value.bytes().all(|b| b.is_ascii_digit())
                 && value.parse::<u64>().is_ok()
         } else {
             !value.chars().any(|c| c.is_ascii_control() && c != '\t')
         };
-        if !is_token(name) || !is_value {
-            return Some(format!("{name:?} and its value are no header field"));
+        if !is_token(name) || !is_valid_value {
+            return Err(format!("{name:?} and its value are no header field"));
         }
     }
-    None
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::is_host;
+    use super::has_valid_host;
 
     #[test]
-    fn a_number_at_the_end_makes_an_address() {
+    fn a_host_that_ends_in_a_number_must_be_an_ipv4_address() {
         for host in [
             "127.0.0.1",
             "127.1",
@@ -264,7 +293,7 @@ mod tests {
             "1.example",
             "0x.example",
         ] {
-            assert!(is_host(host), "{host}");
+            assert!(has_valid_host(host), "{host}");
         }
         for host in [
             "256.1.1.1",
@@ -274,7 +303,7 @@ mod tests {
             "1.2.3.08",
             "example.1",
         ] {
-            assert!(!is_host(host), "{host}");
+            assert!(!has_valid_host(host), "{host}");
         }
     }
 }

@@ -1,12 +1,13 @@
-//! The jobs that a handler enqueues, by a runner's rules (`runner/crates/sandbox/src/capabilities/jobs`). A test of the runner compares the two.
+//! Records a handler's follow-up jobs, and checks them by the runner's rules
+//! (`runner/crates/sandbox/src/capabilities/jobs`). A test of the runner compares the two.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use super::reserved::{self, META_DEPTH, META_PARENT, RUNNERS_OWN};
+use super::reserved::{self, META_DEPTH, META_PARENT, RUNNER_META_KEYS};
 use super::{EnqueuedJob, recorder};
 pub(crate) use crate::enqueue::NewJob;
-use crate::spans::whole_milliseconds;
+use crate::spans::millis_rounded_up;
 use crate::{Context, Due, Refused, host};
 
 const JOBS_MAX: usize = 2_000;
@@ -22,77 +23,83 @@ const TIMEOUT_MS_MAX: u64 = 86_400_000;
 pub(super) const DELAY_MS_MAX: u64 = 3_155_760_000_000;
 const DAY_MS: u64 = 86_400_000;
 
+/// Records a follow-up job, and returns its id. A run may use its own id only to hand over.
 pub(crate) fn enqueue(job: &NewJob) -> Result<String, Refused> {
-    let host = recorder::required()?;
-    let mut life = host.life.borrow_mut();
-    let place = job
-        .id
-        .as_ref()
-        .map(|id| format!("{}/{id}", job.queue.as_ref().unwrap_or(&job.kind)));
-    let has_own_id = place.as_ref() == Some(&host.jobs.borrow().parent);
+    let host = recorder::require_host()?;
+    let mut tracker = host.tracker.borrow_mut();
+    let queue = job.queue.as_ref().unwrap_or(&job.kind);
+    let has_own_id = match &job.id {
+        Some(id) => format!("{queue}/{id}") == host.jobs.borrow().parent,
+        None => false,
+    };
 
-    if has_own_id && life.may_hand_over() {
-        let id = add(job)?;
-        life.has_handed_over = true;
+    if has_own_id && tracker.may_hand_over() {
+        let id = record_job(job)?;
+        tracker.has_handed_over = true;
         return Ok(id);
     }
 
-    life.admit("an enqueue or a send");
-    if has_own_id && life.run.is_some() {
+    tracker.ensure_inside_step("an enqueue or a send");
+    if has_own_id && tracker.run_id.is_some() {
         return Err(invalid(
             "the run keeps its own id until it ends: choose another id, or hand over outside a step".to_owned(),
         ));
     }
-    add(job)
+    record_job(job)
 }
 
-pub(super) fn add(job: &NewJob) -> Result<String, Refused> {
-    recorder::required()?
+pub(super) fn record_job(job: &NewJob) -> Result<String, Refused> {
+    recorder::require_host()?
         .jobs
         .borrow_mut()
-        .add(job.clone(), host::now())
+        .record_job(job.clone(), host::now())
 }
 
 /// The jobs that an attempt has enqueued so far.
-pub(super) struct Jobs {
-    /// Queue and id of the job that enqueues them.
+pub(super) struct FollowUpJobs {
+    /// The running job, as `queue/id`.
     parent: String,
-    /// Its metadata, which the handler may pass on.
+    /// The parent's metadata, which the handler may pass on.
     inherited: Vec<(String, String)>,
     enqueued: Vec<EnqueuedJob>,
     payload_bytes: usize,
     /// The number of jobs of earlier steps.
-    earlier: usize,
+    earlier_job_count: usize,
 }
 
-impl Jobs {
-    /// Those of this job; none yet.
-    pub(super) fn of(job: &Context, earlier: usize) -> Self {
+impl FollowUpJobs {
+    pub(super) fn new(job: &Context, earlier_job_count: usize) -> Self {
         let parent = format!("{}/{}", job.queue, job.id);
         Self {
             parent,
             inherited: job.meta.clone(),
             enqueued: Vec::new(),
             payload_bytes: 0,
-            earlier,
+            earlier_job_count,
         }
     }
 
-    /// Takes a job, and returns its id.
-    fn add(&mut self, job: NewJob, now: SystemTime) -> Result<String, Refused> {
+    /// Checks and records a job, and returns its id.
+    fn record_job(&mut self, job: NewJob, now: SystemTime) -> Result<String, Refused> {
         check_name(&job.kind)?;
-        self.check_room(job.payload.len())?;
-        let id = reserved::event_id(&job)
-            .map_err(invalid)?
-            .or(job.id.clone());
-        let id = id.unwrap_or_else(|| format!("child-{}", self.earlier + self.enqueued.len()));
-        job.id.as_deref().map_or(Ok(()), check_id)?;
+        self.check_attempt_limits(job.payload.len())?;
+
+        let event_id = reserved::event_id(&job).map_err(invalid)?;
+        let id = match event_id.or(job.id.clone()) {
+            Some(id) => id,
+            None => format!("child-{}", self.earlier_job_count + self.enqueued.len()),
+        };
+        if let Some(chosen_id) = &job.id {
+            check_id(chosen_id)?;
+        }
+
         let queue = job.queue.clone().unwrap_or_else(|| job.kind.clone());
         check_name(&queue)?;
-        check_numbers(&job, now)?;
+        check_ranges(&job, now)?;
         self.check_meta(&job.meta)?;
-        reserved::check(&job, &self.inherited).map_err(invalid)?;
-        self.check_lane(&queue, &job.kind)?;
+        reserved::check_metadata(&job, &self.inherited).map_err(invalid)?;
+        self.check_lane_limit(&queue, &job.kind)?;
+
         self.payload_bytes += job.payload.len();
         self.enqueued.push(EnqueuedJob {
             id: id.clone(),
@@ -108,21 +115,22 @@ impl Jobs {
         Ok(id)
     }
 
-    /// All of them, in their order.
+    /// Removes and returns the jobs, in the order in which they were enqueued.
     pub(super) fn take(&mut self) -> Vec<EnqueuedJob> {
         std::mem::take(&mut self.enqueued)
     }
 
-    fn check_room(&self, payload: usize) -> Result<(), Refused> {
+    fn check_attempt_limits(&self, payload: usize) -> Result<(), Refused> {
         if self.enqueued.len() >= JOBS_MAX {
             return Err(Refused::Limit(format!(
                 "an attempt may enqueue at most {JOBS_MAX} jobs"
             )));
         }
-        let together = self.payload_bytes + payload;
-        if together > ALL_PAYLOADS_BYTES_MAX {
+
+        let total = self.payload_bytes + payload;
+        if total > ALL_PAYLOADS_BYTES_MAX {
             return Err(Refused::Limit(format!(
-                "the jobs that an attempt enqueues would have {together} bytes of payload together: expected at most \
+                "the jobs that an attempt enqueues would have {total} bytes of payload together: expected at most \
                  {ALL_PAYLOADS_BYTES_MAX}"
             )));
         }
@@ -130,19 +138,19 @@ impl Jobs {
     }
 
     fn check_meta(&self, meta: &[(String, String)]) -> Result<(), Refused> {
-        let own = META_DEPTH.len() + "1".len() + META_PARENT.len() + self.parent.len();
-        let given = meta
-            .iter()
-            .filter(|(key, _)| !RUNNERS_OWN.contains(&key.as_str()));
-        let bytes = own
-            + given
-                .map(|(key, value)| key.len() + value.len())
-                .sum::<usize>();
+        // The runner's own entries count too. They replace the handler's entries with those keys.
+        let mut bytes = META_DEPTH.len() + "1".len() + META_PARENT.len() + self.parent.len();
+        for (key, value) in meta {
+            if !RUNNER_META_KEYS.contains(&key.as_str()) {
+                bytes += key.len() + value.len();
+            }
+        }
         if bytes > META_BYTES_MAX {
             return Err(invalid(format!(
                 "meta of {bytes} bytes: expected at most {META_BYTES_MAX}"
             )));
         }
+
         if meta.iter().any(|(key, _)| key.is_empty()) {
             return Err(invalid(
                 "empty meta key: expected a name before the value".to_owned(),
@@ -151,13 +159,14 @@ impl Jobs {
         Ok(())
     }
 
-    fn check_lane(&self, queue: &str, kind: &str) -> Result<(), Refused> {
+    fn check_lane_limit(&self, queue: &str, kind: &str) -> Result<(), Refused> {
         let mut lanes: BTreeSet<_> = self
             .enqueued
             .iter()
             .map(|job| (&*job.queue, &*job.kind))
             .collect();
         lanes.insert((queue, kind));
+
         if lanes.len() > LANES_MAX {
             return Err(Refused::Limit(format!(
                 "the jobs that an attempt enqueues may go to at most {LANES_MAX} queues and kinds"
@@ -168,13 +177,14 @@ impl Jobs {
 }
 
 fn check_name(name: &str) -> Result<(), Refused> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     if (1..=NAME_BYTES_MAX).contains(&name.len())
-        && name.chars().all(plain)
+        && name.chars().all(is_allowed)
         && !name.starts_with(['.', '-'])
     {
         return Ok(());
     }
+
     Err(invalid(format!(
         "invalid name {name:?}: expected 1 to {NAME_BYTES_MAX} characters of A-Z a-z 0-9 _ . -, the first a letter, a digit or _"
     )))
@@ -187,26 +197,28 @@ pub(super) fn check_id(id: &str) -> Result<(), Refused> {
     {
         return Ok(());
     }
+
     Err(invalid(format!(
         "invalid id {id:?}: expected 1 to {ID_BYTES_MAX} bytes of UTF-8, no control characters, no white space at either end"
     )))
 }
 
-/// Everything that has a number: payload, times and attempts.
-fn check_numbers(job: &NewJob, now: SystemTime) -> Result<(), Refused> {
+/// Checks the payload's size, the due time, the number of attempts and the timeout.
+fn check_ranges(job: &NewJob, now: SystemTime) -> Result<(), Refused> {
     let payload = job.payload.len();
     if payload > PAYLOAD_BYTES_MAX {
         return Err(invalid(format!(
             "payload of {payload} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)"
         )));
     }
+
     match job.due {
-        Due::In(delay) if whole_milliseconds(delay) > DELAY_MS_MAX => {
+        Due::In(delay) if millis_rounded_up(delay) > DELAY_MS_MAX => {
             return Err(invalid(format!(
                 "delay of {delay:?}: expected at most 100 years ({DELAY_MS_MAX} ms)"
             )));
         }
-        // A day less: the clocks of runner and store may differ.
+        // The limit is a day shorter, because the clocks of runner and store may differ.
         Due::At(time) if time > now + Duration::from_millis(DELAY_MS_MAX - DAY_MS) => {
             return Err(invalid(
                 "due time: expected at most 100 years ahead".to_owned(),
@@ -214,6 +226,7 @@ fn check_numbers(job: &NewJob, now: SystemTime) -> Result<(), Refused> {
         }
         _ => {}
     }
+
     if let Some(attempts) = job.max_attempts
         && !(1..=ATTEMPTS_MAX).contains(&attempts)
     {
@@ -221,8 +234,9 @@ fn check_numbers(job: &NewJob, now: SystemTime) -> Result<(), Refused> {
             "max_attempts of {attempts}: expected 1 to {ATTEMPTS_MAX}"
         )));
     }
+
     if let Some(timeout) = job.timeout
-        && !(1..=TIMEOUT_MS_MAX).contains(&whole_milliseconds(timeout))
+        && !(1..=TIMEOUT_MS_MAX).contains(&millis_rounded_up(timeout))
     {
         return Err(invalid(format!(
             "timeout of {timeout:?}: expected 1 ms to 24 h ({TIMEOUT_MS_MAX} ms)"

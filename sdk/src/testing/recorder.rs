@@ -1,125 +1,129 @@
-//! The thread's host while a handler runs natively: serves what the test has set, and records what the handler did.
+//! The host of a handler that runs natively. It serves the test's data, and records the handler's
+//! calls. Its `pub(crate)` functions mirror those that the handler calls in WebAssembly.
 //!
-//! Without one, log lines and progress go nowhere, the clock is the system's, and everything else is unavailable.
+//! On a thread without a host, logs and progress are dropped, the clock is the system's, and all
+//! other calls fail.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::SystemTime;
 
-use super::http::{self, Answers};
-use super::jobs::Jobs;
-use super::state::State;
+use super::http::{self, HttpMock};
+use super::jobs::FollowUpJobs;
+use super::state::InMemoryState;
 use super::{LogLine, Progress, SentRequest, SentStatement, sql};
-use crate::http::{HttpError, Response, Sent};
+use crate::http::{HttpError, OutgoingRequest, Response};
 use crate::sql::{Rows, SqlError, Value};
 use crate::{Context, Level, Refused};
 
 const NO_HOST: &str = "no runner is here, and no TestHost::enter around the call";
 
 thread_local! {
-    static HOST: RefCell<Option<Rc<Recorder>>> = const { RefCell::new(None) };
+    static HOST: RefCell<Option<Rc<RecordingHost>>> = const { RefCell::new(None) };
 }
 
-pub(super) struct Recorder {
+pub(super) struct RecordingHost {
     pub(super) now: Cell<Option<SystemTime>>,
-    pub(super) life: RefCell<super::steps::Life>,
+    pub(super) tracker: RefCell<super::steps::StepTracker>,
     secrets: BTreeMap<String, String>,
     cancelled_after: Option<u32>,
-    asked: Cell<u32>,
-    answers: Answers,
-    databases: sql::Answers,
+    /// How often the handler has called `is_cancelled`.
+    cancellation_polls: Cell<u32>,
+    http: HttpMock,
+    sql: sql::SqlMock,
     pub(super) logs: RefCell<Vec<LogLine>>,
     pub(super) progress: RefCell<Vec<Progress>>,
-    pub(super) jobs: RefCell<Jobs>,
+    pub(super) jobs: RefCell<FollowUpJobs>,
     pub(super) requests: RefCell<Vec<SentRequest>>,
     pub(super) statements: RefCell<Vec<SentStatement>>,
-    pub(super) state: RefCell<State>,
+    pub(super) state: RefCell<InMemoryState>,
 }
 
-impl Recorder {
-    /// For a run of this job.
+impl RecordingHost {
     pub(super) fn new(
         job: &Context,
         now: Option<SystemTime>,
         state: BTreeMap<String, Vec<u8>>,
         secrets: BTreeMap<String, String>,
         cancelled_after: Option<u32>,
-        answers: Answers,
-        databases: sql::Answers,
+        http: HttpMock,
+        sql: sql::SqlMock,
     ) -> Self {
         Self {
             now: Cell::new(now),
-            life: RefCell::default(),
+            tracker: RefCell::default(),
             secrets,
             cancelled_after,
-            asked: Cell::new(0),
-            answers,
-            databases,
+            cancellation_polls: Cell::new(0),
+            http,
+            sql,
             logs: RefCell::default(),
             progress: RefCell::default(),
-            jobs: RefCell::new(Jobs::of(job, 0)),
+            jobs: RefCell::new(FollowUpJobs::new(job, 0)),
             requests: RefCell::default(),
             statements: RefCell::default(),
-            state: RefCell::new(State::new(state)),
+            state: RefCell::new(InMemoryState::new(state)),
         }
     }
 
-    /// Whether the handler has heard that it is cancelled.
-    pub(super) fn has_told_cancelled(&self) -> bool {
+    /// Whether `is_cancelled` has returned `true` to the handler.
+    pub(super) fn has_reported_cancellation(&self) -> bool {
         self.cancelled_after
-            .is_some_and(|after| self.asked.get() > after)
+            .is_some_and(|after| self.cancellation_polls.get() > after)
     }
 }
 
 /// Restores the previous host when a run ends, also by a panic.
-struct Previous(Option<Rc<Recorder>>);
+struct RestoreHostGuard(Option<Rc<RecordingHost>>);
 
-impl Drop for Previous {
+impl Drop for RestoreHostGuard {
     fn drop(&mut self) {
         HOST.set(self.0.take());
     }
 }
 
 /// Runs `work` with `host` as this thread's host.
-pub(super) fn entered<T>(host: Rc<Recorder>, work: impl FnOnce() -> T) -> T {
+pub(super) fn with_host<T>(host: Rc<RecordingHost>, work: impl FnOnce() -> T) -> T {
     #[cfg(feature = "log")]
     crate::logger::install();
 
-    let _previous = Previous(HOST.replace(Some(host)));
+    let _previous = RestoreHostGuard(HOST.replace(Some(host)));
     work()
 }
 
-fn current() -> Option<Rc<Recorder>> {
+fn current_host() -> Option<Rc<RecordingHost>> {
     HOST.with_borrow(Option::clone)
 }
 
 /// This thread's host, for a call that is refused without one.
-pub(super) fn required() -> Result<Rc<Recorder>, Refused> {
-    current().ok_or_else(|| Refused::Unavailable(NO_HOST.to_owned()))
+pub(super) fn require_host() -> Result<Rc<RecordingHost>, Refused> {
+    current_host().ok_or_else(|| Refused::Unavailable(NO_HOST.to_owned()))
 }
 
-pub(super) fn with_state() -> Result<Rc<Recorder>, Refused> {
-    let is_plain = required()?.life.borrow().run.is_none();
-    required()?
-        .life
+/// This thread's host, for a call that uses state. Fails the run if the handler has steps.
+pub(super) fn require_host_for_state() -> Result<Rc<RecordingHost>, Refused> {
+    let host = require_host()?;
+    let has_steps = host.tracker.borrow().run_id.is_some();
+    host.tracker
         .borrow_mut()
-        .demand(is_plain, "a handler with steps has no state");
-    required()
+        .ensure(!has_steps, "a handler with steps has no state");
+
+    Ok(host)
 }
 
-/// In a module, this converts the refusal of `wit/job.wit`.
+/// Does nothing. Its counterpart in WebAssembly converts the refusal of `wit/job.wit`.
 pub(crate) fn refused(refused: Refused) -> Refused {
     refused
 }
 
 /// The time that the test has set.
-pub(crate) fn time_of_test() -> Option<SystemTime> {
-    current()?.now.get()
+pub(crate) fn mocked_time() -> Option<SystemTime> {
+    current_host()?.now.get()
 }
 
 pub(crate) fn log(level: Level, message: &str) {
-    if let Some(host) = current() {
+    if let Some(host) = current_host() {
         host.logs.borrow_mut().push(LogLine {
             level,
             message: message.to_owned(),
@@ -128,7 +132,7 @@ pub(crate) fn log(level: Level, message: &str) {
 }
 
 pub(crate) fn progress(percent: u8, message: &str) {
-    if let Some(host) = current() {
+    if let Some(host) = current_host() {
         host.progress.borrow_mut().push(Progress {
             percent,
             message: message.to_owned(),
@@ -137,38 +141,47 @@ pub(crate) fn progress(percent: u8, message: &str) {
 }
 
 pub(crate) fn is_cancelled() -> bool {
-    let Some(host) = current() else { return false };
-    host.asked.set(host.asked.get().saturating_add(1));
-    host.has_told_cancelled()
+    let Some(host) = current_host() else {
+        return false;
+    };
+    host.cancellation_polls
+        .set(host.cancellation_polls.get().saturating_add(1));
+    host.has_reported_cancellation()
 }
 
 pub(crate) fn secret(name: &str) -> Result<String, Refused> {
-    let denied = || {
-        Refused::Denied(format!(
+    match require_host()?.secrets.get(name) {
+        Some(value) => Ok(value.clone()),
+        None => Err(Refused::Denied(format!(
             "secret {name:?}: the test grants none, see TestHost::secret"
-        ))
-    };
-    required()?.secrets.get(name).cloned().ok_or_else(denied)
+        ))),
+    }
 }
 
-pub(crate) fn http(sent: &Sent, _is_redirected: bool) -> Result<Response, HttpError> {
-    let host = current().ok_or_else(|| HttpError::Connection(NO_HOST.to_owned()))?;
-    host.life.borrow_mut().admit("an HTTP request");
-    http::check(sent)?;
-    let request = SentRequest::of(sent);
-    host.requests.borrow_mut().push(request.clone());
-    host.answers.answer(sent, &request)
+pub(crate) fn http(request: &OutgoingRequest, _is_redirected: bool) -> Result<Response, HttpError> {
+    let host = current_host().ok_or_else(|| HttpError::Connection(NO_HOST.to_owned()))?;
+    host.tracker
+        .borrow_mut()
+        .ensure_inside_step("an HTTP request");
+    http::check_request(request)?;
+
+    let recorded = SentRequest::from_outgoing(request);
+    host.requests.borrow_mut().push(recorded.clone());
+    host.http.answer(request, &recorded)
 }
 
 pub(crate) fn sql(database: &str, text: &str, parameters: Vec<Value>) -> Result<Rows, SqlError> {
-    let host = required()?;
-    host.life.borrow_mut().admit("a SQL statement");
-    let sent = SentStatement {
+    let host = require_host()?;
+    host.tracker
+        .borrow_mut()
+        .ensure_inside_step("a SQL statement");
+
+    let statement = SentStatement {
         database: database.to_owned(),
         text: text.to_owned(),
         parameters,
     };
-    let answer = host.databases.answer(&sent);
-    host.statements.borrow_mut().push(sent);
+    let answer = host.sql.answer(&statement);
+    host.statements.borrow_mut().push(statement);
     answer
 }

@@ -1,12 +1,12 @@
-//! Reserved metadata of new jobs, by a runner's rules (`runner/crates/core/src/job/reserved.rs` and `key.rs`). A test of the runner
-//! compares the two.
+//! Checks the reserved metadata of new jobs by the runner's rules
+//! (`runner/crates/core/src/job/reserved.rs` and `key.rs`). A test of the runner compares the two.
 
 use super::jobs::{DELAY_MS_MAX, check_id};
 use crate::enqueue::{Due, META_DEADLINE, NewJob};
-use crate::spans::whole_milliseconds;
+use crate::spans::millis_rounded_up;
 
-/// What a runner attaches itself. It counts as metadata, and what a handler puts there is dropped.
-pub(super) const RUNNERS_OWN: [&str; 4] = [
+/// The metadata that the runner attaches itself. It drops a handler's values for these keys.
+pub(super) const RUNNER_META_KEYS: [&str; 4] = [
     META_DEPTH,
     META_PARENT,
     "hourhand.receipt",
@@ -19,7 +19,7 @@ const META_EVENT_ID: &str = "hourhand.event_id";
 pub(super) const META_BATCH: &str = "hourhand.batch";
 pub(super) const META_AFTER_BATCH: &str = "hourhand.after_batch";
 /// A job has one of these at most.
-const KEYS: [&str; 3] = [
+const EXCLUSIVE_KEYS: [&str; 3] = [
     "hourhand.ordering_key",
     "hourhand.limit_key",
     META_AFTER_BATCH,
@@ -29,29 +29,46 @@ const KEY_BYTES_MAX: usize = 200;
 const BATCH_BYTES_MAX: usize = 194;
 const KEYED_KIND_BYTES_MAX: usize = 126;
 const EVENT_ID_BYTES_MAX: usize = 100;
+const STEP_NAME_BYTES_MAX: usize = 100;
+const TIMESTAMP_MS_MAX: u64 = (1 << 53) - 1;
 pub(super) const EVENT_BYTES_MAX: usize = 60 << 10;
-pub(super) const STEP_NAME: &str = "1 to 100 bytes, no control characters, and for an event no @";
+pub(super) const STEP_NAME_RULE: &str =
+    "1 to 100 bytes, no control characters, and for an event no @";
 
-pub(super) fn is_step_name(name: &str, is_event: bool) -> bool {
-    name.len() <= 100 && check_id(name).is_ok() && !(is_event && name.contains('@'))
+pub(super) fn is_step_name(name: &str) -> bool {
+    name.len() <= STEP_NAME_BYTES_MAX && check_id(name).is_ok()
 }
 
-/// The id of a job that is an event. A runner hashes one that is too long.
+pub(super) fn is_event_name(name: &str) -> bool {
+    is_step_name(name) && !name.contains('@')
+}
+
+/// The first value of the job's metadata under `key`.
+fn meta_value<'a>(job: &'a NewJob, key: &str) -> Option<&'a str> {
+    let (_, value) = job.meta.iter().find(|(name, _)| name == key)?;
+    Some(value)
+}
+
+/// Checks a job that is an event, and returns its id. `None` for any other job.
+/// Unlike this function, a runner hashes an id that is too long.
 pub(super) fn event_id(job: &NewJob) -> Result<Option<String>, String> {
-    let get = |name: &str| {
-        job.meta
-            .iter()
-            .find(|pair| pair.0 == name)
-            .map(|pair| &pair.1)
-    };
-    let has_own =
-        job.id.is_some() || job.due != Due::In(crate::seconds(0)) || KEYS.map(get) != [None; 3];
-    let fits = job.payload.len() <= EVENT_BYTES_MAX && str::from_utf8(&job.payload).is_ok();
-    match (get("hourhand.to"), get(META_EVENT)) {
-        (None, None) if get(META_EVENT_ID).is_none() => Ok(None),
-        (Some(to), Some(name)) if fits && !has_own => match get(META_EVENT_ID) {
-            Some(event_id) => Ok(Some(format!("{to}@{name}@{event_id}"))),
-            None => Ok(Some(format!("{to}@{name}"))),
+    let run_id = meta_value(job, "hourhand.to");
+    let event_name = meta_value(job, META_EVENT);
+    let event_id = meta_value(job, META_EVENT_ID);
+
+    let has_key = EXCLUSIVE_KEYS
+        .iter()
+        .any(|key| meta_value(job, key).is_some());
+    let has_due_time = job.due != Due::In(crate::seconds(0));
+    let is_short_text =
+        job.payload.len() <= EVENT_BYTES_MAX && str::from_utf8(&job.payload).is_ok();
+    let can_be_event = is_short_text && job.id.is_none() && !has_due_time && !has_key;
+
+    match (run_id, event_name) {
+        (None, None) if event_id.is_none() => Ok(None),
+        (Some(run_id), Some(name)) if can_be_event => match event_id {
+            Some(event_id) => Ok(Some(format!("{run_id}@{name}@{event_id}"))),
+            None => Ok(Some(format!("{run_id}@{name}"))),
         },
         _ => Err(
             "event: expected a run, a name, at most 60 KiB of text, and no id, due time or key"
@@ -61,25 +78,26 @@ pub(super) fn event_id(job: &NewJob) -> Result<Option<String>, String> {
 }
 
 /// Checks the reserved metadata of a job. `inherited` is the metadata of the running job.
-pub(super) fn check(job: &NewJob, inherited: &[(String, String)]) -> Result<(), String> {
+pub(super) fn check_metadata(job: &NewJob, inherited: &[(String, String)]) -> Result<(), String> {
     for (name, value) in job.meta.iter().filter(|pair| !inherited.contains(pair)) {
         check_value(name, value).map_err(|error| format!("{name}: {error}"))?;
     }
     if job.kind.ends_with(".-") {
         return Err(format!("invalid kind {}: no kind ends with .-", job.kind));
     }
-    let within_ms = job
-        .meta
-        .iter()
-        .find(|(key, _)| key == META_DEADLINE)
-        .map(|(_, ms)| ms.parse::<u64>());
-    if matches!((within_ms, job.due), (Some(Ok(ms)), Due::In(delay)) if ms <= whole_milliseconds(delay))
+
+    if let Due::In(delay) = job.due
+        && let Some(deadline) = meta_value(job, META_DEADLINE)
+        && let Ok(deadline_in_ms) = deadline.parse::<u64>()
+        && deadline_in_ms <= millis_rounded_up(delay)
     {
         return Err("deadline: expected later than the job's due time".to_owned());
     }
+
     check_key(job)
 }
 
+/// Checks one entry of metadata, if its key begins with `hourhand.`.
 fn check_value(name: &str, value: &str) -> Result<(), String> {
     let Some(name) = name.strip_prefix("hourhand.") else {
         return Ok(());
@@ -87,6 +105,7 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
     let is_text =
         |bytes_max| (1..=bytes_max).contains(&value.len()) && !value.contains(char::is_control);
     let ms = value.parse::<u64>().ok();
+
     let (is_valid, expected) = match name {
         "depth" | "parent" | "receipt" | "outbox_row" => return Ok(()),
         "ordering_key" | "limit_key" => (
@@ -101,29 +120,25 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
             ms.is_some_and(|ms| ms <= DELAY_MS_MAX),
             "milliseconds, at most 100 years",
         ),
-        "deadline" => {
-            let (digits, max) = value
-                .strip_prefix('@')
-                .map_or((value, DELAY_MS_MAX), |at| (at, (1 << 53) - 1));
-            let is_valid =
-                !digits.starts_with('+') && digits.parse().is_ok_and(|ms: u64| ms <= max);
-            (
-                is_valid,
-                "milliseconds, at most 100 years, or @ and milliseconds since 1970",
-            )
-        }
+        "deadline" => (
+            is_deadline(value),
+            "milliseconds, at most 100 years, or @ and milliseconds since 1970",
+        ),
         "id_until" => (
             ms.is_some() || matches!(value, "started" | "ended"),
             "started, ended or milliseconds",
         ),
         "to" => (check_id(value).is_ok(), "the id of a run"),
-        "event" => (is_step_name(value, true), STEP_NAME),
+        "event" => (is_event_name(value), STEP_NAME_RULE),
         "event_id" => (
             value.len() <= EVENT_ID_BYTES_MAX && check_id(value).is_ok(),
             "1 to 100 bytes, no control characters, no white space at either end",
         ),
         "at_latest" => (ms.is_some(), "milliseconds"),
-        "scheduled_for" => (is_instant(value), "an instant such as 2026-12-01T09:00:00Z"),
+        "scheduled_for" => (
+            is_timestamp(value),
+            "an instant such as 2026-12-01T09:00:00Z",
+        ),
         "schedule" | "overlap" | "edited_from" | "batches" => {
             return Err("only Hourhand sets this key: leave it out".to_owned());
         }
@@ -133,6 +148,7 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
             );
         }
     };
+
     if is_valid {
         Ok(())
     } else {
@@ -140,11 +156,22 @@ fn check_value(name: &str, value: &str) -> Result<(), String> {
     }
 }
 
+/// Whether `value` is a duration in milliseconds, or `@` and a timestamp.
+fn is_deadline(value: &str) -> bool {
+    let (digits, max_ms) = match value.strip_prefix('@') {
+        Some(timestamp) => (timestamp, TIMESTAMP_MS_MAX),
+        None => (value, DELAY_MS_MAX),
+    };
+
+    !digits.starts_with('+') && digits.parse().is_ok_and(|ms: u64| ms <= max_ms)
+}
+
+/// Checks the rules for a job with an ordering key, a limit key or `after_batch`.
 fn check_key(job: &NewJob) -> Result<(), String> {
     let mut keys = job
         .meta
         .iter()
-        .filter(|(name, _)| KEYS.contains(&name.as_str()));
+        .filter(|(name, _)| EXCLUSIVE_KEYS.contains(&name.as_str()));
     let Some((name, key)) = keys.next() else {
         return Ok(());
     };
@@ -153,19 +180,16 @@ fn check_key(job: &NewJob) -> Result<(), String> {
             "ordering key, limit key and after_batch: expected one of them, got more".to_owned(),
         );
     }
+
     if name == META_AFTER_BATCH {
-        if job
-            .meta
-            .iter()
-            .find(|(name, _)| name == META_BATCH)
-            .is_some_and(|(_, batch)| batch == key)
-        {
+        if meta_value(job, META_BATCH) == Some(key) {
             return Err("a job cannot come after its own batch".to_owned());
         }
         if !job.payload.is_empty() {
             return Err("payload of a job that comes after a batch: expected none, because it gets the numbers of the batch".to_owned());
         }
     }
+
     let bytes = job.kind.len();
     if bytes > KEYED_KIND_BYTES_MAX {
         return Err(format!(
@@ -176,53 +200,63 @@ fn check_key(job: &NewJob) -> Result<(), String> {
 }
 
 /// Whether a text is a date, a time and an offset in the form of ISO 8601. A zone in brackets may follow.
-fn is_instant(text: &str) -> bool {
-    let text = text
-        .split_once('[')
-        .filter(|_| text.ends_with(']'))
-        .map_or(text, |(text, _)| text);
-    let Some((date, rest)) = text.split_once(['T', 't', ' ']) else {
+fn is_timestamp(text: &str) -> bool {
+    let text = match text.split_once('[') {
+        Some((before_zone, _)) if text.ends_with(']') => before_zone,
+        _ => text,
+    };
+    let Some((date, time)) = text.split_once(['T', 't', ' ']) else {
         return false;
     };
-    let is_zoned = match rest.split_once(['+', '-']) {
+
+    is_date(date) && is_time_with_offset(time)
+}
+
+fn is_time_with_offset(text: &str) -> bool {
+    match text.split_once(['+', '-']) {
         Some((time, offset)) => is_clock(time, 23) && is_clock(offset, 25),
-        None => rest
+        None => text
             .strip_suffix(['Z', 'z'])
             .is_some_and(|time| is_clock(time, 23)),
-    };
-    let Some(&[century, year, month, day]) = pairs(date, '-').as_deref() else {
+    }
+}
+
+fn is_date(text: &str) -> bool {
+    let Some(&[century, year, month, day]) = parse_digit_pairs(text, '-').as_deref() else {
         return false;
     };
+
     let is_leap = if year == 0 {
         century % 4 == 0
     } else {
         year % 4 == 0
     };
-    let days = match month {
+    let days_in_month = match month {
         2 => 28 + u8::from(is_leap),
         4 | 6 | 9 | 11 => 30,
         _ => 31,
     };
-    is_zoned && (1..=12).contains(&month) && (1..=days).contains(&day)
+
+    (1..=12).contains(&month) && (1..=days_in_month).contains(&day)
 }
 
 /// Whether a text has hours, and maybe minutes, seconds and a fraction.
 fn is_clock(text: &str, hours_max: u8) -> bool {
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, "0"));
+    let Some(parts) = parse_digit_pairs(whole, ':') else {
+        return false;
+    };
+
     let is_fraction =
         (1..=9).contains(&fraction.len()) && fraction.bytes().all(|byte| byte.is_ascii_digit());
-    let is_in_range = |parts: Vec<u8>| {
-        (1..=3).contains(&parts.len())
-            && parts
-                .iter()
-                .zip([hours_max, 59, 60])
-                .all(|(part, max)| *part <= max)
-    };
-    is_fraction && pairs(whole, ':').is_some_and(is_in_range)
+    let limits = [hours_max, 59, 60];
+    let is_in_range = parts.iter().zip(limits).all(|(part, max)| *part <= max);
+
+    is_fraction && (1..=3).contains(&parts.len()) && is_in_range
 }
 
 /// The two-digit numbers of a text, with or without separators between them.
-fn pairs(text: &str, separator: char) -> Option<Vec<u8>> {
+fn parse_digit_pairs(text: &str, separator: char) -> Option<Vec<u8>> {
     let number = |pair: &[u8]| match *pair {
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
         _ => None,

@@ -1,4 +1,4 @@
-//! What a run of a handler was.
+//! The record of a handler's run in a test.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,52 +8,52 @@ use serde::de::DeserializeOwned;
 use super::SentRequest;
 use crate::{Due, Failure, Level, Priority};
 
-/// What a run of a handler was.
+/// The outcome of a handler in a test, and everything that the handler has written.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TestRun {
-    /// What it ended in.
+    /// How the handler ended.
     pub outcome: Outcome,
-    /// What it logged, in order.
+    /// The log lines, in order.
     pub logs: Vec<LogLine>,
-    /// What it said of how far it has come, in order.
+    /// The progress reports, in order.
     pub progress: Vec<Progress>,
-    /// The jobs that it enqueued, in order. An attempt or a step that fails enqueues none.
+    /// The follow-up jobs, in order. An attempt or a step that fails enqueues none.
     pub enqueued: Vec<EnqueuedJob>,
-    /// The HTTP requests that it sent, in order, redirects among them. What was sent is sent, also when it did not complete.
+    /// The HTTP requests in order, including redirects and the requests of a failed attempt.
     pub requests: Vec<SentRequest>,
-    /// All state after it: as it was before when it did not complete.
+    /// All state after the run. It is unchanged if the handler did not complete.
     pub state: BTreeMap<String, Vec<u8>>,
 }
 
-/// How far a job had come.
+/// A progress report of a handler.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     /// 0 to 100.
     pub percent: u8,
-    /// What it was at.
+    /// The handler's description of its current work.
     pub message: String,
 }
 
 /// A job that a handler enqueued.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EnqueuedJob {
-    /// Chosen, or made by the host.
+    /// The id that the handler chose, or else a generated one.
     pub id: String,
-    /// What it is.
+    /// The job's kind.
     pub kind: String,
-    /// Where it waits.
+    /// The job's queue.
     pub queue: String,
-    /// How urgent it is.
+    /// The job's priority.
     pub priority: Priority,
-    /// When it may start.
+    /// When the job may start.
     pub due: Due,
-    /// Its attempts, where the handler said.
+    /// The number of attempts, if the handler set one.
     pub max_attempts: Option<u32>,
-    /// Its timeout, where the handler said.
+    /// The timeout, if the handler set one.
     pub timeout: Option<Duration>,
-    /// What the handler attached.
+    /// The metadata that the handler attached.
     pub meta: Vec<(String, String)>,
-    /// Its bytes.
+    /// The payload's bytes.
     pub payload: Vec<u8>,
 }
 
@@ -61,29 +61,29 @@ impl EnqueuedJob {
     /// The payload, read as JSON.
     ///
     /// # Panics
-    /// When it is something else: the test has failed.
+    /// If the payload is not a `T`.
     pub fn read<T: DeserializeOwned>(&self) -> T {
-        read(&self.payload, "payload")
+        expect_json(&self.payload, "payload")
     }
 }
 
-/// What a run of a handler ended in.
+/// How a handler has ended in a test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It returned a result; empty is none.
+    /// The handler returned this result. Empty bytes mean no result.
     Completed(Vec<u8>),
-    /// It returned a failure, or its payload did not decode.
+    /// The handler returned a failure, or its payload did not decode.
     Failed(Failure),
-    /// It panicked, with this text. To a runner that is a retry with the reason `panic`.
+    /// The handler panicked with this message. A runner would retry, with the reason `panic`.
     Panicked(String),
-    /// It was told that it is cancelled: whatever it returned then counts for nothing.
+    /// `is_cancelled` returned `true` to the handler, so its return value is ignored.
     Cancelled,
 }
 
 /// A line of a job's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    /// How much it matters.
+    /// The severity.
     pub level: Level,
     /// The text.
     pub message: String,
@@ -93,23 +93,23 @@ impl TestRun {
     /// The result, read as JSON.
     ///
     /// # Panics
-    /// When the run did not complete, or its result is something else: the test has failed.
+    /// If the run did not complete, or its result is not a `T`.
     pub fn result<T: DeserializeOwned>(&self) -> T {
-        read(self.result_bytes(), "result")
+        expect_json(self.result_bytes(), "result")
     }
 
     /// The state entry under `key` after the run, read as JSON; `None` when there is none.
     ///
     /// # Panics
-    /// When it is something else: the test has failed.
+    /// If the entry is not a `T`.
     pub fn state_value<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        self.state.get(key).map(|bytes| read(bytes, key))
+        self.state.get(key).map(|bytes| expect_json(bytes, key))
     }
 
     /// The result as text.
     ///
     /// # Panics
-    /// When the run did not complete, or its result is not UTF-8: the test has failed.
+    /// If the run did not complete, or its result is not UTF-8.
     pub fn result_text(&self) -> &str {
         let bytes = self.result_bytes();
         std::str::from_utf8(bytes).unwrap_or_else(|error| panic!("the result is no text: {error}"))
@@ -118,7 +118,7 @@ impl TestRun {
     /// The result's bytes.
     ///
     /// # Panics
-    /// When the run did not complete: the test has failed.
+    /// If the run did not complete.
     pub fn result_bytes(&self) -> &[u8] {
         match &self.outcome {
             Outcome::Completed(bytes) => bytes,
@@ -130,7 +130,7 @@ impl TestRun {
     }
 }
 
-pub(super) fn read<T: DeserializeOwned>(bytes: &[u8], what: &str) -> T {
+pub(super) fn expect_json<T: DeserializeOwned>(bytes: &[u8], label: &str) -> T {
     serde_json::from_slice(bytes)
-        .unwrap_or_else(|error| panic!("{what} {:?}: {error}", String::from_utf8_lossy(bytes)))
+        .unwrap_or_else(|error| panic!("{label} {:?}: {error}", String::from_utf8_lossy(bytes)))
 }

@@ -1,4 +1,4 @@
-//! Answers to a handler's statements, in place of a database.
+//! Mocks the databases of a handler.
 
 use std::fmt;
 use std::rc::Rc;
@@ -20,12 +20,12 @@ pub struct SentStatement {
     pub parameters: Vec<Value>,
 }
 
-/// What a database answers in a test.
+/// A mock database's result for a statement, or the statement's error.
 #[derive(Debug, Clone)]
 pub struct SqlAnswer(Result<Rows, SqlError>);
 
 impl SqlAnswer {
-    /// No rows are returned, and so many were matched.
+    /// A result without rows, for a statement that has matched `changed` rows.
     pub fn changed(changed: u64) -> Self {
         Self(Ok(Rows {
             changed,
@@ -36,7 +36,7 @@ impl SqlAnswer {
     /// Rows with these columns. Each is written like the parameters of a statement, so a decimal is a string.
     ///
     /// # Panics
-    /// When a row has not one value for each column: the test has failed.
+    /// If a row doesn't have one value for each column.
     pub fn rows<R: Serialize>(
         columns: impl IntoIterator<Item: Into<String>>,
         rows: impl IntoIterator<Item = R>,
@@ -49,9 +49,10 @@ impl SqlAnswer {
             columns: columns.collect(),
             ..Rows::default()
         };
+
         for row in rows {
-            let values =
-                parameters::all(&row).unwrap_or_else(|error| panic!("an answer's row: {error}"));
+            let values = parameters::to_values(&row)
+                .unwrap_or_else(|error| panic!("an answer's row: {error}"));
             assert_eq!(
                 values.len(),
                 answer.columns.len(),
@@ -77,34 +78,36 @@ impl SqlAnswer {
     }
 }
 
-/// Who answers.
+/// The test's function that answers statements. Without one, every statement is denied.
 #[derive(Clone, Default)]
-pub(super) struct Answers(Option<Rc<Answering>>);
+pub(super) struct SqlMock(Option<Rc<SqlResponderFn>>);
 
-type Answering = dyn Fn(&SentStatement) -> SqlAnswer;
+type SqlResponderFn = dyn Fn(&SentStatement) -> SqlAnswer;
 
-impl Answers {
+impl SqlMock {
     pub(super) fn new(answers: impl Fn(&SentStatement) -> SqlAnswer + 'static) -> Self {
         Self(Some(Rc::new(answers)))
     }
 
-    pub(super) fn answer(&self, sent: &SentStatement) -> Result<Rows, SqlError> {
-        let denied = || {
-            format!(
+    pub(super) fn answer(&self, statement: &SentStatement) -> Result<Rows, SqlError> {
+        let Some(respond) = &self.0 else {
+            let message = format!(
                 "database {:?}: the test answers nothing, see TestHost::sql",
-                sent.database
-            )
+                statement.database
+            );
+            return Err(Refused::Denied(message).into());
         };
-        self.0.as_ref().ok_or_else(|| Refused::Denied(denied()))?(sent).0
+
+        let SqlAnswer(result) = respond(statement);
+        result
     }
 }
 
-impl fmt::Debug for Answers {
+impl fmt::Debug for SqlMock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() {
-            "Answers"
-        } else {
-            "no answers"
-        })
+        match self.0 {
+            Some(_) => f.write_str("Answers"),
+            None => f.write_str("no answers"),
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! The state that a handler reads and changes, by a runner's rules (`runner/crates/sandbox/src/capabilities/state`). A test of the runner compares
-//! the two.
+//! Keeps a handler's state in memory, and checks each access by the runner's rules
+//! (`runner/crates/sandbox/src/capabilities/state`). A test of the runner compares the two.
 
 use std::collections::BTreeMap;
 
@@ -15,62 +15,67 @@ const BYTES_MAX: usize = 4 << 20;
 const DIGITS_MAX: usize = 19;
 
 pub(crate) fn get(key: &str) -> Result<Option<Vec<u8>>, Refused> {
-    recorder::with_state()?.state.borrow_mut().get(key)
+    recorder::require_host_for_state()?
+        .state
+        .borrow_mut()
+        .get(key)
 }
 
 pub(crate) fn set(key: &str, value: &[u8]) -> Result<(), Refused> {
-    recorder::with_state()?
+    recorder::require_host_for_state()?
         .state
         .borrow_mut()
         .put(key, Some(value))
 }
 
 pub(crate) fn delete(key: &str) -> Result<(), Refused> {
-    recorder::with_state()?.state.borrow_mut().put(key, None)
+    recorder::require_host_for_state()?
+        .state
+        .borrow_mut()
+        .put(key, None)
 }
 
 pub(crate) fn increment(key: &str, by: i64) -> Result<i64, Refused> {
-    recorder::with_state()?
+    recorder::require_host_for_state()?
         .state
         .borrow_mut()
         .increment(key, by)
 }
 
-/// All entries, as the handler has left them so far.
-pub(super) struct State {
+/// All entries of state, including the handler's changes so far.
+pub(super) struct InMemoryState {
     values: BTreeMap<String, Vec<u8>>,
-    touched: BTreeMap<String, Touched>,
+    touched: BTreeMap<String, StateEntryAccess>,
 }
 
 /// An entry that the handler has read or changed.
 #[derive(Clone, Copy)]
-struct Touched {
-    /// Bytes of the value that it had before.
-    found: usize,
-    change: Change,
+struct StateEntryAccess {
+    /// The size of the value before the attempt.
+    original_bytes: usize,
+    change: StateEntryChange,
 }
 
 #[derive(Clone, Copy)]
-enum Change {
+enum StateEntryChange {
     None,
-    /// Only added to: a runner keeps the sum, and no value.
+    /// The entry was only incremented, by this sum. A runner keeps the sum, and no value.
     Added(i64),
-    /// Set to a value of so many bytes; none when it is deleted.
+    /// The entry was set to a value of this many bytes. A deletion has 0 bytes.
     Put(usize),
 }
 
-impl Touched {
-    fn bytes(self) -> usize {
-        self.found
-            + if let Change::Put(bytes) = self.change {
-                bytes
-            } else {
-                0
-            }
+impl StateEntryAccess {
+    /// The bytes that count towards the attempt's limit: the original value and the written one.
+    fn counted_bytes(self) -> usize {
+        match self.change {
+            StateEntryChange::Put(written_bytes) => self.original_bytes + written_bytes,
+            StateEntryChange::None | StateEntryChange::Added(_) => self.original_bytes,
+        }
     }
 }
 
-impl State {
+impl InMemoryState {
     pub(super) fn new(values: BTreeMap<String, Vec<u8>>) -> Self {
         Self {
             values,
@@ -78,7 +83,7 @@ impl State {
         }
     }
 
-    /// All entries.
+    /// Removes and returns all entries.
     pub(super) fn take(&mut self) -> BTreeMap<String, Vec<u8>> {
         std::mem::take(&mut self.values)
     }
@@ -96,14 +101,11 @@ impl State {
                 "state entry {key:?} of {bytes} bytes: expected at most {VALUE_BYTES_MAX}"
             )));
         }
+
         let touched = self.touch(key)?;
-        self.keep(
-            key,
-            Touched {
-                change: Change::Put(bytes),
-                ..touched
-            },
-        )?;
+        let change = StateEntryChange::Put(bytes);
+        self.record_access(key, StateEntryAccess { change, ..touched })?;
+
         match value {
             Some(value) => self.values.insert(key.to_owned(), value.to_vec()),
             None => self.values.remove(key),
@@ -114,32 +116,38 @@ impl State {
     fn increment(&mut self, key: &str, by: i64) -> Result<i64, Refused> {
         let touched = self.touch(key)?;
         let too_large = || invalid(format!("state entry {key:?} would not fit into 64 bits"));
-        let old = self
-            .values
-            .get(key)
-            .map_or(Some(0), |value| whole_number(value))
-            .ok_or_else(|| {
+
+        let old = match self.values.get(key) {
+            Some(value) => parse_integer(value).ok_or_else(|| {
                 invalid(format!(
                     "state entry {key:?}: expected a whole number of 64 bits in decimal digits"
                 ))
-            })?;
-        let new = old.checked_add(by).ok_or_else(too_large)?;
-        let change = match touched.change {
-            Change::None => Change::Added(by),
-            Change::Added(before) => Change::Added(before.checked_add(by).ok_or_else(too_large)?),
-            Change::Put(_) => Change::Put(new.to_string().len()),
+            })?,
+            None => 0,
         };
-        self.keep(key, Touched { change, ..touched })?;
+        let new = old.checked_add(by).ok_or_else(too_large)?;
+
+        let change = match touched.change {
+            StateEntryChange::None => StateEntryChange::Added(by),
+            StateEntryChange::Added(before) => {
+                StateEntryChange::Added(before.checked_add(by).ok_or_else(too_large)?)
+            }
+            StateEntryChange::Put(_) => StateEntryChange::Put(new.to_string().len()),
+        };
+        self.record_access(key, StateEntryAccess { change, ..touched })?;
+
         self.values
             .insert(key.to_owned(), new.to_string().into_bytes());
         Ok(new)
     }
 
-    /// The entry, which counts as touched from now on.
-    fn touch(&mut self, key: &str) -> Result<Touched, Refused> {
+    /// Returns the record of the attempt's access to `key`. The first access checks the key and
+    /// the limits.
+    fn touch(&mut self, key: &str) -> Result<StateEntryAccess, Refused> {
         if let Some(touched) = self.touched.get(key) {
             return Ok(*touched);
         }
+
         if key.is_empty() || key.len() > KEY_BYTES_MAX || key.chars().any(char::is_control) {
             return Err(invalid(format!(
                 "invalid state key {key:?}: expected 1 to {KEY_BYTES_MAX} bytes of UTF-8 without control characters"
@@ -150,39 +158,43 @@ impl State {
                 "an attempt may read or change at most {ENTRIES_MAX} entries of state"
             )));
         }
-        let found = self.values.get(key).map_or(0, Vec::len);
-        self.keep(
-            key,
-            Touched {
-                found,
-                change: Change::None,
-            },
-        )
+
+        let touched = StateEntryAccess {
+            original_bytes: self.values.get(key).map_or(0, Vec::len),
+            change: StateEntryChange::None,
+        };
+        self.record_access(key, touched)
     }
 
-    /// Notes what the handler did with an entry, unless that is too much.
-    fn keep(&mut self, key: &str, touched: Touched) -> Result<Touched, Refused> {
+    /// Records the access to an entry, unless the attempt would exceed its limit on bytes.
+    fn record_access(
+        &mut self,
+        key: &str,
+        touched: StateEntryAccess,
+    ) -> Result<StateEntryAccess, Refused> {
         let others = self.touched.iter().filter(|(other, _)| *other != key);
-        if others.map(|(_, other)| other.bytes()).sum::<usize>() + touched.bytes() > BYTES_MAX {
+        let other_bytes: usize = others.map(|(_, other)| other.counted_bytes()).sum();
+        if other_bytes + touched.counted_bytes() > BYTES_MAX {
             return Err(Refused::Limit(format!(
                 "an attempt may read and change at most {BYTES_MAX} bytes of state"
             )));
         }
+
         self.touched.insert(key.to_owned(), touched);
         Ok(touched)
     }
 }
 
-/// What a runner takes for a whole number: decimal digits, with a minus or without.
-fn whole_number(value: &[u8]) -> Option<i64> {
+/// Parses an integer as the runner does: decimal digits with an optional minus.
+fn parse_integer(value: &[u8]) -> Option<i64> {
     let digits = value.strip_prefix(b"-").unwrap_or(value);
     let are_digits =
         (1..=DIGITS_MAX).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
-    std::str::from_utf8(value)
-        .ok()
-        .filter(|_| are_digits)?
-        .parse()
-        .ok()
+    if !are_digits {
+        return None;
+    }
+
+    str::from_utf8(value).ok()?.parse().ok()
 }
 
 fn invalid(text: String) -> Refused {

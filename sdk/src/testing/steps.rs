@@ -1,31 +1,50 @@
-//! The steps of a run, by a runner's rules (`runner/crates/sandbox/src/capabilities/steps.rs`). A test of the runner compares
-//! the two. An attempt ends by unwinding with its [`Outcome`].
+//! Simulates the steps of a run by the runner's rules
+//! (`runner/crates/sandbox/src/capabilities/steps.rs`). A test of the runner compares the two.
+//!
+//! The `pub(crate)` functions are named as in `wit/job.wit`. They end an attempt by unwinding with
+//! its [`Outcome`].
 
 use std::time::Duration;
 
-use super::jobs::{DELAY_MS_MAX, NewJob, add};
+use super::jobs::{DELAY_MS_MAX, NewJob, record_job};
 use super::reserved::{
-    EVENT_BYTES_MAX, META_AFTER_BATCH, META_BATCH, META_EVENT, STEP_NAME, is_step_name,
+    EVENT_BYTES_MAX, META_AFTER_BATCH, META_BATCH, META_EVENT, STEP_NAME_RULE, is_event_name,
+    is_step_name,
 };
 use super::{Outcome, recorder};
 use crate::{Failure, milliseconds};
 
-/// About what a runner stores of a step beside its name and value, in bytes.
-const STEP_BYTES: usize = 120;
+/// The approximate size of a stored step without its name and value.
+const STEP_OVERHEAD_BYTES: usize = 120;
+const STEPS_MAX: usize = 1_000;
+const VALUE_BYTES_MAX: usize = 256 << 10;
+const RUN_BYTES_MAX: usize = 1 << 20;
+const CHILDREN_MAX: usize = 100;
 const WAIT_NAMES_MAX: usize = 20;
 const WAIT: &str = "wait for";
 
+/// The result of [`begin`], named as in `wit/job.wit`.
 #[derive(Debug, Clone)]
 pub(crate) enum Begun {
+    /// The step is new and must run. Holds its idempotency key.
     Run(String),
+    /// The step has completed earlier. Holds its value as JSON.
     Value(String),
+    /// The step has failed earlier. Holds the failure's message.
     Failed(String),
 }
 
+/// The result or error that the test has set for one child of a call.
 #[derive(Debug, Clone)]
-pub(super) struct GivenEvent {
+pub(super) struct MockChildOutcome {
+    pub(super) call: String,
+    pub(super) json: String,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct MockEvent {
     pub(super) name: String,
-    /// Its time since the run's start.
+    /// The time from the run's start to the event.
     pub(super) after: Duration,
     pub(super) json: String,
 }
@@ -36,23 +55,24 @@ pub(super) struct Step {
     name: String,
     /// Such as `step "reserve"`, or `wait for "paid" or "cancelled"`.
     pub(super) label: String,
+    /// Whether a failure is stored for the handler, instead of ending the run.
     catches: bool,
     /// Its value. Empty after a sleep, a wait without an event, or a failure.
     json: String,
     /// The name of the event that has ended a wait.
     event: Option<String>,
-    failure: Option<Caught>,
+    failure: Option<CaughtStepFailure>,
 }
 
-/// The failure of a step that catches.
+/// The stored failure of a `try_step`.
 #[derive(Debug, Clone)]
-struct Caught {
+struct CaughtStepFailure {
     message: String,
     reason: &'static str,
     refused: bool,
 }
 
-impl Caught {
+impl CaughtStepFailure {
     /// `None` for an outcome that no step catches.
     fn from_outcome(outcome: Outcome, attempt: u32) -> Option<Self> {
         let refused = attempt == 1 && matches!(outcome, Outcome::Failed(Failure::Permanent(_)));
@@ -72,100 +92,123 @@ impl Caught {
     }
 }
 
+/// The steps, events and simulated time of one run, across its attempts.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Life {
+pub(super) struct StepTracker {
     /// The job's id, if its handler declares steps.
-    pub(super) run: Option<String>,
+    pub(super) run_id: Option<String>,
     /// The unread events, the oldest first.
-    pub(super) events: Vec<GivenEvent>,
-    /// The unread answers of children: the name of their call, and their JSON.
-    pub(super) answers: Vec<(String, String)>,
-    waited: Duration,
-    pub(super) done: Vec<Step>,
-    /// Those that this attempt has not asked for yet.
-    left: Vec<Step>,
-    /// The new step.
-    open: Option<Step>,
+    pub(super) events: Vec<MockEvent>,
+    /// The outcomes that no call has read yet.
+    pub(super) child_outcomes: Vec<MockChildOutcome>,
+    /// The simulated time since the run's start.
+    elapsed: Duration,
+    pub(super) stored_steps: Vec<Step>,
+    /// The stored steps that this attempt has not reached yet.
+    steps_to_replay: Vec<Step>,
+    /// The new step that this attempt is running.
+    open_step: Option<Step>,
     /// The failure that `begin` has just returned.
-    caught: Option<Caught>,
+    caught: Option<CaughtStepFailure>,
+    /// Whether the run has enqueued a successor with its own id.
     pub(super) has_handed_over: bool,
-    bytes: usize,
+    stored_bytes: usize,
 }
 
-impl Life {
-    /// Stores the step of an attempt, and returns the time since the start. `None` if the run has ended.
-    pub(super) fn store(&mut self, outcome: Outcome, attempt: u32) -> Option<Duration> {
-        crate::steps::KEY.take();
-        let mut step = self.open.take()?;
+impl StepTracker {
+    /// Stores the open step with the attempt's outcome, and returns the time since the run's start.
+    /// `None` if the run has ended.
+    pub(super) fn store_open_step(&mut self, outcome: Outcome, attempt: u32) -> Option<Duration> {
+        crate::steps::CURRENT_STEP_KEY.take();
+
+        let mut step = self.open_step.take()?;
         match outcome {
             Outcome::Completed(json) => step.json = String::from_utf8(json).ok()?,
-            _ if step.catches => step.failure = Some(Caught::from_outcome(outcome, attempt)?),
+            _ if step.catches => {
+                step.failure = Some(CaughtStepFailure::from_outcome(outcome, attempt)?)
+            }
             _ => return None,
         }
 
-        self.done.push(step);
-        self.left.clone_from(&self.done);
-        Some(self.waited)
+        self.stored_steps.push(step);
+        self.steps_to_replay.clone_from(&self.stored_steps);
+        Some(self.elapsed)
     }
 
-    /// Ends the run unless a rule holds. No step catches that.
-    pub(super) fn demand(&mut self, holds: bool, rule: &str) {
+    /// Fails the run with the message `rule` unless the condition holds. No step catches that.
+    pub(super) fn ensure(&mut self, holds: bool, rule: &str) {
         if !holds {
-            self.open = None;
+            self.open_step = None;
             fail(Failure::permanent(rule));
         }
     }
 
-    fn at_most(&mut self, count: usize, what: &str, max: usize) {
-        self.demand(
+    fn ensure_at_most(&mut self, count: usize, unit: &str, max: usize) {
+        self.ensure(
             count <= max,
-            &format!("{count} {what}: expected at most {max}"),
+            &format!("{count} {unit}: expected at most {max}"),
         );
     }
 
-    /// Checks the name and the place of a step or a marker.
+    /// Checks that a step or a marker has a valid name, and may start here.
     fn check_start(&mut self, kind: &str, name: &str) {
         let label = format!("{kind} {name:?}");
-        self.demand(
-            self.run.is_some(),
+        let is_valid_name = match kind {
+            WAIT => is_event_name(name),
+            _ => is_step_name(name),
+        };
+
+        self.ensure(
+            self.run_id.is_some(),
             "this handler has no steps: set steps = true, and use TestHost::run",
         );
-        self.demand(
-            is_step_name(name, kind == WAIT),
-            &format!("{label}: expected {STEP_NAME}"),
+        self.ensure(
+            is_valid_name,
+            &format!("{label}: expected {STEP_NAME_RULE}"),
         );
-        self.demand(
-            self.open.is_none(),
+        self.ensure(
+            self.open_step.is_none(),
             &format!("{label} began inside another step: don't nest them"),
         );
     }
 
-    /// The stored step with the first of these names. If there is none, it opens the step. Only a wait has several names.
-    fn find(&mut self, kind: &'static str, names: &[&str], catches: bool, ms: u64) -> Option<Step> {
+    /// Returns the stored step with the first of these names. If there is none, opens a new step.
+    /// Only a wait has several names.
+    fn replay_or_open(
+        &mut self,
+        kind: &'static str,
+        names: &[&str],
+        catches: bool,
+        duration_ms: u64,
+    ) -> Option<Step> {
         for name in names {
             self.check_start(kind, name);
         }
 
         let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
         let label = format!("{kind} {}", quoted.join(" or "));
-        self.demand(
+        self.ensure(
             !self.has_handed_over,
             &format!("{label} began after the run has handed over: return after that enqueue"),
         );
 
         let name = names[0];
         let stored = self
-            .left
+            .steps_to_replay
             .iter()
             .position(|step| step.kind == kind && step.name == name);
         if let Some(index) = stored {
-            return Some(self.left.remove(index));
+            return Some(self.steps_to_replay.remove(index));
         }
 
-        self.at_most(self.done.len() + 1, "steps", 1_000);
-        self.demand(ms <= DELAY_MS_MAX, "duration: expected at most 100 years");
-        self.bytes += STEP_BYTES + name.len();
-        self.open = Some(Step {
+        self.ensure_at_most(self.stored_steps.len() + 1, "steps", STEPS_MAX);
+        self.ensure(
+            duration_ms <= DELAY_MS_MAX,
+            "duration: expected at most 100 years",
+        );
+
+        self.stored_bytes += STEP_OVERHEAD_BYTES + name.len();
+        self.open_step = Some(Step {
             kind,
             name: name.to_owned(),
             label,
@@ -176,20 +219,21 @@ impl Life {
     }
 
     /// Gives the open wait the oldest event with one of these names, and returns the event's value.
+    /// If no such event arrives by `until`, moves the clock there.
     fn receive_event(&mut self, names: &[&str], until: Duration) -> Option<String> {
         let oldest = self
             .events
             .iter()
             .position(|event| names.contains(&event.name.as_str()) && event.after <= until);
         let Some(index) = oldest else {
-            self.waited = until;
+            self.elapsed = until;
             return None;
         };
 
         let event = self.events.remove(index);
-        self.check_received(&event.json);
-        self.waited = self.waited.max(event.after);
-        self.open.as_mut()?.event = Some(event.name);
+        self.check_received_size(&event.json);
+        self.elapsed = self.elapsed.max(event.after);
+        self.open_step.as_mut()?.event = Some(event.name);
 
         if event.json == "null" {
             return Some("true".to_owned());
@@ -197,145 +241,170 @@ impl Life {
         Some(event.json)
     }
 
-    /// The answer of the next child of a call.
-    fn receive_answer(&mut self, call: &str, until: Duration) -> String {
-        let Some(index) = self.answers.iter().position(|(name, _)| name == call) else {
-            self.waited = until;
+    /// The outcome of a call's next child, as JSON. If the test has set none, the child times out.
+    fn receive_child_outcome(&mut self, call: &str, until: Duration) -> String {
+        let next = self
+            .child_outcomes
+            .iter()
+            .position(|child| child.call == call);
+        let Some(index) = next else {
+            self.elapsed = until;
             return r#"{"error":"timed out"}"#.to_owned();
         };
 
-        let (_, json) = self.answers.remove(index);
-        self.check_received(&json);
+        let json = self.child_outcomes.remove(index).json;
+        self.check_received_size(&json);
         json
     }
 
-    fn check_received(&mut self, json: &str) {
-        self.at_most(
+    fn check_received_size(&mut self, json: &str) {
+        self.ensure_at_most(
             json.len(),
             "bytes in an event or a child's result",
             EVENT_BYTES_MAX,
         );
     }
 
-    fn end(&mut self, json: &str) -> ! {
-        self.bytes += json.len();
-        self.at_most(self.bytes, "bytes in the steps of a run", 1 << 20);
+    /// Ends the attempt, with `json` as the value of the open step.
+    fn complete_step(&mut self, json: &str) -> ! {
+        self.stored_bytes += json.len();
+        self.ensure_at_most(
+            self.stored_bytes,
+            "bytes in the steps of a run",
+            RUN_BYTES_MAX,
+        );
+
         std::panic::resume_unwind(Box::new(Outcome::Completed(json.into())))
     }
 
     /// Whether the run may enqueue a job with its own id now.
     pub(super) fn may_hand_over(&self) -> bool {
-        self.run.is_some() && self.open.is_none() && !self.has_handed_over
+        self.run_id.is_some() && self.open_step.is_none() && !self.has_handed_over
     }
 
-    pub(super) fn admit(&mut self, effect: &str) {
+    /// Fails the run if a handler with steps causes this side effect outside a step.
+    pub(super) fn ensure_inside_step(&mut self, effect: &str) {
         let rule =
             format!("{effect} outside a step would repeat with each step: move it into a step");
-        self.demand(self.run.is_none() || self.open.is_some(), &rule);
+        self.ensure(self.run_id.is_none() || self.open_step.is_some(), &rule);
     }
 }
 
-fn with<T>(work: impl FnOnce(&mut Life) -> T) -> T {
-    work(
-        &mut recorder::required()
-            .expect("steps need TestHost::run")
-            .life
-            .borrow_mut(),
-    )
+fn with_tracker<T>(work: impl FnOnce(&mut StepTracker) -> T) -> T {
+    let host = recorder::require_host().expect("steps need TestHost::run");
+    work(&mut host.tracker.borrow_mut())
 }
 
+/// Returns a stored step's value or failure, or opens a new step.
 pub(crate) fn begin(name: &str, catches: bool) -> Begun {
-    with(|life| {
-        let Some(step) = life.find("step", &[name], catches, 0) else {
-            let run = life.run.as_deref().unwrap_or_default();
-            return Begun::Run(format!("{run}-step-{}", life.done.len() + 1));
+    with_tracker(|tracker| {
+        let Some(step) = tracker.replay_or_open("step", &[name], catches, 0) else {
+            let run_id = tracker.run_id.as_deref().unwrap_or_default();
+            return Begun::Run(format!("{run_id}-step-{}", tracker.stored_steps.len() + 1));
         };
 
-        life.caught = step.failure;
-        match &life.caught {
+        tracker.caught = step.failure;
+        match &tracker.caught {
             Some(failure) => Begun::Failed(failure.message.clone()),
             None => Begun::Value(step.json),
         }
     })
 }
 
+/// The `reason` and `refused` of the failure that [`begin`] has just returned.
 pub(crate) fn caught() -> (String, bool) {
-    let failure = with(|life| life.caught.take()).expect("begin has returned a failure");
+    let failure =
+        with_tracker(|tracker| tracker.caught.take()).expect("begin has returned a failure");
     (failure.reason.to_owned(), failure.refused)
 }
 
 /// Always true, because the code doesn't change during a test.
 pub(crate) fn changed(name: &str) -> bool {
-    with(|life| life.check_start("changed", name));
+    with_tracker(|tracker| tracker.check_start("changed", name));
     true
 }
 
+/// Checks the value of the open step, and ends the attempt with it.
 pub(crate) fn end(json: &str) {
-    with(|life| life.at_most(json.len(), "bytes in a value", 256 << 10));
-    let is_json = serde_json::from_str::<serde::de::IgnoredAny>(json).is_ok();
-    with(|life| life.demand(is_json, &format!("the value is not JSON: {json}")));
-    with(|life| life.end(json));
+    with_tracker(|tracker| {
+        tracker.ensure_at_most(json.len(), "bytes in a value", VALUE_BYTES_MAX);
+        let is_json = serde_json::from_str::<serde::de::IgnoredAny>(json).is_ok();
+        tracker.ensure(is_json, &format!("the value is not JSON: {json}"));
+
+        tracker.complete_step(json)
+    });
 }
 
 pub(crate) fn fail(failure: Failure) {
     std::panic::resume_unwind(Box::new(Outcome::Failed(failure)))
 }
 
-/// A stored sleep, wait or call. For a new one, `new` makes its JSON from the time of the timeout.
+/// Returns a stored sleep, wait or call. A new one ends the attempt with the value from `resolve`.
+/// `resolve` gets the time at which the step times out, counted from the run's start.
 fn park(
     kind: &'static str,
     names: &[&str],
-    ms: u64,
-    new: impl FnOnce(&mut Life, Duration) -> Option<String>,
+    timeout_ms: u64,
+    resolve: impl FnOnce(&mut StepTracker, Duration) -> Option<String>,
 ) -> Step {
-    with(|life| {
-        if let Some(step) = life.find(kind, names, false, ms) {
+    with_tracker(|tracker| {
+        let catches = false;
+        if let Some(step) = tracker.replay_or_open(kind, names, catches, timeout_ms) {
             return step;
         }
-        let json = new(life, life.waited + milliseconds(ms));
-        life.end(&json.unwrap_or_default())
+
+        let until = tracker.elapsed + milliseconds(timeout_ms);
+        let json = resolve(tracker, until);
+        tracker.complete_step(&json.unwrap_or_default())
     })
 }
 
 pub(crate) fn sleep(name: &str, ms: u64) {
-    park("sleep", &[name], ms, |life, until| {
-        life.waited = until;
+    park("sleep", &[name], ms, |tracker, until| {
+        tracker.elapsed = until;
         None
     });
 }
 
-pub(crate) fn wait(name: &str, ms: u64) -> Option<String> {
-    wait_any(&[name.to_owned()], ms).map(|(_, json)| json)
+pub(crate) fn wait(name: &str, timeout_ms: u64) -> Option<String> {
+    wait_any(&[name.to_owned()], timeout_ms).map(|(_, json)| json)
 }
 
-pub(crate) fn wait_any(names: &[String], ms: u64) -> Option<(String, String)> {
+/// Returns the name and JSON of the received event. `None` after the timeout.
+pub(crate) fn wait_any(names: &[String], timeout_ms: u64) -> Option<(String, String)> {
     let count = names.len();
     let rule = format!("a wait for {count} names: expected 1 to {WAIT_NAMES_MAX}");
-    with(|life| life.demand((1..=WAIT_NAMES_MAX).contains(&count), &rule));
+    with_tracker(|tracker| tracker.ensure((1..=WAIT_NAMES_MAX).contains(&count), &rule));
 
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let step = park(WAIT, &names, ms, |life, until| {
-        life.receive_event(&names, until)
+    let step = park(WAIT, &names, timeout_ms, |tracker, until| {
+        tracker.receive_event(&names, until)
     });
     Some((step.event?, step.json))
 }
 
-pub(crate) fn call(name: &str, jobs: &[NewJob], ms: u64) -> String {
-    let step = park("call", &[name], ms, |life, until| {
-        life.at_most(jobs.len(), "children", 100);
-        let answers = Vec::from_iter(jobs.iter().map(|job| {
-            let is_set = job
-                .meta
-                .iter()
-                .any(|it| [META_BATCH, META_AFTER_BATCH, META_EVENT].contains(&&*it.0));
-            life.demand(
-                job.id.is_none() && !is_set,
+/// Enqueues the children, and returns their outcomes as a JSON array.
+pub(crate) fn call(name: &str, jobs: &[NewJob], timeout_ms: u64) -> String {
+    let step = park("call", &[name], timeout_ms, |tracker, until| {
+        tracker.ensure_at_most(jobs.len(), "children", CHILDREN_MAX);
+
+        let mut outcomes = Vec::new();
+        for job in jobs {
+            tracker.ensure(
+                job.id.is_none() && !has_batch_or_event(job),
                 "a call chooses the ids and the batch of its children",
             );
-            _ = add(job).map_err(|refused| fail(Failure::permanent(refused)));
-            life.receive_answer(name, until)
-        }));
-        Some(format!("[{}]", answers.join(",")))
+            if let Err(refused) = record_job(job) {
+                fail(Failure::permanent(refused));
+            }
+            outcomes.push(tracker.receive_child_outcome(name, until));
+        }
+        Some(format!("[{}]", outcomes.join(",")))
     });
     step.json
+}
+
+fn has_batch_or_event(job: &NewJob) -> bool {
+    let keys = [META_BATCH, META_AFTER_BATCH, META_EVENT];
+    job.meta.iter().any(|(key, _)| keys.contains(&key.as_str()))
 }
