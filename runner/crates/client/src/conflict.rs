@@ -12,31 +12,43 @@ pub async fn explain(store: &dyn FindJobs, job: &NewJob, answer: &Enqueued) -> S
 
 /// The cause and its remedy, unless `on_conflict` and the holder's state explain the conflict.
 pub fn cause(job: &NewJob, holder: Option<&JobView>) -> Option<&'static str> {
-    if job.on_conflict == OnConflict::Keep || holder?.job.kind != job.kind {
+    let is_other_kind = job.on_conflict == OnConflict::Keep || holder?.job.kind != job.kind;
+    if is_other_kind {
         return Some("the kinds of a queue share their ids: choose another id, such as KIND-ID");
     }
-    let holder = holder.filter(|view| matches!(view.state, State::Scheduled | State::Ready))?;
+
+    let holder = holder?;
+    if !matches!(holder.state, State::Scheduled | State::Ready) {
+        return None;
+    }
     let deadline_ms = job.deadline_ms(wall_ms()).or(holder.job.deadline_ms())?;
-    (job.on_conflict == OnConflict::Reschedule && deadline_ms < job.times(wall_ms()).1)
+    if job.on_conflict != OnConflict::Reschedule {
+        return None;
+    }
+
+    let (_, due_ms) = job.times(wall_ms());
+    (deadline_ms < due_ms)
         .then_some("it would be due after its deadline: pass a later deadline too")
 }
 
-/// The whole message.
+/// The error message for a conflict: the job that holds the id, and why the enqueue was refused.
 pub fn text(job: &NewJob, answer: &Enqueued, holder: Option<&JobView>) -> String {
-    let state = holder
-        .filter(|view| view.state == answer.state)
-        .map_or(answer.state.as_str(), JobView::state_word);
-    let other = holder
-        .map(|view| &view.job.kind)
-        .filter(|kind| **kind != job.kind);
-    let kinds = other
-        .map(|kind| format!(", of kind {kind} and not {}", job.kind))
-        .unwrap_or_default();
+    let state = match holder {
+        Some(holder) if holder.state == answer.state => holder.state_word(),
+        _ => answer.state.as_str(),
+    };
+    let kinds = match holder {
+        Some(holder) if holder.job.kind != job.kind => {
+            format!(", of kind {} and not {}", holder.job.kind, job.kind)
+        }
+        _ => String::new(),
+    };
     let refused = match (cause(job, holder), job.on_conflict) {
         (Some(cause), _) => format!("not enqueued, because {cause}"),
         (None, OnConflict::Reject) => "not enqueued, because on_conflict is reject".to_owned(),
-        (None, how) => format!("cannot {} it", how.as_str()),
+        (None, on_conflict) => format!("cannot {} it", on_conflict.as_str()),
     };
+
     format!(
         "{} exists in queue {} and is {state}{kinds}: {refused}",
         answer.id, job.queue

@@ -1,4 +1,4 @@
-//! Sending jobs to a store that may have some of them already: no job is stored twice.
+//! Sends jobs to a store that may have some of them already, without storing any job twice.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -13,10 +13,9 @@ use hourhand_core::names::{JobId, Name};
 use hourhand_store::{Change, Counted, Disposition, Enqueued, JobRef, Store, StoreError};
 use tokio::time::timeout_at;
 
-/// How many jobs are looked up at the same time.
 const FINDS_AT_ONCE: usize = 16;
 
-/// What a client needs of a store: little enough for a test to stand in for it.
+/// The part of a store that a client needs. It is small, so that tests can fake it.
 #[async_trait]
 pub(super) trait EnqueueStore: Send + Sync {
     /// As [`Store::address`].
@@ -55,27 +54,29 @@ impl EnqueueStore for Arc<dyn Store> {
     }
 
     async fn backdate(&self, jobs: &[&NewJob]) -> Result<(), StoreError> {
-        let (now_ms, mut late) = (
-            self.counts_of(Counted::None).await?.now_ms,
-            BTreeMap::<_, Vec<_>>::new(),
-        );
-        for (job, id) in jobs.iter().filter_map(|job| Some((job, job.id.as_ref()?))) {
+        let now_ms = self.counts_of(Counted::None).await?.now_ms;
+
+        let mut late_jobs_by_due_ms = BTreeMap::<_, Vec<_>>::new();
+        for job in jobs {
+            let Some(id) = &job.id else { continue };
             let Some(view) = EnqueueStore::find(self, &job.queue, id).await? else {
                 continue;
             };
+
             let (accepted_ms, due_ms) = job.times(now_ms);
             let late_ms = view.job.enqueued_ms.saturating_sub(accepted_ms);
-            let is_as_sent = view.history.len() == 1
+            let is_unchanged = view.history.len() == 1
                 && view.job.key() == job.key()
                 && view.job.payload == job.payload;
-            if is_as_sent && late_ms > 0 && view.due_ms == due_ms + late_ms {
-                late.entry(due_ms).or_default().push(JobRef {
+            if is_unchanged && late_ms > 0 && view.due_ms == due_ms + late_ms {
+                late_jobs_by_due_ms.entry(due_ms).or_default().push(JobRef {
                     queue: view.job.queue,
                     id: view.job.id,
                 });
             }
         }
-        for (due_ms, jobs) in late {
+
+        for (due_ms, jobs) in late_jobs_by_due_ms {
             self.change(&jobs, Change::Reschedule(Due::At(due_ms)), "spool")
                 .await?;
         }
@@ -88,7 +89,7 @@ impl EnqueueStore for Arc<dyn Store> {
 pub(super) struct PendingJob {
     /// The job; it has an id.
     pub(super) job: NewJob,
-    /// Whether the store may have it.
+    /// Whether an earlier call may have stored the job.
     pub(super) unsure: bool,
     /// The sources of later jobs with the same queue and id. If the store has one of them, this job is done or out of
     /// date.
@@ -97,41 +98,42 @@ pub(super) struct PendingJob {
 
 /// Prepares jobs that are sent for the first time.
 pub(super) fn pending(jobs: &[NewJob]) -> Vec<PendingJob> {
-    let later = |at: usize, job: &NewJob| {
-        let same = |other: &&NewJob| other.queue == job.queue && other.id == job.id;
-        let marked = |other: &&NewJob| other.on_conflict != OnConflict::Keep;
-        jobs[at + 1..]
-            .iter()
-            .filter(same)
-            .filter(marked)
-            .map(|other| other.source.clone())
-            .collect()
-    };
-    jobs.iter()
-        .enumerate()
-        .map(|(at, job)| PendingJob {
+    let mut pending = Vec::with_capacity(jobs.len());
+    for (index, job) in jobs.iter().enumerate() {
+        pending.push(PendingJob {
             job: job.clone(),
             unsure: false,
-            later: if job.on_conflict == OnConflict::Keep {
-                Vec::new()
-            } else {
-                later(at, job)
-            },
-        })
+            later: sources_with_same_id(job, &jobs[index + 1..]),
+        });
+    }
+    pending
+}
+
+/// The sources of the `others` that have the queue and id of `job`. Jobs with `keep` don't count on
+/// either side, because their sources have no unique mark.
+fn sources_with_same_id(job: &NewJob, others: &[NewJob]) -> Vec<String> {
+    if job.on_conflict == OnConflict::Keep {
+        return Vec::new();
+    }
+
+    others
+        .iter()
+        .filter(|other| other.queue == job.queue && other.id == job.id)
+        .filter(|other| other.on_conflict != OnConflict::Keep)
+        .map(|other| other.source.clone())
         .collect()
 }
 
 /// How long a store may take to reply.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReplyTime {
-    /// At least until then.
+    /// The earliest time at which a call times out.
     pub(super) until: Monotonic,
-    /// Longer, as long as the connection is never silent for this time.
+    /// After `until`, a call times out once its connection has been silent for this long.
     pub(super) silence: Duration,
 }
 
 impl ReplyTime {
-    /// From now on.
     pub(super) fn of(silence: Duration) -> Self {
         Self {
             until: monotonic() + silence,
@@ -141,11 +143,14 @@ impl ReplyTime {
 
     /// The result of `call`, or `None` after a timeout.
     async fn wait<T>(self, store: &dyn EnqueueStore, call: impl Future<Output = T>) -> Option<T> {
-        let (mut until, mut call) = (self.until, pin!(call));
+        let mut until = self.until;
+        let mut call = pin!(call);
+
         loop {
-            if let Ok(done) = timeout_at(until.into(), &mut call).await {
-                return Some(done);
+            if let Ok(output) = timeout_at(until.into(), &mut call).await {
+                return Some(output);
             }
+
             until = store.alive_until(self.silence)?;
             if until <= monotonic() {
                 return None;
@@ -154,106 +159,126 @@ impl ReplyTime {
     }
 }
 
-/// Sends jobs to the store in one call, and returns an answer for each, in order. After an error that leaves open
-/// whether the store took them, all are marked as unsure.
+/// Sends jobs to the store in one call, and returns an answer for each, in order. After an error
+/// that leaves open whether the store has taken them, marks all of them as possibly stored.
 pub(super) async fn deliver(
     store: &dyn EnqueueStore,
     pending: &mut [PendingJob],
-    time: ReplyTime,
+    deadline: ReplyTime,
 ) -> Result<Vec<Enqueued>, StoreError> {
     let call = async {
-        let spooled = pending
-            .iter()
-            .filter(|item| item.unsure && item.job.age_ms > 0)
-            .map(|item| &item.job);
-        let ordered: Vec<_> = spooled
-            .filter(|job| matches!(job.key(), Some(Key::Ordering(_))))
-            .collect();
-        // A user of Redis who may only enqueue must still get rid of the jobs.
-        if !ordered.is_empty()
-            && let Err(error) = store.backdate(&ordered).await
-            && error.is_passing()
-        {
-            return Err(error);
-        }
-        let looks: Vec<_> = pending.iter().map(|item| is_there(store, item)).collect();
-        let looks: Vec<Look> = stream::iter(looks)
-            .buffered(FINDS_AT_ONCE)
-            .try_collect()
-            .await?;
-        let mut jobs: Vec<NewJob> = pending.iter().map(|item| item.job.clone()).collect();
-        for (job, look) in jobs.iter_mut().zip(&looks) {
-            match look {
-                // The store answers as for any repeat, and waits for replicas.
-                Look::There => job.on_conflict = OnConflict::Keep,
-                // A finished job with this id may be this very job.
-                Look::MayHaveRun => job.on_conflict = OnConflict::Reject,
-                Look::New => {}
-            }
-        }
-        let mut answers = store.enqueue(&jobs).await?;
-        if answers.len() != jobs.len() {
-            return Err(StoreError::Refused(
-                "the store answered for other jobs".to_owned(),
-            ));
-        }
-        for (answer, _) in answers
-            .iter_mut()
-            .zip(looks)
-            .filter(|(_, look)| *look == Look::There)
-        {
-            answer.disposition = Disposition::Created;
-        }
-        Ok(answers)
+        backdate_ordered_jobs(store, pending).await?;
+        enqueue_without_duplicates(store, pending).await
     };
-    let sent = time
-        .wait(store, call)
-        .await
-        .unwrap_or_else(|| Err(no_answer(store, time.silence)));
-    sent.inspect_err(|error| {
-        if error.is_unsure() {
-            pending.iter_mut().for_each(|item| item.unsure = true);
+    let reply = deadline.wait(store, call).await;
+    let result = reply.unwrap_or_else(|| Err(no_answer(store, deadline.silence)));
+
+    if let Err(error) = &result
+        && error.is_unsure()
+    {
+        for item in pending {
+            item.unsure = true;
         }
-    })
+    }
+    result
 }
 
-/// What the store has of a job that may be sent again.
+/// Restores the due times of spooled jobs with an ordering key that the store may have taken late.
+async fn backdate_ordered_jobs(
+    store: &dyn EnqueueStore,
+    pending: &[PendingJob],
+) -> Result<(), StoreError> {
+    let ordered: Vec<&NewJob> = pending
+        .iter()
+        .filter(|item| item.unsure && item.job.age_ms > 0)
+        .map(|item| &item.job)
+        .filter(|job| matches!(job.key(), Some(Key::Ordering(_))))
+        .collect();
+    if ordered.is_empty() {
+        return Ok(());
+    }
+
+    match store.backdate(&ordered).await {
+        Err(error) if error.is_passing() => Err(error),
+        // A Redis user who may only enqueue gets a permanent error, and must still send the jobs.
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Enqueues the jobs. One that an earlier call has stored is kept, and is reported as created.
+async fn enqueue_without_duplicates(
+    store: &dyn EnqueueStore,
+    pending: &[PendingJob],
+) -> Result<Vec<Enqueued>, StoreError> {
+    let lookups: Vec<_> = pending.iter().map(|item| is_there(store, item)).collect();
+    let prior_deliveries: Vec<Look> = stream::iter(lookups)
+        .buffered(FINDS_AT_ONCE)
+        .try_collect()
+        .await?;
+
+    let mut jobs: Vec<NewJob> = pending.iter().map(|item| item.job.clone()).collect();
+    for (job, prior) in jobs.iter_mut().zip(&prior_deliveries) {
+        match prior {
+            // The store answers as for any repeat, and waits for replicas.
+            Look::There => job.on_conflict = OnConflict::Keep,
+            // A finished job with this id may be this very job.
+            Look::MayHaveRun => job.on_conflict = OnConflict::Reject,
+            Look::New => {}
+        }
+    }
+
+    let mut answers = store.enqueue(&jobs).await?;
+    if answers.len() != jobs.len() {
+        return Err(StoreError::Refused(
+            "the store answered for other jobs".to_owned(),
+        ));
+    }
+
+    for (answer, prior) in answers.iter_mut().zip(prior_deliveries) {
+        if prior == Look::There {
+            answer.disposition = Disposition::Created;
+        }
+    }
+    Ok(answers)
+}
+
+/// Whether an earlier call has stored a job that is about to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Look {
-    /// The job, or a later one that replaced it.
+    /// The store has the job, or a later one that has replaced it.
     There,
-    /// No waiting job: this one may have run and finished.
+    /// No unfinished job has the id, so this job may have run and finished.
     MayHaveRun,
-    /// Nothing of this job: it was not sent before, or another job has its id.
+    /// The job was not sent before, or another job has its id.
     New,
 }
 
-/// Looks for a job that an earlier call may have stored, or a later job that must not be replaced by it. With `keep`
-/// the store itself recognises a repeat by its id, so only other jobs are looked up.
+/// Looks for a job that an earlier call may have stored, or for a later job that it must not
+/// replace. A job with `keep` needs no lookup, because the store recognises a repeat by its id.
 async fn is_there(store: &dyn EnqueueStore, item: &PendingJob) -> Result<Look, StoreError> {
-    let PendingJob { job, unsure, later } = item;
-    let wanted = match job.on_conflict {
+    let job = &item.job;
+    let needs_lookup = match job.on_conflict {
         OnConflict::Keep => false,
-        OnConflict::Reject => *unsure,
-        OnConflict::Replace | OnConflict::Reschedule => *unsure || !later.is_empty(),
+        OnConflict::Reject => item.unsure,
+        OnConflict::Replace | OnConflict::Reschedule => item.unsure || !item.later.is_empty(),
     };
-    let Some(id) = job.id.as_ref().filter(|_| wanted) else {
-        return Ok(Look::New);
+    let id = match &job.id {
+        Some(id) if needs_lookup => id,
+        _ => return Ok(Look::New),
     };
-    // The mark in its source is unique (`prepare`).
-    let there = store.find(&job.queue, id).await?;
-    Ok(match there {
-        Some(there) if there.job.source == job.source || later.contains(&there.job.source) => {
-            Look::There
-        }
-        Some(there) if !there.state.is_finished() => Look::New,
-        _ if *unsure => Look::MayHaveRun,
-        _ => Look::New,
-    })
+
+    // The source identifies a job, because `prepare` has added a unique mark to it.
+    let is_this_or_later = |source: &String| *source == job.source || item.later.contains(source);
+    match store.find(&job.queue, id).await? {
+        Some(holder) if is_this_or_later(&holder.job.source) => Ok(Look::There),
+        Some(holder) if !holder.state.is_finished() => Ok(Look::New),
+        _ if item.unsure => Ok(Look::MayHaveRun),
+        _ => Ok(Look::New),
+    }
 }
 
-fn no_answer(store: &dyn EnqueueStore, within: Duration) -> StoreError {
-    let seconds = (within.as_secs_f32() * 10.0).round() / 10.0;
+fn no_answer(store: &dyn EnqueueStore, timeout: Duration) -> StoreError {
+    let seconds = (timeout.as_secs_f32() * 10.0).round() / 10.0;
     StoreError::Unreachable(format!(
         "no answer from {} within {seconds} s",
         store.address()

@@ -1,4 +1,4 @@
-//! Draining the spool: its jobs go to the store in order, batch by batch.
+//! Drains the spool: sends its jobs to the store in order, batch by batch.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,14 +16,15 @@ use super::{blocking, conflict};
 /// How long a store may take for a batch when no caller waits.
 pub(super) const REPLY_MAX: Duration = Duration::from_secs(5);
 
-/// What a drain did.
+/// The counts of one drain of the spool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Drained {
-    /// Jobs that the store has.
+    /// The number of jobs that the store has accepted.
     pub sent: u64,
-    /// Jobs that it refused for good. They stay in the spool, apart from the waiting ones.
+    /// The number of jobs that the store has refused permanently. They stay in the spool, but are
+    /// not sent again.
     pub set_aside: u64,
-    /// Whether time ran out before all were sent.
+    /// Whether jobs are left in the spool because time ran out.
     pub left: bool,
 }
 
@@ -41,43 +42,56 @@ pub enum DrainError {
     Spool(#[from] SpoolError),
 }
 
-/// After refusals for this many queues in a row, the store is taken to refuse all jobs.
+/// After refusals for this many queues in a row, a drain assumes that the store refuses all jobs.
 const REFUSED_MAX: usize = 100;
 
-/// Sends the jobs in the spool to the store, until `until` if there is one. The store has `reply_max` for each batch.
+/// Which jobs of the spool a drain sends.
+#[derive(Clone, Copy)]
+pub(super) enum SpoolDrainScope {
+    /// Only the jobs that were spooled for this store's address.
+    ThisStore,
+    /// Also the jobs that were spooled for other addresses.
+    AllStores,
+}
+
+/// Sends the spooled jobs to the store, until the deadline `until` if there is one.
 ///
-/// A job that the store refuses for now, as for a queue whose key holds foreign data, keeps its place and blocks no
-/// other job. Once a person has repaired the store, the next drain sends it. The last such refusal is returned too.
+/// The store may refuse a job temporarily, for example if its queue's key holds foreign data. That
+/// job keeps its position, and blocks no other queue. The first drain after a repair sends it.
+/// The last such refusal is returned with the counts.
 pub(super) async fn drain(
     store: &dyn EnqueueStore,
     spool: &Spool,
     until: Option<Monotonic>,
-    reply_max: Duration,
-    foreign: bool,
+    reply_timeout: Duration,
+    scope: SpoolDrainScope,
 ) -> Result<(Drained, Option<StoreError>), DrainError> {
     if !spool.exists() {
         return Ok((Drained::default(), None));
     }
+
     let address = store.address();
-    let of = address.clone();
-    let drainer = blocking(spool, move |spool| match foreign {
-        true => spool.drainer_of_all(&of),
-        false => spool.drainer(&of),
+    let drained_address = address.clone();
+    let acquire = blocking(spool, move |spool| match scope {
+        SpoolDrainScope::AllStores => spool.drainer_of_all(&drained_address),
+        SpoolDrainScope::ThisStore => spool.drainer(&drained_address),
     });
-    let drainer = Arc::new(drainer.await?.ok_or(DrainError::Busy)?);
-    let (drained, refusals) = (Drained::default(), Refusals::default());
+    let drainer = Arc::new(acquire.await?.ok_or(DrainError::Busy)?);
+
     let mut drain = Drain {
         store,
         spool,
         drainer,
         until,
-        reply_max,
-        drained,
-        refusals,
+        reply_max: reply_timeout,
+        cursor: 0,
+        drained: Drained::default(),
+        refusals: Refusals::default(),
     };
     drain.run().await?;
+
     if drain.drained.sent > 0 {
-        // The store answers again: forget its earlier failures.
+        // The store is available again, so reset its count of failures.
         blocking(spool, move |spool| spool.answered(&address)).await?;
     }
     Ok((drain.drained, drain.refusals.why))
@@ -87,19 +101,19 @@ pub(super) async fn drain(
 struct Drain<'a> {
     store: &'a dyn EnqueueStore,
     spool: &'a Spool,
-    /// The right to drain.
+    /// The lock that keeps other processes from draining.
     drainer: Arc<Drainer>,
     until: Option<Monotonic>,
     reply_max: Duration,
+    /// The position in the spool up to which all jobs are sent or skipped.
+    cursor: u64,
     drained: Drained,
     refusals: Refusals,
 }
 
-/// Queues whose jobs keep their place, because the store refuses one of them for now.
+/// The queues that a drain skips, because the store has temporarily refused one of their jobs.
 #[derive(Default)]
 struct Refusals {
-    /// The place up to which jobs are sent or skipped.
-    after: u64,
     queues: HashSet<Name>,
     /// How many queues were added since the store last took a job.
     in_a_row: usize,
@@ -107,12 +121,17 @@ struct Refusals {
 }
 
 impl Refusals {
+    fn blocks(&self, job: &NewJob) -> bool {
+        self.queues.contains(&job.queue)
+    }
+
     /// Adds a queue. Returns the error when the store seems to refuse every job.
     fn add(&mut self, queue: &Name, error: StoreError) -> Result<(), StoreError> {
         self.in_a_row += 1;
         if error.is_locked_out() || self.in_a_row >= REFUSED_MAX {
             return Err(error);
         }
+
         self.queues.insert(queue.clone());
         self.why = Some(error);
         Ok(())
@@ -127,34 +146,47 @@ struct BatchResult {
 }
 
 impl Drain<'_> {
-    /// Sends batch after batch. A batch too large for a slow link would time out forever. So the first is minimal, and the
-    /// size doubles after each success. After a timeout it starts again, with half of that batch as the limit.
+    /// Sends batches until the spool is drained or time runs out.
+    ///
+    /// A batch too large for a slow link would time out forever. So the first batch is minimal, and
+    /// the size doubles after each success. After a timeout it starts again, with half of the
+    /// failed batch as the limit.
     async fn run(&mut self) -> Result<(), DrainError> {
-        let (mut size, mut size_max) = (1, BATCH_MAX);
+        let mut size = 1;
+        let mut size_max = BATCH_MAX;
+
         loop {
-            let after = self.refusals.after;
+            let cursor = self.cursor;
             let mut batch = self
-                .on_spool(move |spool, drainer| spool.next(drainer, after, size_max))
+                .on_spool(move |spool, drainer| spool.next(drainer, cursor, size_max))
                 .await?;
+
             let has_timed_out = size == 1 && size_max < BATCH_MAX;
-            batch.truncate(if has_timed_out {
+            let limit = if has_timed_out {
                 1
             } else {
                 size.max(inseparable(&batch))
-            });
+            };
+            batch.truncate(limit);
             if batch.is_empty() {
                 return Ok(());
             }
-            // The first batch goes out in any case: it shows whether the store answers.
-            if self.drained.sent + self.drained.set_aside > 0 && self.is_over() {
+
+            // The first batch is sent even after the deadline: it shows whether the store answers.
+            let has_made_progress = self.drained.sent + self.drained.set_aside > 0;
+            if has_made_progress && self.is_over() {
                 self.drained.left = true;
                 return Ok(());
             }
-            let jobs = batch.len();
-            match self.send(batch).await? {
+
+            let job_count = batch.len();
+            match self.send(batch).await {
                 Ok(()) => size = (size * 2).min(size_max),
-                Err(StoreError::Unreachable(_)) if jobs > 1 => (size, size_max) = (1, jobs / 2),
-                Err(error) => return Err(error.into()),
+                Err(DrainError::Store(StoreError::Unreachable(_))) if job_count > 1 => {
+                    size = 1;
+                    size_max = job_count / 2;
+                }
+                Err(error) => return Err(error),
             }
         }
     }
@@ -171,67 +203,84 @@ impl Drain<'_> {
         blocking(self.spool, move |spool| work(spool, &drainer)).await
     }
 
-    /// Sends a batch, and records the result in the spool.
-    async fn send(&mut self, batch: Vec<Waiting>) -> Result<Result<(), StoreError>, SpoolError> {
+    /// Sends a batch, and records the result in the spool, even if the store has failed.
+    async fn send(&mut self, batch: Vec<Waiting>) -> Result<(), DrainError> {
+        let last_position = batch.last().map_or(0, |last| last.key.place());
         let mut result = BatchResult::default();
-        let (mut keys, mut pending) = (
-            Vec::with_capacity(batch.len()),
-            Vec::with_capacity(batch.len()),
-        );
-        let last = batch.last().map_or(0, |last| last.key.place());
-        for Waiting {
-            key,
-            job,
-            unsure,
-            later,
-        } in batch
-        {
-            match job {
-                // An earlier job of its queue is refused: the order stays.
-                Ok(job) if self.refusals.queues.contains(&job.queue) => {}
-                Ok(job) => {
-                    keys.push(key);
-                    pending.push(PendingJob { job, unsure, later });
-                }
-                Err(problem) => result
-                    .refused
-                    .push((key, format!("its row is damaged: {problem}"))),
-            }
+        let (keys, mut pending) = self.select_sendable(batch, &mut result);
+
+        // Some jobs must not simply be sent twice. They are marked first, because this process may
+        // crash after the store has taken them and before the spool records that.
+        let rows_to_mark = unmarked(&keys, &pending).collect();
+        self.mark(rows_to_mark, true).await?;
+        let delivery = self.deliver(&keys, &mut pending, &mut result).await;
+
+        let refused_keys = result.refused.iter().map(|(key, _)| key);
+        let settled: HashSet<&RowKey> = result.done.iter().chain(refused_keys).collect();
+        let is_batch_finished = delivery.is_ok()
+            && keys
+                .iter()
+                .zip(&pending)
+                .all(|(key, item)| settled.contains(key) || self.refusals.blocks(&item.job));
+        if is_batch_finished {
+            self.cursor = last_position;
         }
-        // Some jobs must not simply be sent twice. They are marked first, as this process may crash after the store has
-        // taken them and before the spool knows.
-        self.mark(unmarked(&keys, &pending).collect(), true).await?;
-        let sent = self.deliver(&keys, &mut pending, &mut result).await;
-        let refused = result.refused.iter().map(|(key, _)| key);
-        let settled: HashSet<&RowKey> = result.done.iter().chain(refused).collect();
-        let is_refused = |item: &PendingJob| self.refusals.queues.contains(&item.job.queue);
-        let mut both = keys.iter().zip(&pending);
-        if sent.is_ok() && both.all(|(key, item)| settled.contains(key) || is_refused(item)) {
-            self.refusals.after = last;
-        }
-        let not_taken = unmarked(&keys, &pending)
+
+        let rows_not_taken = unmarked(&keys, &pending)
             .filter(|key| !settled.contains(key))
             .collect();
-        self.mark(not_taken, false).await?;
-        self.drained.sent += result.done.len() as u64;
-        self.drained.set_aside += result.refused.len() as u64;
+        self.mark(rows_not_taken, false).await?;
+
         let BatchResult { done, refused } = result;
+        self.drained.sent += done.len() as u64;
+        self.drained.set_aside += refused.len() as u64;
         self.on_spool(move |spool, drainer| spool.settle(drainer, &done, &refused))
             .await?;
-        Ok(sent)
+
+        delivery.map_err(DrainError::Store)
+    }
+
+    /// Returns the keys and jobs of the rows to send. Adds damaged rows to `result` as refused.
+    fn select_sendable(
+        &self,
+        batch: Vec<Waiting>,
+        result: &mut BatchResult,
+    ) -> (Vec<RowKey>, Vec<PendingJob>) {
+        let mut keys = Vec::with_capacity(batch.len());
+        let mut pending = Vec::with_capacity(batch.len());
+
+        for row in batch {
+            match row.job {
+                // The job must not overtake the refused job of its queue.
+                Ok(job) if self.refusals.blocks(&job) => {}
+                Ok(job) => {
+                    keys.push(row.key);
+                    pending.push(PendingJob {
+                        job,
+                        unsure: row.unsure,
+                        later: row.later,
+                    });
+                }
+                Err(problem) => {
+                    let reason = format!("its row is damaged: {problem}");
+                    result.refused.push((row.key, reason));
+                }
+            }
+        }
+        (keys, pending)
     }
 
     /// Marks jobs that the store may have, or removes the mark.
-    async fn mark(&self, keys: Vec<RowKey>, unsure: bool) -> Result<(), SpoolError> {
+    async fn mark(&self, keys: Vec<RowKey>, may_be_stored: bool) -> Result<(), SpoolError> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.on_spool(move |spool, drainer| spool.unsure(drainer, &keys, unsure))
+        self.on_spool(move |spool, drainer| spool.unsure(drainer, &keys, may_be_stored))
             .await
     }
 
-    /// Delivers a batch. If the store refuses it, maybe because of a single job, its jobs go one by one while there is
-    /// time.
+    /// Delivers a batch. If the store refuses it, one job may be the cause, so the jobs are then
+    /// delivered one by one.
     async fn deliver(
         &mut self,
         keys: &[RowKey],
@@ -241,6 +290,7 @@ impl Drain<'_> {
         if pending.is_empty() {
             return Ok(());
         }
+
         match deliver(self.store, pending, ReplyTime::of(self.reply_max)).await {
             Ok(answers) => {
                 self.refusals.in_a_row = 0;
@@ -250,55 +300,79 @@ impl Drain<'_> {
                 Ok(())
             }
             Err(StoreError::Invalid(text)) if pending.len() == 1 => {
-                let why = text.trim_start_matches("job 0: ").to_owned();
-                warn_refused(&pending[0].job, &why);
-                result.refused.push((keys[0].clone(), why));
+                let reason = text.trim_start_matches("job 0: ").to_owned();
+                warn_refused(&pending[0].job, &reason);
+                result.refused.push((keys[0].clone(), reason));
                 Ok(())
             }
             Err(error @ StoreError::Refused(_)) if pending.len() == 1 => {
                 self.refusals.add(&pending[0].job.queue, error)
             }
             Err(StoreError::Invalid(_) | StoreError::Refused(_)) => {
-                for (at, (key, item)) in keys.iter().zip(pending).enumerate() {
-                    if at > 0 && self.is_over() {
-                        break;
-                    }
-                    if !self.refusals.queues.contains(&item.job.queue) {
-                        let (key, item) = (std::slice::from_ref(key), std::slice::from_mut(item));
-                        Box::pin(self.deliver(key, item, result)).await?;
-                    }
-                }
-                Ok(())
+                self.deliver_one_by_one(keys, pending, result).await
             }
             Err(error) => Err(error),
         }
     }
+
+    /// Delivers each job in its own call until time runs out, but at least the first.
+    async fn deliver_one_by_one(
+        &mut self,
+        keys: &[RowKey],
+        pending: &mut [PendingJob],
+        result: &mut BatchResult,
+    ) -> Result<(), StoreError> {
+        for (index, (key, item)) in keys.iter().zip(pending).enumerate() {
+            if index > 0 && self.is_over() {
+                break;
+            }
+            if self.refusals.blocks(&item.job) {
+                continue;
+            }
+
+            let key = std::slice::from_ref(key);
+            let item = std::slice::from_mut(item);
+            Box::pin(self.deliver(key, item, result)).await?;
+        }
+        Ok(())
+    }
 }
 
-/// How many rows must go in one call, or a runner would start an overdue job before an earlier due one of its key arrives.
+/// How many leading rows must be sent in one call. With fewer, a runner could start an overdue job
+/// before a job with the same ordering key and an earlier due time has arrived.
 fn inseparable(page: &[Waiting]) -> usize {
-    let (now_ms, mut latest, mut rows) = (wall_ms(), HashMap::new(), 0);
-    for (at, row) in page.iter().enumerate() {
+    let now_ms = wall_ms();
+    let mut latest_due_ms_by_key = HashMap::new();
+    let mut min_size = 0;
+
+    for (index, row) in page.iter().enumerate() {
         let Ok(job) = &row.job else { continue };
-        let due_ms = job.times(now_ms).1;
-        let Some(Key::Ordering(key)) = job.key().filter(|_| due_ms <= now_ms) else {
-            continue;
+        let (_, due_ms) = job.times(now_ms);
+        let key = match job.key() {
+            Some(Key::Ordering(key)) if due_ms <= now_ms => key,
+            _ => continue,
         };
-        match latest.entry((&job.queue, key)).or_insert(0) {
-            latest_ms if due_ms < *latest_ms => rows = at + 1,
-            latest_ms => *latest_ms = due_ms,
+
+        let latest_due_ms = latest_due_ms_by_key.entry((&job.queue, key)).or_insert(0);
+        if due_ms < *latest_due_ms {
+            min_size = index + 1;
+        } else {
+            *latest_due_ms = due_ms;
         }
     }
-    rows
+    min_size
 }
 
-/// The rows of jobs with another `on_conflict` than `keep` that the store cannot have yet.
+/// The rows of jobs that the store cannot have yet, and that are unsafe to send twice because their
+/// `on_conflict` is not `keep`.
 fn unmarked(keys: &[RowKey], pending: &[PendingJob]) -> impl Iterator<Item = RowKey> {
-    let both = keys.iter().zip(pending);
-    both.filter(|(_, item)| !item.unsure && item.job.on_conflict != OnConflict::Keep)
+    keys.iter()
+        .zip(pending)
+        .filter(|(_, item)| !item.unsure && item.job.on_conflict != OnConflict::Keep)
         .map(|(key, _)| key.clone())
 }
 
+/// Adds a row to `result` as done or as refused, according to the store's answer for its job.
 async fn settle(
     store: &dyn EnqueueStore,
     key: RowKey,
@@ -306,9 +380,11 @@ async fn settle(
     answer: &Enqueued,
     result: &mut BatchResult,
 ) {
-    let PendingJob { job, unsure, .. } = item;
+    let job = &item.job;
     if answer.disposition != Disposition::Conflict {
-        if answer.disposition == Disposition::Kept && answer.state.is_finished() && !unsure {
+        let is_id_of_finished_job =
+            answer.disposition == Disposition::Kept && answer.state.is_finished();
+        if is_id_of_finished_job && !item.unsure {
             tracing::warn!(
                 id = %answer.id, queue = %job.queue, state = %answer.state,
                 "job from the spool not enqueued: a finished job still has its id"
@@ -317,11 +393,12 @@ async fn settle(
         result.done.push(key);
         return;
     }
+
     let holder = store.find(&job.queue, &answer.id).await.ok().flatten();
-    if *unsure
+    let may_have_been_rescheduled = item.unsure
         && job.on_conflict == OnConflict::Reschedule
-        && conflict::cause(job, holder.as_ref()).is_none()
-    {
+        && conflict::cause(job, holder.as_ref()).is_none();
+    if may_have_been_rescheduled {
         // A reschedule leaves no mark on the job. Most likely it was done, and the job started when it was due.
         tracing::warn!(
             id = %answer.id, queue = %job.queue, state = %answer.state,
@@ -330,15 +407,16 @@ async fn settle(
         result.done.push(key);
         return;
     }
-    let why = conflict::text(job, answer, holder.as_ref());
-    warn_refused(job, &why);
-    result.refused.push((key, why));
+
+    let reason = conflict::text(job, answer, holder.as_ref());
+    warn_refused(job, &reason);
+    result.refused.push((key, reason));
 }
 
-fn warn_refused(job: &NewJob, why: &str) {
+fn warn_refused(job: &NewJob, reason: &str) {
     let id = job.id.as_ref().map(ToString::to_string).unwrap_or_default();
     tracing::warn!(
-        id, queue = %job.queue, why,
+        id, queue = %job.queue, why = reason,
         "the store refused a job from the spool: hourhand spool list shows it"
     );
 }

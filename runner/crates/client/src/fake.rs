@@ -1,4 +1,4 @@
-//! A fake store that fails in every way.
+//! A fake store with selectable failures.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 
 use super::deliver::EnqueueStore;
 
-/// How a store behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Behaviour {
     Up,
@@ -23,9 +22,9 @@ pub(super) enum Behaviour {
     Silent,
     /// Takes the jobs of the next call, loses the reply, and is then full.
     LosesReply,
-    /// The same, and is then available.
+    /// Takes the jobs of the next call, loses the reply, and is then available.
     LosesOne,
-    /// The same, and then refuses.
+    /// Takes the jobs of the next call, loses the reply, and then refuses all jobs.
     LosesThenRefuses,
     /// Takes all jobs, but only replies to calls of a single job arrive.
     Slow,
@@ -41,7 +40,7 @@ pub(super) enum Behaviour {
 /// The payload of a running job.
 pub(super) const RUNNING: &str = "running";
 
-/// Waiting jobs, in the order of their enqueue.
+/// Keeps waiting jobs in memory, in the order of their enqueue.
 pub(super) struct FakeStore {
     behaviour: Mutex<Behaviour>,
     pub(super) jobs: Mutex<Vec<NewJob>>,
@@ -60,6 +59,7 @@ impl EnqueueStore for FakeStore {
 
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
         self.calls.fetch_add(1, Relaxed);
+
         let behaviour = *self.behaviour.lock();
         match behaviour {
             Behaviour::Up => self.take(jobs),
@@ -71,15 +71,13 @@ impl EnqueueStore for FakeStore {
                 Err(StoreError::Refused("a key is not ours".to_owned()))
             }
             Behaviour::RefusesSome => self.take(jobs),
+            Behaviour::SlowAt(1) => {
+                self.set(Behaviour::Up);
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                self.take(jobs)
+            }
             Behaviour::SlowAt(calls) => {
-                *self.behaviour.lock() = if calls == 1 {
-                    Behaviour::Up
-                } else {
-                    Behaviour::SlowAt(calls - 1)
-                };
-                if calls == 1 {
-                    tokio::time::sleep(Duration::from_secs(1)).await;
-                }
+                self.set(Behaviour::SlowAt(calls - 1));
                 self.take(jobs)
             }
             Behaviour::Full => Err(StoreError::Full("no room".to_owned())),
@@ -110,6 +108,7 @@ impl EnqueueStore for FakeStore {
         if *self.behaviour.lock() == Behaviour::Full {
             return Err(StoreError::Full("not now".to_owned()));
         }
+
         let jobs = self.jobs.lock();
         let found = jobs
             .iter()
@@ -131,39 +130,18 @@ impl FakeStore {
         if let Some(index) = jobs.iter().position(|job| job.kind.as_str() == "invalid") {
             return Err(StoreError::Invalid(format!("job {index}: not that")));
         }
-        let mut held = self.jobs.lock();
-        Ok(jobs
-            .iter()
-            .map(|job| {
-                let there = held
-                    .iter()
-                    .position(|old| old.queue == job.queue && old.id == job.id);
-                let disposition = match (there, job.on_conflict) {
-                    (None, _) => {
-                        held.push(job.clone());
-                        Disposition::Created
-                    }
-                    (Some(_), OnConflict::Keep) => Disposition::Kept,
-                    (Some(at), OnConflict::Replace) => {
-                        held.remove(at);
-                        held.push(job.clone());
-                        Disposition::Replaced
-                    }
-                    (Some(at), OnConflict::Reschedule) if held[at].payload == RUNNING => {
-                        Disposition::Conflict
-                    }
-                    (Some(_), OnConflict::Reschedule) => Disposition::Rescheduled,
-                    (Some(_), OnConflict::Reject) => Disposition::Conflict,
-                };
-                let id = job.id.clone().expect("an id before it is sent");
-                Enqueued {
-                    id,
-                    disposition,
-                    state: State::Ready,
-                    due_ms: 1,
-                }
-            })
-            .collect())
+
+        let mut stored = self.jobs.lock();
+        let mut answers = Vec::new();
+        for job in jobs {
+            answers.push(Enqueued {
+                id: job.id.clone().expect("an id before it is sent"),
+                disposition: insert_or_resolve_conflict(&mut stored, job),
+                state: State::Ready,
+                due_ms: 1,
+            });
+        }
+        Ok(answers)
     }
 
     pub(super) fn set(&self, behaviour: Behaviour) {
@@ -176,6 +154,26 @@ impl FakeStore {
             .iter()
             .map(|job| String::from_utf8_lossy(&job.payload).into_owned())
             .collect()
+    }
+}
+
+fn insert_or_resolve_conflict(stored: &mut Vec<NewJob>, job: &NewJob) -> Disposition {
+    let has_same_id = |old: &NewJob| old.queue == job.queue && old.id == job.id;
+    let Some(index) = stored.iter().position(has_same_id) else {
+        stored.push(job.clone());
+        return Disposition::Created;
+    };
+
+    match job.on_conflict {
+        OnConflict::Keep => Disposition::Kept,
+        OnConflict::Replace => {
+            stored.remove(index);
+            stored.push(job.clone());
+            Disposition::Replaced
+        }
+        OnConflict::Reschedule if stored[index].payload == RUNNING => Disposition::Conflict,
+        OnConflict::Reschedule => Disposition::Rescheduled,
+        OnConflict::Reject => Disposition::Conflict,
     }
 }
 

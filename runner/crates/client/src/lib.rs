@@ -1,7 +1,10 @@
 //! The client that enqueues jobs, with a spool on this machine for outages. Programs use it as `hourhand::client`.
 //!
-//! A spooled job's age travels with it, measured on this machine, and the store subtracts that from its own time: no two clocks are compared.
-//! Only calls of clients count failures. A runner that is cut off must not keep the clients beside it from a store that they reach.
+//! A spooled job is sent with its age, as measured on this machine. The store subtracts the age from
+//! its own time, so no two clocks are compared.
+//!
+//! Only a client's calls count as failures of the store. Otherwise a runner that is cut off would
+//! keep the clients on its machine from a store that they can reach.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use hourhand_store::{Disposition, Enqueued, Store, StoreError};
 use parking_lot::RwLock;
 
 use self::deliver::{EnqueueStore, ReplyTime, deliver, pending};
+use self::drain::SpoolDrainScope;
 
 pub mod conflict;
 mod deliver;
@@ -45,7 +49,7 @@ pub struct Client {
     spool: RwLock<Option<Spool>>,
 }
 
-/// Where a job is now.
+/// A job that the store or the spool has accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Accepted {
     /// In the store.
@@ -57,13 +61,13 @@ pub enum Accepted {
 /// A job that waits in the spool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Spooled {
-    /// The id that it has from now on.
+    /// The job's id, which it keeps in the store.
     pub id: JobId,
-    /// Its place among the jobs that wait for the same store: 1 is the next.
+    /// The job's position among those that wait for the same store. 1 is the next.
     pub position: u64,
-    /// When it is due by this machine's wall clock, in milliseconds since 1970.
+    /// The due time by this machine's wall clock, in milliseconds since 1970.
     pub due_ms: u64,
-    /// Why it is there.
+    /// The reason why the job went to the spool instead of the store.
     pub why: Arc<str>,
 }
 
@@ -80,11 +84,11 @@ pub enum EnqueueError {
     /// The store was unavailable, and the spool failed too. With `unsure` the store may have the jobs.
     #[error("{why}, and {spool}")]
     Neither {
-        /// Why they went to the spool.
+        /// The reason why the jobs went to the spool.
         why: Arc<str>,
         /// Why the spool failed.
         spool: SpoolError,
-        /// Whether the store may have them.
+        /// Whether the store may have the jobs, for example because its reply was lost.
         unsure: bool,
     },
 }
@@ -100,6 +104,12 @@ impl EnqueueError {
     }
 }
 
+/// The result of sending jobs to the store, for a client that has a spool.
+enum StoreSendOutcome {
+    Stored(Vec<Enqueued>),
+    MustSpool(SpoolReason),
+}
+
 /// Why jobs go to the spool.
 struct SpoolReason {
     why: Arc<str>,
@@ -111,20 +121,20 @@ struct SpoolReason {
 
 impl SpoolReason {
     /// The store was not asked.
-    fn not_asked(why: &str) -> Self {
+    fn not_asked(message: &str) -> Self {
         Self {
-            why: why.into(),
+            why: message.into(),
             unsure: false,
             failed: false,
         }
     }
 
     /// The store was asked, and failed.
-    fn unavailable(error: &StoreError, unsure: bool) -> Self {
+    fn unavailable(error: &StoreError, may_be_stored: bool) -> Self {
         let text = error.text();
         Self {
             why: format!("the store is unavailable ({text})").into(),
-            unsure,
+            unsure: may_be_stored,
             failed: true,
         }
     }
@@ -148,6 +158,7 @@ impl Client {
         *self.spool.write() = spool;
     }
 
+    /// The spool that the client uses, if any.
     pub fn spool(&self) -> Option<Spool> {
         self.spool.read().clone()
     }
@@ -162,136 +173,115 @@ impl Client {
     /// # Errors
     /// When neither the store nor the spool has taken them.
     pub async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Accepted>, EnqueueError> {
-        let mut accepted = Cow::Borrowed(jobs);
-        for (index, job) in jobs.iter().enumerate() {
-            // Most calls have no hidden key, and need no copy.
-            let checked = match job.meta.iter().any(|(key, _)| facts::is_hidden(key)) {
-                true => facts::accept_given(&mut accepted.to_mut()[index].meta, &[]),
-                false => facts::check_given(&job.meta, &[]),
-            };
-            let invalid = |error| StoreError::Invalid(format!("job {index}: {error}"));
-            checked.map_err(invalid)?;
-            if job.meta.iter().any(|(key, _)| {
-                [facts::META_TO, facts::META_EVENT, facts::META_EVENT_ID].contains(&key.as_str())
-            }) {
-                accepted.to_mut()[index] =
-                    event::from_meta(accepted[index].clone()).map_err(invalid)?;
-            }
-        }
-        self.enqueue_checked(&accepted).await
+        let jobs = check_caller_metadata(jobs)?;
+        self.enqueue_checked(&jobs).await
     }
 
-    /// The same for jobs whose metadata was checked before Hourhand added its own.
+    /// Like [`enqueue`](Self::enqueue), for jobs whose metadata was checked before Hourhand added
+    /// its own.
     pub async fn enqueue_checked(&self, jobs: &[NewJob]) -> Result<Vec<Accepted>, EnqueueError> {
         let Some(spool) = self.spool() else {
-            return Ok(stored(self.store.enqueue(jobs).await?));
+            let answers = self.store.enqueue(jobs).await?;
+            return Ok(stored(answers));
         };
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
+
         check_batch(jobs)?;
-        let made: Vec<bool> = jobs.iter().map(|job| job.id.is_none()).collect();
-        let jobs = prepare::with_ids(jobs)?;
-        match self.send(&spool, &jobs).await? {
-            Ok(mut answers) => {
-                // The store has an id that was made here from an earlier attempt of this call.
-                for answer in answers
-                    .iter_mut()
-                    .zip(made)
-                    .filter_map(|(answer, made)| made.then_some(answer))
-                {
-                    answer.disposition = Disposition::Created;
-                }
-                Ok(stored(answers))
+        let prepared = prepare::with_ids(jobs)?;
+        let mut answers = match self.send(&spool, &prepared).await? {
+            StoreSendOutcome::Stored(answers) => answers,
+            StoreSendOutcome::MustSpool(reason) => {
+                return self.append_to_spool(spool, prepared, reason).await;
             }
-            Err(reason) => self.append_to_spool(spool, jobs, reason).await,
+        };
+
+        // If the store had a generated id already, an earlier attempt of this call created the job.
+        for (answer, job) in answers.iter_mut().zip(jobs) {
+            if job.id.is_none() {
+                answer.disposition = Disposition::Created;
+            }
         }
+        Ok(stored(answers))
     }
 
-    /// Sends the jobs to the store, after those in the spool. Returns the reason if they must go to the spool.
-    async fn send(
-        &self,
-        spool: &Spool,
-        jobs: &[NewJob],
-    ) -> Result<Result<Vec<Enqueued>, SpoolReason>, EnqueueError> {
+    /// Sends the jobs to the store, after those that wait in the spool.
+    async fn send(&self, spool: &Spool, jobs: &[NewJob]) -> Result<StoreSendOutcome, EnqueueError> {
         let address = self.store.address();
         let outlook = blocking(spool, move |spool| spool.outlook(&address)).await?;
         if outlook.resting {
-            return Ok(Err(SpoolReason::not_asked(
+            return Ok(StoreSendOutcome::MustSpool(SpoolReason::not_asked(
                 "the store is unavailable (it failed five times in a row and is not asked for 30 s)",
             )));
         }
         if outlook.waiting
             && let Some(reason) = self.drain_before(spool).await?
         {
-            return Ok(Err(reason));
+            return Ok(StoreSendOutcome::MustSpool(reason));
         }
-        let sent = self.send_with_retries(jobs).await?;
-        if sent.is_ok() && outlook.failures > 0 {
+
+        let outcome = self.send_with_retries(jobs).await?;
+        if matches!(outcome, StoreSendOutcome::Stored(_)) && outlook.failures > 0 {
             let address = self.store.address();
             // The jobs are stored, so a failure here does not fail the call.
             let _ = blocking(spool, move |spool| spool.answered(&address)).await;
         }
-        Ok(sent)
+        Ok(outcome)
     }
 
     /// Drains the spool for [`DRAIN_FOR`]. Returns the reason if new jobs must join the spool.
     async fn drain_before(&self, spool: &Spool) -> Result<Option<SpoolReason>, EnqueueError> {
         let until = monotonic() + DRAIN_FOR;
-        loop {
-            match drain::drain(&*self.store, spool, Some(until), ANSWER_WITHIN, false).await {
+        let scope = SpoolDrainScope::ThisStore;
+
+        let reason = loop {
+            match drain::drain(&*self.store, spool, Some(until), ANSWER_WITHIN, scope).await {
                 Ok((drained, _)) if drained.left => {
-                    return Ok(Some(SpoolReason::not_asked(
-                        "jobs before it still wait in the spool",
-                    )));
+                    break SpoolReason::not_asked("jobs before it still wait in the spool");
                 }
                 Ok(_) => return Ok(None),
                 Err(DrainError::Busy) => {
-                    return Ok(Some(SpoolReason::not_asked(
-                        "another process is draining the jobs before it",
-                    )));
+                    break SpoolReason::not_asked("another process is draining the jobs before it");
                 }
                 Err(DrainError::Store(error)) if !error.is_passing() => return Err(error.into()),
                 Err(DrainError::Store(error)) if is_over(&error, until) => {
-                    return Ok(Some(SpoolReason::unavailable(&error, false)));
+                    // The new jobs have not been sent.
+                    let may_be_stored = false;
+                    break SpoolReason::unavailable(&error, may_be_stored);
                 }
                 Err(DrainError::Store(_)) => tokio::time::sleep(TRY_EVERY).await,
                 Err(DrainError::Spool(error)) => return Err(error.into()),
             }
-        }
+        };
+        Ok(Some(reason))
     }
 
     /// Repeats the call until the store answers or time runs out.
-    async fn send_with_retries(
-        &self,
-        jobs: &[NewJob],
-    ) -> Result<Result<Vec<Enqueued>, SpoolReason>, StoreError> {
-        let until = monotonic() + ANSWER_WITHIN;
+    async fn send_with_retries(&self, jobs: &[NewJob]) -> Result<StoreSendOutcome, StoreError> {
+        let deadline = ReplyTime::of(ANSWER_WITHIN);
         let mut pending = pending(jobs);
+
         loop {
-            match deliver(
-                &*self.store,
-                &mut pending,
-                ReplyTime {
-                    until,
-                    silence: ANSWER_WITHIN,
-                },
-            )
-            .await
-            {
-                Ok(answers) => return Ok(Ok(answers)),
-                Err(error) if !error.is_passing() && pending.iter().any(|item| item.unsure) => {
-                    return Err(error.after_lost_reply());
-                }
-                Err(error) if !error.is_passing() => return Err(error),
-                Err(error) if is_over(&error, until) => {
-                    return Ok(Err(SpoolReason::unavailable(
-                        &error,
-                        pending.iter().any(|item| item.unsure),
-                    )));
-                }
-                Err(_) => tokio::time::sleep(TRY_EVERY).await,
+            let error = match deliver(&*self.store, &mut pending, deadline).await {
+                Ok(answers) => return Ok(StoreSendOutcome::Stored(answers)),
+                Err(error) => error,
+            };
+
+            let may_be_stored = pending.iter().any(|item| item.unsure);
+            if !error.is_passing() {
+                return if may_be_stored {
+                    Err(error.after_lost_reply())
+                } else {
+                    Err(error)
+                };
             }
+            if is_over(&error, deadline.until) {
+                let reason = SpoolReason::unavailable(&error, may_be_stored);
+                return Ok(StoreSendOutcome::MustSpool(reason));
+            }
+
+            tokio::time::sleep(TRY_EVERY).await;
         }
     }
 
@@ -301,36 +291,31 @@ impl Client {
         jobs: Vec<NewJob>,
         reason: SpoolReason,
     ) -> Result<Vec<Accepted>, EnqueueError> {
-        let SpoolReason {
-            why,
-            unsure,
-            failed,
-        } = reason;
-        let (address, batch) = (self.store.address(), jobs.clone());
-        let put = blocking(&spool, move |spool| {
-            spool.append(&address, &batch, unsure, failed)
-        })
-        .await;
-        let waiting = put.map_err(|spool| EnqueueError::Neither {
-            why: Arc::clone(&why),
-            spool,
-            unsure,
+        let address = self.store.address();
+        let batch = jobs.clone();
+        let append = blocking(&spool, move |spool| {
+            spool.append(&address, &batch, reason.unsure, reason.failed)
+        });
+        let waiting_count = append.await.map_err(|error| EnqueueError::Neither {
+            why: Arc::clone(&reason.why),
+            spool: error,
+            unsure: reason.unsure,
         })?;
+
         let now_ms = wall_ms();
-        let first = (waiting + 1).saturating_sub(jobs.len() as u64);
-        Ok(jobs
-            .into_iter()
-            .zip(first..)
-            .filter_map(|(job, position)| {
-                let due_ms = job.times(now_ms).1;
-                Some(Accepted::Spooled(Spooled {
-                    id: job.id?,
-                    position,
-                    due_ms,
-                    why: Arc::clone(&why),
-                }))
-            })
-            .collect())
+        let first_position = (waiting_count + 1).saturating_sub(jobs.len() as u64);
+        let mut accepted = Vec::with_capacity(jobs.len());
+        for (job, position) in jobs.into_iter().zip(first_position..) {
+            let (_, due_ms) = job.times(now_ms);
+            let Some(id) = job.id else { continue };
+            accepted.push(Accepted::Spooled(Spooled {
+                id,
+                position,
+                due_ms,
+                why: Arc::clone(&reason.why),
+            }));
+        }
+        Ok(accepted)
     }
 
     /// Sends the jobs in the spool to the store, in order, until `until` if there is one. With `foreign`, jobs for
@@ -350,19 +335,51 @@ impl Client {
         }
     }
 
-    /// The same, but a store that refuses some jobs for now is no error: the refusal is returned beside the result.
+    /// Like [`drain`](Self::drain), but a temporary refusal of some jobs is no error. It is
+    /// returned with the counts.
     pub async fn drain_with_refusal(
         &self,
         until: Option<Monotonic>,
         foreign: bool,
     ) -> Result<(Drained, Option<StoreError>), DrainError> {
-        match self.spool() {
-            Some(spool) => {
-                drain::drain(&*self.store, &spool, until, drain::REPLY_MAX, foreign).await
-            }
-            None => Ok((Drained::default(), None)),
+        let Some(spool) = self.spool() else {
+            return Ok((Drained::default(), None));
+        };
+
+        let scope = if foreign {
+            SpoolDrainScope::AllStores
+        } else {
+            SpoolDrainScope::ThisStore
+        };
+        drain::drain(&*self.store, &spool, until, drain::REPLY_MAX, scope).await
+    }
+}
+
+/// Checks the metadata that a caller has set, drops hidden keys, and converts jobs with an event's
+/// metadata to events. Most calls need neither change, and then the jobs are not copied.
+fn check_caller_metadata(jobs: &[NewJob]) -> Result<Cow<'_, [NewJob]>, StoreError> {
+    const EVENT_KEYS: [&str; 3] = [facts::META_TO, facts::META_EVENT, facts::META_EVENT_ID];
+
+    let mut checked = Cow::Borrowed(jobs);
+    for (index, job) in jobs.iter().enumerate() {
+        let invalid = |error| StoreError::Invalid(format!("job {index}: {error}"));
+
+        let has_hidden_key = job.meta.iter().any(|(key, _)| facts::is_hidden(key));
+        if has_hidden_key {
+            facts::accept_given(&mut checked.to_mut()[index].meta, &[]).map_err(invalid)?;
+        } else {
+            facts::check_given(&job.meta, &[]).map_err(invalid)?;
+        }
+
+        let is_event = job
+            .meta
+            .iter()
+            .any(|(key, _)| EVENT_KEYS.contains(&key.as_str()));
+        if is_event {
+            checked.to_mut()[index] = event::from_meta(checked[index].clone()).map_err(invalid)?;
         }
     }
+    Ok(checked)
 }
 
 /// Whether another attempt before `until` is useless.

@@ -1,4 +1,4 @@
-//! What a job gets before it is first sent, so that a repeat is recognised.
+//! Prepares a job for its first send, so that a repeat can be recognised.
 //!
 //! Every job gets an id, and the store answers `kept` to a repeat. The store's own token for repeats lives for seconds,
 //! an outage for hours. Jobs with another `on_conflict` than `keep` would replace or reject themselves. They also get a
@@ -12,11 +12,9 @@ use hourhand_store::checks::{random_text, unique_id};
 /// Start of the ids made here. When room is short, stores forget such ids before chosen ones: see lua/includes/ids.lua
 /// and runner/crates/sqlite/src/tables/finish.rs.
 const ID_PREFIX: &str = "spool-";
-/// What a mark begins with.
+/// The start of the unique mark in a job's source.
 const MARK: &str = " spool:";
-/// Random characters behind it.
 const MARK_LENGTH: usize = 16;
-/// Longest source, in bytes.
 const SOURCE_BYTES_MAX: usize = 256;
 
 /// The jobs, each with an id, and with a mark where it needs one.
@@ -30,13 +28,11 @@ fn prepared(mut job: NewJob) -> Result<NewJob, StoreError> {
         // No other job has this id.
         job.on_conflict = OnConflict::Keep;
     }
+
     if job.on_conflict != OnConflict::Keep {
         let mark = format!("{MARK}{}", random_text(MARK_LENGTH)?);
-        let source = capped(
-            std::mem::take(&mut job.source),
-            SOURCE_BYTES_MAX - mark.len(),
-        );
-        job.source = source + &mark;
+        let source = std::mem::take(&mut job.source);
+        job.source = capped(source, SOURCE_BYTES_MAX - mark.len()) + &mark;
     }
     Ok(job)
 }

@@ -37,15 +37,16 @@ struct World {
 }
 
 impl World {
-    fn new(behaviour: Behaviour, jobs: u64) -> Self {
+    fn new(behaviour: Behaviour, spool_capacity: u64) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let clock = Arc::new(ManualClock::default());
         let options = SpoolOptions {
-            jobs,
+            jobs: spool_capacity,
             clock: clock.clone(),
             ..SpoolOptions::default()
         };
         let spool = Spool::new(&dir.path().join("spool"), options);
+
         let store = Arc::new(FakeStore::new(behaviour));
         let client = Client::at(store.clone());
         client.set_spool(Some(spool.clone()));
@@ -110,11 +111,13 @@ async fn what_was_spooled_comes_before_what_is_enqueued_next_with_its_id_and_age
         );
         ids.push(spooled.id);
     }
+
     world.store.set(Behaviour::Up);
     world.clock.0.store(10_000, Relaxed);
     let stored = world.stored(job("4")).await;
     assert_eq!(stored.disposition, Disposition::Created);
     assert_eq!(world.store.payloads(), ["1", "2", "3", "4"]);
+
     let jobs = world.store.jobs.lock().clone();
     assert_eq!(
         jobs[..3]
@@ -153,6 +156,7 @@ async fn the_hidden_keys_of_copied_metadata_are_dropped() {
         copied.meta.push((key.to_owned(), "5".to_owned()));
     }
     assert_eq!(facts::check_given(&copied.meta, &[]), Ok(()));
+
     world
         .client
         .enqueue(&[job("1"), copied])
@@ -183,7 +187,9 @@ async fn jobs_that_go_one_by_one_stop_when_the_time_is_over() {
     let mut jobs = ["1", "2", "bad", "4", "5", "6", "7"].map(job);
     jobs[2].kind = Name::new("invalid").expect("a name");
     world.client.enqueue(&jobs).await.expect("spooled");
-    // The first goes alone, and then two, of which one is bad: the time is over when the other is through.
+
+    // The first batch has one job. The second has two, of which one is invalid, so they are sent
+    // one by one. Time runs out during the valid one.
     world.store.set(Behaviour::SlowAt(3));
     let drained = world
         .client
@@ -199,6 +205,7 @@ async fn jobs_that_go_one_by_one_stop_when_the_time_is_over() {
         panic!("it went on after its time: {:?}", world.store.payloads());
     };
     assert_eq!(world.store.payloads(), ["1", "2"][..sent as usize]);
+
     world.store.set(Behaviour::Up);
     assert_eq!(
         world.drain().await,
@@ -236,6 +243,7 @@ async fn what_the_store_refuses_for_good_is_set_aside_and_keeps_nobody_waiting()
         .store
         .take(&[with_id("theirs", "x", OnConflict::Keep)])
         .expect("taken");
+
     world.store.set(Behaviour::Full);
     world.spooled(job("1")).await;
     world
@@ -248,6 +256,7 @@ async fn what_the_store_refuses_for_good_is_set_aside_and_keeps_nobody_waiting()
         })
         .await;
     world.spooled(job("2")).await;
+
     world.store.set(Behaviour::Up);
     assert_eq!(
         world.drain().await,
@@ -258,6 +267,7 @@ async fn what_the_store_refuses_for_good_is_set_aside_and_keeps_nobody_waiting()
         }
     );
     assert_eq!(world.store.payloads(), ["theirs", "1", "2"]);
+
     let aside: Vec<_> = world
         .spool
         .list(0, 10)
@@ -272,6 +282,7 @@ async fn what_the_store_refuses_for_good_is_set_aside_and_keeps_nobody_waiting()
     );
     assert_eq!(world.drain().await, Drained::default(), "they stay aside");
     assert_eq!(world.spool.rest("fake").expect("counts").aside, 2);
+
     assert_eq!(
         world.spool.delete(None, "x", false),
         Ok(SpoolDeleted::Deleted(1))
@@ -285,35 +296,40 @@ async fn what_the_store_refuses_for_good_is_set_aside_and_keeps_nobody_waiting()
 #[tokio::test]
 async fn after_five_failures_the_store_is_not_asked_for_half_a_minute() {
     let world = World::new(Behaviour::Full, 100);
-    let asked = || world.store.calls.load(Relaxed);
+    let store_calls = || world.store.calls.load(Relaxed);
     for n in 1..=5 {
         world.spooled(job("x")).await;
-        assert_eq!(asked(), n);
+        assert_eq!(store_calls(), n);
     }
+
     let spooled = world.spooled(job("x")).await;
-    assert_eq!((asked(), spooled.position), (5, 6));
+    assert_eq!((store_calls(), spooled.position), (5, 6));
     assert!(spooled.why.contains("five times"), "{}", spooled.why);
-    // Another client of the same directory knows it too.
+
+    // The pause also applies to another client of the same spool.
     let other = Client::at(world.store.clone());
     other.set_spool(Some(world.spool.clone()));
     other.enqueue(&[job("x")]).await.expect("spooled");
-    assert_eq!(asked(), 5);
+    assert_eq!(store_calls(), 5);
+
     world.clock.0.store(29_999, Relaxed);
     world.spooled(job("x")).await;
-    assert_eq!(asked(), 5);
+    assert_eq!(store_calls(), 5);
     world.clock.0.store(30_000, Relaxed);
     world.spooled(job("x")).await;
     world.spooled(job("x")).await;
-    assert_eq!(asked(), 6, "one try, and then another rest");
+    assert_eq!(store_calls(), 6, "one try, and then another rest");
+
     world.clock.0.store(60_000, Relaxed);
     world.store.set(Behaviour::Up);
     world.stored(job("x")).await;
     world.store.set(Behaviour::Full);
-    let before = asked();
+    let before = store_calls();
     for n in 1..=5 {
         world.spooled(job("x")).await;
-        assert_eq!(asked() - before, n, "counted again");
+        assert_eq!(store_calls() - before, n, "counted again");
     }
+
     world.store.set(Behaviour::Up);
     world.drain().await;
     world.stored(job("x")).await;
@@ -340,6 +356,7 @@ async fn a_full_spool_takes_nothing_and_says_what_may_have_happened() {
     );
     assert!(error.to_string().contains("spool_jobs"), "{error}");
     assert_eq!(world.spool.list(0, 10).expect("a list"), []);
+
     world
         .client
         .enqueue(&[job("1"), job("2")])
@@ -351,10 +368,14 @@ async fn a_full_spool_takes_nothing_and_says_what_may_have_happened() {
         matches!(error, EnqueueError::Neither { unsure: false, .. }),
         "only those before it were sent: {error}"
     );
+
     world.store.set(Behaviour::Up);
     world.drain().await;
     assert_eq!(world.store.payloads(), ["1", "2"]);
+}
 
+#[tokio::test]
+async fn a_full_spool_after_a_lost_reply_reports_that_the_job_may_be_stored() {
     let world = World::new(Behaviour::LosesReply, 0);
     let error = world.client.enqueue(&[job("1")]).await.expect_err("full");
     assert!(error.is_unsure(), "{error}");
@@ -363,15 +384,16 @@ async fn a_full_spool_takes_nothing_and_says_what_may_have_happened() {
 #[tokio::test]
 async fn a_store_that_says_nothing_has_a_second() {
     let world = World::new(Behaviour::Silent, 100);
-    let asked = monotonic();
+    let started_at = monotonic();
     let spooled = world.spooled(with_id("x", "x", OnConflict::Reject)).await;
-    let waited = monotonic().duration_since(asked);
+    let waited = monotonic().duration_since(started_at);
     assert!(waited >= Duration::from_millis(900), "{waited:?}");
     assert!(
         spooled.why.contains("no answer from fake within 1 s"),
         "{}",
         spooled.why
     );
+
     world.store.set(Behaviour::Up);
     world.drain().await;
     assert_eq!(world.store.payloads(), ["x"]);
@@ -390,6 +412,7 @@ async fn a_store_that_refuses_is_no_store_that_is_away() {
         EnqueueError::Store(StoreError::Refused("not you".to_owned()))
     );
     assert!(!world.spool.exists());
+
     world.store.set(Behaviour::Full);
     world.spooled(job("1")).await;
     world.store.set(Behaviour::Refuses);
@@ -402,9 +425,11 @@ async fn a_store_that_refuses_is_no_store_that_is_away() {
         matches!(error, EnqueueError::Store(StoreError::Refused(_))),
         "{error}"
     );
+
     world.store.set(Behaviour::Up);
     world.stored(job("3")).await;
     assert_eq!(world.store.payloads(), ["1", "3"]);
+
     let invalid = NewJob {
         max_attempts: Some(0),
         ..job("x")
@@ -422,6 +447,7 @@ async fn while_another_drains_what_comes_goes_behind() {
     let world = World::new(Behaviour::Full, 100);
     world.spooled(job("1")).await;
     world.store.set(Behaviour::Up);
+
     let other = world.spool.drainer("fake").expect("a lock").expect("free");
     assert_eq!(world.client.drain(None, false).await, Err(DrainError::Busy));
     let spooled = world.spooled(job("2")).await;
@@ -429,6 +455,7 @@ async fn while_another_drains_what_comes_goes_behind() {
         (spooled.position, &*spooled.why),
         (2, "another process is draining the jobs before it")
     );
+
     drop(other);
     world.drain().await;
     assert_eq!(world.store.payloads(), ["1", "2"]);
@@ -453,6 +480,7 @@ async fn hundreds_of_jobs_of_any_size_are_drained_in_order() {
             .append("fake", &ready, false, false)
             .expect("room");
     }
+
     world.store.set(Behaviour::Up);
     assert_eq!(world.drain().await.sent, 400);
     assert!(world.store.payloads() == sent, "in order, whole");
@@ -498,6 +526,7 @@ async fn jobs_for_another_store_wait_for_it_unless_it_is_the_same_by_another_nam
         (rest.waiting, rest.others),
         (0, vec![("elsewhere".to_owned(), 1)])
     );
+
     let theirs = world
         .spool
         .drainer("elsewhere")
@@ -508,6 +537,7 @@ async fn jobs_for_another_store_wait_for_it_unless_it_is_the_same_by_another_nam
         Err(DrainError::Busy),
         "its own drain is at it"
     );
+
     drop(theirs);
     assert_eq!(
         world.client.drain(None, true).await.expect("drained").sent,
@@ -527,14 +557,16 @@ async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
             ..job("held")
         }
     };
+
     world.spooled(job("1")).await;
-    // In one call: after five in vain the store is not asked for a while.
+    // One call for all, because five failed calls would pause the requests to the store.
     world
         .client
         .enqueue(&vec![foreign(); 5])
         .await
         .expect("spooled");
     world.spooled(job("2")).await;
+
     world.store.set(Behaviour::RefusesSome);
     world.stored(job("3")).await;
     assert_eq!(world.store.payloads(), ["1", "2", "3"], "in their order");
@@ -548,6 +580,7 @@ async fn a_job_that_the_store_refuses_for_now_holds_up_no_other() {
         matches!(&error, DrainError::Store(StoreError::Refused(text)) if text.contains("not ours")),
         "{error}"
     );
+
     world.store.set(Behaviour::Up);
     world.drain().await;
     assert_eq!(world.store.payloads()[3..], ["held"; 5]);

@@ -1,4 +1,4 @@
-//! Answers that are lost: nothing is there twice, and the last word counts.
+//! After a lost reply, no job is stored twice, and the latest replacement wins.
 
 use super::super::fake::RUNNING;
 use super::*;
@@ -12,7 +12,7 @@ async fn a_job_whose_reply_was_lost_is_there_once_whatever_it_asks_for() {
         OnConflict::Reject,
     ] {
         let world = World::new(Behaviour::LosesReply, 100);
-        // Somebody else's comes in between: the repeat must not change the order.
+        // Another client's job arrives in between. The repeat must not change the order.
         world.spooled(with_id("mine", "x", on_conflict)).await;
         world.store.set(Behaviour::Up);
         world
@@ -33,6 +33,10 @@ async fn a_job_whose_reply_was_lost_is_there_once_whatever_it_asks_for() {
             "{on_conflict:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_job_without_an_id_whose_reply_was_lost_is_stored_once() {
     let world = World::new(Behaviour::LosesReply, 100);
     world.spooled(job("no id")).await;
     world.store.set(Behaviour::Up);
@@ -53,6 +57,7 @@ async fn of_two_replacements_in_one_call_the_later_one_counts_after_a_lost_reply
         .store
         .take(&[with_id("theirs", "y", OnConflict::Keep)])
         .expect("taken");
+
     world.store.set(Behaviour::Up);
     assert_eq!(
         world.drain().await,
@@ -66,9 +71,11 @@ async fn of_two_replacements_in_one_call_the_later_one_counts_after_a_lost_reply
         ["v2", "theirs"],
         "neither came again"
     );
+
     let world = World::new(Behaviour::LosesOne, 100);
     world.client.enqueue(&both).await.expect("stored");
     assert_eq!(world.store.payloads(), ["v2"]);
+
     // The later one was sent, and the earlier one was not.
     let world = World::new(Behaviour::Up, 100);
     let [v1, v2] = &prepare::with_ids(&both).expect("ids")[..] else {
@@ -90,11 +97,12 @@ async fn of_two_replacements_in_one_call_the_later_one_counts_after_a_lost_reply
 #[tokio::test]
 async fn a_link_that_is_too_slow_for_a_batch_is_drained_all_the_same() {
     let world = World::new(Behaviour::Full, 100);
-    let hows = [OnConflict::Replace, OnConflict::Keep, OnConflict::Reject];
+    let policies = [OnConflict::Replace, OnConflict::Keep, OnConflict::Reject];
     let jobs: Vec<NewJob> = (0..20)
-        .map(|n| with_id(&n.to_string(), &n.to_string(), hows[n % 3]))
+        .map(|n| with_id(&n.to_string(), &n.to_string(), policies[n % 3]))
         .collect();
     world.client.enqueue(&jobs).await.expect("spooled");
+
     world.store.set(Behaviour::Slow);
     assert_eq!(
         world.drain().await,
@@ -122,6 +130,7 @@ async fn a_reschedule_that_may_have_been_done_is_not_set_aside() {
     world
         .spooled(with_id("", "x", OnConflict::Reschedule))
         .await;
+
     // It was due, and runs.
     world.store.jobs.lock()[0].payload = RUNNING.into();
     world
@@ -138,7 +147,8 @@ async fn a_reschedule_that_may_have_been_done_is_not_set_aside() {
         },
         "the second never was there"
     );
-    // A drain that found no room has not brought one in.
+
+    // A drain into a full store has stored nothing, so it must leave no mark on the row.
     world.store.set(Behaviour::Full);
     world
         .spooled(with_id("", "x", OnConflict::Reschedule))
@@ -182,7 +192,8 @@ async fn a_drain_that_dies_after_the_stores_answer_is_repeated_without_harm() {
         for id in ["a", "b", "c"] {
             world.spooled(with_id(id, id, on_conflict)).await;
         }
-        // The reply is lost, and what the drain knew is lost with it.
+
+        // The reply is lost, and the drain ends without recording a result.
         world.store.set(Behaviour::LosesReply);
         let died = world.client.drain(None, false).await;
         assert!(
@@ -190,6 +201,7 @@ async fn a_drain_that_dies_after_the_stores_answer_is_repeated_without_harm() {
             "{died:?}"
         );
         assert_eq!(world.store.payloads(), ["a"], "a drain begins with one");
+
         world
             .store
             .take(&[with_id("theirs", "y", OnConflict::Keep)])
