@@ -64,13 +64,14 @@ struct Common {
 /// Runs the command of this process.
 pub fn main() -> std::process::ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    if args
+    let is_compiler_process = args
         .get(1)
-        .is_some_and(|word| word == sandbox::COMPILE_COMMAND)
-    {
+        .is_some_and(|word| word == sandbox::COMPILE_COMMAND);
+    if is_compiler_process {
         return sandbox::compile_child(&args[2..]);
     }
     compile_in_processes();
+
     let cli = match Cli::read(&args) {
         Ok(cli) => cli,
         Err(error) => {
@@ -84,18 +85,21 @@ pub fn main() -> std::process::ExitCode {
         }
     };
     secret::hide(&args);
-    answer(&cli)
-        .unwrap_or_else(|error| {
+
+    match answer(&cli) {
+        Ok(code) => code.into(),
+        Err(error) => {
             complain(&error);
-            error.code
-        })
-        .into()
+            error.code.into()
+        }
+    }
 }
 
 /// Runs the command. The command's own error takes precedence over an error in writing its output.
 fn answer(cli: &Cli) -> Result<ExitCode, ActionError> {
     let common = &cli.common;
     let mut context = Context::new(cli.settings.clone(), common.config.as_deref(), common.json)?;
+
     let (level, format) = cli.log_defaults();
     let log = LogSettings::resolve(&context.layers, level, format)
         .map_err(|_| hourhand_config::all_problems(&context.layers, &context.machine))?;
@@ -108,11 +112,14 @@ fn answer(cli: &Cli) -> Result<ExitCode, ActionError> {
         | Command::Plan(_) => logging::start_nonblocking(&log),
         _ => logging::start(&log),
     }
-    let done = run_recorded(cli, &mut context);
+
+    let result = run_recorded(cli, &mut context);
     logging::flush();
     let written = context.out.finish();
-    let code = done?;
-    written.map(|()| code)
+
+    let code = result?;
+    written?;
+    Ok(code)
 }
 
 /// An `outbox` command works without the store, so it waits only this long to record its event.
@@ -120,28 +127,33 @@ const OUTBOX_EVENT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs the command, and records its changes as events.
 fn run_recorded(cli: &Cli, context: &mut Context) -> Result<ExitCode, ActionError> {
-    let (done, reported) = actions::collect(|| run_command(cli, context));
-    let is_of_applications = matches!(
+    let (result, changes) = actions::collect(|| run_command(cli, context));
+
+    // Applications cancel and reschedule jobs routinely, so these don't count as operator actions.
+    let is_application_command = matches!(
         cli.command,
         Command::Job(JobCommand::Cancel(_) | JobCommand::Reschedule { .. })
     );
-    if !reported.is_empty() && !is_of_applications {
-        _ = finish(async {
-            let (store, by) = (context.store()?, context.machine.operator());
-            let recorded = actions::record(&*store, &by, reported);
-            match cli.command {
-                Command::Outbox { .. } => {
-                    _ = tokio::time::timeout(OUTBOX_EVENT_WITHIN, recorded).await
-                }
-                _ => recorded.await,
-            }
-            Ok(ExitCode::Done)
-        });
+    if changes.is_empty() || is_application_command {
+        return result;
     }
-    done
+
+    // A failure to record the events doesn't fail the command.
+    _ = finish(async {
+        let store = context.store()?;
+        let operator = context.machine.operator();
+        let record = actions::record(&*store, &operator, changes);
+
+        match cli.command {
+            Command::Outbox { .. } => _ = tokio::time::timeout(OUTBOX_EVENT_WITHIN, record).await,
+            _ => record.await,
+        }
+        Ok(ExitCode::Done)
+    });
+    result
 }
 
-/// Runs an async command to its end.
+/// Runs an async command to its end, on a new single-threaded runtime.
 fn finish(
     command: impl Future<Output = Result<ExitCode, ActionError>>,
 ) -> Result<ExitCode, ActionError> {
@@ -156,10 +168,11 @@ fn finish_pinned(
         .enable_all()
         .build()
         .map_err(|e| ActionError::failed(format!("cannot start: {e}")))?;
-    let done = runtime.block_on(command);
+    let result = runtime.block_on(command);
+
     // Does not wait for a thread that still reads stdin.
     runtime.shutdown_background();
-    done
+    result
 }
 
 /// The definition of the command line, with a flag for each setting. docs/reference/commands.md is generated from it.
@@ -180,11 +193,12 @@ impl Cli {
             .map_err(|error| help::improve(error, args))?;
         let mut cli =
             Self::from_arg_matches(&matches).map_err(|error| error.format(&mut definition))?;
+
         cli.settings = flags::given(&matches, "");
         if matches!(cli.command, Command::Dev(_)) {
             // `dev` has its own store, which has no replicas.
-            cli.settings
-                .insert("store", dev::store(cli.settings.get("store")));
+            let dev_store = dev::store(cli.settings.get("store"));
+            cli.settings.insert("store", dev_store);
             cli.settings.insert("wait_replicas", "0".to_owned());
         }
         Ok(cli)
@@ -236,6 +250,7 @@ mod tests {
                 } else if path == "send" {
                     args.extend(["kind", "id", "event"].map(OsString::from));
                 }
+
                 let cli = Cli::read(&args).unwrap_or_else(|error| panic!("{path}: {error}"));
                 assert_eq!(
                     cli.settings.get(setting.key).map(String::as_str),
@@ -274,11 +289,13 @@ mod tests {
                 leaves(sub, path, found);
             }
         }
+
         let mut found = Vec::new();
         let mut command = definition();
         command.build();
         leaves(&command, vec!["hourhand".to_owned()], &mut found);
         assert!(found.len() > 15, "{found:?}");
+
         for path in found {
             let mut args = path.clone();
             args.extend(

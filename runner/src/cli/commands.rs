@@ -3,7 +3,7 @@
 //! Each command is a file with its arguments and its `run`, in the crate `commands` or `tools`. [`Command`] and
 //! [`run_command`] list them. Commands write only through `print::output`, and use the store only through the `Store` trait.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
@@ -180,12 +180,14 @@ pub(super) enum Command {
 
 pub(super) fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, ActionError> {
     match &cli.command {
-        // These commands create their own tokio runtimes.
         Command::Run { observe: true, .. } => finish(observe::run(context)),
+
+        // These commands create their own tokio runtimes.
         Command::Run { until_idle, .. } => run::run(context, *until_idle),
         Command::Dev(args) => dev::run(context, args),
         Command::Plan(args) => plan::run(context, args, cli.common.config.as_deref()),
         Command::Bench(args) => bench::run(context, args, cli.common.config.as_deref()),
+
         Command::Init(args) => init::run(context, args),
         Command::Enqueue(args) => finish(enqueue::run(context, args)),
         Command::Send(args) => finish(send::run(context, args)),
@@ -217,13 +219,17 @@ pub(super) fn run_command(cli: &Cli, context: &mut Context) -> Result<ExitCode, 
             context.out.bytes(&script);
             Ok(ExitCode::Done)
         }
-        Command::ManPages { dir } => clap_mangen::generate_to(definition(), dir)
-            .map(|()| ExitCode::Done)
-            .map_err(|error| {
-                ActionError::failed(format!(
-                    "cannot write man pages into {}: {error}",
-                    dir.display()
-                ))
-            }),
+        Command::ManPages { dir } => write_man_pages(dir),
     }
+}
+
+fn write_man_pages(dir: &Path) -> Result<ExitCode, ActionError> {
+    clap_mangen::generate_to(definition(), dir).map_err(|error| {
+        ActionError::failed(format!(
+            "cannot write man pages into {}: {error}",
+            dir.display()
+        ))
+    })?;
+
+    Ok(ExitCode::Done)
 }

@@ -6,35 +6,44 @@ use clap::{Arg, ArgMatches, Command};
 use hourhand_config::settings::{self, EVERY, Section, Setting};
 
 /// Adds the flags to the command with this path, such as `handler list`, and to its subcommands.
-pub(crate) fn add(command: Command, path: &str) -> Command {
-    let below: Vec<String> = command
-        .get_subcommands()
-        .map(|sub| sub.get_name().to_owned())
-        .collect();
-    let own = settings::SECTIONS.iter().flat_map(|section| {
-        let taken = section
-            .settings
-            .iter()
-            .filter(move |setting| setting.commands.contains(&path));
-        taken.map(move |setting| flag(section, setting))
-    });
+pub(crate) fn add(mut command: Command, path: &str) -> Command {
+    for section in settings::SECTIONS.iter() {
+        for setting in section.settings {
+            if setting.commands.contains(&path) {
+                command = command.arg(flag(section, setting));
+            }
+        }
+    }
+
     // Accepts `--by Day` too. `ignore_case` affects only flags with a list of possible values.
-    let command = command.args(own).mut_args(|arg| arg.ignore_case(true));
-    below.into_iter().fold(command, |command, name| {
+    command = command.mut_args(|arg| arg.ignore_case(true));
+
+    let subcommand_names: Vec<String> = command
+        .get_subcommands()
+        .map(|subcommand| subcommand.get_name().to_owned())
+        .collect();
+    for name in subcommand_names {
         let path = path_below(path, &name);
-        command.mut_subcommand(name, |sub| add(sub, &path))
-    })
+        command = command.mut_subcommand(name, |subcommand| add(subcommand, &path));
+    }
+    command
 }
 
-/// The settings that were given as flags, by key.
+/// The settings that were given as flags to the command with this path or its subcommands, by key.
 pub(crate) fn given(matches: &ArgMatches, path: &str) -> BTreeMap<&'static str, String> {
-    let taken = settings::all().filter(|setting| setting.commands.contains(&path));
-    let own = taken
-        .filter_map(|setting| Some((setting.key, matches.get_one::<String>(setting.key)?.clone())));
-    let below = matches
-        .subcommand()
-        .map(|(name, matches)| given(matches, &path_below(path, name)));
-    own.chain(below.unwrap_or_default()).collect()
+    let mut values = BTreeMap::new();
+    for setting in settings::all() {
+        if setting.commands.contains(&path)
+            && let Some(value) = matches.get_one::<String>(setting.key)
+        {
+            values.insert(setting.key, value.clone());
+        }
+    }
+
+    if let Some((name, subcommand_matches)) = matches.subcommand() {
+        values.extend(given(subcommand_matches, &path_below(path, name)));
+    }
+    values
 }
 
 fn path_below(path: &str, name: &str) -> String {
@@ -49,6 +58,7 @@ fn flag(section: &Section, setting: &'static Setting) -> Arg {
         commands,
         help,
     } = setting;
+
     // clap needs names that live as long as the process.
     let name: &'static str = setting.flag().leak().trim_start_matches('-');
     let flag = Arg::new(*key)
@@ -57,6 +67,7 @@ fn flag(section: &Section, setting: &'static Setting) -> Arg {
         .help(format!("{help} [default: {default}]"))
         .help_heading(section.heading)
         .global(*commands == EVERY);
+
     match *key {
         // `--spool` without a value means on.
         "spool" => flag

@@ -55,7 +55,7 @@ const EXAMPLES: &[&str] = &[
     "job cancel order-7",
 ];
 
-/// An everyday command.
+/// The short help and the examples of a frequently used command.
 struct Everyday {
     path: &'static str,
     /// The flags or subcommands in its `-h`.
@@ -171,7 +171,8 @@ const ABOUT_AND_USAGE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n
 const TIPS_MAX: usize = 3;
 const MORE: &str = "--help has the rest, with --store and --json.";
 
-/// Improves what clap answers in place of a command. Only then is the help built, so that no command pays for it.
+/// Replaces clap's help with the grouped one, or adds tips to its error for an unknown command.
+/// The help is built only here, so that it slows down no other command.
 pub(super) fn improve(error: Error, args: &[OsString]) -> Error {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -188,8 +189,8 @@ pub(super) fn improve(error: Error, args: &[OsString]) -> Error {
 fn long() -> Command {
     let mut root = definition();
     for everyday in &EVERYDAY {
-        root = change(root, everyday.path, &|it| {
-            add_examples(it, everyday.examples)
+        root = change(root, everyday.path, &|subcommand| {
+            add_examples(subcommand, everyday.examples)
         });
     }
 
@@ -208,7 +209,9 @@ fn short() -> Command {
         .disable_help_subcommand(true)
         .mut_args(|arg| arg.hide_short_help(true));
     for everyday in &EVERYDAY {
-        root = change(root, everyday.path, &|it| shortened(it, everyday));
+        root = change(root, everyday.path, &|subcommand| {
+            shortened(subcommand, everyday)
+        });
     }
 
     let mut template = ABOUT_AND_USAGE.to_owned() + &listed(&root, &EVERYDAY_GROUP);
@@ -216,8 +219,9 @@ fn short() -> Command {
         template += &format!("{} {}\n", heading(&root, title), commands.join(", "));
     }
     template = template.trim_end().to_owned() + "{after-help}";
-    let after = examples(&root, EXAMPLES);
-    root.help_template(template).after_help(after)
+
+    let after_help = examples(&root, EXAMPLES);
+    root.help_template(template).after_help(after_help)
 }
 
 fn shortened(command: Command, everyday: &Everyday) -> Command {
@@ -227,21 +231,23 @@ fn shortened(command: Command, everyday: &Everyday) -> Command {
         arg.hide_short_help(is_rare).help_heading(None)
     };
 
-    let after = format!("{MORE}\n\n{}", examples(&command, everyday.examples));
+    let after_help = format!("{MORE}\n\n{}", examples(&command, everyday.examples));
     command
         .mut_args(hide_rare)
-        .mut_subcommands(|it| {
-            let is_rare = !is_shown(it.get_name());
-            it.hide(is_rare)
+        .mut_subcommands(|subcommand| {
+            let is_rare = !is_shown(subcommand.get_name());
+            subcommand.hide(is_rare)
         })
-        .after_help(after)
+        .after_help(after_help)
 }
 
 /// Changes the command with this path, such as `job cancel`.
-fn change(parent: Command, path: &str, how: &dyn Fn(Command) -> Command) -> Command {
+fn change(parent: Command, path: &str, modify: &dyn Fn(Command) -> Command) -> Command {
     match path.split_once(' ') {
-        Some((name, rest)) => parent.mut_subcommand(name, |it| change(it, rest, how)),
-        None => parent.mut_subcommand(path, how),
+        Some((name, rest)) => {
+            parent.mut_subcommand(name, |subcommand| change(subcommand, rest, modify))
+        }
+        None => parent.mut_subcommand(path, modify),
     }
 }
 
@@ -255,6 +261,7 @@ fn listed(root: &Command, group: &Group) -> String {
         let about = root.find_subcommand(name).and_then(Command::get_about);
         list = list.subcommand(Command::new(name).about(about.cloned().unwrap_or_default()));
     }
+
     format!(
         "{}\n{}\n",
         heading(root, group.title),
@@ -264,8 +271,8 @@ fn listed(root: &Command, group: &Group) -> String {
 
 fn add_examples(command: Command, lines: &[&str]) -> Command {
     let notes = command.get_after_help().map(|notes| format!("{notes}\n\n"));
-    let after = notes.unwrap_or_default() + &examples(&command, lines);
-    command.after_help(after)
+    let after_help = notes.unwrap_or_default() + &examples(&command, lines);
+    command.after_help(after_help)
 }
 
 fn examples(command: &Command, lines: &[&str]) -> String {
@@ -281,7 +288,7 @@ fn heading(command: &Command, title: &str) -> String {
     format!("{style}{title}:{style:#}")
 }
 
-/// For `hourhand cancel`, names `hourhand job cancel` in place of commands with a similar spelling.
+/// Suggests `hourhand job cancel` for `hourhand cancel`, instead of similarly spelled commands.
 fn with_tips(mut error: Error, args: &[OsString]) -> Error {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
@@ -289,18 +296,18 @@ fn with_tips(mut error: Error, args: &[OsString]) -> Error {
 
     // Below a command, clap's own tips stay within that command.
     let root = definition();
-    let mut earlier = args.iter().take_while(|arg| *arg != word.as_str());
-    if earlier.any(|arg| root.find_subcommand(arg).is_some()) {
+    let mut earlier_args = args.iter().take_while(|arg| *arg != word.as_str());
+    let is_below_command = earlier_args.any(|arg| root.find_subcommand(arg).is_some());
+    if is_below_command {
         return error;
     }
 
     let other_commands = OTHER_GROUPS.iter().flat_map(|group| group.commands);
     let mut tips: Vec<StyledStr> = Vec::new();
     for name in EVERYDAY_GROUP.commands.iter().chain(other_commands) {
-        let below = root
-            .find_subcommand(name)
-            .and_then(|it| it.find_subcommand(word));
-        if below.is_some() {
+        if let Some(command) = root.find_subcommand(name)
+            && command.find_subcommand(word).is_some()
+        {
             tips.push(format!("did you mean 'hourhand {name} {word}'?").into());
         }
     }

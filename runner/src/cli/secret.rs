@@ -3,7 +3,7 @@
 //! Every user of the machine can read the arguments of a process, but only its own user can read its environment. So a
 //! process with a secret in its arguments calls `exec`: the same command restarts with the secret in an environment variable.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
 
 use hourhand_commands::local::databases::DATABASES_VARIABLE;
@@ -14,7 +14,7 @@ use hourhand_tools::dev::STORE_VARIABLE;
 
 /// Replaces this process if its arguments hold a password. Returns if they hold none, or if that fails.
 pub(crate) fn hide(args: &[OsString]) {
-    let Some((program, args, variables)) = replacement(args) else {
+    let Some(redacted) = replacement(args) else {
         return;
     };
     let Some(binary) =
@@ -22,89 +22,149 @@ pub(crate) fn hide(args: &[OsString]) {
     else {
         return;
     };
+
     let mut command = std::process::Command::new(binary);
-    command.arg0(program).args(args).envs(variables);
+    command
+        .arg0(redacted.program)
+        .args(redacted.args)
+        .envs(redacted.variables);
     // Returns only when it fails. The command then runs with the password visible.
     drop(command.exec());
 }
 
-/// Names and values of variables.
-type Variables = Vec<(String, OsString)>;
-
-/// Whether the value of a flag is to be hidden.
-type IsSecret = fn(&str) -> bool;
-
-/// Program name, arguments and variables of the new process.
-fn replacement(args: &[OsString]) -> Option<(OsString, Vec<OsString>, Variables)> {
-    let mut kept = args.to_vec();
-    let mut variables = Vec::new();
-    let has_password: IsSecret = |url| StoreUrl::new(url).is_ok_and(|url| url.has_secret());
-    // `@FILE` is only a file name, not a secret.
-    let is_text: IsSecret = |text| !text.trim().is_empty() && !text.trim_start().starts_with('@');
-    let has_login: IsSecret = |url| url.rfind('@').is_some_and(|at| at > 0);
-    let flags = [
-        ("--store", "HOURHAND_STORE", has_password),
-        ("--from", COPY_FROM, has_password),
-        ("--to", COPY_TO, has_password),
-        ("--alert-webhook", "HOURHAND_ALERT_WEBHOOK", is_text),
-        ("--alert-secret", "HOURHAND_ALERT_SECRET", is_text),
-        ("--proxy", "HOURHAND_PROXY", has_login),
-    ];
-    for (flag, variable, is_secret) in flags {
-        let (rest, mut values) = without(flag, &kept);
-        if let Some(value) = values
-            .pop()
-            .filter(|value| value.to_str().is_some_and(is_secret))
-        {
-            kept = rest;
-            if flag == "--store" {
-                // `dev` ignores `HOURHAND_STORE`, so its own variable is set too.
-                variables.push((STORE_VARIABLE.into(), value.clone()));
-            }
-            variables.push((variable.to_owned(), value));
-        }
-    }
-    let (rest, databases) = without("--database", &kept);
-    let mut urls = databases
-        .iter()
-        .filter_map(|value| value.to_str()?.split_once('='));
-    if urls.any(|(_, url)| Address::parse(url).is_ok_and(|url| url.has_password())) {
-        kept = rest;
-        variables.push((DATABASES_VARIABLE.to_owned(), databases.join("\n".as_ref())));
-    }
-    if kept.is_empty() || variables.is_empty() {
-        return None;
-    }
-    let program = kept.remove(0);
-    Some((program, kept, variables))
+/// A command line whose secrets have moved into environment variables.
+#[derive(Debug, PartialEq)]
+struct RedactedCommand {
+    program: OsString,
+    args: Vec<OsString>,
+    variables: Vec<(String, OsString)>,
 }
 
-/// Removes a flag and its values from the arguments. Returns the values too.
+/// A flag whose value may be a secret, and the environment variable that can replace it.
+struct SecretFlag {
+    name: &'static str,
+    variable: &'static str,
+    is_secret: fn(&str) -> bool,
+}
+
+const SECRET_FLAGS: [SecretFlag; 6] = [
+    SecretFlag {
+        name: "--store",
+        variable: "HOURHAND_STORE",
+        is_secret: store_url_has_secret,
+    },
+    SecretFlag {
+        name: "--from",
+        variable: COPY_FROM,
+        is_secret: store_url_has_secret,
+    },
+    SecretFlag {
+        name: "--to",
+        variable: COPY_TO,
+        is_secret: store_url_has_secret,
+    },
+    SecretFlag {
+        name: "--alert-webhook",
+        variable: "HOURHAND_ALERT_WEBHOOK",
+        is_secret: is_inline_value,
+    },
+    SecretFlag {
+        name: "--alert-secret",
+        variable: "HOURHAND_ALERT_SECRET",
+        is_secret: is_inline_value,
+    },
+    SecretFlag {
+        name: "--proxy",
+        variable: "HOURHAND_PROXY",
+        is_secret: url_has_login,
+    },
+];
+
+fn store_url_has_secret(url: &str) -> bool {
+    StoreUrl::new(url).is_ok_and(|url| url.has_secret())
+}
+
+/// `@FILE` is only a file name, not a secret.
+fn is_inline_value(text: &str) -> bool {
+    !text.trim().is_empty() && !text.trim_start().starts_with('@')
+}
+
+fn url_has_login(url: &str) -> bool {
+    url.rfind('@').is_some_and(|index| index > 0)
+}
+
+/// Whether a value of `--database`, which is `NAME=URL`, contains a password.
+fn database_has_password(value: &OsString) -> bool {
+    let Some((_, url)) = value.to_str().and_then(|value| value.split_once('=')) else {
+        return false;
+    };
+    Address::parse(url).is_ok_and(|url| url.has_password())
+}
+
+/// The same command with its secrets in environment variables. `None` if it has no secrets.
+fn replacement(args: &[OsString]) -> Option<RedactedCommand> {
+    let mut args = args.to_vec();
+    let mut variables = Vec::new();
+
+    for flag in SECRET_FLAGS {
+        let (other_args, mut values) = without(flag.name, &args);
+        let Some(value) = values.pop() else { continue };
+        if !value.to_str().is_some_and(flag.is_secret) {
+            continue;
+        }
+
+        args = other_args;
+        if flag.name == "--store" {
+            // `dev` ignores `HOURHAND_STORE`, so its own variable is set too.
+            variables.push((STORE_VARIABLE.into(), value.clone()));
+        }
+        variables.push((flag.variable.to_owned(), value));
+    }
+
+    let (other_args, databases) = without("--database", &args);
+    if databases.iter().any(database_has_password) {
+        args = other_args;
+        variables.push((DATABASES_VARIABLE.to_owned(), databases.join("\n".as_ref())));
+    }
+
+    if args.is_empty() || variables.is_empty() {
+        return None;
+    }
+    let program = args.remove(0);
+    Some(RedactedCommand {
+        program,
+        args,
+        variables,
+    })
+}
+
+/// Returns the arguments without `flag`, and the flag's values. Arguments after `--` stay.
 fn without(flag: &str, args: &[OsString]) -> (Vec<OsString>, Vec<OsString>) {
-    let mut kept = Vec::with_capacity(args.len());
-    let mut found = Vec::new();
-    let mut rest = args.iter();
-    while let Some(arg) = rest.next() {
+    let mut other_args = Vec::with_capacity(args.len());
+    let mut values = Vec::new();
+
+    let mut unread = args.iter();
+    while let Some(arg) = unread.next() {
         if arg == "--" {
-            kept.push(arg.clone());
-            kept.extend(rest.cloned());
+            other_args.push(arg.clone());
+            other_args.extend(unread.cloned());
             break;
         }
-        let value = |arg: &OsString| {
-            arg.to_str()?
-                .strip_prefix(flag)?
-                .strip_prefix('=')
-                .map(OsString::from)
-        };
+
         if arg == flag {
-            found.extend(rest.next().cloned());
-        } else if let Some(value) = value(arg) {
-            found.push(value);
+            values.extend(unread.next().cloned());
+        } else if let Some(value) = attached_value(flag, arg) {
+            values.push(value.into());
         } else {
-            kept.push(arg.clone());
+            other_args.push(arg.clone());
         }
     }
-    (kept, found)
+    (other_args, values)
+}
+
+/// The value in an argument of the form `--flag=value`.
+fn attached_value<'a>(flag: &str, arg: &'a OsStr) -> Option<&'a str> {
+    arg.to_str()?.strip_prefix(flag)?.strip_prefix('=')
 }
 
 #[cfg(test)]
@@ -123,12 +183,13 @@ mod tests {
         let dev_store = (STORE_VARIABLE.to_owned(), url.into());
         assert_eq!(
             moved,
-            Some((
-                "hourhand".into(),
-                os(&["run", "--lease", "3s"]),
-                vec![dev_store, store]
-            ))
+            Some(RedactedCommand {
+                program: "hourhand".into(),
+                args: os(&["run", "--lease", "3s"]),
+                variables: vec![dev_store, store]
+            })
         );
+
         let moved = replacement(&os(&[
             "h",
             "store",
@@ -140,12 +201,13 @@ mod tests {
         let to = ("HOURHAND_COPY_TO".to_owned(), url.into());
         assert_eq!(
             moved,
-            Some((
-                "h".into(),
-                os(&["store", "copy", "--from", "sqlite://x"]),
-                vec![to]
-            ))
+            Some(RedactedCommand {
+                program: "h".into(),
+                args: os(&["store", "copy", "--from", "sqlite://x"]),
+                variables: vec![to]
+            })
         );
+
         let webhook = "https://hooks.example.com/T0/x";
         let moved = replacement(&os(&[
             "h",
@@ -158,12 +220,13 @@ mod tests {
         let variable = ("HOURHAND_ALERT_WEBHOOK".to_owned(), webhook.into());
         assert_eq!(
             moved,
-            Some((
-                "h".into(),
-                os(&["run", "--alert-secret", "@key"]),
-                vec![variable]
-            ))
+            Some(RedactedCommand {
+                program: "h".into(),
+                args: os(&["run", "--alert-secret", "@key"]),
+                variables: vec![variable]
+            })
         );
+
         let moved = replacement(&os(&[
             "h",
             "--database",
@@ -175,7 +238,15 @@ mod tests {
             DATABASES_VARIABLE.to_owned(),
             "a=mysql://u:pw@h/a\nb".into(),
         );
-        assert_eq!(moved, Some(("h".into(), os(&["x"]), vec![variable])));
+        assert_eq!(
+            moved,
+            Some(RedactedCommand {
+                program: "h".into(),
+                args: os(&["x"]),
+                variables: vec![variable]
+            })
+        );
+
         for args in [
             &["hourhand", "run", "--store", "redis://h"][..],
             &["hourhand", "run"],
@@ -187,8 +258,9 @@ mod tests {
 
     #[test]
     fn what_replaces_a_process_is_not_replaced_again() {
-        let (program, mut args, _) =
-            replacement(&os(&["h", "--store=redis://:pw@h", "stats"])).expect("moved");
+        let RedactedCommand {
+            program, mut args, ..
+        } = replacement(&os(&["h", "--store=redis://:pw@h", "stats"])).expect("moved");
         args.insert(0, program);
         assert_eq!(replacement(&args), None);
     }
