@@ -4,7 +4,7 @@
 /// `min(base * 2^(n-1), cap)`, then moves by up to `jitter` of itself either way.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Backoff {
-    /// What the first retry waits, in milliseconds. 0 retries at once, always.
+    /// The delay before the first retry, in milliseconds. With 0, every retry starts at once.
     pub base_ms: u64,
     /// No retry waits longer than this, in milliseconds, jitter aside.
     pub max_ms: u64,
@@ -24,23 +24,26 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The delay before the attempt that follows `attempt` (counted from 1), in milliseconds, without
-    /// jitter. Never decreases with `attempt`, never exceeds `max_ms`.
+    /// The delay before the attempt that follows `attempt` (counted from 1), in milliseconds,
+    /// without jitter. Never decreases with `attempt`, never exceeds `max_ms`.
     pub fn nominal_ms(&self, attempt: u32) -> u64 {
         let doublings = attempt.saturating_sub(1);
         let factor = 1u64.checked_shl(doublings).unwrap_or(u64::MAX);
         self.base_ms.saturating_mul(factor).min(self.max_ms)
     }
 
-    /// As [`nominal_ms`](Self::nominal_ms), moved by jitter. `draw` is a uniform number in 0.0..1.0: 0.5
-    /// changes nothing. At least 1 ms unless the base is 0.
+    /// As [`nominal_ms`](Self::nominal_ms), moved by jitter. `draw` is a uniform number
+    /// in 0.0..1.0: 0.5 changes nothing. At least 1 ms unless the base is 0.
     pub fn delay_ms(&self, attempt: u32, draw: f64) -> u64 {
         let nominal = self.nominal_ms(attempt);
         if nominal == 0 {
             return 0;
         }
-        let spread = (draw.clamp(0.0, 1.0) * 2.0 - 1.0) * self.jitter.clamp(0.0, 1.0);
-        ((nominal as f64 * (1.0 + spread)) as u64).max(1)
+
+        let signed_draw = draw.clamp(0.0, 1.0) * 2.0 - 1.0;
+        let factor = 1.0 + signed_draw * self.jitter.clamp(0.0, 1.0);
+        let delay_ms = (nominal as f64 * factor) as u64;
+        delay_ms.max(1)
     }
 }
 
@@ -56,6 +59,7 @@ mod tests {
             jitter: 0.2,
         };
         let delays: Vec<u64> = (1..100).map(|n| backoff.nominal_ms(n)).collect();
+
         assert_eq!(&delays[..4], &[1_000, 2_000, 4_000, 8_000]);
         assert!(delays.windows(2).all(|w| w[0] <= w[1]));
         assert_eq!(
@@ -84,6 +88,7 @@ mod tests {
             ..Backoff::default()
         };
         assert_eq!(none.delay_ms(40, 0.9), 0);
+
         let tiny = Backoff {
             base_ms: 1,
             max_ms: 1,

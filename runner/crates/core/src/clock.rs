@@ -1,8 +1,9 @@
 //! The only place that reads time.
 //!
-//! Durations and deadlines use [`Monotonic`]. How long this process was out of contact uses [`BootTime`], which counts sleep.
-//! Wall time is for people (log lines, the guest's deadline, resolving `--at tomorrow`) and is never compared with a due time.
-//! Due times belong to the store's clock, which [`StoreClock`] maps onto the monotonic one.
+//! Durations and deadlines use [`Monotonic`]. How long this process was out of contact uses
+//! [`BootTime`], which counts sleep. Wall time is for people (log lines, the guest's deadline,
+//! resolving `--at tomorrow`) and is never compared with a due time. Due times belong to the
+//! store's clock, which [`StoreClock`] maps onto the monotonic one.
 
 use std::ops::Add;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -19,8 +20,9 @@ pub fn monotonic() -> Monotonic {
     Instant::now()
 }
 
-/// A timestamp on the boot clock, which keeps running while the machine sleeps. Timers can't wait for one: they use
-/// [`Monotonic`], which stops during a suspend. So code that may have been suspended checks this clock before it acts.
+/// A timestamp on the boot clock, which keeps running while the machine sleeps. Timers can't wait
+/// for one: they use [`Monotonic`], which stops during a suspend. So code that may have been
+/// suspended checks this clock before it acts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BootTime {
     us: u64,
@@ -46,9 +48,9 @@ impl BootTime {
 impl Add<Duration> for BootTime {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
+    fn add(self, duration: Duration) -> Self {
         Self {
-            us: self.us.saturating_add(span.as_micros() as u64),
+            us: self.us.saturating_add(duration.as_micros() as u64),
         }
     }
 }
@@ -58,7 +60,7 @@ pub fn wall_us() -> u64 {
     wall_ns() / 1_000
 }
 
-/// The same in nanoseconds.
+/// Now, on this machine's wall clock, in nanoseconds since 1970 (UTC). 0 before 1970.
 #[allow(
     clippy::disallowed_methods,
     reason = "the one reader of the wall clock"
@@ -66,7 +68,7 @@ pub fn wall_us() -> u64 {
 pub fn wall_ns() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
-        .map_or(0, |d| d.as_nanos() as u64)
+        .map_or(0, |since_epoch| since_epoch.as_nanos() as u64)
 }
 
 /// Now, on this machine's wall clock, in milliseconds since 1970 (UTC).
@@ -78,8 +80,8 @@ pub fn wall_ms() -> u64 {
 pub trait HostClock: Send + Sync + 'static {
     /// The wall clock, in microseconds since 1970 (UTC).
     fn wall_us(&self) -> u64;
-    /// Time since the machine started, sleep included, in microseconds: the same for all its programs, and
-    /// never set.
+    /// The time since boot, including sleep, in microseconds. All processes of the machine see the
+    /// same value, and it can't be adjusted.
     fn boot_us(&self) -> u64;
     /// Names the boot that [`boot_us`](Self::boot_us) counts from.
     fn boot_id(&self) -> &str;
@@ -106,6 +108,7 @@ impl HostClock for SystemClock {
         if unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) } != 0 {
             return 0;
         }
+
         time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
     }
 
@@ -130,7 +133,8 @@ pub struct StoreClock {
 }
 
 impl StoreClock {
-    /// `store_us` is a reading of the store's clock, in microseconds since 1970. `arrived` is when its reply arrived.
+    /// `store_us` is a reading of the store's clock, in microseconds since 1970. `arrived` is when
+    /// its reply arrived.
     pub fn new(store_us: u64, arrived: Monotonic) -> Self {
         Self {
             store_us,
@@ -140,12 +144,12 @@ impl StoreClock {
 
     /// A lower bound of the store's clock at `instant`, in microseconds since 1970.
     pub fn us_at(&self, instant: Monotonic) -> u64 {
-        match instant.checked_duration_since(self.at) {
-            Some(after) => self.store_us.saturating_add(after.as_micros() as u64),
-            None => self
-                .store_us
-                .saturating_sub(self.at.duration_since(instant).as_micros() as u64),
+        if let Some(after) = instant.checked_duration_since(self.at) {
+            return self.store_us.saturating_add(after.as_micros() as u64);
         }
+
+        let before = self.at.duration_since(instant);
+        self.store_us.saturating_sub(before.as_micros() as u64)
     }
 
     /// The current time on the store's clock, in microseconds since 1970.
@@ -154,7 +158,8 @@ impl StoreClock {
     }
 
     /// The first instant at which the store's clock is sure to have reached `due_ms`
-    /// (milliseconds since 1970). Far due times are capped at a day from the reading: ask again then.
+    /// (milliseconds since 1970). Far due times are capped at a day from the reading: ask again
+    /// then.
     pub fn instant_of(&self, due_ms: u64) -> Monotonic {
         let ahead_us = due_ms.saturating_mul(1_000).saturating_sub(self.store_us);
         self.at + Duration::from_micros(ahead_us.min(DAY_US))
@@ -163,15 +168,16 @@ impl StoreClock {
 
 /// The best estimate of the store's clock that its readings allow.
 ///
-/// Each reading was taken between the request and the reply, so it gives a lower and an upper bound. The estimate follows the
-/// highest lower bound: it never runs ahead of the store, and a slow reply does not set it back. If a reading's upper bound is
-/// below the estimate, the store's clock was set back, and the estimate restarts from that reading.
+/// Each reading was taken between the request and the reply, so it gives a lower and an upper
+/// bound. The estimate follows the highest lower bound: it never runs ahead of the store, and a
+/// slow reply does not set it back. If a reading's upper bound is below the estimate, the store's
+/// clock was set back, and the estimate restarts from that reading.
 #[derive(Debug, Default)]
 pub struct ClockTracker {
     best: Option<StoreClock>,
 }
 
-/// Two clocks may drift apart by 1/`DRIFT` of the elapsed time (100 ppm).
+/// Two clocks may drift apart by the elapsed time divided by this (100 ppm).
 const DRIFT: u64 = 10_000;
 
 impl ClockTracker {
@@ -181,21 +187,23 @@ impl ClockTracker {
     }
 
     /// Records a reading, in microseconds since 1970, and returns the new estimate.
-    pub fn observe(&mut self, store_us: u64, asked: Monotonic, arrived: Monotonic) -> StoreClock {
-        let reading = StoreClock::new(store_us, arrived);
-        let under_way_us = arrived.saturating_duration_since(asked).as_micros() as u64;
-        let mapped = self.best.map(|best| {
-            let age_us = arrived.saturating_duration_since(best.at).as_micros() as u64;
-            StoreClock::new(best.us_at(arrived).saturating_sub(age_us / DRIFT), arrived)
-        });
-        let next = match mapped {
-            Some(mapped) if (store_us..=store_us + under_way_us).contains(&mapped.store_us) => {
-                mapped
+    pub fn observe(&mut self, store_us: u64, sent: Monotonic, arrived: Monotonic) -> StoreClock {
+        let mut estimate_us = store_us;
+
+        if let Some(previous) = self.best {
+            let age_us = arrived.saturating_duration_since(previous.at).as_micros() as u64;
+            let extrapolated_us = previous.us_at(arrived).saturating_sub(age_us / DRIFT);
+
+            let round_trip_us = arrived.saturating_duration_since(sent).as_micros() as u64;
+            let possible_us = store_us..=store_us + round_trip_us;
+            if possible_us.contains(&extrapolated_us) {
+                estimate_us = extrapolated_us;
             }
-            _ => reading,
-        };
-        self.best = Some(next);
-        next
+        }
+
+        let estimate = StoreClock::new(estimate_us, arrived);
+        self.best = Some(estimate);
+        estimate
     }
 }
 
@@ -224,19 +232,23 @@ mod tests {
         let at = |us: u64| start + Duration::from_micros(us);
         let mut tracker = ClockTracker::default();
         tracker.observe(1_000_100, at(0), at(200));
-        // Read at 1,000 by the store, arrived 8 ms later: the map stays where the quick reply put it.
-        let map = tracker.observe(1_001_000, at(900), at(9_000));
-        assert_eq!(map.us_at(at(9_000)), 1_008_900);
-        let map = tracker.observe(1_010_000, at(9_900), at(10_000));
+
+        // Read at 1,000 by the store, arrived 8 ms later: the map stays where the quick reply put
+        // it.
+        let estimate = tracker.observe(1_001_000, at(900), at(9_000));
+        assert_eq!(estimate.us_at(at(9_000)), 1_008_900);
+
+        let estimate = tracker.observe(1_010_000, at(9_900), at(10_000));
         assert_eq!(
-            map.us_at(at(10_000)),
+            estimate.us_at(at(10_000)),
             1_010_000,
             "a tighter reading moves it on"
         );
-        let map = tracker.observe(500_000, at(20_000), at(20_100));
-        assert_eq!(map.us_at(at(20_100)), 500_000, "set back");
-        let map = tracker.observe(9_000_000, at(30_000), at(30_100));
-        assert_eq!(map.us_at(at(30_100)), 9_000_000, "set forward");
+
+        let estimate = tracker.observe(500_000, at(20_000), at(20_100));
+        assert_eq!(estimate.us_at(at(20_100)), 500_000, "set back");
+        let estimate = tracker.observe(9_000_000, at(30_000), at(30_100));
+        assert_eq!(estimate.us_at(at(30_100)), 9_000_000, "set forward");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The jobs and state that a handler writes. They commit together with its completion, or not at all (rule 12). Pure, no IO.
+//! The jobs and state that a handler writes. They commit together with its completion, or not at
+//! all (rule 12). Pure, no IO.
 
 use bytes::Bytes;
 
@@ -24,20 +25,22 @@ pub const CHILDREN_LANES_MAX: usize = 64;
 /// Bytes of payloads of all jobs that one attempt enqueues.
 pub const CHILDREN_BYTES_MAX: usize = 4 << 20;
 
-/// How the names of the buckets begin in which runners keep their own records.
+/// The prefix of the buckets in which runners keep their own records.
 pub const RESERVED_PREFIX: &str = "hourhand.";
 
-/// Whether a bucket is for the runners' own records. Handlers and `hourhand state` have no access to such a bucket.
+/// Whether a bucket is for the runners' own records. Handlers and `hourhand state` have no access
+/// to such a bucket.
 pub fn is_reserved(bucket: &Name) -> bool {
     bucket.as_str().starts_with(RESERVED_PREFIX)
 }
 
-/// Buffered until the attempt completes.
+/// The jobs and state that a handler has written. They are buffered until the attempt completes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Effects {
-    /// Jobs to enqueue, each with an id and [`OnConflict::Keep`](crate::job::OnConflict::Keep), in this order; at most
-    /// [`CHILDREN_MAX`]. A child whose id is taken is skipped, and the history records that. A chain may reuse the id of the
-    /// job that completes, or of the one that [enqueued](META_PARENT) it.
+    /// Jobs to enqueue, each with an id and [`OnConflict::Keep`](crate::job::OnConflict::Keep), in
+    /// this order; at most [`CHILDREN_MAX`]. A child whose id is taken is skipped, and the history
+    /// records that. A chain may reuse the id of the job that completes, or of the one that
+    /// [enqueued](META_PARENT) it.
     pub children: Vec<NewJob>,
     /// The reads and changes of its state bucket.
     pub state: Option<StateEffects>,
@@ -53,17 +56,17 @@ impl Effects {
 /// Reads and changes of one bucket by one attempt. Each key occurs once in each list.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StateEffects {
-    /// Which bucket.
+    /// The bucket's name.
     pub bucket: Name,
-    /// Most entries in the bucket. Changes that would exceed this are a conflict, because the bucket must have grown since the
-    /// run read it.
+    /// Most entries in the bucket. Changes that would exceed this are a conflict, because the
+    /// bucket must have grown since the run read it.
     pub entries_max: u64,
     /// Most bytes of keys and values in the bucket. Exceeding it is a conflict too.
     pub bytes_max: u64,
-    /// The keys that this attempt read before changing them, with the versions found (0 for no entry). A different version at
-    /// commit is a conflict.
+    /// The keys that this attempt read before changing them, with the versions found (0 for no
+    /// entry). A different version at commit is a conflict.
     pub reads: Vec<(String, u64)>,
-    /// What to change.
+    /// The changes, by key.
     pub changes: Vec<(String, StateChange)>,
 }
 
@@ -92,21 +95,22 @@ pub enum StateChange {
     Set(Bytes),
     /// Deletes the entry.
     Delete,
-    /// Adds to a decimal integer. A missing entry counts as 0. It is a conflict if the value is not a 64-bit integer at commit,
-    /// or if the sum overflows.
+    /// Adds to a decimal integer. A missing entry counts as 0. It is a conflict if the value is not
+    /// a 64-bit integer at commit, or if the sum overflows.
     Add(i64),
 }
 
-/// An entry as it was found.
+/// The stored value of a state entry, with its version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateValue {
     /// Its value.
     pub value: Bytes,
-    /// Grows with each change, and is never 0. An entry that is deleted and recreated gets a version that it never had.
+    /// Grows with each change, and is never 0. An entry that is deleted and recreated gets a
+    /// version that it never had.
     pub version: u64,
 }
 
-/// What a bucket held at one moment.
+/// Some entries of a bucket and the bucket's size, read at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StateFound {
     /// The entries asked for, in that order.
@@ -126,7 +130,7 @@ pub struct StateEntry {
     pub found: StateValue,
 }
 
-/// A bucket, as operators see it.
+/// The name and size of a state bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketSeen {
     /// Its name.
@@ -155,18 +159,20 @@ impl Effects {
     /// # Errors
     /// A message that says what was expected and what was found.
     pub fn validate(&self) -> Result<(), String> {
-        let jobs = self.children.len();
-        if jobs > CHILDREN_MAX {
+        let job_count = self.children.len();
+        if job_count > CHILDREN_MAX {
             return Err(format!(
-                "{jobs} jobs to enqueue: expected at most {CHILDREN_MAX}"
+                "{job_count} jobs to enqueue: expected at most {CHILDREN_MAX}"
             ));
         }
+
         let bytes: usize = self.children.iter().map(|child| child.payload.len()).sum();
         if bytes > CHILDREN_BYTES_MAX {
             return Err(format!(
                 "jobs to enqueue with {bytes} bytes of payload: expected at most {CHILDREN_BYTES_MAX}"
             ));
         }
+
         for (index, child) in self.children.iter().enumerate() {
             child
                 .validate()
@@ -177,7 +183,11 @@ impl Effects {
                 ));
             }
         }
-        self.state.as_ref().map_or(Ok(()), StateEffects::validate)
+
+        match &self.state {
+            Some(state) => state.validate(),
+            None => Ok(()),
+        }
     }
 }
 
@@ -189,16 +199,18 @@ impl StateEffects {
     pub fn validate(&self) -> Result<(), String> {
         let mut reads: Vec<&str> = self.reads.iter().map(|(key, _)| key.as_str()).collect();
         let mut changes: Vec<&str> = self.changes.iter().map(|(key, _)| key.as_str()).collect();
+
         for keys in [&mut reads, &mut changes] {
             keys.sort_unstable();
-            if let Some(twice) = keys.windows(2).find(|pair| pair[0] == pair[1]) {
+            if let Some(duplicate) = keys.windows(2).find(|pair| pair[0] == pair[1]) {
                 return Err(format!(
                     "state key {:?} twice: expected each once",
-                    twice[0]
+                    duplicate[0]
                 ));
             }
             check_keys(keys)?;
         }
+
         for (key, change) in &self.changes {
             if let StateChange::Set(value) = change {
                 check_value(key, value)?;
@@ -208,7 +220,7 @@ impl StateEffects {
     }
 }
 
-/// Checks the keys of one call.
+/// Checks the number and the lengths of the state keys in one call.
 ///
 /// # Errors
 /// A message that says what was expected and what was found.
@@ -219,6 +231,7 @@ pub fn check_keys(keys: &[impl AsRef<str>]) -> Result<(), String> {
             keys.len()
         ));
     }
+
     for key in keys {
         let bytes = key.as_ref().len();
         if !(1..=STATE_KEY_BYTES_MAX).contains(&bytes) {
@@ -230,7 +243,7 @@ pub fn check_keys(keys: &[impl AsRef<str>]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks a value.
+/// Checks the size of a state value.
 ///
 /// # Errors
 /// A message that says what was expected and what was found.
@@ -244,14 +257,17 @@ pub fn check_value(key: &str, value: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// The whole number that an entry holds, if it is one: decimal digits, at most 19, with a minus or none; 0 when there is no
-/// entry. lua/includes/state.lua has the same.
+/// Parses a state value as an integer: an optional minus, then at most 19 decimal digits. A
+/// missing entry counts as 0. Keep in sync with lua/includes/state.lua.
 pub fn whole_number(value: Option<&[u8]>) -> Option<i64> {
+    const DIGITS_MAX: usize = 19;
+
     let Some(value) = value else { return Some(0) };
     let digits = value.strip_prefix(b"-").unwrap_or(value);
-    if !(1..=19).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
+    if !(1..=DIGITS_MAX).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
+
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
@@ -301,6 +317,7 @@ mod tests {
             children,
             state: None,
         };
+
         for (effects, part) in [
             (children(vec![child.clone(); CHILDREN_MAX + 1]), "2001 jobs"),
             (
@@ -351,9 +368,10 @@ mod tests {
                 "value of 65537 bytes",
             ),
         ] {
-            let told = effects.validate().expect_err(part);
-            assert!(told.contains(part), "{told}");
+            let error = effects.validate().expect_err(part);
+            assert!(error.contains(part), "{error}");
         }
+
         assert_eq!(children(vec![child; CHILDREN_MAX]).validate(), Ok(()));
     }
 }

@@ -32,11 +32,14 @@ pub use view::{BLOCKED, Blocked, JobView, ProgressSeen};
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// Longest source, in bytes.
 const SOURCE_BYTES_MAX: usize = 256;
+/// Longest W3C trace context, in bytes.
+const TRACEPARENT_BYTES_MAX: usize = 128;
 /// Largest sum of a job's meta keys and values, in bytes.
 pub const META_BYTES_MAX: usize = 4 << 10;
 /// Furthest due time, in milliseconds from now: 100 years of 365.25 days.
 pub const DELAY_MS_MAX: u64 = 3_155_760_000_000;
-/// Largest due time, in milliseconds since 1970, regardless of the clock: the largest integer that a store's numbers hold exactly.
+/// Largest due time, in milliseconds since 1970, regardless of the clock: the largest integer that
+/// a store's numbers hold exactly.
 pub const DUE_MS_MAX: u64 = (1 << 53) - 1;
 /// Largest age of a job that was accepted elsewhere (by a spool), in milliseconds: 30 days.
 pub const AGE_MS_MAX: u64 = 2_592_000_000;
@@ -52,8 +55,8 @@ pub const TIMEOUT_MS_MAX: u64 = 86_400_000;
 pub const CRASHES_MAX: u32 = 3;
 
 spelled! {
-    /// How urgent a job is among the jobs of its queue and kind, and, strictly, among all that a runner
-    /// serves.
+    /// A job's priority. It applies strictly, within the job's lane and across all lanes that a
+    /// runner serves.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
     pub enum Priority: Serialize, Deserialize {
         /// Before all others.
@@ -85,17 +88,17 @@ spelled! {
     /// A retry is `scheduled` with an attempt above 0. A job without a handler stays `ready`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
     pub enum State: Serialize, Deserialize {
-        /// Its due time is ahead.
+        /// The job's due time is in the future.
         Scheduled = "scheduled",
-        /// It may be claimed.
+        /// The job is due, and a runner may claim it.
         Ready = "ready",
-        /// A runner has it.
+        /// A runner is executing the job.
         Running = "running",
-        /// It succeeded.
+        /// The job has succeeded.
         Completed = "completed",
-        /// It failed for good: a dead letter.
+        /// The job has failed permanently, and is a dead letter.
         Dead = "dead",
-        /// It was cancelled.
+        /// The job was cancelled.
         Cancelled = "cancelled",
     }
 }
@@ -123,9 +126,9 @@ impl FromStr for State {
 /// When a job may start. Resolved by the store, on its clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Due {
-    /// So many milliseconds after the store accepted it.
+    /// This many milliseconds after the store has accepted the job.
     In(u64),
-    /// At this instant, in milliseconds since 1970. A job keeps one that has passed.
+    /// At this timestamp, in milliseconds since 1970. A timestamp in the past is stored unchanged.
     At(u64),
 }
 
@@ -177,14 +180,15 @@ pub struct NewJob {
     pub priority: Priority,
     /// When it may start.
     pub due: Due,
-    /// How long ago it was accepted, in milliseconds: 0, except for a job from a spool. The store backdates the job by this
-    /// much, and its delay counts from then.
+    /// How long ago it was accepted, in milliseconds: 0, except for a job from a spool. The store
+    /// backdates the job by this much, and its delay counts from then.
     pub age_ms: u64,
     /// Opaque bytes for the handler.
     pub payload: Bytes,
     /// Attempts it may use; the handler's when `None`.
     pub max_attempts: Option<u32>,
-    /// Wall time of an attempt in milliseconds; the handler's when `None`, never more than the handler's.
+    /// Wall time of an attempt in milliseconds; the handler's when `None`, never more than the
+    /// handler's.
     pub timeout_ms: Option<u64>,
     /// Metadata for the handler and for people, in this order.
     pub meta: Vec<(String, String)>,
@@ -197,7 +201,8 @@ pub struct NewJob {
 }
 
 impl NewJob {
-    /// A job of `kind` on the kind's own queue, due at once, with an empty payload and all defaults.
+    /// A job of `kind` on the kind's own queue, due at once, with an empty payload and all
+    /// defaults.
     pub fn new(kind: Name) -> Self {
         Self {
             id: None,
@@ -216,39 +221,42 @@ impl NewJob {
         }
     }
 
-    /// The job's acceptance time and due time, given the current time `now_ms`, all in milliseconds since 1970.
+    /// The job's acceptance time and due time, given the current time `now_ms`, all in milliseconds
+    /// since 1970.
     pub fn times(&self, now_ms: u64) -> (u64, u64) {
         let accepted_ms = now_ms.saturating_sub(self.age_ms);
         let due_ms = match self.due {
             Due::In(ms) => accepted_ms.saturating_add(ms),
-            // Redis takes the due time 0 for damage.
+            // The Redis store treats the due time 0 as damage.
             Due::At(ms) => ms.max(1),
         };
+
         let debounces = matches!(
             self.on_conflict,
             OnConflict::Replace | OnConflict::Reschedule
         );
-        let latest_ms = self.put_off_ms().filter(|_| debounces);
-        (
-            accepted_ms,
-            latest_ms.map_or(due_ms, |ms| due_ms.min(accepted_ms.saturating_add(ms))),
-        )
+        if debounces && let Some(max_delay_ms) = self.put_off_ms() {
+            let latest_due_ms = accepted_ms.saturating_add(max_delay_ms);
+            return (accepted_ms, due_ms.min(latest_due_ms));
+        }
+        (accepted_ms, due_ms)
     }
 
-    /// The same job, which ends as cancelled if it has not started so many milliseconds after it was accepted. `now_ms`
-    /// is the current time since 1970.
+    /// Sets an expiry: the job is cancelled unless it starts within `expires_in_ms` of its
+    /// acceptance. `now_ms` is the current time since 1970.
     ///
     /// # Errors
-    /// When it would not be due by then.
-    pub fn expiring_in(mut self, ms: u64, now_ms: u64) -> Result<Self, String> {
+    /// When the job would not be due by then.
+    pub fn expiring_in(mut self, expires_in_ms: u64, now_ms: u64) -> Result<Self, String> {
         let (accepted_ms, due_ms) = self.times(now_ms);
         let delay_ms = due_ms.saturating_sub(accepted_ms);
-        if ms > DELAY_MS_MAX || ms <= delay_ms {
+        if expires_in_ms > DELAY_MS_MAX || expires_in_ms <= delay_ms {
             return Err(
                 "expected longer than until the job is due, and at most 100 years".to_owned(),
             );
         }
-        facts::set(&mut self.meta, META_EXPIRES, ms.to_string());
+
+        facts::set(&mut self.meta, META_EXPIRES, expires_in_ms.to_string());
         Ok(self)
     }
 
@@ -263,33 +271,49 @@ impl NewJob {
                 self.age_ms
             ));
         }
-        let payload = self.payload.len();
-        if payload > PAYLOAD_BYTES_MAX {
+
+        let payload_bytes = self.payload.len();
+        if payload_bytes > PAYLOAD_BYTES_MAX {
             return Err(format!(
-                "payload of {payload} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)"
+                "payload of {payload_bytes} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)"
             ));
         }
-        if let Due::In(ms) = self.due
-            && ms > DELAY_MS_MAX
-        {
-            return Err(format!(
+
+        self.check_due_time()?;
+        self.check_attempt_limits()?;
+        self.check_metadata()?;
+        if crate::names::is_for_keys(&self.kind) {
+            return Err(format!("invalid kind {}: no kind ends with .-", self.kind));
+        }
+
+        check_text_field("source", &self.source, SOURCE_BYTES_MAX)?;
+        if let Some(traceparent) = &self.traceparent {
+            check_text_field("traceparent", traceparent, TRACEPARENT_BYTES_MAX)?;
+        }
+        Ok(())
+    }
+
+    fn check_due_time(&self) -> Result<(), String> {
+        match self.due {
+            Due::In(ms) if ms > DELAY_MS_MAX => Err(format!(
                 "delay of {ms} ms: expected at most 100 years ({DELAY_MS_MAX} ms)"
-            ));
-        }
-        if let Due::At(ms) = self.due
-            && ms > DUE_MS_MAX
-        {
-            return Err(format!(
+            )),
+            Due::At(ms) if ms > DUE_MS_MAX => Err(format!(
                 "due time of {ms} ms: expected at most {DUE_MS_MAX}, and 100 years ahead"
-            ));
+            )),
+            _ => Ok(()),
         }
-        if let Some(n) = self.max_attempts
-            && !(1..=MAX_ATTEMPTS_MAX).contains(&n)
+    }
+
+    fn check_attempt_limits(&self) -> Result<(), String> {
+        if let Some(attempts) = self.max_attempts
+            && !(1..=MAX_ATTEMPTS_MAX).contains(&attempts)
         {
             return Err(format!(
-                "max_attempts of {n}: expected 1 to {MAX_ATTEMPTS_MAX}"
+                "max_attempts of {attempts}: expected 1 to {MAX_ATTEMPTS_MAX}"
             ));
         }
+
         if let Some(ms) = self.timeout_ms
             && !(1..=TIMEOUT_MS_MAX).contains(&ms)
         {
@@ -297,31 +321,30 @@ impl NewJob {
                 "timeout of {ms} ms: expected 1 ms to 24 h ({TIMEOUT_MS_MAX} ms)"
             ));
         }
+        Ok(())
+    }
+
+    fn check_metadata(&self) -> Result<(), String> {
         facts::check_size(&self.meta)?;
-        if self.meta.iter().any(|(k, _)| k.is_empty()) {
+        if self.meta.iter().any(|(key, _)| key.is_empty()) {
             return Err("empty meta key: expected a name before the value".to_owned());
         }
+
         self.check_key()?;
-        facts::check_stored(&self.meta)?;
-        if crate::names::is_for_keys(&self.kind) {
-            return Err(format!("invalid kind {}: no kind ends with .-", self.kind));
-        }
-        for (what, text, max) in [
-            ("source", Some(&self.source), SOURCE_BYTES_MAX),
-            ("traceparent", self.traceparent.as_ref(), 128),
-        ] {
-            if text.is_some_and(|t| t.len() > max || t.chars().any(char::is_control)) {
-                return Err(format!(
-                    "invalid {what}: expected at most {max} bytes without control characters"
-                ));
-            }
-        }
-        Ok(())
+        facts::check_stored(&self.meta)
     }
 }
 
-/// A job as a store holds it: what was asked for, and when it was accepted. It does not change after
-/// the enqueue.
+fn check_text_field(field: &str, text: &str, max_bytes: usize) -> Result<(), String> {
+    if text.len() > max_bytes || text.chars().any(char::is_control) {
+        return Err(format!(
+            "invalid {field}: expected at most {max_bytes} bytes without control characters"
+        ));
+    }
+    Ok(())
+}
+
+/// A stored job, with its id and its time of acceptance. Attempts don't change it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Job {
     /// Its id within the queue.

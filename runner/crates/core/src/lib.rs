@@ -1,4 +1,5 @@
-//! What all parts of Hourhand share: jobs, names, outcomes and the clock. Programs use it through the crate `hourhand`.
+//! What all parts of Hourhand share: jobs, names, outcomes and the clock. Programs use it through
+//! the crate `hourhand`.
 
 pub mod backoff;
 pub mod clock;

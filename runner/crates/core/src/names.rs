@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub const NAME_BYTES_MAX: usize = 128;
 /// Longest job id, in bytes.
 pub const ID_BYTES_MAX: usize = 200;
+/// How many characters of an invalid input an error message quotes.
+const QUOTED_CHARS_MAX: usize = 60;
 
 /// A kind or a queue: `[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}`. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -44,19 +46,20 @@ pub enum InvalidName {
 }
 
 impl Name {
-    /// Checks `text` against the rule.
+    /// Validates the name of a kind, a queue or a namespace.
     ///
     /// # Errors
     /// [`InvalidName::Name`] when it does not match.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
         let bytes = text.as_bytes();
-        let first_ok = bytes
+        let has_valid_start = bytes
             .first()
-            .is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_');
-        let rest_ok = bytes
+            .is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+        let has_valid_chars = bytes
             .iter()
-            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'-'));
-        if first_ok && rest_ok && bytes.len() <= NAME_BYTES_MAX {
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'));
+
+        if has_valid_start && has_valid_chars && bytes.len() <= NAME_BYTES_MAX {
             Ok(Self(text.into()))
         } else {
             Err(InvalidName::Name {
@@ -72,7 +75,7 @@ impl Name {
 }
 
 impl JobId {
-    /// Checks `text` against the rule.
+    /// Validates a job id.
     ///
     /// # Errors
     /// [`InvalidName::Id`] when it does not match.
@@ -93,9 +96,9 @@ impl JobId {
     }
 }
 
-/// `text` quoted with its control characters escaped, at most about 60 characters of it.
+/// Quotes the start of `text` for an error message, with control characters escaped.
 pub(crate) fn shortened(text: &str) -> String {
-    match text.char_indices().nth(60) {
+    match text.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{:?}... ({} bytes)", &text[..end], text.len()),
         None => format!("{text:?}"),
     }
@@ -142,8 +145,8 @@ macro_rules! text_type {
 text_type!(Name);
 text_type!(JobId);
 
-/// The suffix that marks the kind of a lane for jobs with a key. Runners that don't support keys serve no such kind, and
-/// leave its jobs alone. No handler may have such a name.
+/// The suffix that marks the kind of a lane for jobs with a key. Runners that don't support keys
+/// serve no such kind, and leave its jobs alone. No handler may have such a name.
 pub const KEYED: &str = ".-";
 
 /// Whether this is the kind of a lane for jobs with a key.
@@ -160,6 +163,7 @@ mod tests {
         for good in ["a", "order_close", "A-1.b", "_x", "0", &"k".repeat(128)] {
             assert!(Name::new(good).is_ok(), "{good}");
         }
+
         for bad in [
             "",
             "a b",
@@ -184,6 +188,7 @@ mod tests {
         for good in ["1", "order 7", "Ünïcode/😀:{x}", &"i".repeat(200)] {
             assert!(JobId::new(good).is_ok(), "{good}");
         }
+
         for bad in [
             "",
             " a",

@@ -1,10 +1,10 @@
-//! The rows of an outbox table, as stores and databases both know them.
+//! The ids and results of outbox rows, which stores and databases share.
 
 use std::fmt;
 
 use crate::spelled;
 
-/// Names a row. A number alone comes again in a table that was emptied or restored.
+/// Identifies an outbox row. `seq` alone can repeat in a table that was emptied or restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct RowId {
     /// The column `seq`.
@@ -23,7 +23,7 @@ impl RowId {
         })
     }
 
-    /// Whether it is that row or a later one.
+    /// Whether this row is `row` or a later one, both by number and by time.
     pub fn is_at_or_after(self, row: Self) -> bool {
         self.seq >= row.seq && self.created_ms >= row.created_ms
     }

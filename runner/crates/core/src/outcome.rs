@@ -1,4 +1,4 @@
-//! What a run ended in, why it failed, and the events of a job's life. Pure, no IO.
+//! The outcomes of attempts, their failure reasons, and the events of a job's history. No IO.
 
 use std::str::FromStr;
 
@@ -74,7 +74,7 @@ pub struct Failure {
     pub at_us: u64,
 }
 
-/// What one run in the sandbox ended in, before any policy.
+/// How an attempt in the sandbox ended, before the retry policy applies.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RunEnd {
     /// The handler returned; empty bytes are no result.
@@ -88,7 +88,7 @@ pub enum RunEnd {
         /// The delay that the handler asks for, in milliseconds.
         after_ms: Option<u64>,
     },
-    /// The attempt failed for good ([`Reason::Permanent`] or [`Reason::Decode`], exit code 65).
+    /// The attempt failed permanently ([`Reason::Permanent`] or [`Reason::Decode`], exit code 65).
     Permanent {
         /// The kind of failure.
         reason: Reason,
@@ -97,19 +97,19 @@ pub enum RunEnd {
     },
     /// The handler asks to run later; uses no attempt. In milliseconds.
     Snoozed(u64),
-    /// The run was stopped for a reason that is not the job's: shut-down. Uses no attempt.
+    /// The runner stopped the run, as at a shutdown. Uses no attempt.
     Released(String),
-    /// The run did not start, or was stopped, because the runner has no memory or slot left for it. Uses no attempt. A rerun
-    /// before another guest has ended would end the same way.
+    /// The run did not start, or was stopped, because the runner has no memory or slot left for it.
+    /// Uses no attempt. A rerun before another guest has ended would end the same way.
     NoRoom(String),
     /// The job was cancelled while it ran.
     Cancelled,
 }
 
-/// What is to become of a claimed job: [`RunEnd`] after the retry policy.
+/// What the store must do with a claimed job: [`RunEnd`] after the retry policy.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
-    /// Done. The result, if any is kept.
+    /// The job has succeeded.
     Completed {
         /// What the handler returned.
         result: Option<Bytes>,
@@ -123,9 +123,9 @@ pub enum Outcome {
         /// The delay from the store's current time, in milliseconds.
         delay_ms: u64,
     },
-    /// To the dead letters.
+    /// The job becomes a dead letter.
     Dead {
-        /// Why the job failed for good.
+        /// Why the job failed permanently.
         reason: Reason,
         /// What happened.
         message: String,
@@ -144,7 +144,7 @@ pub enum Outcome {
     Cancelled,
     /// Ends as cancelled without starting, because it expired, missed its slot or would overlap.
     NotStarted {
-        /// Why.
+        /// Why the job did not start.
         reason: Reason,
         /// The reason, for people.
         message: String,
@@ -165,12 +165,13 @@ impl Outcome {
     }
 }
 
-/// One event of a job's life.
+/// One event in a job's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HistoryEvent {
     /// When, in microseconds since 1970 on the store's clock.
     pub at_us: u64,
-    /// `enqueued`, `started`, an outcome's word, `cancelling`, `reclaimed`, `rescheduled`, `requeued` or `restored`.
+    /// `enqueued`, `started`, an outcome's word, `cancelling`, `reclaimed`, `rescheduled`,
+    /// `requeued` or `restored`.
     pub event: String,
     /// The attempt that it belongs to; 0 before the first.
     pub attempt: u32,
@@ -187,16 +188,18 @@ pub struct HistoryEvent {
 /// The end of a text that [`capped`] has cut.
 pub const CUT_MARK: &str = "... (cut)";
 
-/// `text` cut to at most `bytes_max` bytes at a character boundary, and marked where it was cut.
+/// Truncates `text` to at most `bytes_max` bytes, and ends it with [`CUT_MARK`] if it was longer.
 pub fn capped(mut text: String, bytes_max: usize) -> String {
-    if text.len() > bytes_max {
-        let mut end = bytes_max.saturating_sub(CUT_MARK.len());
-        while !text.is_char_boundary(end) {
-            end -= 1;
-        }
-        text.truncate(end);
-        text.push_str(CUT_MARK);
+    if text.len() <= bytes_max {
+        return text;
     }
+
+    let mut end = bytes_max.saturating_sub(CUT_MARK.len());
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text.truncate(end);
+    text.push_str(CUT_MARK);
     text
 }
 

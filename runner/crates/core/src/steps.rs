@@ -1,4 +1,5 @@
-//! Runs: jobs whose handler has steps. A run is one job, and each step is one attempt of it. Pure, no IO.
+//! Runs: jobs whose handler has steps. A run is one job, and each step is one attempt of it. Pure,
+//! no IO.
 
 pub mod answers;
 pub mod event;
@@ -27,7 +28,8 @@ pub const WAIT_NAMES_MAX: usize = 20;
 pub const RUN_BYTES_MAX: usize = 1 << 20;
 /// Largest value of a step, in bytes.
 pub const VALUE_BYTES_MAX: usize = 256 << 10;
-/// Largest event or result of a child, in bytes. With the address of its run, it fits one entry of state.
+/// Largest event or result of a child, in bytes. With the address of its run, it fits one entry of
+/// state.
 pub const EVENT_BYTES_MAX: usize = 60 << 10;
 /// Children of one call.
 pub const CALL_JOBS_MAX: usize = 100;
@@ -59,7 +61,8 @@ pub struct Step {
     pub kind: StepKind,
     /// The handler's n-th use of a kind and name gets the n-th such step.
     pub name: String,
-    /// What the step returned, the event, or a list with an [`Answer`](answers::Answer) of each child. `None` is `null`.
+    /// What the step returned, the event, or a list with an [`Answer`](answers::Answer) of each
+    /// child. `None` is `null`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<Json>,
     /// The failure that a step has caught, or [`TIMED_OUT`].
@@ -74,7 +77,8 @@ pub struct Step {
     /// When the job of a wait's event was enqueued.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sent_ms: Option<u64>,
-    /// The start of its last attempt, or of its wait. Times are milliseconds since 1970 on the store's clock.
+    /// The start of its last attempt, or of its wait. Times are milliseconds since 1970 on the
+    /// store's clock.
     pub started_ms: u64,
     /// `None` while the run waits here. Only the last step can be open.
     pub ended_ms: Option<u64>,
@@ -90,13 +94,16 @@ pub struct Step {
     /// The reason of the failure that a step has caught.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
-    /// Whether that failure was permanent, and of the step's only attempt. Otherwise its requests may have had their effect.
+    /// Whether that failure was permanent, and of the step's only attempt. Otherwise its requests
+    /// may have had their effect.
     #[serde(skip_serializing_if = "Not::not")]
     pub refused: bool,
-    /// Whether an operator's retry has taken back its failure. A call then waits again, and a step is followed by a new one.
+    /// Whether an operator's retry has taken back its failure. A call then waits again, and a step
+    /// is followed by a new one.
     #[serde(skip_serializing_if = "Not::not")]
     pub reopened: bool,
-    /// Of a step that changed code has added to the run's past: the index of the stored step that lay ahead.
+    /// Of a step that changed code has added to the run's past: the index of the stored step that
+    /// lay ahead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub added_before: Option<usize>,
     /// The markers that were true for the first time in its attempt.
@@ -118,17 +125,23 @@ impl Step {
         self.started_ms.saturating_add(self.wait_ms.unwrap_or(0))
     }
 
-    /// The kind and name with which the note of a step begins, or the message of a failure inside it.
+    /// Parses the kind and name of a step from the start of its note, or of its failure message.
+    /// All other fields have their defaults.
     pub fn named_in(text: &str) -> Option<Self> {
         let (word, rest) = text.split_once(" \"")?;
         let kind = StepKind::ALL
             .into_iter()
             .find(|kind| kind.as_str() == word.trim_end_matches(" for"))?;
-        let end = ["\": ", "\"; "]
+
+        let name_end = ["\": ", "\"; "]
             .iter()
-            .filter_map(|end| rest.find(end))
+            .filter_map(|delimiter| rest.find(delimiter))
             .min();
-        let name = end.map(|end| &rest[..end]).or(rest.strip_suffix('"'))?;
+        let name = match name_end {
+            Some(end) => &rest[..end],
+            None => rest.strip_suffix('"')?,
+        };
+
         Some(Self {
             kind,
             name: name.to_owned(),
@@ -141,7 +154,8 @@ impl Step {
         self.kind == other.kind && self.name == other.name
     }
 
-    /// Whether the handler no longer sees it. It stays in the list, because the keys of receipts count the steps.
+    /// Whether an operator's retry has hidden the step from the handler. The step stays in the
+    /// list, because the keys of receipts count the steps.
     pub fn is_superseded(&self) -> bool {
         self.kind == StepKind::Step && self.reopened
     }
@@ -176,14 +190,19 @@ impl Step {
 
     /// The event that has ended a wait.
     pub fn event(&self) -> Option<EventRef> {
+        // Only a wait that has received an event has this timestamp.
         self.sent_ms?;
-        let of_own_name = || EventRef::without_id(&self.name);
-        Some(self.received.clone().unwrap_or_else(of_own_name))
+
+        match &self.received {
+            Some(event) => Some(event.clone()),
+            None => Some(EventRef::without_id(&self.name)),
+        }
     }
 
     /// Ends a wait with an event.
     pub fn end_with(&mut self, event: EventRef, value: Json, sent_ms: u64) {
-        self.received = (event != EventRef::without_id(&self.name)).then_some(event);
+        let is_implied_by_name = event == EventRef::without_id(&self.name);
+        self.received = (!is_implied_by_name).then_some(event);
         self.value = Some(value);
         self.sent_ms = Some(sent_ms);
         self.ended_ms = Some(sent_ms.max(self.started_ms));
@@ -217,7 +236,8 @@ impl Json {
         Self(serde_json::value::to_raw_value(value).unwrap_or_default())
     }
 
-    /// A payload or a result: `null` if it is empty, and a string if it is no JSON. `None` unless it is UTF-8.
+    /// Converts a payload or a result. Empty input becomes `null`, and text that is not JSON
+    /// becomes a string. `None` for invalid UTF-8.
     pub fn of_text(bytes: &[u8]) -> Option<Self> {
         let text = if bytes.is_empty() {
             "null"
@@ -227,11 +247,13 @@ impl Json {
         Some(serde_json::from_str(text).unwrap_or_else(|_| Self::of(&text)))
     }
 
-    /// The value of an event. One without a payload is `true`, because the SDKs return `null` for a timeout.
+    /// The value of an event. One without a payload is `true`, because the SDKs return `null` for a
+    /// timeout.
     pub fn of_event(payload: &[u8]) -> Self {
-        Self::of_text(payload)
-            .filter(|json| json.as_str() != "null")
-            .unwrap_or_else(|| Self::of(&true))
+        match Self::of_text(payload) {
+            Some(json) if json.as_str() != "null" => json,
+            _ => Self::of(&true),
+        }
     }
 
     pub fn as_str(&self) -> &str {
@@ -265,7 +287,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
     ))
 }
 
-/// Checks whether a run with `count` steps may take another. `is_retried` if an operator has retried it since its last step.
+/// Checks whether a run with `count` steps may take another. `is_retried` if an operator has
+/// retried it since its last step.
 ///
 /// # Errors
 /// A message with the numbers and the remedy.
@@ -301,7 +324,8 @@ pub fn check_size<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Result<(), S
     }
 }
 
-/// The first line of each log of a run: the number of its step, from 1. The code after the last step has the next number.
+/// The first line of each log of a run: the number of its step, from 1. The code after the last
+/// step has the next number.
 pub fn log_heading(number: usize) -> String {
     format!("[step {number}]\n")
 }

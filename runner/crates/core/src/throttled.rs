@@ -32,15 +32,17 @@ impl Throttled {
         }
     }
 
-    /// `None` if a message at `now` must be left out; otherwise how many were left out since the last one.
+    /// `None` if a message at `now` must be suppressed. Otherwise, the number of messages that were
+    /// suppressed since the last one.
     pub fn admit(&mut self, now: Monotonic) -> Option<u64> {
-        let open = self
+        let has_period_passed = self
             .last
             .is_none_or(|last| now.saturating_duration_since(last) >= Self::PERIOD);
-        if !open {
+        if !has_period_passed {
             self.left_out += 1;
             return None;
         }
+
         self.last = Some(now);
         Some(std::mem::take(&mut self.left_out))
     }

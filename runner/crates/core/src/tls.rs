@@ -1,5 +1,6 @@
-//! TLS configuration that trusts this machine's certificate authorities, for the store, databases and the requests of handlers. It
-//! honours `SSL_CERT_FILE` and `SSL_CERT_DIR`, so that a company can add its own authority.
+//! TLS configuration that trusts this machine's certificate authorities, for the store, databases
+//! and the requests of handlers. It honours `SSL_CERT_FILE` and `SSL_CERT_DIR`, so that a company
+//! can add its own authority.
 
 mod verifier;
 
@@ -15,7 +16,8 @@ use tokio::task::spawn_blocking;
 pub use self::verifier::{Policy, Trusted, is_readable, signature_algorithm};
 use crate::clock::{Monotonic, monotonic};
 
-/// How long the CA certificates are cached. A runner outlives certificates, so it rereads them, which takes some milliseconds.
+/// How long the CA certificates are cached. A runner outlives certificates, so it rereads them,
+/// which takes some milliseconds.
 const KNOWN_FOR: Duration = Duration::from_secs(10);
 
 static KNOWN: Mutex<Option<(Trust, Monotonic)>> = Mutex::new(None);
@@ -29,8 +31,8 @@ struct Trust {
     config: Arc<ClientConfig>,
 }
 
-/// The settings of a new connection, without session resumption. The `Arc` stays the same while the trusted
-/// certificates do, because rustls resumes a session only with the verifier that began it.
+/// The settings of a new connection, without session resumption. The `Arc` stays the same while the
+/// trusted certificates do, because rustls resumes a session only with the verifier that began it.
 ///
 /// # Errors
 /// When this machine has no CA certificates. The message has the remedy.
@@ -47,29 +49,34 @@ pub async fn trusted() -> Result<Trusted, String> {
 }
 
 async fn trust() -> Result<Trust, String> {
-    let known = || KNOWN.lock().clone();
-    let last = match known() {
-        Some((trust, read)) if read.elapsed() < KNOWN_FOR => return Ok(trust),
-        last => last.map(|(trust, _)| trust),
+    let read_cache = || KNOWN.lock().clone();
+    let stale = match read_cache() {
+        Some((trust, loaded_at)) if loaded_at.elapsed() < KNOWN_FOR => return Ok(trust),
+        Some((trust, _)) => Some(trust),
+        None => None,
     };
+
     // One task rereads the certificates, while the others keep using the cached ones.
-    let _reading = match (READING.try_lock(), last.clone()) {
-        (Ok(reading), _) => reading,
-        (Err(_), Some(last)) => return Ok(last),
+    let _reload_guard = match (READING.try_lock(), stale.clone()) {
+        (Ok(guard), _) => guard,
+        (Err(_), Some(stale)) => return Ok(stale),
         (Err(_), None) => {
-            let reading = READING.lock().await;
-            if let Some((trust, _)) = known() {
+            let guard = READING.lock().await;
+            if let Some((trust, _)) = read_cache() {
                 return Ok(trust);
             }
-            reading
+            guard
         }
     };
-    let before = known().map(|(trust, _)| trust);
-    let found = spawn_blocking(|| read(before))
+
+    let previous = read_cache().map(|(trust, _)| trust);
+    let loaded = spawn_blocking(|| read(previous))
         .await
         .unwrap_or_else(|error| Err(error.to_string()));
-    // Keep the cached certificates after an error: the files may be missing briefly while they are replaced.
-    let trust = found.or_else(|error| last.ok_or(error))?;
+
+    // Keep the cached certificates after an error: the files may be missing briefly while they are
+    // replaced.
+    let trust = loaded.or_else(|error| stale.ok_or(error))?;
     *KNOWN.lock() = Some((trust.clone(), monotonic()));
     Ok(trust)
 }
@@ -83,8 +90,8 @@ pub async fn authorities() -> Result<Arc<[CertificateDer<'static>]>, String> {
 }
 
 /// What to do about a server's certificate that was refused.
-pub fn remedy(why: &CertificateError) -> &'static str {
-    match why {
+pub fn remedy(error: &CertificateError) -> &'static str {
+    match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "add its authority to those that this machine trusts, or name a file with it in SSL_CERT_FILE"
         }
@@ -103,15 +110,16 @@ pub fn remedy(why: &CertificateError) -> &'static str {
 
 /// Reads the trusted certificates. Returns `last` if they are unchanged.
 fn read(last: Option<Trust>) -> Result<Trust, String> {
-    let mut found = rustls_native_certs::load_native_certs();
-    found
+    let mut native = rustls_native_certs::load_native_certs();
+    native
         .certs
         .sort_unstable_by(|a, b| a.as_ref().cmp(b.as_ref()));
-    if let Some(last) = last.filter(|last| *last.trusted.listed == *found.certs) {
+    if let Some(last) = last.filter(|last| *last.trusted.listed == *native.certs) {
         return Ok(last);
     }
-    let Some(trusted) = Trusted::new(found.certs.into()) else {
-        let errors: String = found
+
+    let Some(trusted) = Trusted::new(native.certs.into()) else {
+        let errors: String = native
             .errors
             .iter()
             .map(|error| format!(" ({error})"))
@@ -120,8 +128,10 @@ fn read(last: Option<Trust>) -> Result<Trust, String> {
             "this machine has no CA certificates{errors}: install ca-certificates, or name a file of them in SSL_CERT_FILE"
         ));
     };
+
     let mut config = Policy::Web(trusted.clone()).client()?.with_no_client_auth();
-    // Its users must not share sessions. Each of them that resumes has a copy with a session store of its own.
+    // Callers must not share TLS sessions. A caller that resumes sessions copies the configuration,
+    // and adds its own session store.
     config.resumption = Resumption::disabled();
     Ok(Trust {
         trusted,
@@ -148,6 +158,7 @@ mod tests {
         let Ok(first) = read(None) else { return };
         let again = read(Some(first.clone())).unwrap();
         assert!(Arc::ptr_eq(&first.config, &again.config));
+
         let mut fewer = first.clone();
         fewer.trusted.listed = first.trusted.listed[1..].into();
         assert!(!Arc::ptr_eq(

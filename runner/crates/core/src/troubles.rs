@@ -1,4 +1,5 @@
-//! What this process can't do at present. A runner's heartbeats carry the list, and the verdict makes a problem of each entry.
+//! The current failures of this process. A runner's heartbeats carry the list, and the health
+//! verdict reports each entry as a problem.
 //!
 //! Like the log, the list belongs to the process, so the code that logs a warning can add to it.
 
@@ -14,9 +15,10 @@ use crate::spelled;
 
 /// Longest error in a heartbeat, in bytes.
 const ERROR_BYTES_MAX: usize = 300;
-/// A recurring failure counts once it has gone on for this long.
+/// A recurring failure is reported once it has lasted this long.
 const COUNTS_AFTER: Duration = Duration::from_secs(10);
-/// A recurring failure is over after this long without a repeat. The slowest repeat once a minute.
+/// A recurring failure expires after this long without a repeat. The slowest ones repeat each
+/// minute.
 const OVER_AFTER: Duration = Duration::from_secs(120);
 
 static LIST: Mutex<List> = Mutex::new(List(Vec::new()));
@@ -47,12 +49,13 @@ spelled! {
 }
 
 impl Trouble {
-    /// Records a failure that lasts until [`end`](Self::end). `part` names what has failed, for people too.
+    /// Records a failure that lasts until [`end`](Self::end). `part` names what has failed, for
+    /// people too.
     pub fn begin(self, part: &str, error: impl Display) {
         LIST.lock().put(self, part, &error, None);
     }
 
-    /// Records a failure that is harmless once. It counts while it keeps recurring.
+    /// Records a failure that is harmless once. It is reported only while it keeps recurring.
     pub fn recur(self, part: &str, error: impl Display) {
         LIST.lock().put(self, part, &error, Some(monotonic()));
     }
@@ -88,8 +91,26 @@ struct Entry {
     trouble: Trouble,
     part: String,
     error: String,
-    /// The first and the latest time of a recurring failure.
-    recurred: Option<(Monotonic, Monotonic)>,
+    /// `None` for a failure that lasts until it is ended explicitly.
+    recurrence: Option<FailureRecurrence>,
+}
+
+#[derive(Clone, Copy)]
+struct FailureRecurrence {
+    first: Monotonic,
+    latest: Monotonic,
+}
+
+impl Entry {
+    fn has_expired(&self, now: Monotonic) -> bool {
+        self.recurrence
+            .is_some_and(|times| now >= times.latest + OVER_AFTER)
+    }
+
+    fn is_reportable(&self) -> bool {
+        self.recurrence
+            .is_none_or(|times| times.latest >= times.first + COUNTS_AFTER)
+    }
 }
 
 impl List {
@@ -108,31 +129,27 @@ impl List {
         error: &dyn Display,
         recurs_at: Option<Monotonic>,
     ) {
-        let before = self.take(trouble, part).and_then(|entry| entry.recurred);
-        let recurred = recurs_at.map(|now| (before.map_or(now, |(first, _)| first), now));
+        let previous = self.take(trouble, part).and_then(|entry| entry.recurrence);
+        let recurrence = recurs_at.map(|now| FailureRecurrence {
+            first: previous.map_or(now, |previous| previous.first),
+            latest: now,
+        });
+
         let error = capped(format!("{part}: {error}"), ERROR_BYTES_MAX);
         self.0.push(Entry {
             trouble,
             part: part.to_owned(),
             error,
-            recurred,
+            recurrence,
         });
     }
 
     fn at(&mut self, now: Monotonic) -> BTreeMap<String, String> {
-        self.0.retain(|entry| {
-            entry
-                .recurred
-                .is_none_or(|(_, latest)| now < latest + OVER_AFTER)
-        });
-        let counts = |entry: &&Entry| {
-            entry
-                .recurred
-                .is_none_or(|(first, latest)| latest >= first + COUNTS_AFTER)
-        };
+        self.0.retain(|entry| !entry.has_expired(now));
+
         self.0
             .iter()
-            .filter(counts)
+            .filter(|entry| entry.is_reportable())
             .map(|entry| (entry.trouble.to_string(), entry.error.clone()))
             .collect()
     }
@@ -144,19 +161,24 @@ mod tests {
 
     #[test]
     fn a_trouble_lasts_until_each_of_its_parts_works() {
-        let (mut list, later) = (List(Vec::new()), monotonic() + 100 * OVER_AFTER);
+        let mut list = List(Vec::new());
+        let later = monotonic() + 100 * OVER_AFTER;
+
         list.put(Trouble::Receipts, "shop", &"denied", None);
         list.put(Trouble::Receipts, "blog", &"x".repeat(1_000), None);
         assert_eq!(list.at(later)["receipts"].len(), ERROR_BYTES_MAX);
+
         list.take(Trouble::Receipts, "blog");
         assert_eq!(list.at(later)["receipts"], "shop: denied");
+
         list.take(Trouble::Receipts, "shop");
         assert!(list.at(later).is_empty());
     }
 
     #[test]
     fn a_recurring_failure_counts_only_while_it_goes_on() {
-        let (mut list, start) = (List(Vec::new()), monotonic());
+        let mut list = List(Vec::new());
+        let start = monotonic();
         let steps = [
             (0, true),
             (1, true),
@@ -166,6 +188,7 @@ mod tests {
             (180, false),
             (181, true),
         ];
+
         let counts = steps.map(|(second, fails)| {
             let now = start + Duration::from_secs(second);
             if fails {

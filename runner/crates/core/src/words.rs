@@ -1,8 +1,11 @@
-//! The words that stand for the values of an enum. Typed words match in any letter case, and with surrounding spaces.
+//! The words that stand for the values of an enum. Typed words match in any letter case, and with
+//! surrounding spaces.
 
-/// Defines an enum whose variants each have a word, as in `High = "high"`, with `ALL`, `as_str` and `Display`.
+/// Defines an enum whose variants each have a word, as in `High = "high"`, with `ALL`, `as_str` and
+/// `Display`.
 ///
-/// List serde's traits after the name, as in `enum Priority: Serialize`, and they use the same words.
+/// List serde's traits after the name, as in `enum Priority: Serialize`, and they use the same
+/// words.
 #[macro_export]
 macro_rules! spelled {
     (
@@ -46,7 +49,7 @@ macro_rules! spelled {
     };
 }
 
-/// Whether `text` is this word.
+/// Whether `text` equals `word`, ignoring ASCII case and surrounding white space.
 pub fn is(text: &str, word: &str) -> bool {
     text.trim().eq_ignore_ascii_case(word)
 }

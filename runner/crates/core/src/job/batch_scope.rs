@@ -1,8 +1,9 @@
 //! Keeps the batches of bound tokens apart from all others.
 //!
-//! A store knows a batch by its name alone. So the batch of a bound token gets a suffix there, which stands for the token's
-//! bounds. The token and the handlers see the name without it. Each job of the token carries the suffix, and passes it on to the jobs that it
-//! enqueues, because any handler can open a batch.
+//! A store identifies a batch by its name alone. So the batch of a bound token is stored with a
+//! suffix, which is a hash of the token's bounds. The token and the handlers see the name without
+//! the suffix. Each job of the token passes the suffix on to its follow-up jobs, because any
+//! handler can open a batch.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use super::key::BATCH_BYTES_MAX;
 use crate::hex;
 
 const MARK: &str = "~of-";
-/// The bytes of a hash that a suffix has, as hex digits.
+/// How many bytes of the hash go into a suffix, as hex digits.
 const HASH_BYTES: usize = 8;
 const SUFFIX_BYTES: usize = MARK.len() + 2 * HASH_BYTES;
 
@@ -32,21 +33,24 @@ impl BatchScope {
         Self(format!("{MARK}{digits}"))
     }
 
-    /// The scope of a stored job with this metadata, if it stems from a bound token, or an operator has put it into a batch of one.
+    /// Reads the scope from a stored job's metadata. A job has a scope if it stems from a bound
+    /// token, or if an operator has put it into such a token's batch.
     pub fn of(meta: &[(String, String)]) -> Option<Self> {
         meta.iter()
             .filter(|(key, _)| names_batch(key) || key == META_BATCHES)
-            .find_map(|(_, name)| {
-                let suffix = name.get(name.len().checked_sub(SUFFIX_BYTES)?..)?;
-                let digits = suffix.strip_prefix(MARK)?;
-                digits
-                    .bytes()
-                    .all(|digit| digit.is_ascii_hexdigit())
-                    .then(|| Self(suffix.to_owned()))
-            })
+            .find_map(|(_, name)| Self::from_stored_name(name))
     }
 
-    /// What the stored names of its batches end with.
+    fn from_stored_name(name: &str) -> Option<Self> {
+        let suffix_start = name.len().checked_sub(SUFFIX_BYTES)?;
+        let suffix = name.get(suffix_start..)?;
+        let digits = suffix.strip_prefix(MARK)?;
+
+        let is_hash = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+        is_hash.then(|| Self(suffix.to_owned()))
+    }
+
+    /// The suffix of the stored names of this scope's batches.
     pub fn suffix(&self) -> &str {
         &self.0
     }
@@ -57,27 +61,32 @@ impl BatchScope {
     /// When a name or the metadata has no room for the suffix.
     pub fn add_to(&self, job: &mut NewJob) -> Result<(), String> {
         for (_, name) in job.meta.iter_mut().filter(|(key, _)| names_batch(key)) {
-            let (bytes, most) = (name.len(), BATCH_BYTES_MAX - SUFFIX_BYTES);
-            if bytes > most {
+            let bytes = name.len();
+            let max_bytes = BATCH_BYTES_MAX - SUFFIX_BYTES;
+            if bytes > max_bytes {
                 return Err(format!(
-                    "batch of {bytes} bytes: expected at most {most} for a token with bounds"
+                    "batch of {bytes} bytes: expected at most {max_bytes} for a token with bounds"
                 ));
             }
             name.push_str(&self.0);
         }
+
         self.put(&mut job.meta);
         job.validate()
     }
 
-    /// Puts the children of a job with this metadata into this scope. The batches that the job names stay as they are.
+    /// Records the scope in a job's metadata, so that its follow-up jobs inherit it. The job's own
+    /// batch names stay unchanged.
     pub fn put(&self, meta: &mut Vec<(String, String)>) {
         meta.retain(|(key, _)| key != META_BATCHES);
         meta.push((META_BATCHES.to_owned(), self.0.clone()));
     }
 
-    /// Gives a stored job the names that were asked for: in its metadata, and in the counts that it got as its payload.
+    /// Strips the suffix from the batch names in a stored job's metadata, and from the batch's
+    /// counts in the payload of a last job.
     pub fn remove_from(&self, meta: &mut Vec<(String, String)>, payload: &mut Bytes) {
         meta.retain(|(key, _)| key != META_BATCHES);
+
         if let Some(stored) = Facts::of(meta).after_batch()
             && let Some(name) = stored.strip_suffix(&self.0)
             && let Ok(counts) = std::str::from_utf8(payload)
@@ -87,8 +96,11 @@ impl BatchScope {
         {
             *payload = format!(r#"{{"batch":"{name}"{rest}"#).into();
         }
+
         for (_, name) in meta.iter_mut().filter(|(key, _)| names_batch(key)) {
-            name.truncate(name.strip_suffix(&self.0).map_or(name.len(), str::len));
+            if let Some(unscoped) = name.strip_suffix(&self.0) {
+                name.truncate(unscoped.len());
+            }
         }
     }
 }
@@ -104,7 +116,9 @@ mod tests {
 
     #[test]
     fn a_name_comes_back_as_it_was_given_even_if_it_looks_like_a_stored_one() {
-        let (own, other) = (BatchScope::new(&[1; 32]), BatchScope::new(&[2; 32]));
+        let own = BatchScope::new(&[1; 32]);
+        let other = BatchScope::new(&[2; 32]);
+
         for name in [
             "import".to_owned(),
             "é/1".to_owned(),
@@ -115,12 +129,14 @@ mod tests {
             let mut stored = given.clone();
             own.add_to(&mut stored).expect("room");
             assert_eq!(BatchScope::of(&stored.meta), Some(own.clone()));
+
             let counts = |name: &str| format!(r#"{{"batch":"{name}","jobs":2}}"#);
             let mut payload =
                 counts(&stored.key().expect("a key").as_str().replace('/', "\\/")).into();
             own.remove_from(&mut stored.meta, &mut payload);
             assert_eq!((stored.meta, payload), (given.meta, counts(&name).into()));
         }
+
         assert_eq!(BatchScope::of(&job().in_batch(&"é".repeat(30)).meta), None);
     }
 

@@ -1,17 +1,18 @@
-//! Until when a job may start. lua/includes/holders.lua has the same rule.
+//! The deadline and the expiry of a job. Keep in sync with lua/includes/holders.lua.
 
 use super::facts::{META_DEADLINE, expect, set};
 use super::{DELAY_MS_MAX, DUE_MS_MAX, Due, Job, NewJob};
 
 /// Reads a value of [`META_DEADLINE`].
 pub(super) fn read(text: &str) -> Option<Due> {
-    let number = |digits: &str, max: u64| {
+    let parse_ms = |digits: &str, max: u64| {
         let ms = digits.parse().ok()?;
         (ms <= max && !digits.starts_with('+')).then_some(ms)
     };
+
     match text.strip_prefix('@') {
-        Some(digits) => number(digits, DUE_MS_MAX).map(Due::At),
-        None => number(text, DELAY_MS_MAX).map(Due::In),
+        Some(digits) => parse_ms(digits, DUE_MS_MAX).map(Due::At),
+        None => parse_ms(text, DELAY_MS_MAX).map(Due::In),
     }
 }
 
@@ -32,8 +33,8 @@ pub(super) fn check(text: &str) -> Result<(), String> {
 }
 
 impl NewJob {
-    /// The same job, of which no attempt starts after `deadline`. A duration counts from the enqueue. `now_ms` is the
-    /// current time since 1970.
+    /// The same job, of which no attempt starts after `deadline`. A duration counts from the
+    /// enqueue. `now_ms` is the current time since 1970.
     ///
     /// # Errors
     /// When the job would wait until its deadline.
@@ -43,20 +44,26 @@ impl NewJob {
             Due::At(ms) => format!("@{ms}"),
         };
         set(&mut self.meta, META_DEADLINE, text);
+
+        let Some(deadline_ms) = self.deadline_ms(now_ms) else {
+            return Err("expected at most 100 years".to_owned());
+        };
         let (accepted_ms, due_ms) = self.times(now_ms);
-        match self.deadline_ms(now_ms) {
-            None => Err("expected at most 100 years".to_owned()),
-            Some(ms) if ms <= due_ms && (accepted_ms < due_ms || deadline == Due::NOW) => Err(
+        let is_delayed = accepted_ms < due_ms;
+        if deadline_ms <= due_ms && (is_delayed || deadline == Due::NOW) {
+            return Err(
                 "expected later than the job's due time: a duration counts from the enqueue"
                     .to_owned(),
-            ),
-            Some(_) => Ok(self),
+            );
         }
+        Ok(self)
     }
 
     /// Its deadline if it is enqueued at `now_ms`, both in milliseconds since 1970.
     pub fn deadline_ms(&self, now_ms: u64) -> Option<u64> {
-        time_of(self.facts().deadline()?, self.times(now_ms).0)
+        let deadline = self.facts().deadline()?;
+        let (accepted_ms, _) = self.times(now_ms);
+        time_of(deadline, accepted_ms)
     }
 }
 
@@ -71,15 +78,16 @@ impl Job {
         self.enqueued_ms.checked_add(self.facts().expires_in_ms()?)
     }
 
-    /// The time after which the job has expired. `is_untouched`: it has neither started nor been requeued.
+    /// The time after which the job has expired. `is_untouched`: it has neither started nor been
+    /// requeued.
     ///
-    /// A reschedule beyond `expires_in` lifts that expiry. Waiting for an earlier job of its id does not.
+    /// A reschedule beyond `expires_in` lifts that expiry. Waiting for an earlier job of its id
+    /// does not.
     pub fn start_by_ms(&self, due_ms: u64, is_untouched: bool) -> Option<u64> {
-        let holds = |ms: &u64| is_untouched && (due_ms <= *ms || self.follows().next().is_some());
-        self.expires_ms()
-            .filter(holds)
-            .into_iter()
-            .chain(self.deadline_ms())
-            .min()
+        let expires_ms = self.expires_ms().filter(|expires_ms| {
+            is_untouched && (due_ms <= *expires_ms || self.follows().next().is_some())
+        });
+
+        [expires_ms, self.deadline_ms()].into_iter().flatten().min()
     }
 }

@@ -1,7 +1,8 @@
-//! The facts that Hourhand keeps with a job, each under a key `hourhand.*` of the job's metadata.
+//! Reserved metadata: the *facts* that Hourhand keeps with a job, each under a key `hourhand.*`.
 //!
-//! Metadata stays with a job in both stores, the spool, shards and copies, and earlier versions keep it too. [`FACTS`] lists
-//! all facts, and [`Facts`] reads them. `make reference` writes lua/includes/facts.lua from the list.
+//! Metadata stays with a job in both stores, the spool, shards and copies, and earlier versions
+//! keep it too. [`FACTS`] lists all facts, and [`Facts`] reads them. `make reference` writes
+//! lua/includes/facts.lua from the list.
 
 mod check;
 mod keys;
@@ -16,11 +17,11 @@ pub use self::of_job::{
 };
 pub use self::read::Facts;
 
-/// The room for hidden facts beyond [`META_BYTES_MAX`](super::META_BYTES_MAX) in a new job, in bytes. The stores add theirs
-/// without a limit.
+/// The room for hidden facts beyond [`META_BYTES_MAX`](super::META_BYTES_MAX) in a new job, in
+/// bytes. The stores add theirs without a limit.
 pub const HIDDEN_BYTES_MAX: usize = 1 << 10;
 
-/// All facts.
+/// All reserved metadata keys.
 #[rustfmt::skip]
 pub const FACTS: [Fact; 33] = [
     fact(META_ORDERING_KEY, Type::Key, Access::Anyone, Survives::CHANGES_AND_INHERITANCE),
@@ -58,16 +59,16 @@ pub const FACTS: [Fact; 33] = [
     fact(META_WARNINGS, Type::Count, Access::Hidden, Survives::NOTHING),
 ];
 
-/// A row of [`FACTS`].
+/// The definition of a reserved metadata key.
 #[derive(Debug, Clone, Copy)]
 pub struct Fact {
     /// Its key in the metadata.
     pub key: &'static str,
     /// The type of its value.
     pub value: Type,
-    /// Who sets it, and whether it shows.
+    /// Who may set the key, and whether users see it.
     pub access: Access,
-    /// What it survives.
+    /// The operations that preserve the key.
     pub survives: Survives,
 }
 
@@ -117,22 +118,23 @@ pub enum Type {
     Text,
 }
 
-/// Who sets a fact, and whether it shows.
+/// Who may set a reserved metadata key, and whether users see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// Programs and handlers set it and see it.
     Anyone,
     /// Hourhand sets it. Handlers, the commands and the API show it.
     Hourhand,
-    /// Hourhand sets it, and nothing shows it. It is dropped from the metadata that a program gives to a new job.
+    /// Hourhand sets it, and nothing shows it. It is dropped from the metadata that a program gives
+    /// to a new job.
     Hidden,
 }
 
-/// What a fact survives.
+/// The operations on a job that preserve a reserved metadata key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Survives {
-    /// A retry, an edit, a reschedule, a cancel, a requeue, and a copy into another store. Otherwise only a view of the job has
-    /// the fact, from an event of its history.
+    /// A retry, an edit, a reschedule, a cancel, a requeue, and a copy into another store.
+    /// Otherwise only a view of the job has the fact, from an event of its history.
     pub changes: bool,
     /// An enqueue with `replace` that lacks the fact, while the job has not started.
     pub replace: bool,
@@ -185,14 +187,14 @@ pub fn shown_bytes(meta: &[(String, String)]) -> usize {
         .sum()
 }
 
-/// The value of a key; the first if there are several.
+/// The value of a metadata key; the first if there are several.
 pub fn value<'a>(meta: &'a [(String, String)], name: &str) -> Option<&'a str> {
     meta.iter()
         .find(|(key, _)| key == name)
         .map(|(_, value)| value.as_str())
 }
 
-/// Sets a key, as the last pair.
+/// Replaces all values of a metadata key with one pair at the end.
 pub fn set(meta: &mut Vec<(String, String)>, name: &str, value: String) {
     meta.retain(|(key, _)| key != name);
     meta.push((name.to_owned(), value));

@@ -6,11 +6,11 @@ use super::{Job, NewJob};
 /// How long a job's id stays taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdUntil {
-    /// Until it starts for the first time.
+    /// Until the job starts for the first time.
     Started,
-    /// Until it has ended.
+    /// Until the job has ended.
     Ended,
-    /// Until it has ended, and for so many milliseconds after its enqueue at least.
+    /// Until the job has ended, and for at least this many milliseconds after its enqueue.
     For(u64),
 }
 
@@ -57,22 +57,24 @@ impl NewJob {
         self
     }
 
-    /// The same job, with a limit on debouncing. With `replace` or `reschedule`, the job of its id is due at most `ms`
-    /// milliseconds after its first enqueue.
+    /// The same job, with a limit on debouncing. With `replace` or `reschedule`, the job of its id
+    /// is due at most `ms` milliseconds after its first enqueue.
     pub fn at_latest(mut self, ms: u64) -> Self {
         set(&mut self.meta, META_AT_LATEST, ms.to_string());
         self
     }
 
-    /// The limit that `at_latest` set, in milliseconds.
+    /// The longest debounce, in milliseconds, as set by [`at_latest`](Self::at_latest).
     pub fn put_off_ms(&self) -> Option<u64> {
         self.facts().at_latest_ms()
     }
 }
 
 impl Job {
-    /// How long its id stays taken if it ends now, in milliseconds; `None` if the job has no `id_until`.
+    /// How long its id stays taken if it ends now, in milliseconds; `None` if the job has no
+    /// `id_until`.
     pub fn id_stays_ms(&self, now_ms: u64) -> Option<u64> {
-        Some(id_until(&self.meta)?.stays_ms(self.enqueued_ms, now_ms))
+        let until = id_until(&self.meta)?;
+        Some(until.stays_ms(self.enqueued_ms, now_ms))
     }
 }

@@ -6,7 +6,7 @@ use super::facts::{
 use super::{Job, NewJob};
 use crate::names::{JobId, NAME_BYTES_MAX, shortened};
 
-/// All names of a key in the metadata.
+/// The metadata names under which a job's key can be stored.
 const NAMES: [&str; 3] = [META_ORDERING_KEY, META_LIMIT_KEY, META_AFTER_BATCH];
 /// Longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 200;
@@ -22,7 +22,8 @@ pub enum Key<'a> {
     Ordering(&'a str),
     /// Jobs with this key share the limits that the kind's manifest sets for each key.
     Limit(&'a str),
-    /// The job starts once all jobs of this batch have ended. Its payload has the batch's job counts.
+    /// The job starts once all jobs of this batch have ended. Its payload has the batch's job
+    /// counts.
     AfterBatch(&'a str),
 }
 
@@ -34,7 +35,7 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// The name of its metadata.
+    /// The metadata name under which this sort of key is stored.
     fn meta(self) -> &'static str {
         match self {
             Self::Ordering(_) => META_ORDERING_KEY,
@@ -43,7 +44,7 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// Adds the key to the metadata of a job.
+    /// Writes the key into a job's metadata, replacing a key of any sort.
     pub fn put(self, meta: &mut Vec<(String, String)>) {
         meta.retain(|(name, _)| !NAMES.contains(&name.as_str()));
         meta.push((self.meta().to_owned(), self.as_str().to_owned()));
@@ -80,10 +81,11 @@ impl NewJob {
                 "{setting}: expected no other key beside it, got {other} in the metadata"
             ));
         }
+
         Ok(self.with_key(key))
     }
 
-    /// Its key.
+    /// The job's ordering key, its limit key, or the batch that it waits for.
     pub fn key(&self) -> Option<Key<'_>> {
         key_in(&self.meta)
     }
@@ -99,11 +101,11 @@ impl NewJob {
         self.facts().batch()
     }
 
-    /// Checks its key and its batch.
     pub(super) fn check_key(&self) -> Result<(), String> {
         if let Some(batch) = self.batch() {
             check_batch(batch)?;
         }
+
         let mut keys = self
             .meta
             .iter()
@@ -118,19 +120,21 @@ impl NewJob {
             );
         }
         check(key)?;
+
         if let Some(Key::AfterBatch(batch)) = self.key() {
             check_batch(batch)?;
             if self.batch() == Some(batch) {
                 return Err("a job cannot come after its own batch".to_owned());
             }
+            if !self.payload.is_empty() {
+                return Err("payload of a job that comes after a batch: expected none, because it gets the numbers of the batch".to_owned());
+            }
         }
-        if matches!(self.key(), Some(Key::AfterBatch(_))) && !self.payload.is_empty() {
-            return Err("payload of a job that comes after a batch: expected none, because it gets the numbers of the batch".to_owned());
-        }
-        if self.kind.as_str().len() > KIND_BYTES_MAX {
+
+        let kind_bytes = self.kind.as_str().len();
+        if kind_bytes > KIND_BYTES_MAX {
             return Err(format!(
-                "kind of {} bytes: expected at most {KIND_BYTES_MAX} for a job with a key",
-                self.kind.as_str().len()
+                "kind of {kind_bytes} bytes: expected at most {KIND_BYTES_MAX} for a job with a key"
             ));
         }
         Ok(())
@@ -147,8 +151,9 @@ pub(super) fn check(key: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Validates a batch name. The name becomes part of the id of the job that the command line enqueues after the batch. Quotes
-/// and backslashes are rejected because they would need escaping in the batch's counts.
+/// Validates a batch name. The name becomes part of the id of the job that the command line
+/// enqueues after the batch. Quotes and backslashes are rejected because they would need escaping
+/// in the batch's counts.
 pub(super) fn check_batch(name: &str) -> Result<(), String> {
     if name.len() > BATCH_BYTES_MAX || name.contains(['"', '\\']) || JobId::new(name).is_err() {
         return Err(format!(
@@ -166,7 +171,7 @@ impl Job {
         self.facts().batch()
     }
 
-    /// Its key.
+    /// The job's ordering key, its limit key, or the batch that it waits for.
     pub fn key(&self) -> Option<Key<'_>> {
         key_in(&self.meta)
     }

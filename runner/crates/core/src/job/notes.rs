@@ -1,13 +1,15 @@
 //! The note of a run: a text for people, and the facts that the runner sends to the store with it.
 //!
-//! A note is one string, because programs build the type that carries it. The facts stand before the text, between marks.
+//! A note is one string, because programs build the type that carries it. The facts stand before
+//! the text, between marks.
 
 use super::State;
 use crate::outcome::HistoryEvent;
 
 /// The start of the sentence about a completion whose log has warnings. Their number follows.
 pub const WARNINGS_NOTE: &str = "warnings in its log: ";
-/// The start of the note of a snooze, or of an error, after a webhook's request that may have started the function.
+/// The start of the note of a snooze, or of an error, after a webhook's request that may have
+/// started the function.
 pub const MAY_HAVE_RUN_NOTE: &str = "may have run: ";
 /// Encloses the number of warnings.
 const WARNINGS_MARK: char = '\u{1d}';
@@ -27,6 +29,7 @@ impl<'a> CompletionNote<'a> {
         if self.warnings == 0 {
             return self.unkept.map(str::to_owned);
         }
+
         let unkept = self.unkept.unwrap_or_default();
         Some(format!(
             "{WARNINGS_MARK}{}{WARNINGS_MARK}{unkept}",
@@ -42,6 +45,7 @@ impl<'a> CompletionNote<'a> {
         // A program that was written for 0.4 sends the sentence alone.
         let sentence = note.strip_prefix(WARNINGS_NOTE).map(|count| (count, ""));
         let (warnings, text) = marked.or(sentence).unwrap_or(("0", note));
+
         Self {
             unkept: (!text.is_empty()).then_some(text),
             warnings: warnings.parse().unwrap_or(0),
@@ -53,17 +57,18 @@ impl<'a> CompletionNote<'a> {
         match (self.unkept, self.warnings) {
             (unkept, 0) => unkept.unwrap_or_default().to_owned(),
             (None, count) => format!("{WARNINGS_NOTE}{count}"),
-            (Some(why), count) => format!("{why}; {WARNINGS_NOTE}{count}"),
+            (Some(reason), count) => format!("{reason}; {WARNINGS_NOTE}{count}"),
         }
     }
 }
 
 /// The part of a completion's message that counts the warnings in the log.
 pub fn warnings_note(event: &HistoryEvent) -> Option<&str> {
-    let message = event
-        .message
-        .as_deref()
-        .filter(|_| event.event == State::Completed.as_str())?;
+    if event.event != State::Completed.as_str() {
+        return None;
+    }
+
+    let message = event.message.as_deref()?;
     message
         .split("; ")
         .take(2)

@@ -6,16 +6,17 @@ use super::{Job, State};
 use crate::names::JobId;
 use crate::outcome::{Failure, HistoryEvent};
 
-/// Everything that a store knows of one job: what `job show` prints.
+/// A job with its state, last attempt and history, as `job show` prints it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobView {
     /// The job as it was enqueued.
     pub job: Job,
-    /// Where it is in its life.
+    /// The job's current state.
     pub state: State,
     /// The attempt that runs or ran last; 0 before the first.
     pub attempt: u32,
-    /// Attempts it may use: the job's own limit, else the handler's at the last claim, else the default.
+    /// Attempts it may use: the job's own limit, else the handler's at the last claim, else the
+    /// default.
     pub max_attempts: u32,
     /// How many runners in a row were lost while running it.
     pub crashes: u32,
@@ -39,7 +40,8 @@ pub struct JobView {
     pub progress: Option<ProgressSeen>,
     /// The first 10 and the last 40 events of its life.
     pub history: Vec<HistoryEvent>,
-    /// Set if the job is due but its key keeps it from starting. Names a job that holds the key, or one of the key's places.
+    /// Set if the job is due but its key keeps it from starting. Names a job that holds the key, or
+    /// one of the key's places.
     pub blocked: Option<Blocked>,
 }
 
@@ -60,7 +62,7 @@ pub const BLOCKED: &str = "blocked";
 /// Why a job is blocked.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Blocked {
-    /// A job that goes before it. None if the rate of its key is used up.
+    /// A job that must run first. `None` if the key's rate limit blocks the job.
     pub by: Option<JobId>,
 }
 

@@ -18,9 +18,10 @@ pub enum Answer {
 impl Answer {
     /// The answer of a child that has completed.
     pub fn of_result(result: &[u8]) -> Self {
-        let binary =
-            || Self::Error("completed, but its result is not text: return JSON".to_owned());
-        Json::of_text(result).map_or_else(binary, Self::Result)
+        match Json::of_text(result) {
+            Some(json) => Self::Result(json),
+            None => Self::Error("completed, but its result is not text: return JSON".to_owned()),
+        }
     }
 
     pub fn is_error(&self) -> bool {
@@ -40,18 +41,18 @@ impl Step {
 
 /// Replaces the results that don't fit into a run of `run_bytes` with errors.
 pub fn fit(answers: &mut [Answer], run_bytes: usize) {
-    let mut room = RUN_BYTES_MAX.saturating_sub(run_bytes + SPARE_BYTES);
+    let mut free_bytes = RUN_BYTES_MAX.saturating_sub(run_bytes + SPARE_BYTES);
 
     for answer in answers {
         let Answer::Result(result) = answer else {
             continue;
         };
         let bytes = result.as_str().len();
-        match room.checked_sub(bytes) {
-            Some(left) => room = left,
+        match free_bytes.checked_sub(bytes) {
+            Some(remaining) => free_bytes = remaining,
             None => {
-                let why = format!("completed, but the run has no room for its {bytes} bytes");
-                *answer = Answer::Error(why);
+                let message = format!("completed, but the run has no room for its {bytes} bytes");
+                *answer = Answer::Error(message);
             }
         }
     }

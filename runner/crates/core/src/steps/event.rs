@@ -1,5 +1,5 @@
-//! Events. An event is an ordinary job of its run's kind and queue, so it needs no route, right or script of its own. The
-//! runner delivers it without a sandbox.
+//! Events. An event is an ordinary job of its run's kind and queue, so it needs no route, right or
+//! script of its own. The runner delivers it without a sandbox.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -24,7 +24,8 @@ spelled! {
         Repeat = "repeat",
         /// The run has ended without it.
         TooLate = "too_late",
-        /// The run has ended and its record is gone, so it may have had an earlier event of this name.
+        /// The run has ended and its record is gone, so it may have had an earlier event of this
+        /// name.
         Unknown = "unknown",
     }
 }
@@ -46,7 +47,7 @@ impl EventRef {
         }
     }
 
-    /// The event of this name, with the id that the facts of its job have.
+    /// Identifies an event by its name, and by the event id in its job's metadata.
     pub fn new(name: &str, facts: Facts<'_>) -> Self {
         Self {
             name: name.to_owned(),
@@ -62,29 +63,30 @@ impl EventRef {
     }
 
     /// The id of its job: `RUN@NAME` or `RUN@NAME@ID`. If that is too long, it is `HASH@NAME`.
-    pub fn job_id(&self, to: &JobId) -> JobId {
+    pub fn job_id(&self, run_id: &JobId) -> JobId {
         let name = &self.name;
-        let whole = match &self.id {
-            Some(id) => format!("{to}@{name}@{id}"),
-            None => format!("{to}@{name}"),
+        let full_id = match &self.id {
+            Some(id) => format!("{run_id}@{name}@{id}"),
+            None => format!("{run_id}@{name}"),
         };
-        if let Ok(id) = JobId::new(&whole) {
+        if let Ok(id) = JobId::new(&full_id) {
             return id;
         }
 
-        let hashed = if self.id.is_some() {
-            &whole
+        let hash_input = if self.id.is_some() {
+            &full_id
         } else {
-            to.as_str()
+            run_id.as_str()
         };
-        let hash = hex::encode(Sha256::digest(hashed));
-        JobId::new(&format!("{hash}@{name}")).unwrap_or_else(|_| to.clone())
+        let hash = hex::encode(Sha256::digest(hash_input));
+        JobId::new(&format!("{hash}@{name}")).unwrap_or_else(|_| run_id.clone())
     }
 }
 
-/// The ordering key of the events with ids for this run. Runners would otherwise deliver them concurrently.
-pub fn ordering_key(to: &JobId) -> String {
-    EventRef::without_id("events").job_id(to).to_string()
+/// The ordering key of the events with ids for this run. Runners would otherwise deliver them
+/// concurrently.
+pub fn ordering_key(run_id: &JobId) -> String {
+    EventRef::without_id("events").job_id(run_id).to_string()
 }
 
 /// Checks the sender's id for an event.
@@ -126,9 +128,12 @@ pub fn check_payload(payload: &[u8]) -> Result<(), String> {
             payload.len()
         ));
     }
+
     let text =
         std::str::from_utf8(payload).map_err(|_| "event that is not UTF-8: expected JSON")?;
-    // Other text arrives as a string. A run would keep a mistyped object, and ignore its correction.
+
+    // Other text arrives as a string. A run would keep a mistyped object, and ignore its
+    // correction.
     match serde_json::from_str::<super::Json>(text) {
         Err(error) if text.trim_start().starts_with(['{', '[']) => {
             Err(format!("event with invalid JSON: {error}"))
@@ -138,7 +143,8 @@ pub fn check_payload(payload: &[u8]) -> Result<(), String> {
 }
 
 impl NewJob {
-    /// The same job with the sender's id for its event. Call it before [`into_event`](Self::into_event).
+    /// The same job with the sender's id for its event. Call it before
+    /// [`into_event`](Self::into_event).
     pub fn with_event_id(mut self, id: &str) -> Self {
         set(&mut self.meta, META_EVENT_ID, id.to_owned());
         self
@@ -158,20 +164,19 @@ impl NewJob {
         if self.id.as_ref().is_some_and(|id| *id != event.job_id(to)) {
             return Err("an event's job has no id of its own: use event_id".to_owned());
         }
-        let settings = [
+
+        let id_until = self.facts().id_until();
+        let has_other_id_until = id_until.is_some_and(|until| until != IdUntil::Ended);
+        let forbidden_settings = [
             ("due time", self.due != Due::NOW),
             ("key", has_other_key),
             ("priority", self.priority == Priority::Low),
             ("timeout", self.timeout_ms.is_some()),
-            (
-                "id_until",
-                self.facts()
-                    .id_until()
-                    .is_some_and(|until| until != IdUntil::Ended),
-            ),
+            ("id_until", has_other_id_until),
             ("on_conflict", self.on_conflict != OnConflict::Keep),
         ];
-        match settings.iter().find(|(_, is_set)| *is_set) {
+
+        match forbidden_settings.iter().find(|(_, is_set)| *is_set) {
             Some((setting, _)) => Err(format!(
                 "an event has no {setting} of its own: leave it out"
             )),
@@ -180,7 +185,8 @@ impl NewJob {
     }
 }
 
-/// Makes an event without checks. Its id is free at its end, because a later run may have the same id as this one.
+/// Turns a job into an event for the run `to`, without checks. The event's job id becomes free when
+/// that job ends, because a later run may have the same id as this one.
 pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
     for (key, value) in [
         (META_TO, to.as_str()),
@@ -201,30 +207,35 @@ pub fn addressed(mut job: NewJob, to: &JobId, name: &str) -> NewJob {
     }
 }
 
-/// Completes a job whose metadata makes it an event. Any other job stays as it is.
+/// Applies [`NewJob::into_event`] if the job's metadata names an event. Returns other jobs
+/// unchanged.
 ///
 /// # Errors
 /// As [`NewJob::into_event`].
 pub fn from_meta(job: NewJob) -> Result<NewJob, String> {
-    match (
-        job.facts().event_to().map(JobId::new),
-        job.facts().event().map(str::to_owned),
-    ) {
+    let run_id = job.facts().event_to().map(JobId::new);
+    let name = job.facts().event().map(str::to_owned);
+
+    match (run_id, name) {
         (None, None) if job.facts().event_id().is_some() => {
             Err("the id of an event: expected its run and its name too, got neither".to_owned())
         }
         (None, None) => Ok(job),
-        (Some(to), Some(name)) => job.into_event(&to.map_err(|error| error.to_string())?, &name),
+        (Some(run_id), Some(name)) => {
+            let run_id = run_id.map_err(|error| error.to_string())?;
+            job.into_event(&run_id, &name)
+        }
         _ => Err(format!(
             "{META_TO} and {META_EVENT}: expected both, got one"
         )),
     }
 }
 
-/// Whether a new event takes its id from this unfinished or kept job, which would otherwise swallow it as a duplicate.
-/// lua/includes/holders.lua has the same rule.
+/// Whether a new event takes its id from this unfinished or kept job, which would otherwise swallow
+/// it as a duplicate. lua/includes/holders.lua has the same rule.
 ///
-/// A repeat with another payload follows the first event, so that the run gets its warning. One such repeat is enough.
+/// A repeat with another payload follows the first event, so that the run gets its warning. One
+/// such repeat is enough.
 pub fn takes_id_from(event: &NewJob, holder: &Job) -> bool {
     let address = event.facts().event_to().zip(event.facts().event());
     if address.is_none() || event.kind != holder.kind {

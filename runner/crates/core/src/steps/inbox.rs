@@ -1,7 +1,7 @@
 //! The events that have reached a run: what becomes of a new one, and which one a wait gets.
 //!
-//! An open run doesn't write its inbox, or an event that arrives during a step would make that step conflict and repeat. Its
-//! steps record which events it has read.
+//! An open run doesn't write its inbox, or an event that arrives during a step would make that step
+//! conflict and repeat. Its steps record which events it has read.
 
 #[cfg(test)]
 mod tests;
@@ -18,7 +18,7 @@ const HANDED_IDS_MAX: usize = 100;
 /// How many names of dropped repeats an inbox has room for.
 const DROPPED_NAMES_MAX: usize = 10;
 
-/// It is stored as JSON, so its keys can't change.
+/// The events that have reached a run. It is stored as JSON, so its keys can't change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inbox {
@@ -65,7 +65,10 @@ impl Inbox {
         let is_repeat =
             reader.is_some() || arrival.stored_value.is_some() || self.read_earlier.contains(event);
         if is_repeat {
-            let first_value = reader.map_or(arrival.stored_value, |step| step.value.as_ref());
+            let first_value = match reader {
+                Some(step) => step.value.as_ref(),
+                None => arrival.stored_value,
+            };
             let differs = first_value.is_some_and(|first| !first.has_value_of(arrival.value));
             if differs && event.id.is_none() {
                 self.count_dropped(&event.name);
@@ -98,7 +101,8 @@ impl Inbox {
         unread.find(|event| wait.is_wait_for(&event.name))
     }
 
-    /// The events that a wait may get. It takes the first one that is stored. Version 0.4 stores events without listing them.
+    /// The events that a wait may get. It takes the first one that is stored. Version 0.4 stores
+    /// events without listing them.
     pub fn candidates_for(&self, wait: &Step, steps: &[Step]) -> Vec<EventRef> {
         let read = read_by(steps);
         let unlisted = wait
@@ -142,7 +146,8 @@ impl Inbox {
         })
     }
 
-    /// Whether the run's last wait for this name has timed out, or ends with an event of another name.
+    /// Whether the run's last wait for this name has timed out, or ends with an event of another
+    /// name.
     fn is_late(&self, name: &str, steps: &[Step]) -> bool {
         let Some(wait) = steps.iter().rfind(|step| step.is_wait_for(name)) else {
             return false;

@@ -1,7 +1,8 @@
-//! Matches the steps that a handler asks for with the stored ones, and decides whether a new step may run.
+//! Matches the steps that a handler asks for with the stored ones, and decides whether a new step
+//! may run.
 //!
-//! The n-th use of a name gets the n-th stored step of that name. While stored steps lie ahead, the handler is in the run's
-//! past. A step that changed code adds there may run once.
+//! The n-th use of a name gets the n-th stored step of that name. While stored steps lie ahead, the
+//! handler is in the run's past. A step that changed code adds there may run once.
 
 #[cfg(test)]
 mod tests;
@@ -11,13 +12,14 @@ use std::sync::Arc;
 
 use super::{Marker, Step, StepKind};
 
-/// One attempt's way through the stored steps.
+/// Replays the stored steps of a run during one attempt.
 #[derive(Debug)]
 pub struct Replay {
     stored: Arc<[Step]>,
     /// The indexes of the stored steps that the handler has not asked for, in ascending order.
     unasked: VecDeque<usize>,
-    /// The index after the step that the handler has asked for last. Added steps are stored out of order, and don't move it.
+    /// The index after the step that the handler has asked for last. Added steps are stored out of
+    /// order, and don't move it.
     cursor: usize,
     markers: BTreeMap<String, MarkerState>,
     /// Whether a marker has been false since the cursor last moved.
@@ -31,12 +33,13 @@ struct MarkerState {
     /// How often the handler has asked for it.
     uses: u32,
     last_answer: bool,
-    /// The indexes of the stored steps that the handler has passed over while the marker was false. They ran before their
-    /// author added the marker, and must not stand in for the steps of a later turn.
+    /// The indexes of the stored steps that the handler has passed over while the marker was false.
+    /// They ran before their author added the marker, and must not stand in for the steps of a
+    /// later turn.
     skipped: BTreeSet<usize>,
 }
 
-/// Why the handler may not go on in the run's past.
+/// The handler's code doesn't match the run's stored steps, so that continuing would be unsafe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{fault}, and the code has not reached the stored {ahead} (number {number}). Roll back the change, or put it under the \
@@ -84,7 +87,8 @@ impl Replay {
         }
     }
 
-    /// The index of the next stored step with the kind and name of this one. `None` if the step is new.
+    /// The index of the next stored step with the kind and name of this one. `None` if the step is
+    /// new.
     pub fn ask(&mut self, step: &Step) -> Option<usize> {
         let has_same_name = |index: &usize| self.stored[*index].is_named_like(step);
         let by_name = self.unasked.iter().copied().find(has_same_name);
@@ -98,7 +102,7 @@ impl Replay {
         Some(index)
     }
 
-    /// Records in a new step where the handler has made it.
+    /// Checks that a new step may run, and records its position and the new markers in it.
     ///
     /// # Errors
     /// When the step must not run.
@@ -186,20 +190,22 @@ impl Replay {
         }
 
         let mut stored_markers = self.stored[next].markers.iter();
-        let has_lost_marker = stored_markers.any(|it| !self.markers.contains_key(&it.name));
+        let has_lost_marker = stored_markers.any(|marker| !self.markers.contains_key(&marker.name));
         if has_lost_marker || self.is_after_false_marker {
             return Err(self.mismatch(Fault::OtherBranch, next));
         }
 
-        // Names such as "fee 1" and "fee 2" differ, but the sleeps or waits after them show the loop.
-        let is_other_turn = |place| match (self.pause_after(place), self.pause_after(next)) {
-            (Some(one), Some(other)) => {
-                one != other && self.stored[one].is_named_like(&self.stored[other])
-            }
-            _ => false,
-        };
-        let mut places_of_added = self.stored.iter().filter_map(|step| step.added_before);
-        if places_of_added.any(is_other_turn) {
+        // Names such as "fee 1" and "fee 2" differ, but the sleeps or waits after them show the
+        // loop.
+        let is_other_turn =
+            |insertion_index| match (self.pause_after(insertion_index), self.pause_after(next)) {
+                (Some(one), Some(other)) => {
+                    one != other && self.stored[one].is_named_like(&self.stored[other])
+                }
+                _ => false,
+            };
+        let mut insertion_indexes = self.stored.iter().filter_map(|step| step.added_before);
+        if insertion_indexes.any(is_other_turn) {
             return Err(self.mismatch(Fault::SecondTurn, next));
         }
 
@@ -211,13 +217,14 @@ impl Replay {
         }
     }
 
-    /// The stored step in whose place this name has run already, although the module was the same. A name with today's date
-    /// does that, and would run twice today.
+    /// The stored step in whose place this name has run already, although the module was the same.
+    /// A name with today's date does that, and would run twice today.
     fn replaced_by_earlier_use(&self, step: &Step) -> Option<usize> {
         self.earlier_uses(step).find_map(|earlier| {
-            let place = earlier.added_before?;
-            let is_replaced = self.unasked.contains(&place);
-            (is_replaced && self.stored[place].handler == earlier.handler).then_some(place)
+            let insertion_index = earlier.added_before?;
+            let is_replaced = self.unasked.contains(&insertion_index);
+            (is_replaced && self.stored[insertion_index].handler == earlier.handler)
+                .then_some(insertion_index)
         })
     }
 
@@ -230,11 +237,15 @@ impl Replay {
     fn move_cursor_past(&mut self, index: usize) {
         let passed = self.cursor..=index;
         let is_passed = |other: &usize| {
-            let place = self.stored[*other].added_before.unwrap_or(*other);
-            passed.contains(&place)
+            let insertion_index = self.stored[*other].added_before.unwrap_or(*other);
+            passed.contains(&insertion_index)
         };
 
-        for marker in self.markers.values_mut().filter(|it| !it.last_answer) {
+        for marker in self
+            .markers
+            .values_mut()
+            .filter(|marker| !marker.last_answer)
+        {
             let skipped = self.unasked.iter().copied().filter(is_passed);
             marker.skipped.extend(skipped);
         }
@@ -243,7 +254,8 @@ impl Replay {
     }
 
     fn record_marker(&mut self, name: &str, this_use: u32) {
-        let is_previous_use = |it: &&mut Marker| it.name == name && it.uses.end == this_use;
+        let is_previous_use =
+            |marker: &&mut Marker| marker.name == name && marker.uses.end == this_use;
 
         match self.new_markers.iter_mut().find(is_previous_use) {
             Some(marker) => marker.uses.end += 1,
@@ -254,9 +266,9 @@ impl Replay {
         }
     }
 
-    /// The index of the first sleep or wait from this place on.
-    fn pause_after(&self, place: usize) -> Option<usize> {
-        (place..self.stored.len())
+    /// The index of the first sleep or wait at or after `start`.
+    fn pause_after(&self, start: usize) -> Option<usize> {
+        (start..self.stored.len())
             .find(|index| matches!(self.stored[*index].kind, StepKind::Sleep | StepKind::Wait))
     }
 
@@ -266,7 +278,8 @@ impl Replay {
             .filter(|stored| stored.is_named_like(step) && !stored.is_superseded())
     }
 
-    /// The indexes of the stored steps that lie ahead. The code has removed or moved those before the cursor.
+    /// The indexes of the stored steps that lie ahead. The code has removed or moved those before
+    /// the cursor.
     fn ahead(&self) -> impl Iterator<Item = usize> {
         self.unasked
             .iter()

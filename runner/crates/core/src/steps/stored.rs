@@ -33,8 +33,12 @@ const FORMAT: u32 = 1;
 const EXTENDED_FORMAT: u32 = 2;
 /// Encloses the summary at the start of a completion's note. JSON never has this character.
 const SUMMARY_MARK: char = '\u{1e}';
+/// Longest error of a step in the summary, in bytes.
+const SUMMARY_ERROR_BYTES_MAX: usize = 100;
+/// How many bytes of the job's hash form a [`RunKey`].
+const RUN_KEY_BYTES: usize = 16;
 
-/// The bucket.
+/// The name of the reserved bucket that holds all runs.
 pub fn bucket() -> Name {
     Name::new(BUCKET).expect("a valid name")
 }
@@ -44,12 +48,14 @@ pub fn bucket() -> Name {
 pub struct RunKey(pub String);
 
 impl RunKey {
+    /// The key of a job's run.
     pub fn of(job: &Job) -> Self {
-        let parts = format!("{} {} {} {}", job.queue, job.kind, job.enqueued_ms, job.id);
-        Self(hex::encode(&Sha256::digest(parts)[..16]))
+        let identity = format!("{} {} {} {}", job.queue, job.kind, job.enqueued_ms, job.id);
+        Self(hex::encode(&Sha256::digest(identity)[..RUN_KEY_BYTES]))
     }
 
-    /// The key of the job's events. It is that of its run, unless the job has the events of an earlier job.
+    /// The key of the job's events. It is that of its run, unless the job has the events of an
+    /// earlier job.
     pub fn of_inbox(job: &Job) -> Self {
         match job.facts().inbox() {
             Some(key) => Self(key.to_owned()),
@@ -88,16 +94,18 @@ impl RunKey {
     }
 }
 
-/// The job to which an entry belongs.
+/// The first line of a run's state entry. It identifies the job to which the entry belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     format: u32,
     pub queue: Name,
     pub kind: Name,
     pub id: JobId,
-    /// The job's record at its last step; 0 before the first. A copy or a loss of data gives the job another one.
+    /// The job's record at its last step; 0 before the first. A copy or a loss of data gives the
+    /// job another one.
     pub record: u64,
-    /// The job's last completion before this run, in microseconds since 1970. Keys of steps and receipts have it.
+    /// The job's last completion before this run, in microseconds since 1970. Keys of steps and
+    /// receipts have it.
     pub life_us: u64,
     /// Of an event: when its job was enqueued, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -107,19 +115,18 @@ pub struct Head {
 impl Head {
     /// The head of a run without steps.
     pub fn of(job: &Job) -> Self {
-        let (queue, kind, id) = (job.queue.clone(), job.kind.clone(), job.id.clone());
         Self {
             format: FORMAT,
-            queue,
-            kind,
-            id,
+            queue: job.queue.clone(),
+            kind: job.kind.clone(),
+            id: job.id.clone(),
             record: 0,
             life_us: job.life_us(&[], 0),
             sent_ms: None,
         }
     }
 
-    /// The head's line, then `body`.
+    /// Encodes an entry: this header as a line of JSON, then `body`.
     pub fn with(&self, body: &[u8]) -> Bytes {
         [Json::of(self).as_str().as_bytes(), b"\n", body]
             .concat()
@@ -158,27 +165,29 @@ impl Head {
 
     /// Splits what [`Self::with`] has joined. `None` if it is damaged, or of a newer version.
     pub fn split(bytes: &[u8]) -> Option<(Self, &[u8])> {
-        let end = bytes.iter().position(|byte| *byte == b'\n')?;
-        let head = serde_json::from_slice::<Self>(&bytes[..end])
-            .ok()
-            .filter(|head| [FORMAT, EXTENDED_FORMAT].contains(&head.format))?;
-        Some((head, &bytes[end + 1..]))
+        let newline = bytes.iter().position(|byte| *byte == b'\n')?;
+        let head: Self = serde_json::from_slice(&bytes[..newline]).ok()?;
+        let body = &bytes[newline + 1..];
+
+        let is_supported = [FORMAT, EXTENDED_FORMAT].contains(&head.format);
+        is_supported.then_some((head, body))
     }
 }
 
 /// The note of a run's completion: its steps without their data, then the runner's own note.
 pub fn note_with_summary(steps: &[Step], note: Option<&str>) -> String {
-    let brief = |step: &Step| Step {
+    let without_data = |step: &Step| Step {
         value: None,
         error: step
             .error
             .clone()
-            .map(|error| crate::outcome::capped(error, 100)),
+            .map(|error| crate::outcome::capped(error, SUMMARY_ERROR_BYTES_MAX)),
         children: Vec::new(),
         markers: Vec::new(),
         ..step.clone()
     };
-    let summary = Json::of(&steps.iter().map(brief).collect::<Vec<_>>());
+    let summary = Json::of(&steps.iter().map(without_data).collect::<Vec<_>>());
+
     format!(
         "{SUMMARY_MARK}{}{SUMMARY_MARK}{}",
         summary.as_str(),
@@ -191,16 +200,21 @@ pub fn split_summary(note: &str) -> (Option<&str>, &str) {
     let parts = note
         .strip_prefix(SUMMARY_MARK)
         .and_then(|rest| rest.split_once(SUMMARY_MARK));
-    parts.map_or((None, note), |(summary, rest)| (Some(summary), rest))
+    match parts {
+        Some((summary, rest)) => (Some(summary), rest),
+        None => (None, note),
+    }
 }
 
 impl Job {
-    /// Whether it has ever stored a step. Then it keeps its id even after it has expired, or a repeated enqueue would write again.
+    /// Whether it has ever stored a step. Then it keeps its id even after it has expired, or a
+    /// repeated enqueue would write again.
     pub fn is_run(&self) -> bool {
         self.facts().stepped_us().is_some()
     }
 
-    /// Whether it has stored a step since it last completed and was requeued. Only a version with steps may run it.
+    /// Whether it has stored a step since it last completed and was requeued. Only a version with
+    /// steps may run it.
     pub fn has_stepped(&self) -> bool {
         let stepped_us = self.facts().stepped_us();
         stepped_us.is_some_and(|us| us > self.completed_us(&[], 0))

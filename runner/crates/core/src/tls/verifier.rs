@@ -1,7 +1,8 @@
 //! Verifies the certificate of a server, by the policy of the connection.
 //!
-//! `openssl req -x509` makes a certificate that is its own authority, and often has its name only in the subject. The
-//! rules of the web refuse both. curl, Python and Node.js accept such a certificate if it is listed, and so does Hourhand.
+//! `openssl req -x509` makes a certificate that is its own authority, and often has its name only
+//! in the subject. The rules of the web refuse both. curl, Python and Node.js accept such a
+//! certificate if it is listed, and so does Hourhand.
 
 use std::sync::Arc;
 
@@ -21,9 +22,11 @@ const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 /// Which certificates of servers a client accepts.
 #[derive(Debug)]
 pub enum Policy {
-    /// A trusted certificate for the server's name. Only a listed certificate may have the name in its subject.
+    /// A trusted certificate for the server's name. Only a listed certificate may have the name in
+    /// its subject.
     Web(Trusted),
-    /// A trusted certificate for the server's name, which may be in its subject: libpq's `verify-full`.
+    /// A trusted certificate for the server's name, which may be in its subject: libpq's
+    /// `verify-full`.
     NameOrSubject(Trusted),
     /// A trusted certificate for any name: libpq's `verify-ca`.
     AnyName(Trusted),
@@ -34,7 +37,8 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// The settings of a client with this policy. The caller adds the client's certificate, or none.
+    /// The settings of a client with this policy. The caller adds the client's certificate, or
+    /// none.
     ///
     /// # Errors
     /// When the cryptography supports no safe version of TLS.
@@ -44,10 +48,11 @@ impl Policy {
             policy: self,
             algorithms: provider.signature_verification_algorithms,
         };
-        let builder =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?;
         Ok(builder
-            .map_err(|error| error.to_string())?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier)))
     }
@@ -65,6 +70,7 @@ impl Trusted {
     pub fn new(listed: Arc<[CertificateDer<'static>]>) -> Option<Self> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
+
         let provider = super::provider();
         let web = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
             .build()
@@ -80,7 +86,8 @@ struct Verifier {
 }
 
 impl Verifier {
-    /// Where any certificate will do, its signature matters only for channel binding, which needs a readable one.
+    /// Where any certificate will do, its signature matters only for channel binding, which needs a
+    /// readable one.
     fn skips_signature(&self, certificate: &CertificateDer<'_>) -> bool {
         matches!(self.policy, Policy::Any) && !is_readable(certificate)
     }
@@ -104,27 +111,32 @@ impl ServerCertVerifier for Verifier {
             }
             Policy::Pinned(_) | Policy::Any => return Ok(ServerCertVerified::assertion()),
         };
-        let why = match trusted
-            .web
-            .verify_server_cert(certificate, intermediates, name, ocsp, now)
-        {
-            Err(Error::InvalidCertificate(why)) if is_authority(&why) => {
+
+        let webpki_result =
+            trusted
+                .web
+                .verify_server_cert(certificate, intermediates, name, ocsp, now);
+        let error = match webpki_result {
+            Err(Error::InvalidCertificate(error)) if is_authority(&error) => {
                 CertificateError::UnknownIssuer
             }
-            Err(Error::InvalidCertificate(why)) => why,
+            Err(Error::InvalidCertificate(error)) => error,
             other => return other,
         };
-        // webpki checks the dates first, so these errors mean that the dates are valid.
-        let is_current = matches!(
-            why,
+
+        // webpki checks the dates first, so these errors mean that the dates are valid. After an
+        // upgrade of webpki, confirm that order in its `check_issuer_independent_properties`.
+        let has_valid_dates = matches!(
+            error,
             CertificateError::UnknownIssuer | CertificateError::NotValidForNameContext { .. }
         );
         let is_listed = trusted.listed.iter().any(|listed| listed == certificate);
-        let checked = if is_current && is_listed {
+        let checked = if has_valid_dates && is_listed {
             verify_name(certificate, name)
         } else {
-            Err(why.into())
+            Err(error.into())
         };
+
         // The name is checked last, so this error means that all else is valid.
         let has_other_name = matches!(
             checked,
@@ -175,8 +187,8 @@ pub fn is_readable(certificate: &CertificateDer<'_>) -> bool {
 }
 
 /// Whether the certificate was refused because it is that of an authority.
-fn is_authority(why: &CertificateError) -> bool {
-    let CertificateError::Other(other) = why else {
+fn is_authority(error: &CertificateError) -> bool {
+    let CertificateError::Other(other) = error else {
         return false;
     };
     matches!(
@@ -185,32 +197,30 @@ fn is_authority(why: &CertificateError) -> bool {
     )
 }
 
-/// Checks the name against the certificate's alternative names (SAN), or against its common name if it has none.
+/// Checks the name against the certificate's alternative names (SAN), or against its common name if
+/// it has none.
 fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
-    match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
+    let expected = match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
         Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             expected,
             presented,
-        })) if presented.is_empty() => {
-            let parsed = webpki::EndEntityCert::try_from(certificate).ok();
-            let common = parsed
-                .as_ref()
-                .and_then(|parsed| common_name(parsed.subject()));
-            if common.is_some_and(|common| names(common, name)) {
-                return Ok(());
-            }
-            let presented = common
-                .iter()
-                .map(|common| format!("CN={common:?}"))
-                .collect();
-            Err(CertificateError::NotValidForNameContext {
-                expected,
-                presented,
-            }
-            .into())
-        }
-        other => other,
-    }
+        })) if presented.is_empty() => expected,
+        other => return other,
+    };
+
+    let parsed = webpki::EndEntityCert::try_from(certificate).ok();
+    let subject = parsed.as_ref().map(|parsed| parsed.subject());
+    let presented = match subject.and_then(common_name) {
+        Some(common) if names(common, name) => return Ok(()),
+        Some(common) => vec![format!("CN={common:?}")],
+        None => Vec::new(),
+    };
+
+    let error = CertificateError::NotValidForNameContext {
+        expected,
+        presented,
+    };
+    Err(error.into())
 }
 
 /// Whether a common name stands for `name`. In `*.example.com`, the star is one label.
@@ -224,7 +234,8 @@ fn names(common: &str, name: &ServerName<'_>) -> bool {
     }
 }
 
-/// The last common name of a subject, which is a series of `SET { SEQUENCE { identifier, text } }` in DER.
+/// The last common name of a subject, which is a series of `SET { SEQUENCE { identifier, text } }`
+/// in DER.
 fn common_name(mut subject: &[u8]) -> Option<&str> {
     let mut found = None;
     while let Some(mut set) = take_value(&mut subject) {
@@ -240,12 +251,14 @@ fn common_name(mut subject: &[u8]) -> Option<&str> {
 /// The object identifier of the algorithm with which a certificate is signed.
 pub fn signature_algorithm(mut certificate: &[u8]) -> Option<&[u8]> {
     let mut parts = take_value(&mut certificate)?;
-    take_value(&mut parts)?;
-    take_value(&mut take_value(&mut parts)?)
+    let _signed_data = take_value(&mut parts)?;
+    let mut algorithm = take_value(&mut parts)?;
+    take_value(&mut algorithm)
 }
 
 /// Removes the first element from `der`, and returns its value without tag and length.
 fn take_value<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
+    // After the tag comes a length below 128, or 0x81 or 0x82 and a length of one or two bytes.
     let (length, rest) = match *der {
         [_, length @ ..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => {
             (usize::from(*length), rest)
@@ -253,6 +266,7 @@ fn take_value<'a>(der: &mut &'a [u8]) -> Option<&'a [u8]> {
         [_, 0x82, high, low, rest @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), rest),
         _ => return None,
     };
+
     let (value, rest) = rest.split_at_checked(length)?;
     *der = rest;
     Some(value)

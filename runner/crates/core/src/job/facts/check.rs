@@ -13,7 +13,7 @@ impl Type {
     /// Checks a value of this type.
     ///
     /// # Errors
-    /// What was expected, and what came.
+    /// A message with the expected format and the actual text.
     pub fn check(self, text: &str) -> Result<(), String> {
         let number = text.parse::<u64>().ok();
         match self {
@@ -51,13 +51,15 @@ impl Type {
     }
 }
 
-/// Checks the metadata that a program or a handler gives to a new job. A handler may pass on what its own job has:
-/// that is `inherited`. Hidden keys pass, because [`accept_given`] drops them.
+/// Checks the metadata that a program or a handler gives to a new job. A handler may pass on what
+/// its own job has: that is `inherited`. Hidden keys pass, because [`accept_given`] drops them.
 ///
-/// Stores don't call this: they also take the jobs that Hourhand makes, and those that earlier versions accepted.
+/// Stores don't call this: they also take the jobs that Hourhand makes, and those that earlier
+/// versions accepted.
 ///
 /// # Errors
-/// When a reserved key is unknown, has a wrong value, or is for Hourhand alone. The message begins with the key.
+/// When a reserved key is unknown, has a wrong value, or is for Hourhand alone. The message begins
+/// with the key.
 pub fn check_given(
     meta: &[(String, String)],
     inherited: &[(String, String)],
@@ -82,7 +84,8 @@ pub fn check_given(
     Ok(())
 }
 
-/// Like [`check_given`], and drops the hidden keys: they are facts of the job from which the metadata was copied.
+/// Like [`check_given`], and drops the hidden keys: they are facts of the job from which the
+/// metadata was copied.
 ///
 /// # Errors
 /// As [`check_given`].
@@ -94,12 +97,14 @@ pub fn accept_given(
     check_given(meta, inherited)
 }
 
-/// Checks the times that the stores themselves read.
+/// Checks the values of the time limits that the stores themselves parse.
 pub(crate) fn check_stored(meta: &[(String, String)]) -> Result<(), String> {
-    let mut read = meta.iter().filter(|(name, _)| {
-        [META_ID_UNTIL, META_AT_LATEST, META_DEADLINE].contains(&name.as_str())
-    });
-    read.try_for_each(|pair| check_given(std::slice::from_ref(pair), &[]))
+    for pair @ (name, _) in meta {
+        if [META_ID_UNTIL, META_AT_LATEST, META_DEADLINE].contains(&name.as_str()) {
+            check_given(std::slice::from_ref(pair), &[])?;
+        }
+    }
+    Ok(())
 }
 
 /// Hidden facts have room of their own, so that a job with the largest metadata gets them too.
@@ -122,15 +127,16 @@ pub(crate) fn check_size(meta: &[(String, String)]) -> Result<(), String> {
 }
 
 fn unknown(name: &str) -> String {
-    let open: Vec<&str> = FACTS
+    let allowed_keys: Vec<&str> = FACTS
         .iter()
         .filter(|fact| fact.access == Access::Anyone)
         .map(|fact| fact.key)
         .collect();
+
     format!(
         "{}: keys that begin with {PREFIX:?} are reserved: choose another key, or one of {}",
         shortened(name),
-        open.join(", ")
+        allowed_keys.join(", ")
     )
 }
 
@@ -198,17 +204,21 @@ mod tests {
             "/../../../docs/guide/enqueuing.md"
         ));
         let page = page.expect("the page");
+
         for fact in FACTS.iter().filter(|fact| fact.access != Access::Hidden) {
             let name = fact.key;
             let row = page
                 .lines()
                 .find(|line| line.starts_with('|') && line.contains(&format!("`{name}`")));
-            let who = if fact.access == Access::Hourhand {
+            let last_cell = if fact.access == Access::Hourhand {
                 "| Hourhand |"
             } else {
                 "| anyone |"
             };
-            assert!(row.is_some_and(|row| row.ends_with(who)), "{name}: {row:?}");
+            assert!(
+                row.is_some_and(|row| row.ends_with(last_cell)),
+                "{name}: {row:?}"
+            );
         }
     }
 }

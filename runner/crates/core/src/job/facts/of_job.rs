@@ -1,5 +1,5 @@
-//! Sets the hidden facts, and answers from them. Version 0.3 writes none, so each answer also knows where that version has
-//! the fact.
+//! Writes and interprets the hidden metadata of a job. Version 0.3 writes none, so the readers fall
+//! back to the job's source or history.
 
 use super::{Facts, META_AWAITED, META_MADE_ID, META_REQUEST, is_hidden, set};
 use crate::job::{Job, JobView, NewJob, SOURCE_BYTES_MAX, State};
@@ -14,15 +14,18 @@ const REQUEST_MARK: &str = " key:";
 pub const MAY_HAVE_WORKED: &str = "its runner was lost during an attempt, which may have done its work. If it has written with the \
     grant \"write\", a retry completes it from its receipt; a retry with an edited payload writes again";
 
-/// Whether a requeue has stored what it knew of the job's last completion.
+/// Whether the metadata records a requeue, with a known or an uncertain time of the last
+/// completion.
 pub fn has_life(meta: &[(String, String)]) -> bool {
     let facts = Facts::of(meta);
     facts.completed_us().or(facts.unsure_us()).is_some()
 }
 
-/// Marks `source` as that of a job for which a command waits. The job's record is kept briefly after its end, regardless of retention.
+/// Marks `source` as that of a job for which a command waits. The job's record is kept briefly
+/// after its end, regardless of retention.
 pub fn awaited(source: &str) -> String {
-    capped(source.to_owned(), SOURCE_BYTES_MAX - AWAITED_MARKS[0].len()) + AWAITED_MARKS[0]
+    let [wait_mark, _] = AWAITED_MARKS;
+    capped(source.to_owned(), SOURCE_BYTES_MAX - wait_mark.len()) + wait_mark
 }
 
 /// Stores that a command waits for the end of a new job.
@@ -36,13 +39,11 @@ pub fn set_request(job: &mut NewJob, hashes: &str) {
     set(&mut job.meta, META_REQUEST, hashes.to_owned());
 }
 
-/// Stores which jobs of an attempt have one of the ids that it generated with this prefix.
+/// Marks the follow-up jobs whose ids the attempt has generated. Those ids begin with `prefix`.
 pub fn set_made_ids(jobs: &mut [NewJob], prefix: &str) {
     for job in jobs {
-        if job
-            .id
-            .as_ref()
-            .is_some_and(|id| id.as_str().starts_with(prefix))
+        if let Some(id) = &job.id
+            && id.as_str().starts_with(prefix)
         {
             set(&mut job.meta, META_MADE_ID, prefix.to_owned());
         }
@@ -50,7 +51,7 @@ pub fn set_made_ids(jobs: &mut [NewJob], prefix: &str) {
 }
 
 impl Job {
-    /// Its metadata for handlers and people.
+    /// The job's metadata without the hidden keys.
     pub fn shown_meta(&self) -> impl Iterator<Item = &(String, String)> {
         self.meta.iter().filter(|(key, _)| !is_hidden(key))
     }
@@ -60,7 +61,8 @@ impl Job {
         self.facts().follows()
     }
 
-    /// Whether its parent generated its id. Under version 0.3, a handler may have passed the key on to another job.
+    /// Whether its parent generated its id. Under version 0.3, a handler may have passed the key on
+    /// to another job.
     pub fn has_made_id(&self) -> bool {
         self.facts()
             .made_id_prefix()
@@ -72,46 +74,52 @@ impl Job {
         self.facts().is_awaited() || AWAITED_MARKS.iter().any(|end| self.source.ends_with(end))
     }
 
-    /// The hashes that [`set_request`] got, if a request with an `Idempotency-Key` enqueued the job.
+    /// The hashes that [`set_request`] got, if a request with an `Idempotency-Key` enqueued the
+    /// job.
     pub fn request(&self) -> Option<&str> {
-        self.facts()
-            .request()
-            .or_else(|| self.source.rsplit_once(REQUEST_MARK)?.1.split(' ').next())
+        if let Some(hashes) = self.facts().request() {
+            return Some(hashes);
+        }
+
+        let (_, after_mark) = self.source.rsplit_once(REQUEST_MARK)?;
+        after_mark.split(' ').next()
     }
 
-    /// When a claimed job last completed before its claim at `taken_ms`, in microseconds since 1970; 0 if it never has.
+    /// When the job last completed before its claim at `claimed_ms`, in microseconds since 1970; 0
+    /// if it never has.
     ///
-    /// `history` counts only after a requeue by version 0.3. A completion after the claim is that of an attempt that has
-    /// overtaken this one.
-    pub fn completed_us(&self, history: &[HistoryEvent], taken_ms: u64) -> u64 {
-        let stored = self.facts().completed_us();
+    /// `history` counts only after a requeue by version 0.3. A completion after the claim is that
+    /// of an attempt that has overtaken this one.
+    pub fn completed_us(&self, history: &[HistoryEvent], claimed_ms: u64) -> u64 {
+        let stored_us = self.facts().completed_us();
         let completions = history
             .iter()
             .filter(|event| event.event == State::Completed.as_str());
         let earlier = completions
             .map(|event| event.at_us)
-            .filter(|at_us| at_us / 1_000 < taken_ms);
-        earlier.chain(stored).max().unwrap_or(0)
+            .filter(|at_us| at_us / 1_000 < claimed_ms);
+        earlier.chain(stored_us).max().unwrap_or(0)
     }
 
-    /// Like [`completed_us`](Self::completed_us), but no earlier than a completion that the history may have dropped.
-    pub fn life_us(&self, history: &[HistoryEvent], taken_ms: u64) -> u64 {
-        let unsure = self.facts().unsure_us();
-        self.completed_us(history, taken_ms)
-            .max(unsure.unwrap_or(0))
+    /// Like [`completed_us`](Self::completed_us), but no earlier than a completion that the history
+    /// may have dropped.
+    pub fn life_us(&self, history: &[HistoryEvent], claimed_ms: u64) -> u64 {
+        let unsure_us = self.facts().unsure_us();
+        self.completed_us(history, claimed_ms)
+            .max(unsure_us.unwrap_or(0))
     }
 
-    /// The runner's explanation, if an event in the job's view is a completion whose result was not kept.
+    /// The runner's explanation, if an event in the job's view is a completion whose result was not
+    /// kept.
     pub fn unkept_result<'a>(&self, event: &'a HistoryEvent) -> Option<&'a str> {
         let is_unkept =
             event.event == State::Completed.as_str() && self.facts().is_unkept(event.at_us);
+        if !is_unkept {
+            return None;
+        }
+
         // The store may have appended a note of its own.
-        event
-            .message
-            .as_deref()
-            .filter(|_| is_unkept)?
-            .split("; ")
-            .next()
+        event.message.as_deref()?.split("; ").next()
     }
 }
 
@@ -123,13 +131,14 @@ impl JobView {
 
     /// Whether it is dead or cancelled after an attempt whose end is unknown.
     pub fn may_have_worked(&self) -> bool {
-        let mut life = self
+        let mut since_completion = self
             .history
             .iter()
             .rev()
             .take_while(|event| event.event != State::Completed.as_str());
+
         matches!(self.state, State::Dead | State::Cancelled)
-            && life.any(|event| event.event == "reclaimed")
+            && since_completion.any(|event| event.event == "reclaimed")
     }
 }
 
@@ -144,31 +153,19 @@ mod tests {
         NewJob::new(Name::new("k").unwrap())
     }
 
-    fn stored(
-        NewJob {
-            kind,
-            queue,
-            priority,
-            meta,
-            source,
-            payload,
-            ..
-        }: NewJob,
-    ) -> Job {
-        let (id, max_attempts, timeout_ms, traceparent) =
-            (JobId::new("1").unwrap(), None, None, None);
+    fn stored(job: NewJob) -> Job {
         Job {
-            id,
-            kind,
-            queue,
-            priority,
+            id: JobId::new("1").unwrap(),
+            kind: job.kind,
+            queue: job.queue,
+            priority: job.priority,
             enqueued_ms: 1,
-            max_attempts,
-            timeout_ms,
-            meta,
-            traceparent,
-            source,
-            payload,
+            max_attempts: None,
+            timeout_ms: None,
+            meta: job.meta,
+            traceparent: None,
+            source: job.source,
+            payload: job.payload,
         }
     }
 
@@ -184,12 +181,14 @@ mod tests {
             ..new_job()
         };
         assert_eq!(facts(&stored(job.clone())), (false, None));
+
         set_request(&mut job, "1f.2e");
         set_awaited(&mut job);
         let job = stored(NewJob {
             source: String::new(),
             ..job
         });
+
         assert_eq!(facts(&job), (true, Some("1f.2e")));
         assert_eq!(Vec::from_iter(job.shown_meta()), [&own]);
     }
@@ -240,6 +239,7 @@ mod tests {
             reason: None,
             message: None,
         });
+
         assert_eq!(
             [6, 9].map(|taken_ms| job.completed_us(&history, taken_ms)),
             [5_000, 7_000]

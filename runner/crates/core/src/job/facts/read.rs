@@ -1,4 +1,4 @@
-//! Reads the facts of a job as types. An invalid value counts as none.
+//! Typed access to the reserved metadata of a job. An invalid value counts as missing.
 
 use std::str::FromStr;
 
@@ -11,26 +11,26 @@ use crate::names::Name;
 use crate::outbox::RowId;
 use crate::steps::Step;
 
-/// The facts in some metadata.
+/// A view of a job's metadata that parses the reserved keys.
 #[derive(Debug, Clone, Copy)]
 pub struct Facts<'a>(&'a [(String, String)]);
 
 impl Job {
-    /// Its facts.
+    /// The job's reserved metadata.
     pub fn facts(&self) -> Facts<'_> {
         Facts(&self.meta)
     }
 }
 
 impl NewJob {
-    /// Its facts.
+    /// The job's reserved metadata.
     pub fn facts(&self) -> Facts<'_> {
         Facts(&self.meta)
     }
 }
 
 impl<'a> Facts<'a> {
-    /// The facts in this metadata.
+    /// Wraps the metadata of a job.
     pub fn of(meta: &'a [(String, String)]) -> Self {
         Self(meta)
     }
@@ -39,22 +39,22 @@ impl<'a> Facts<'a> {
         value(self.0, key)?.parse().ok()
     }
 
-    /// Its batch.
+    /// The batch of which the job is a member.
     pub fn batch(self) -> Option<&'a str> {
         value(self.0, META_BATCH)
     }
 
-    /// The batch after which it comes.
+    /// The batch whose end the job waits for.
     pub fn after_batch(self) -> Option<&'a str> {
         value(self.0, META_AFTER_BATCH)
     }
 
-    /// The time of its slot, as the schedule's zone writes it.
+    /// For the job of a schedule: its firing time, in the schedule's time zone.
     pub fn scheduled_for(self) -> Option<&'a str> {
         value(self.0, META_SCHEDULED_FOR)
     }
 
-    /// Its setting `overlap`, if it must not overlap.
+    /// The schedule's setting `overlap`, if the job must not overlap with an earlier one.
     pub fn overlap(self) -> Option<&'a str> {
         value(self.0, META_OVERLAP)
     }
@@ -84,47 +84,47 @@ impl<'a> Facts<'a> {
         value(self.0, META_EVENT_ID)
     }
 
-    /// See [`META_INBOX`].
+    /// The key of the inbox that the run has inherited: [`META_INBOX`].
     pub fn inbox(self) -> Option<&'a str> {
         value(self.0, META_INBOX)
     }
 
-    /// See [`META_REQUEST`].
+    /// The hashes of the idempotent request that enqueued the job: [`META_REQUEST`].
     pub fn request(self) -> Option<&'a str> {
         value(self.0, META_REQUEST)
     }
 
-    /// See [`META_MADE_ID`].
+    /// The prefix of the ids that the job's parent generated: [`META_MADE_ID`].
     pub fn made_id_prefix(self) -> Option<&'a str> {
         value(self.0, META_MADE_ID)
     }
 
-    /// See [`META_EXPIRES`].
+    /// How long after its enqueue the job may still start: [`META_EXPIRES`].
     pub fn expires_in_ms(self) -> Option<u64> {
         self.parsed(META_EXPIRES)
     }
 
-    /// See [`META_AT_LATEST`].
+    /// The longest debounce: [`META_AT_LATEST`].
     pub fn at_latest_ms(self) -> Option<u64> {
         self.parsed(META_AT_LATEST)
     }
 
-    /// See [`META_COMPLETED`].
+    /// When the job last completed before a requeue: [`META_COMPLETED`].
     pub fn completed_us(self) -> Option<u64> {
         self.parsed(META_COMPLETED)
     }
 
-    /// See [`META_UNSURE`].
+    /// The latest time of a completion that the history may have dropped: [`META_UNSURE`].
     pub fn unsure_us(self) -> Option<u64> {
         self.parsed(META_UNSURE)
     }
 
-    /// See [`META_STEPPED`].
+    /// When the run stored its first step: [`META_STEPPED`].
     pub fn stepped_us(self) -> Option<u64> {
         self.parsed(META_STEPPED)
     }
 
-    /// See [`META_WARNINGS`].
+    /// The number of warnings in the log of the completed attempt: [`META_WARNINGS`].
     pub fn warnings(self) -> Option<u64> {
         self.parsed(META_WARNINGS)
     }
@@ -139,7 +139,8 @@ impl<'a> Facts<'a> {
         IdUntil::read(value(self.0, META_ID_UNTIL)?)
     }
 
-    /// Its depth in a chain of jobs. Of several, the highest counts, so that no handler can lower it.
+    /// Its depth in a chain of jobs. Of several, the highest counts, so that no handler can lower
+    /// it.
     pub fn depth(self) -> Option<u32> {
         self.all(META_DEPTH).max()
     }
@@ -159,7 +160,7 @@ impl<'a> Facts<'a> {
         value(self.0, META_AWAITED).is_some()
     }
 
-    /// See [`META_FOLLOWS`].
+    /// The records of the earlier jobs with the same id that must end first: [`META_FOLLOWS`].
     pub fn follows(self) -> impl Iterator<Item = u64> + 'a {
         let records = value(self.0, META_FOLLOWS).unwrap_or_default();
         records.split(' ').filter_map(|record| record.parse().ok())
@@ -170,7 +171,7 @@ impl<'a> Facts<'a> {
         self.all(META_UNKEPT).any(|us: u64| us == completed_us)
     }
 
-    /// See [`META_CALLER`]. The runner has its type.
+    /// The run that has called this job: [`META_CALLER`]. The runner defines `T`.
     pub fn caller<T: DeserializeOwned>(self) -> Option<T> {
         serde_json::from_str(value(self.0, META_CALLER)?).ok()
     }
@@ -180,7 +181,7 @@ impl<'a> Facts<'a> {
         value(self.0, META_CALLER).is_some()
     }
 
-    /// See [`META_SUMMARY`].
+    /// The summary of a completed run's steps: [`META_SUMMARY`].
     pub fn completed_steps(self) -> Option<Vec<Step>> {
         serde_json::from_str(value(self.0, META_SUMMARY)?).ok()
     }

@@ -18,8 +18,8 @@ fn line(kind: StepKind, name: &str, row: &str) -> Line {
     Line::Step(Box::new(step), row.to_owned())
 }
 
-/// `NAME` and `NAME=ROW` are steps, `~NAME` is a sleep, and `?NAME|NAME` a wait. `+` puts a word under a marker, and `-` into the
-/// marker's other branch.
+/// `NAME` and `NAME=ROW` are steps, `~NAME` is a sleep, and `?NAME|NAME` a wait. `+` puts a word
+/// under a marker, and `-` into the marker's other branch.
 fn code(text: &str) -> Vec<Line> {
     let parse = |word: &str| match word.split_at(1) {
         ("~", name) => line(StepKind::Sleep, name, ""),
@@ -78,7 +78,9 @@ impl Run {
                     replay.place(&mut step)?;
                     step.handler = self.deploys.to_string();
                     self.steps.push(step);
-                    self.rows.extend((!row.is_empty()).then(|| row.clone()));
+                    if !row.is_empty() {
+                        self.rows.push(row.clone());
+                    }
                     return Ok(true);
                 }
             }
@@ -86,7 +88,8 @@ impl Run {
         Ok(false)
     }
 
-    /// Goes on to its end with a new module. Returns the new rows, and the fault that has stopped it.
+    /// Goes on to its end with a new module. Returns the new rows, and the fault that has stopped
+    /// it.
     fn finish(&mut self, code: &[Line]) -> (String, Option<Fault>) {
         self.deploys += 1;
         let old_rows = self.rows.len();
@@ -253,18 +256,19 @@ impl Random {
     }
 }
 
-/// Loops that follow each other, each with its count and the words of its body. A body ends with a sleep.
+/// Loops that follow each other, each with its count and the words of its body. A body ends with a
+/// sleep.
 type Workflow = Vec<(usize, Vec<String>)>;
 
 fn random_workflow(random: &mut Random) -> Workflow {
     let mut workflow = Workflow::new();
     for block in 0..=random.below(3) {
         let mut body = Vec::new();
-        for place in 0..=random.below(3) {
-            let row = format!("{block}.{place}.#");
+        for index in 0..=random.below(3) {
+            let row = format!("{block}.{index}.#");
             body.push(match random.below(3) {
                 0 => format!("helper={row}"),
-                1 => format!("{block}.{place}={row}"),
+                1 => format!("{block}.{index}={row}"),
                 _ => row,
             });
         }
@@ -281,25 +285,26 @@ fn unrolled(workflow: &Workflow) -> Vec<Line> {
 
 /// Adds, removes, replaces or moves a step. Returns whether the run must get to its end.
 ///
-/// It leaves out what the guide names: a rename without a marker, and the removal of one use of a helper.
+/// It leaves out what the guide names: a rename without a marker, and the removal of one use of a
+/// helper.
 fn change(workflow: &mut Workflow, random: &mut Random) -> bool {
     let block = random.below(workflow.len());
     let body = &mut workflow[block].1;
-    let place = random.below(body.len() - 1);
+    let index = random.below(body.len() - 1);
     let added = ["new=new#", "new#", "helper=new#"][random.below(3)];
 
     match random.below(5) {
         0 => {
-            body.insert(place, added.to_owned());
+            body.insert(index, added.to_owned());
             return false;
         }
-        1 => body.insert(place, format!("+{added}")),
-        2 if !body[place].starts_with("helper") => drop(body.remove(place)),
+        1 => body.insert(index, format!("+{added}")),
+        2 if !body[index].starts_with("helper") => drop(body.remove(index)),
         2 | 3 => {
-            body[place].insert(0, '-');
-            body.insert(place, format!("+{added}"));
+            body[index].insert(0, '-');
+            body.insert(index, format!("+{added}"));
         }
-        _ => body.swap(0, place),
+        _ => body.swap(0, index),
     }
     true
 }
