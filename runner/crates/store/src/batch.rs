@@ -1,10 +1,11 @@
 //! Size limits of one store call (rule 6). All code that splits work into calls uses them.
 
-/// Most items in one call; this keeps a script under its 5 ms (rule 6). Callers split larger work into calls. A store
-/// never splits a call, because a call is atomic.
+/// Most items in one call; this keeps a script under its 5 ms (rule 6). Callers split larger work
+/// into calls. A store never splits a call, because a call is atomic.
 pub const BATCH_MAX: usize = 250;
 
-/// Most payload bytes in one call with more than one job (rule 6). A larger payload gets a call of its own.
+/// Most payload bytes in one call with more than one job (rule 6). A larger payload gets a call of
+/// its own.
 pub const BATCH_PAYLOAD_BYTES_MAX: usize = 256 << 10;
 
 /// The size of a call that is being filled.
@@ -15,12 +16,14 @@ pub struct CallSize {
 }
 
 impl CallSize {
-    /// Adds items to the call if they fit. An empty call accepts any size, so an oversized item gets a call of its own.
+    /// Adds items to the call if they fit. An empty call accepts any size, so an oversized item
+    /// gets a call of its own.
     pub fn add(&mut self, items: usize, bytes: usize) -> bool {
         let fits = self.items + items <= BATCH_MAX && self.bytes + bytes <= BATCH_PAYLOAD_BYTES_MAX;
         if !fits && self.items > 0 {
             return false;
         }
+
         self.items += items;
         self.bytes += bytes;
         true
@@ -28,17 +31,21 @@ impl CallSize {
 }
 
 /// Splits items into calls, keeping their order.
-pub fn calls<T>(items: impl IntoIterator<Item = T>, bytes: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+pub fn calls<T>(
+    items: impl IntoIterator<Item = T>,
+    size_in_bytes: impl Fn(&T) -> usize,
+) -> Vec<Vec<T>> {
     let mut calls: Vec<Vec<T>> = Vec::new();
     let mut size = CallSize::default();
+
     for item in items {
-        let its_bytes = bytes(&item);
+        let item_bytes = size_in_bytes(&item);
         match calls.last_mut() {
-            Some(last) if size.add(1, its_bytes) => last.push(item),
+            Some(last) if size.add(1, item_bytes) => last.push(item),
             _ => {
                 size = CallSize {
                     items: 1,
-                    bytes: its_bytes,
+                    bytes: item_bytes,
                 };
                 calls.push(vec![item]);
             }

@@ -1,7 +1,7 @@
 //! Why a call of a store failed.
 
-/// What led to a [`StoreError`], where callers act on more than its variant. The code that makes the error sets it, with
-/// [`StoreError::caused_by`].
+/// What led to a [`StoreError`], where callers act on more than its variant. The code that makes
+/// the error sets it, with [`StoreError::caused_by`].
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
@@ -17,8 +17,8 @@ pub enum Cause {
     ShardChanged,
 }
 
-/// The variants of [`StoreError`] are released, and can get no further field. So a cause is kept as a code before the
-/// message, which `Display` and [`StoreError::text`] leave out.
+/// The variants of [`StoreError`] are released, and can get no further field. So a cause is kept as
+/// a code before the message, which `Display` and [`StoreError::text`] leave out.
 const CODES: [(Cause, &str); 5] = [
     (Cause::Login, "[login] "),
     (Cause::Permission, "[permission] "),
@@ -36,30 +36,33 @@ pub enum StoreError {
     /// The store is unavailable, or did not answer in time. The call may or may not have been done.
     #[error("store unavailable: {}", self.text())]
     Unreachable(String),
-    /// The call was done, but too few replicas have it by now, so a failover may lose it. Jobs with ids can be enqueued
-    /// again safely, unless they replace or reschedule.
+    /// The call was done, but too few replicas have it by now, so a failover may lose it. Jobs with
+    /// ids can be enqueued again safely, unless they replace or reschedule.
     #[error("not on enough replicas: {}", self.text())]
     Unreplicated(String),
-    /// The store cannot do it now: there is no connection, or it is loading, read-only or busy. Nothing was done.
+    /// The store cannot do it now: there is no connection, or it is loading, read-only or busy.
+    /// Nothing was done.
     #[error("store unavailable: {}", self.text())]
     NotReady(String),
     /// The store has no room for new jobs. Nothing was done.
     #[error("store full: {}", self.text())]
     Full(String),
-    /// The store refused, and waiting does not help: wrong password, wrong version, foreign data under our names.
+    /// The store refused, and waiting does not help: wrong password, wrong version, foreign data
+    /// under our names.
     #[error("store refused: {}", self.text())]
     Refused(String),
 }
 
 impl StoreError {
-    /// Converts the error of a retry after a lost reply to `Unreachable`: the first call may or may not have taken effect.
+    /// Converts the error of a retry after a lost reply to `Unreachable`: the first call may or may
+    /// not have taken effect.
     pub fn after_lost_reply(&self) -> Self {
-        let why = match self {
+        let reason = match self {
             // The new error has the same prefix, "store unavailable".
             Self::Unreachable(_) | Self::NotReady(_) => self.text().to_owned(),
             _ => self.to_string(),
         };
-        Self::Unreachable(format!("an answer was lost, and now: {why}"))
+        Self::Unreachable(format!("an answer was lost, and now: {reason}"))
     }
 
     /// An error of this variant, such as `StoreError::Refused`, with a cause.
@@ -90,13 +93,16 @@ impl StoreError {
         | Self::NotReady(text)
         | Self::Full(text)
         | Self::Refused(text)) = self;
-        let coded = CODES
-            .iter()
-            .find_map(|(cause, code)| Some((Some(*cause), text.strip_prefix(code)?)));
-        coded.unwrap_or((None, text))
+
+        for (cause, code) in CODES {
+            if let Some(message) = text.strip_prefix(code) {
+                return (Some(cause), message);
+            }
+        }
+        (None, text)
     }
 
-    /// Whether the call may have been done although it failed.
+    /// Whether the call may have taken effect despite the error.
     pub fn is_unsure(&self) -> bool {
         matches!(self, Self::Unreachable(_) | Self::Unreplicated(_))
             || self.is_caused_by(Cause::AfterWrite)
@@ -107,7 +113,7 @@ impl StoreError {
         self.is_caused_by(Cause::Login)
     }
 
-    /// Whether the same call may succeed later.
+    /// Whether the error is transient, so that the same call may succeed later.
     pub fn is_passing(&self) -> bool {
         matches!(
             self,

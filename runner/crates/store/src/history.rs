@@ -17,7 +17,8 @@ use crate::operate::change::CANCELLING;
 
 /// Separates the parts of an event.
 const UNIT: char = '\u{1f}';
-/// The reason of a completion whose result was not kept. It is no [`Reason`], so no version shows a failure.
+/// The reason of a completion whose result was not kept. It is no [`Reason`], so no version shows a
+/// failure.
 const UNKEPT: &str = "unkept";
 /// Stands between the reason of a completion and the number of warnings in its log.
 const WARNINGS: &str = "+warnings=";
@@ -45,7 +46,8 @@ pub enum Event {
         /// Of a completion: how many warnings its log has.
         warnings: u64,
         is_step: bool,
-        /// The steps of a completed run. They are stored before the reason, where no version shows them as a message.
+        /// The steps of a completed run. They are stored before the reason, where no version shows
+        /// them as a message.
         summary: Option<String>,
     },
     Other {
@@ -68,7 +70,9 @@ pub struct Owner {
 /// The progress that a job has reported last, with the lease of that run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportedProgress {
+    /// The lease under which the progress was reported.
     pub by: Owner,
+    /// The progress itself.
     pub seen: ProgressSeen,
 }
 
@@ -107,6 +111,7 @@ pub struct StoredJob<'a> {
     pub job: Job,
     /// The due time at its enqueue.
     pub due_ms: u64,
+    /// The job's history, if anything has happened since the enqueue.
     pub past: Option<History>,
     pub lease: Option<LeaseFacts>,
     /// The name of the runner that has the lease.
@@ -115,20 +120,20 @@ pub struct StoredJob<'a> {
 }
 
 impl ReportedProgress {
-    /// The progress to show: that of the running attempt, or else of the last one. Two attempts may have the same
-    /// number, so the lease identifies the attempt. A reclaim clears the lease; then only the attempt numbers are
-    /// compared.
+    /// The progress to show: that of the running attempt, or else of the last one. Two attempts may
+    /// have the same number, so the lease identifies the attempt. A reclaim clears the lease; then
+    /// only the attempt numbers are compared.
     pub fn shown(
         self,
         attempt: u32,
         running: Option<&Owner>,
         settled: Option<&Owner>,
     ) -> Option<ProgressSeen> {
-        let current = match running.or(settled) {
+        let is_current_lease = match running.or(settled) {
             Some(owner) => self.by == *owner,
             None => true,
         };
-        (current && self.seen.attempt == attempt).then_some(self.seen)
+        (is_current_lease && self.seen.attempt == attempt).then_some(self.seen)
     }
 }
 
@@ -136,54 +141,68 @@ fn some(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// Parses an event as [`event_text`] and the stores write it: `R` or `E`, the attempt, and its parts separated by \31.
+/// Parses an event as [`event_text`] and the stores write it: `R` or `E`, the attempt, and its
+/// parts separated by \31.
 pub fn read_event(bytes: &[u8]) -> Option<Event> {
     let text = String::from_utf8_lossy(bytes);
     let (letter, rest) = text.split_at_checked(1)?;
-    if letter == "R" {
-        let parts: Vec<&str> = rest.splitn(9, UNIT).collect();
-        let [
-            attempt,
-            started,
-            duration,
-            lateness,
-            runner,
-            handler,
-            outcome,
-            reason,
-            message,
-        ] = parts[..]
-        else {
-            return None;
-        };
-        let (summary, reason) = split_summary(reason);
-        let (reason, warnings) = match reason.split_once(WARNINGS) {
-            Some((reason, count)) => (reason, count.parse().ok()),
-            None if outcome == "completed" => (reason, warnings_of_0_4(message)),
-            None => (reason, None),
-        };
-        return Some(Event::Run {
-            attempt: attempt.parse().ok()?,
-            started_us: started.parse().ok()?,
-            duration_us: duration.parse().ok()?,
-            lateness_us: lateness.parse().ok()?,
-            runner: runner.to_owned(),
-            handler: handler.to_owned(),
-            outcome: outcome.to_owned(),
-            reason: reason.parse().ok(),
-            message: some(message),
-            // Version 0.3 writes no reason, only the note.
-            is_unkept: outcome == "completed"
-                && (reason == UNKEPT || message.starts_with("its result of ")),
-            warnings: warnings.unwrap_or(0),
-            is_step: reason == STEP,
-            summary: summary.map(str::to_owned),
-        });
+
+    match letter {
+        "R" => parse_run_event(rest),
+        _ => parse_other_event(rest),
     }
-    let parts: Vec<&str> = rest.splitn(6, UNIT).collect();
+}
+
+fn parse_run_event(text: &str) -> Option<Event> {
+    let parts: Vec<&str> = text.splitn(9, UNIT).collect();
+    let [
+        attempt,
+        started,
+        duration,
+        lateness,
+        runner,
+        handler,
+        outcome,
+        reason,
+        message,
+    ] = parts[..]
+    else {
+        return None;
+    };
+
+    let (summary, reason) = split_summary(reason);
+    let (reason, warnings) = match reason.split_once(WARNINGS) {
+        Some((reason, count)) => (reason, count.parse().ok()),
+        None if outcome == "completed" => (reason, warnings_of_0_4(message)),
+        None => (reason, None),
+    };
+    // Version 0.3 writes no reason, only the note.
+    let is_unkept =
+        outcome == "completed" && (reason == UNKEPT || message.starts_with("its result of "));
+
+    Some(Event::Run {
+        attempt: attempt.parse().ok()?,
+        started_us: started.parse().ok()?,
+        duration_us: duration.parse().ok()?,
+        lateness_us: lateness.parse().ok()?,
+        runner: runner.to_owned(),
+        handler: handler.to_owned(),
+        outcome: outcome.to_owned(),
+        reason: reason.parse().ok(),
+        message: some(message),
+        is_unkept,
+        warnings: warnings.unwrap_or(0),
+        is_step: reason == STEP,
+        summary: summary.map(str::to_owned),
+    })
+}
+
+fn parse_other_event(text: &str) -> Option<Event> {
+    let parts: Vec<&str> = text.splitn(6, UNIT).collect();
     let [attempt, at, event, runner, reason, message] = parts[..] else {
         return None;
     };
+
     Some(Event::Other {
         attempt: attempt.parse().ok()?,
         at_us: at.parse().ok()?,
@@ -194,17 +213,19 @@ pub fn read_event(bytes: &[u8]) -> Option<Event> {
     })
 }
 
-/// Version 0.4 has the number of warnings only in the first or second part of a completion's message.
+/// Version 0.4 has the number of warnings only in the first or second part of a completion's
+/// message.
 fn warnings_of_0_4(message: &str) -> Option<u64> {
     let mut parts = message.split("; ").take(2);
     parts.find_map(|part| part.strip_prefix(WARNINGS_NOTE)?.parse().ok())
 }
 
-/// Takes one netstring from the front of `bytes`.
+/// Removes one netstring, `LENGTH:TEXT,`, from the front of `bytes`, and returns its text.
 pub fn netstring<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let colon = bytes.iter().position(|b| *b == b':')?;
+    let colon = bytes.iter().position(|byte| *byte == b':')?;
     let length: usize = std::str::from_utf8(&bytes[..colon]).ok()?.parse().ok()?;
     let end = (colon + 1).checked_add(length)?;
+
     let text = bytes.get(colon + 1..end)?;
     *bytes = bytes.get(end + 1..)?;
     Some(text)
@@ -227,39 +248,68 @@ pub fn finished_state(letter: &str) -> Option<State> {
         .find(|state| letter_of(*state) == letter)
 }
 
-/// Appends an event to a history. A full history keeps the first 10 and the last 40 events, so the eleventh is dropped.
-pub fn add_event(history: &mut Vec<u8>, events: &mut u32, event: &str) {
-    if *events as usize >= EVENTS_KEPT {
+/// Appends an event to a history. A full history keeps the first 10 and the last 40 events, so the
+/// eleventh is dropped.
+pub fn add_event(history: &mut Vec<u8>, event_count: &mut u32, event: &str) {
+    if *event_count as usize >= EVENTS_KEPT {
         let mut rest = &history[..];
         for _ in 0..HISTORY_FIRST {
             netstring(&mut rest);
         }
-        let from = history.len() - rest.len();
+        let dropped_start = history.len() - rest.len();
         netstring(&mut rest);
-        let to = history.len() - rest.len();
-        history.drain(from..to);
+        let dropped_end = history.len() - rest.len();
+        history.drain(dropped_start..dropped_end);
     } else {
-        *events += 1;
+        *event_count += 1;
     }
+
     history.extend(format!("{}:{event},", event.len()).bytes());
 }
 
-/// A job as it is at `now_ms`.
+/// Builds the view of a stored job at `now_ms`, from its history and its lease.
 pub fn view(stored: StoredJob<'_>, now_ms: u64) -> JobView {
-    let StoredJob {
-        job,
-        due_ms: enqueued_due_ms,
-        past,
-        lease,
-        runner,
-        reported,
-    } = stored;
-    let mut view = JobView {
+    let mut view = view_at_enqueue(stored.job, stored.due_ms);
+    let mut final_state = None;
+    let mut settled_by = None;
+    if let Some(history) = stored.past {
+        add_history(&mut view, &history);
+        final_state = history.state;
+        settled_by = history.settled;
+    }
+
+    if let Some(lease) = stored.lease {
+        view.crashes = lease.crashes;
+
+        // A prefetched job shows as waiting.
+        let has_started = lease.due_ms <= now_ms && !lease.for_key;
+        if has_started {
+            show_as_running(&mut view, &lease, stored.runner);
+            if let Some(reported) = stored.reported {
+                view.progress = reported.shown(view.attempt, Some(&lease.owner), None);
+            }
+            return view;
+        }
+    }
+
+    if let Some(reported) = stored.reported {
+        view.progress = reported.shown(view.attempt, None, settled_by.as_ref());
+    }
+    view.state = match final_state {
+        Some(state) => state,
+        None if view.due_ms <= now_ms => State::Ready,
+        None => State::Scheduled,
+    };
+    view
+}
+
+fn view_at_enqueue(job: Job, due_ms: u64) -> JobView {
+    JobView {
         state: State::Scheduled,
         attempt: 0,
         max_attempts: job.max_attempts.unwrap_or(MAX_ATTEMPTS_DEFAULT),
         crashes: 0,
-        due_ms: enqueued_due_ms,
+        due_ms,
         started_us: None,
         ended_us: None,
         lateness_us: None,
@@ -271,47 +321,27 @@ pub fn view(stored: StoredJob<'_>, now_ms: u64) -> JobView {
         history: vec![enqueued_event(&job)],
         blocked: None,
         job,
-    };
-    let (mut end, mut settled) = (None, None);
-    if let Some(mut past) = past {
-        end = past.state;
-        settled = past.settled.take();
-        view.attempt = past.attempt;
-        view.crashes = past.crashes;
-        view.due_ms = past.due_ms;
-        if past.max_attempts > 0 {
-            view.max_attempts = past.max_attempts;
-        }
-        if end == Some(State::Completed) && !past.result.is_empty() {
-            view.result = Some(past.result.clone());
-        }
-        add_history(&mut view, &past);
     }
-    if let Some(lease) = &lease {
-        view.crashes = lease.crashes;
-    }
-    // A prefetched job shows as waiting.
-    if let Some(lease) = lease.filter(|lease| lease.due_ms <= now_ms && !lease.for_key) {
-        view.attempt = lease.attempt;
-        view.max_attempts = lease.max_attempts;
-        view.due_ms = lease.due_ms;
-        view.state = State::Running;
-        view.started_us = Some(lease.claimed_ms.max(lease.due_ms).saturating_mul(1_000));
-        (view.ended_us, view.lateness_us, view.handler) = (None, None, None);
-        view.runner = some(runner);
-        view.progress =
-            reported.and_then(|reported| reported.shown(view.attempt, Some(&lease.owner), None));
-        return view;
-    }
-    view.progress =
-        reported.and_then(|reported| reported.shown(view.attempt, None, settled.as_ref()));
-    let waits = if view.due_ms <= now_ms {
-        State::Ready
-    } else {
-        State::Scheduled
-    };
-    view.state = end.unwrap_or(waits);
-    view
+}
+
+fn show_as_running(view: &mut JobView, lease: &LeaseFacts, runner: &str) {
+    view.state = State::Running;
+    view.attempt = lease.attempt;
+    view.max_attempts = lease.max_attempts;
+    view.due_ms = lease.due_ms;
+
+    clear_last_attempt(view);
+    let started_ms = lease.claimed_ms.max(lease.due_ms);
+    view.started_us = Some(started_ms.saturating_mul(1_000));
+    view.runner = some(runner);
+}
+
+fn clear_last_attempt(view: &mut JobView) {
+    view.started_us = None;
+    view.ended_us = None;
+    view.lateness_us = None;
+    view.runner = None;
+    view.handler = None;
 }
 
 fn enqueued_event(job: &Job) -> HistoryEvent {
@@ -326,62 +356,74 @@ fn enqueued_event(job: &Job) -> HistoryEvent {
     }
 }
 
-/// Adds the history, and the details of the last attempt.
-fn add_history(view: &mut JobView, past: &History) {
+/// Fills the view with the history's counters, result and events, and with its last attempt.
+fn add_history(view: &mut JobView, history: &History) {
+    let is_completed = history.state == Some(State::Completed);
+    view.attempt = history.attempt;
+    view.crashes = history.crashes;
+    view.due_ms = history.due_ms;
+    if history.max_attempts > 0 {
+        view.max_attempts = history.max_attempts;
+    }
+    if is_completed && !history.result.is_empty() {
+        view.result = Some(history.result.clone());
+    }
+
     let mut last_summary = None;
-    for event in &past.events {
+    for event in &history.events {
         match event {
-            Event::Run {
-                started_us,
-                duration_us,
-                lateness_us,
-                runner,
-                handler,
-                summary,
-                ..
-            } => {
+            Event::Run { summary, .. } => {
                 add_run(view, event);
                 last_summary = summary.as_ref();
-                view.started_us = Some(*started_us);
-                view.ended_us = Some(started_us.saturating_add(*duration_us));
-                view.lateness_us = Some(*lateness_us);
-                (view.runner, view.handler) = (some(runner), some(handler));
             }
             Event::Other { .. } => add_other(view, event),
         }
     }
-    if let Some(summary) = last_summary.filter(|_| past.state == Some(State::Completed)) {
+
+    if is_completed && let Some(summary) = last_summary {
         facts::set(&mut view.job.meta, META_SUMMARY, summary.clone());
     }
-    if let Some(Event::Run {
-        warnings: count @ 1..,
-        ..
-    }) = past.events.last()
+    if let Some(Event::Run { warnings, .. }) = history.events.last()
+        && *warnings > 0
     {
-        facts::set(&mut view.job.meta, META_WARNINGS, count.to_string());
+        facts::set(&mut view.job.meta, META_WARNINGS, warnings.to_string());
     }
-    let events = view.history.len();
-    if events > EVENTS_KEPT {
-        view.history.drain(HISTORY_FIRST..events - HISTORY_LAST);
+
+    let event_count = view.history.len();
+    if event_count > EVENTS_KEPT {
+        view.history
+            .drain(HISTORY_FIRST..event_count - HISTORY_LAST);
     }
 }
 
+/// Shows a run as the view's last attempt, and adds its start and its end to the view's history.
 fn add_run(view: &mut JobView, event: &Event) {
     let Event::Run {
         attempt,
         started_us,
         duration_us,
+        lateness_us,
         runner,
         handler,
         outcome,
         reason,
         message,
+        is_unkept,
+        is_step,
         ..
     } = event
     else {
         return;
     };
-    let entry = |at_us, word: &str, reason, message| HistoryEvent {
+
+    let ended_us = started_us.saturating_add(*duration_us);
+    view.started_us = Some(*started_us);
+    view.ended_us = Some(ended_us);
+    view.lateness_us = Some(*lateness_us);
+    view.runner = some(runner);
+    view.handler = some(handler);
+
+    let new_event = |at_us, word: &str, reason, message| HistoryEvent {
         at_us,
         event: word.to_owned(),
         attempt: *attempt,
@@ -390,46 +432,35 @@ fn add_run(view: &mut JobView, event: &Event) {
         reason,
         message,
     };
-    // A cancel request during the run is stored before the run's own event. Show the start before that request.
-    let asked = |event: &&HistoryEvent| event.event == CANCELLING && event.at_us >= *started_us;
-    let later = view
-        .history
-        .iter()
-        .rev()
-        .take(EVENTS_KEPT)
-        .take_while(asked)
+
+    // A cancel request during the run is stored before the run's own event. Show the start before
+    // that request.
+    let newest_first = view.history.iter().rev().take(EVENTS_KEPT);
+    let cancel_requests = newest_first
+        .take_while(|event| event.event == CANCELLING && event.at_us >= *started_us)
         .count();
-    view.history.insert(
-        view.history.len() - later,
-        entry(*started_us, "started", None, None),
-    );
+    let start_index = view.history.len() - cancel_requests;
+    let start = new_event(*started_us, "started", None, None);
+    view.history.insert(start_index, start);
     if outcome.is_empty() {
         return;
     }
-    let ended_us = started_us.saturating_add(*duration_us);
-    view.history
-        .push(entry(ended_us, outcome, *reason, message.clone()));
-    if matches!(
-        event,
-        Event::Run {
-            is_unkept: true,
-            ..
-        }
-    ) {
-        view.job
-            .meta
-            .push((META_UNKEPT.to_owned(), ended_us.to_string()));
+
+    let end = new_event(ended_us, outcome, *reason, message.clone());
+    view.history.push(end);
+    if *is_unkept {
+        let pair = (META_UNKEPT.to_owned(), ended_us.to_string());
+        view.job.meta.push(pair);
     }
-    match (outcome.as_str(), reason) {
-        ("completed", _) => view.error = None,
-        _ if matches!(event, Event::Run { is_step: true, .. }) => view.error = None,
-        (_, Some(reason)) => {
-            view.error = Some(failure(*reason, message, *attempt, ended_us));
-        }
-        _ => {}
+
+    if outcome == "completed" || *is_step {
+        view.error = None;
+    } else if let Some(reason) = reason {
+        view.error = Some(failure(*reason, message, *attempt, ended_us));
     }
 }
 
+/// Adds an event that is not a run to the view's history, and updates the error and last attempt.
 fn add_other(view: &mut JobView, event: &Event) {
     let Event::Other {
         attempt,
@@ -442,6 +473,7 @@ fn add_other(view: &mut JobView, event: &Event) {
     else {
         return;
     };
+
     view.history.push(HistoryEvent {
         at_us: *at_us,
         event: event.clone(),
@@ -451,25 +483,22 @@ fn add_other(view: &mut JobView, event: &Event) {
         reason: *reason,
         message: message.clone(),
     });
+
     match event.as_str() {
         "requeued" => {
             view.error = None;
-            (view.started_us, view.ended_us, view.lateness_us) = (None, None, None);
-            (view.runner, view.handler) = (None, None);
+            clear_last_attempt(view);
         }
         "cancelled" => {
-            view.error = Some(failure(
-                reason.unwrap_or(Reason::Cancelled),
-                message,
-                *attempt,
-                *at_us,
-            ));
+            let reason = reason.unwrap_or(Reason::Cancelled);
+            view.error = Some(failure(reason, message, *attempt, *at_us));
             view.ended_us = Some(*at_us);
         }
         "reclaimed" => {
             view.error = Some(failure(Reason::Lost, message, *attempt, *at_us));
-            (view.started_us, view.lateness_us, view.handler) = (None, None, None);
-            (view.ended_us, view.runner) = (Some(*at_us), runner.clone());
+            clear_last_attempt(view);
+            view.ended_us = Some(*at_us);
+            view.runner = runner.clone();
         }
         "dead" => {
             if let Some(reason) = reason {
@@ -490,12 +519,14 @@ fn failure(reason: Reason, message: &Option<String>, attempt: u32, at_us: u64) -
     }
 }
 
-/// The event text of a settlement: `R` or `E`, then the fields after the attempt. The store inserts the attempt and,
-/// for `E`, the timestamp. Empty if the settlement adds no event.
+/// The event text of a settlement: `R` or `E`, then the fields after the attempt. The store inserts
+/// the attempt and, for `E`, the timestamp. Empty if the settlement adds no event.
 pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
     let run = settlement.run.as_ref();
-    let whole = run.and_then(|run| run.note.as_deref()).unwrap_or_default();
-    let (mut summary, note) = ("", split_summary(whole).1);
+    let full_note = run.and_then(|run| run.note.as_deref()).unwrap_or_default();
+    let (_, note) = split_summary(full_note);
+
+    let mut summary = "";
     let completion;
     let (reason, message) = match outcome {
         Outcome::Retry {
@@ -505,25 +536,31 @@ pub fn event_text(settlement: &Settlement, outcome: &Outcome) -> String {
         | Outcome::NotStarted { reason, message } => (reason.as_str(), message.as_str()),
         Outcome::Released { message } => ("", message.as_deref().unwrap_or_default()),
         Outcome::Completed { result } => {
-            summary = &whole[..whole.len() - note.len()];
+            summary = &full_note[..full_note.len() - note.len()];
             completion = completion_parts(CompletionNote::decode(note), result.is_some());
-            (completion.0.as_str(), completion.1.as_str())
+            let (reason, message) = &completion;
+            (reason.as_str(), message.as_str())
         }
-        _ => (if settlement.is_step() { STEP } else { "" }, note),
+        _ if settlement.is_step() => (STEP, note),
+        _ => ("", note),
     };
-    let silent = matches!(outcome, Outcome::Released { message: None });
-    let word = if silent { "" } else { outcome.as_str() };
-    match run {
-        Some(run) => {
-            let (runner, handler) = (plain(&run.runner), plain(&run.handler));
-            let (started, took, late) = (run.started_us, run.duration_us, run.lateness_us);
-            format!(
-                "R{started}{UNIT}{took}{UNIT}{late}{UNIT}{runner}{UNIT}{handler}{UNIT}{word}{UNIT}{summary}{reason}{UNIT}{message}"
-            )
+
+    let is_silent = matches!(outcome, Outcome::Released { message: None });
+    let word = if is_silent { "" } else { outcome.as_str() };
+    let Some(run) = run else {
+        if is_silent {
+            return String::new();
         }
-        None if silent => String::new(),
-        None => format!("E{word}{UNIT}{UNIT}{reason}{UNIT}{message}"),
-    }
+        return format!("E{word}{UNIT}{UNIT}{reason}{UNIT}{message}");
+    };
+
+    let runner = plain(&run.runner);
+    let handler = plain(&run.handler);
+    format!(
+        "R{}{UNIT}{}{UNIT}{}{UNIT}{runner}{UNIT}{handler}{UNIT}\
+         {word}{UNIT}{summary}{reason}{UNIT}{message}",
+        run.started_us, run.duration_us, run.lateness_us
+    )
 }
 
 /// The reason and the message of a completion's event.
@@ -540,8 +577,9 @@ fn completion_parts(note: CompletionNote<'_>, has_result: bool) -> (String, Stri
 
 /// Replaces control characters in a name with `?`, because they separate fields.
 pub fn plain(text: &str) -> Cow<'_, str> {
-    match text.contains(char::is_control) {
-        true => text.replace(char::is_control, "?").into(),
-        false => text.into(),
+    if text.contains(char::is_control) {
+        text.replace(char::is_control, "?").into()
+    } else {
+        text.into()
     }
 }

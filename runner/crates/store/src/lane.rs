@@ -7,8 +7,8 @@ use hourhand_core::names::{KEYED, Name, is_for_keys};
 
 /// A queue and kind: the unit of a claim. Its jobs wait by priority, in three parts.
 ///
-/// Jobs with a key wait in a second lane of the same queue and kind. A store claims from both lanes at once. When it
-/// reports queues and kinds, it omits the second lane's suffix.
+/// Jobs with a key wait in a second lane of the same queue and kind. A store claims from both lanes
+/// at once. When it reports queues and kinds, it omits the second lane's suffix.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Lane {
     /// The queue of its jobs.
@@ -47,7 +47,8 @@ impl Lane {
         served_kind(&self.kind)
     }
 
-    /// The lane that a runner requests in order to get this lane's jobs: the lane without the suffix for keys.
+    /// The lane that a runner requests in order to get this lane's jobs: the lane without the
+    /// suffix for keys.
     pub fn served(self) -> Self {
         if self.is_for_keys() {
             return Self {
@@ -73,9 +74,10 @@ impl From<&Job> for Lane {
 
 /// The kind without the mark of a lane for jobs with a key.
 pub fn served_kind(kind: &Name) -> Cow<'_, Name> {
-    let served = kind
-        .as_str()
-        .strip_suffix(KEYED)
-        .and_then(|kind| Name::new(kind).ok());
-    served.map_or(Cow::Borrowed(kind), Cow::Owned)
+    if let Some(stripped) = kind.as_str().strip_suffix(KEYED)
+        && let Ok(served) = Name::new(stripped)
+    {
+        return Cow::Owned(served);
+    }
+    Cow::Borrowed(kind)
 }

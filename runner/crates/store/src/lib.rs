@@ -1,8 +1,9 @@
-//! The `Store` trait: the contract of every store. A store holds the jobs, and makes each change to them atomic.
+//! The `Store` trait: the contract of every store. A store holds the jobs, and makes each change to
+//! them atomic.
 //!
-//! Its methods are operations on jobs. They expose no connections, transactions, keys or scripts, and use only the
-//! store's own clock. Every store keeps the rules of ARCHITECTURE.md; the conformance suite
-//! (`tests/stores/conformance`) tests them on each store.
+//! Its methods are operations on jobs. They expose no connections, transactions, keys or scripts,
+//! and use only the store's own clock. Every store keeps the rules of ARCHITECTURE.md; the
+//! conformance suite (`tests/stores/conformance`) tests them on each store.
 
 use std::time::Duration;
 
@@ -70,29 +71,32 @@ pub mod run;
 pub mod store_view;
 pub mod work;
 
-/// What holds the jobs of one namespace.
+/// The storage for the jobs of one namespace.
 ///
-/// Every call has a deadline and may fail with [`StoreError`]. Every call is atomic: it does all of what its method
-/// says, or nothing. With shards, that holds for the part of a call in each shard. Only `import`, and the calls that
-/// begin or end a copy, take several steps.
+/// Every call has a deadline and may fail with [`StoreError`]. Every call is atomic: it does all of
+/// what its method says, or nothing. With shards, that holds for the part of a call in each shard.
+/// Only `import`, and the calls that begin or end a copy, take several steps.
 ///
-/// The methods are split into roles, and those into traits for one subject each. A function takes the smallest that
-/// it needs, such as `&dyn FindJobs`; a `&dyn Store` converts to each. Every role includes [`CountJobs`], whose answer
-/// has the store's clock. A program only needs to import `Store`: `dyn Store` has all methods, and both stores deref to it.
+/// The methods are split into roles, and those into traits for one subject each. A function takes
+/// the smallest that it needs, such as `&dyn FindJobs`; a `&dyn Store` converts to each. Every role
+/// includes [`CountJobs`], whose answer has the store's clock. A program only needs to import
+/// `Store`: `dyn Store` has all methods, and both stores deref to it.
 #[async_trait]
 pub trait Store: Work + Operate + Records + Maintain + OutboxRows + 'static {
     /// A human-readable name of the store, without any password.
     fn describe(&self) -> String;
 
-    /// The address of the store and namespace, without any password. Does not contact the store. All processes on this
-    /// machine that name the store in the same way get the same text.
+    /// The address of the store and namespace, without any password. Does not contact the store.
+    /// All processes on this machine that name the store in the same way get the same text.
     fn address(&self) -> String;
 
-    /// An identifier of this store and namespace that is the same from every machine. It is generated on first use.
+    /// An identifier of this store and namespace that is the same from every machine. It is
+    /// generated on first use.
     async fn identity(&self) -> Result<String, StoreError>;
 
-    /// The deadline for a pending call, given how long the store may be silent. The deadline moves later while data
-    /// arrives, or while sent data may still be in transit on a slow network. `None` if the store can't determine it.
+    /// The deadline for a pending call, given how long the store may be silent. The deadline moves
+    /// later while data arrives, or while sent data may still be in transit on a slow network.
+    /// `None` if the store can't determine it.
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
         let _ = silence;
         None

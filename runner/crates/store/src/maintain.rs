@@ -22,33 +22,30 @@ pub trait ExamineStore: Send + Sync {
     /// The findings of [`examine`](Self::examine) that need no measurement.
     async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError>;
 
-    /// The same as lines, which a runner logs when it starts.
+    /// The quick findings as log lines, which a runner logs when it starts.
     async fn warnings(&self) -> Result<Vec<String>, StoreError> {
-        Ok(self
-            .quick_findings()
-            .await?
-            .iter()
-            .map(Finding::line)
-            .collect())
+        let findings = self.quick_findings().await?;
+        Ok(findings.iter().map(Finding::line).collect())
     }
 
-    /// Reports the store's configuration and health, its clock offset from this machine, and the latency of calls and
-    /// claims. Takes a few dozen calls, and leaves no data behind.
+    /// Reports the store's configuration and health, its clock offset from this machine, and the
+    /// latency of calls and claims. Takes a few dozen calls, and leaves no data behind.
     async fn examine(&self) -> Result<Examination, StoreError>;
 }
 
 /// Looks for damage inside the store.
 #[async_trait]
 pub trait RepairStore: Send + Sync {
-    /// Checks that all data is consistent, and repairs it if `repair` is set. Nothing is deleted: damaged data is moved
-    /// into quarantine, which claims ignore.
+    /// Checks that all data is consistent, and repairs it if `repair` is set. Nothing is deleted:
+    /// damaged data is moved into quarantine, which claims ignore.
     ///
-    /// The check scans the whole namespace in bounded steps while jobs run; each step has its own deadline. Each
-    /// finding was a real inconsistency at the time of its step, never just a job moving between states.
+    /// The check scans the whole namespace in bounded steps while jobs run; each step has its own
+    /// deadline. Each finding was a real inconsistency at the time of its step, never just a job
+    /// moving between states.
     async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError>;
 
-    /// The latest entries of indexes that were quarantined, `most` at most.
-    async fn set_aside(&self, most: usize) -> Result<Vec<SetAside>, StoreError>;
+    /// Lists up to `limit` of the latest quarantined index entries. Changes nothing.
+    async fn set_aside(&self, limit: usize) -> Result<Vec<SetAside>, StoreError>;
 }
 
 /// The source of a copy to another store.
@@ -62,39 +59,45 @@ pub trait ExportJobs: CopyNotes {
         note_first(self, "", mark, ' ').await.map(drop)
     }
 
-    /// A page of the namespace's data, except what belongs to runner sessions; changes nothing. Each job that exists
-    /// during the whole iteration comes at least once. Leased jobs are exported as if their runners were lost: the
-    /// caller must have verified that no runner is active.
+    /// A page of the namespace's data, except what belongs to runner sessions; changes nothing.
+    /// Each job that exists during the whole iteration comes at least once. Leased jobs are
+    /// exported as if their runners were lost: the caller must have verified that no runner is
+    /// active.
     async fn export(&self, cursor: Option<String>) -> Result<Page<Exported>, StoreError>;
 
-    /// Up to [`BATCH_MAX`](crate::BATCH_MAX) jobs, as [`export`](Self::export) has them, in this order.
+    /// Up to [`BATCH_MAX`](crate::BATCH_MAX) jobs, as [`export`](Self::export) has them, in this
+    /// order.
     async fn export_jobs(&self, jobs: &[JobRef]) -> Result<Vec<Option<ExportedJob>>, StoreError>;
 }
 
 /// The target of a copy from another store.
 #[async_trait]
 pub trait ImportJobs: CopyNotes {
-    /// Records that a copy with this mark to this store begins. It continues the line (series) of copies that one of
-    /// the source's earlier marks in `before` belongs to, or starts a new line.
+    /// Records that a copy with this mark to this store begins. It continues the line (series) of
+    /// copies that one of the source's earlier marks in `before` belongs to, or starts a new line.
     async fn import_begin(&self, mark: &str, before: &[String]) -> Result<Line, StoreError> {
-        let found = Line::find(self, before).await?;
-        let replaced = found
-            .as_ref()
-            .map(|(old, _)| *old)
-            .filter(|old| *old != mark);
-        let new = || Line {
-            name: format!("line {mark}"),
-            stretches: Default::default(),
+        let (old_mark, line) = match Line::find(self, before).await? {
+            Some((old_mark, line)) => (Some(old_mark), line),
+            None => {
+                let line = Line {
+                    name: format!("line {mark}"),
+                    stretches: Default::default(),
+                };
+                (None, line)
+            }
         };
-        let line = found.map_or_else(new, |(_, line)| line);
+
         self.set_copy_note(mark, MARK, Some(&line.name)).await?;
-        if let Some(old) = replaced {
-            self.set_copy_note(old, MARK, Some("")).await?;
+        if let Some(old_mark) = old_mark
+            && old_mark != mark
+        {
+            self.set_copy_note(old_mark, MARK, Some("")).await?;
         }
         Ok(line)
     }
 
-    /// The line (series) of copies to this store that one of these marks belongs to. Changes nothing.
+    /// The line (series) of copies to this store that one of these marks belongs to. Changes
+    /// nothing.
     async fn import_line(&self, marks: &[String]) -> Result<Option<Line>, StoreError> {
         Ok(Line::find(self, marks).await?.map(|(_, line)| line))
     }
@@ -102,19 +105,21 @@ pub trait ImportJobs: CopyNotes {
     /// Takes `count` numbers of the store's sequence, and returns the last of them.
     async fn reserve_numbers(&self, count: u64) -> Result<u64, StoreError>;
 
-    /// Makes the writes that find what they expect, in one step, and says for each whether it did. The caller keeps to
-    /// [`copy::IMPORT_BYTES_MAX`] and 150 jobs.
+    /// Applies conditional writes in one step, and returns for each whether its condition held.
+    /// The caller must send at most [`copy::IMPORT_BYTES_MAX`] bytes and 150 jobs.
     async fn put(&self, items: &[Put]) -> Result<Vec<bool>, StoreError>;
 
-    /// Takes up to [`BATCH_MAX`](crate::BATCH_MAX) items of at most [`copy::IMPORT_BYTES_MAX`] bytes from another store, and
-    /// answers for each in order. Safe to repeat. Every store does this with [`copy::import`].
+    /// Takes up to [`BATCH_MAX`](crate::BATCH_MAX) items of at most [`copy::IMPORT_BYTES_MAX`]
+    /// bytes from another store, and answers for each in order. Safe to repeat. Every store does
+    /// this with [`copy::import`].
     async fn import(
         &self,
         source: &Source,
         items: &[Exported],
     ) -> Result<Vec<Imported>, StoreError>;
 
-    /// Records that the source was copied completely, so that a later copy does not restore items that were removed here since.
+    /// Records that the source was copied completely, so that a later copy does not restore items
+    /// that were removed here since.
     async fn import_done(&self, source: &Source) -> Result<(), StoreError> {
         let mut line = Line::read(self, source.name.clone()).await?;
         line.reach(self, source.last).await?;

@@ -1,4 +1,4 @@
-//! An operator's verbs on jobs and queues, and their lists and counts.
+//! The operations with which operators find, count and change jobs and queues.
 
 pub(crate) mod batches;
 pub mod change;
@@ -33,35 +33,37 @@ impl<
 /// Finds and lists jobs.
 #[async_trait]
 pub trait FindJobs: Send + Sync {
-    /// The jobs with this id in a queue, or in all queues. When a newer job has taken over an id, the older job is
-    /// named `<id>~<record>` here, in lists, and in operator commands. Its handler still sees the original id.
+    /// The jobs with this id in a queue, or in all queues. When a newer job has taken over an id,
+    /// the older job is named `<id>~<record>` here, in lists, and in operator commands. Its handler
+    /// still sees the original id.
     async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError>;
 
     /// A page of jobs.
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError>;
 
-    /// The marks of a job; `None` if the job does not exist.
+    /// Whether a job has ever run or been requeued; `None` if the job does not exist.
     async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError>;
 }
 
 /// The ids that are still reserved by finished jobs.
 #[async_trait]
 pub trait JobIds: Send + Sync {
-    /// The finished jobs that still reserve this id, in a queue or in all queues. Enqueueing a job with this id keeps
-    /// the old job or is a conflict, unless the new job asks to replace or reschedule.
+    /// The finished jobs that still reserve this id, in a queue or in all queues. Enqueueing a job
+    /// with this id keeps the old job or is a conflict, unless the new job asks to replace or
+    /// reschedule.
     async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError>;
 
-    /// Frees up to [`BATCH_MAX`](crate::BATCH_MAX) ids of finished jobs whose records are gone. Returns for each id whether it was still
-    /// reserved by such a job.
+    /// Frees up to [`BATCH_MAX`](crate::BATCH_MAX) ids of finished jobs whose records are gone.
+    /// Returns for each id whether it was still reserved by such a job.
     async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError>;
 }
 
 /// Operator actions on jobs.
 #[async_trait]
 pub trait ChangeJobs: Send + Sync {
-    /// Applies a change to each job, and returns a verdict for each in order. `by` names the actor for the job's
-    /// history, such as `http:shop` or `cli:ada@web-1`. It has at most 256 bytes without control characters, and may be
-    /// empty.
+    /// Applies a change to each job, and returns a verdict for each in order. `by` names the actor
+    /// for the job's history, such as `http:shop` or `cli:ada@web-1`. It has at most 256 bytes
+    /// without control characters, and may be empty.
     async fn change(
         &self,
         jobs: &[JobRef],
@@ -69,36 +71,33 @@ pub trait ChangeJobs: Send + Sync {
         by: &str,
     ) -> Result<Vec<Verdict>, StoreError>;
 
-    /// Gives a waiting or finished job another payload or metadata, and adds the event `edited`. The job keeps its id, state, due time,
-    /// attempts, key, batch and place. An edit that changes nothing adds no event, so a caller may repeat it.
+    /// Gives a waiting or finished job another payload or metadata, and adds the event `edited`.
+    /// The job keeps its id, state, due time, attempts, key, batch and place. An edit that changes
+    /// nothing adds no event, so a caller may repeat it.
     ///
-    /// A prefetched job is only recalled, and a running job is in conflict. `by` is as for [`change`](Self::change).
+    /// A prefetched job is only recalled, and a running job is in conflict. `by` is as for
+    /// [`change`](Self::change).
     ///
     /// # Errors
-    /// [`StoreError::Invalid`] for a payload over the limit, or for the last job of a batch. [`StoreError::Full`] whenever an
-    /// enqueue would fail so.
+    /// [`StoreError::Invalid`] for a payload over the limit, or for the last job of a batch.
+    /// [`StoreError::Full`] if the store has no room for an enqueue.
     async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError>;
 
     /// [Amends](Self::amend) the payload of a job.
     async fn edit(&self, job: &JobRef, edit: &Edit, by: &str) -> Result<Verdict, StoreError> {
-        let (payload, meta) = (Some(edit.payload.clone()), Vec::from_iter(edit.meta_pair()));
-        self.amend(
-            job,
-            &Amendment {
-                payload,
-                meta,
-                requeue: edit.requeue,
-            },
-            by,
-        )
-        .await
+        let amendment = Amendment {
+            payload: Some(edit.payload.clone()),
+            meta: Vec::from_iter(edit.meta_pair()),
+            requeue: edit.requeue,
+        };
+        self.amend(job, &amendment, by).await
     }
 
-    /// Asks the runner that has prefetched a job to release it. A job without a lease is [`Verdict::Done`], and a running job
-    /// is in conflict.
+    /// Asks the runner that has prefetched a job to release it. A job without a lease is
+    /// [`Verdict::Done`], and a running job is in conflict.
     async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError>;
 
-    /// Makes the change [`Change::Cancel`].
+    /// Cancels jobs: see [`Change::Cancel`].
     async fn cancel(
         &self,
         jobs: &[JobRef],
@@ -107,7 +106,7 @@ pub trait ChangeJobs: Send + Sync {
         self.change(jobs, Change::Cancel(retention), "").await
     }
 
-    /// Makes the change [`Change::Reschedule`].
+    /// Changes a job's due time: see [`Change::Reschedule`].
     async fn reschedule(&self, job: &JobRef, due: Due) -> Result<Verdict, StoreError> {
         let verdicts = self
             .change(std::slice::from_ref(job), Change::Reschedule(due), "")
@@ -118,12 +117,13 @@ pub trait ChangeJobs: Send + Sync {
             .ok_or_else(|| StoreError::Refused("no verdict".to_owned()))
     }
 
-    /// Makes the change [`Change::Requeue`].
+    /// Runs finished jobs again: see [`Change::Requeue`].
     async fn requeue(&self, jobs: &[JobRef]) -> Result<Vec<Verdict>, StoreError> {
         self.change(jobs, Change::Requeue, "").await
     }
 
-    /// Makes the change [`Change::RequeueDead`].
+    /// Requeues the jobs that have been dead since `until_ms` or earlier: see
+    /// [`Change::RequeueDead`].
     async fn requeue_dead(
         &self,
         jobs: &[JobRef],
@@ -132,12 +132,13 @@ pub trait ChangeJobs: Send + Sync {
         self.change(jobs, Change::RequeueDead(until_ms), "").await
     }
 
-    /// Makes the change [`Change::Delete`].
+    /// Deletes jobs that are not running: see [`Change::Delete`].
     async fn delete(&self, jobs: &[JobRef]) -> Result<Vec<Verdict>, StoreError> {
         self.change(jobs, Change::Delete, "").await
     }
 
-    /// Makes the change [`Change::DeleteDead`].
+    /// Deletes the jobs that have been dead since `until_ms` or earlier: see
+    /// [`Change::DeleteDead`].
     async fn delete_dead(
         &self,
         jobs: &[JobRef],
@@ -150,37 +151,42 @@ pub trait ChangeJobs: Send + Sync {
 /// Operator actions on whole queues.
 #[async_trait]
 pub trait ManageQueues: Send + Sync {
-    /// Stops claims from a queue, and recalls its prefetched jobs. The queue need not have a job yet.
+    /// Stops claims from a queue, and recalls its prefetched jobs. The queue need not have a job
+    /// yet.
     async fn pause(&self, queue: &Name) -> Result<(), StoreError>;
 
     /// Lets claims take from a queue again.
     async fn resume(&self, queue: &Name) -> Result<(), StoreError>;
 
-    /// Deletes scheduled and ready jobs of a queue, up to a bound. Returns how many, and whether there are more.
+    /// Deletes scheduled and ready jobs of a queue, up to a bound. Returns how many, and whether
+    /// there are more.
     async fn purge(&self, queue: &Name) -> Result<(u64, bool), StoreError> {
         let step = self.purge_step(queue, None).await?;
         Ok((step.jobs, step.more))
     }
 
-    /// Like `purge`, but only for jobs that were waiting at the first step. Later steps pass the mark that the first
-    /// step returned. So a purge ends even while new jobs arrive, and does not delete them.
+    /// Like `purge`, but only for jobs that were waiting at the first step. Later steps pass the
+    /// mark that the first step returned. So a purge ends even while new jobs arrive, and does not
+    /// delete them.
     async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError>;
 
-    /// The mark that a first step would return now. Deletes nothing. Steps with it spare all jobs that arrive later.
+    /// The mark that the first step of a purge would return now. Deletes nothing. A purge with this
+    /// mark spares all jobs that arrive later.
     async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError>;
 }
 
 /// Batches of jobs, by their stored names.
 #[async_trait]
 pub trait Batches: Send + Sync {
-    /// A page of batches, in no particular order. While batches come and go, a name may be on two pages. A cursor
-    /// has no name that lacks the query's suffix, so a bound token may see it.
+    /// A page of batches, in no particular order. If batches are added or removed meanwhile, one
+    /// may appear on two pages. A cursor reveals only names with the query's suffix, so a bound
+    /// token may see it.
     async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSeen>, StoreError>;
 
     /// The batch with this name.
     async fn batch(&self, name: &str) -> Result<Option<BatchSeen>, StoreError>;
 
-    /// Forgets a batch that has no open member and no waiting last job. Its jobs stay.
+    /// Deletes a batch that has no unfinished member and no waiting last job. Its jobs stay.
     async fn delete_batch(&self, name: &str) -> Result<BatchDeleted, StoreError>;
 }
 
@@ -194,13 +200,15 @@ pub trait CountJobs: Send + Sync {
 
     /// Counts of some queues.
     async fn counts_of(&self, queues: Counted<'_>) -> Result<Counts, StoreError> {
-        Ok(self.counts_by_lane(queues).await?.0)
+        let (counts, _) = self.counts_by_lane(queues).await?;
+        Ok(counts)
     }
 
     /// Counts of some queues, and the backlogs of their lanes at the same moment.
     async fn counts_by_lane(&self, queues: Counted<'_>) -> Result<(Counts, Backlogs), StoreError>;
 
-    /// The same, with the waiting jobs of each lane. The default, for a program's own store, lists none.
+    /// Like [`counts_by_lane`](Self::counts_by_lane), with the number of waiting jobs in each lane.
+    /// The default implementation, for custom stores, leaves those numbers out.
     async fn count_lanes(&self, queues: Counted<'_>) -> Result<LaneCounts, StoreError> {
         let (counts, backlogs) = self.counts_by_lane(queues).await?;
         Ok(LaneCounts {

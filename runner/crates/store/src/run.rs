@@ -1,4 +1,5 @@
-//! Reads the steps and events of a run from a store, and makes the changes of state that write them back.
+//! Reads the steps and events of a run from a store, and makes the changes of state that write them
+//! back.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ use crate::{FindJobs, HandlerState, StoreError};
 /// How many unread events a completion deletes. The sweep deletes the others.
 const DELETED_EVENTS_MAX: usize = 100;
 
-/// A run that has not completed.
+/// The stored steps and events of a run that has not completed, with its uncommitted changes.
 #[derive(Debug)]
 pub struct Run {
     pub key: RunKey,
@@ -28,13 +29,14 @@ pub struct Run {
     pub inbox: Inbox,
     pages: Vec<Option<StateValue>>,
     inbox_version: u64,
-    /// The versions that entries beside the pages must still have at the commit; 0 for a missing entry.
+    /// The versions that entries beside the pages must still have at the commit; 0 for a missing
+    /// entry.
     conditions: BTreeMap<String, u64>,
     /// The changes of entries beside the pages.
     changes: BTreeMap<String, StateChange>,
 }
 
-/// An event that no step has yet.
+/// An event that no step has read yet.
 #[derive(Debug)]
 pub struct StoredEvent {
     /// When its job was enqueued, in milliseconds since 1970.
@@ -98,18 +100,18 @@ impl Run {
         self.steps.last_mut().filter(|step| step.ended_ms.is_none())
     }
 
-    /// Whether its next step takes the place of one that has failed.
+    /// Whether the run's next step replaces one that has failed.
     pub fn repeats_step(&self) -> bool {
         self.steps.last().is_some_and(Step::is_superseded)
     }
 
-    /// Whether the store has neither steps nor an inbox of it.
+    /// Whether the store has neither steps nor an inbox for this run.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty() && self.inbox_version == 0
     }
 
-    /// Ends the open step if it is a sleep that is over, or a wait whose event is stored. Neither can be undone, so the next
-    /// step may run before this is written.
+    /// Ends the open step if it is a sleep that is over, or a wait whose event is stored. Neither
+    /// can be undone, so the next step may run before this is written.
     ///
     /// # Errors
     /// When the store fails.
@@ -135,7 +137,8 @@ impl Run {
         Ok(())
     }
 
-    /// Takes the next event for a wait. If there is none, the run's effects conflict with each event that comes.
+    /// Takes the next event for a wait. If there is none, the run's effects conflict with each
+    /// event that comes.
     async fn take_event(
         &mut self,
         store: &dyn HandlerState,
@@ -166,7 +169,8 @@ impl Run {
         Ok(None)
     }
 
-    /// Reads the events of a call. The run's effects delete those that are there, and conflict if another of them comes.
+    /// Reads the events of a call. The run's effects delete those that are there, and conflict if
+    /// another of them comes.
     ///
     /// # Errors
     /// When the store fails.
@@ -203,14 +207,14 @@ impl Run {
         Ok(stored.map(|stored| Json::of_event(&stored.payload)))
     }
 
-    /// Lets the run's effects store the payload of an event.
+    /// Buffers the write of an event's payload.
     pub fn put_event(&mut self, event: &EventRef, sent_ms: u64, payload: &[u8]) {
         let entry = self.head.with_event(sent_ms, payload);
         self.changes
             .insert(self.inbox_key.event(event), StateChange::Set(entry));
     }
 
-    /// Lets the run's effects write its inbox.
+    /// Buffers the write of the inbox, on condition that the stored inbox is unchanged.
     pub fn put_inbox(&mut self) {
         let entry = self.head.with_json(&self.inbox);
         self.changes
@@ -218,14 +222,15 @@ impl Run {
         self.depend_on_inbox();
     }
 
-    /// Gives the last step the end that it had before a loss of data. An event that it didn't have then is left for a later wait.
+    /// Replaces the last step with its version from before a loss of data. If the step has read
+    /// another event since, that event is stored again for a later wait.
     pub fn restore_last(&mut self, earlier: Step) {
-        if let Some(now) = self.steps.pop()
-            && let Some(event) = now.event()
-            && let Some(value) = &now.value
+        if let Some(current) = self.steps.pop()
+            && let Some(event) = current.event()
+            && let Some(value) = &current.value
             && earlier.event().as_ref() != Some(&event)
         {
-            let sent_ms = now.sent_ms.unwrap_or(0);
+            let sent_ms = current.sent_ms.unwrap_or(0);
             self.put_event(&event, sent_ms, value.as_str().as_bytes());
         }
         self.steps.push(earlier);
@@ -257,7 +262,8 @@ impl Run {
         self.into_effects()
     }
 
-    /// Writes what has changed, unless another writer has changed a page. A run without steps has no pages.
+    /// The effects that write the run's changes. They conflict if another writer has changed a
+    /// page. A run without steps has no pages.
     pub fn into_effects(mut self) -> StateEffects {
         let text = if self.steps.is_empty() {
             Bytes::new()
@@ -284,6 +290,7 @@ impl Run {
         }
     }
 
+    /// Decodes an event's entry, and buffers its deletion.
     fn take(&mut self, key: String, entry: &StateValue) -> Result<StoredEvent, StoreError> {
         self.conditions.insert(key.clone(), entry.version);
         self.changes.insert(key, StateChange::Delete);
@@ -293,7 +300,7 @@ impl Run {
     fn set_inbox(&mut self, entry: Option<StateValue>) -> Result<(), StoreError> {
         self.inbox_version = version(&entry);
         self.inbox = match entry {
-            Some(entry) => decode(&entry.value)?.1,
+            Some(entry) => decode_body(&entry.value)?,
             None => Inbox::default(),
         };
         Ok(())
@@ -305,8 +312,8 @@ impl Run {
     }
 }
 
-/// The job whose run or inbox has this key, by its id or else by its record. The view of a job whose id a newer one has taken
-/// has its lasting name.
+/// The job whose run or inbox has this key, by its id or else by its record. The view of a job
+/// whose id a newer one has taken has its lasting name.
 ///
 /// # Errors
 /// When the store fails.
@@ -341,7 +348,7 @@ pub async fn read_json<T: DeserializeOwned>(
     key: &str,
 ) -> Result<Option<T>, StoreError> {
     match read_entry(store, key).await? {
-        Some(entry) => Ok(Some(decode(&entry.value)?.1)),
+        Some(entry) => Ok(Some(decode_body(&entry.value)?)),
         None => Ok(None),
     }
 }
@@ -355,6 +362,11 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Head, T), StoreError> {
     let (head, json) = Head::split(bytes).ok_or_else(unreadable)?;
     let value = serde_json::from_slice(json).map_err(|_| unreadable())?;
     Ok((head, value))
+}
+
+fn decode_body<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
+    let (_, body) = decode(bytes)?;
+    Ok(body)
 }
 
 fn decode_event(entry: &StateValue) -> Result<StoredEvent, StoreError> {

@@ -1,6 +1,8 @@
-//! The latest counts and runners of a store, for everything that watches it: metrics, alerts and pages.
+//! The latest counts and runners of a store, for everything that watches it: metrics, alerts and
+//! pages.
 //!
-//! The store is read at most once a second, however many viewers there are, and less often if that takes long.
+//! The store is read at most once a second, however many viewers there are, and less often if that
+//! takes long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +17,17 @@ use crate::{
 
 /// The shortest time between two readings.
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// The longest: reading many queues takes a hundredth of the time.
+/// The longest time between two readings.
 const READ_AT_LEAST_EVERY: Duration = Duration::from_secs(20);
+/// The interval is this multiple of a reading's duration, so reading takes a hundredth of the time.
+const INTERVAL_FACTOR: u32 = 100;
 
 /// Minutes of an hour of charts, with the current one.
 const HOUR: u64 = 60;
-/// So many minutes, with the current one, are read again: runners report their runs a few seconds later.
+/// How many of the latest minutes are read again, because runners report a few seconds late.
 const MINUTES_OPEN: u64 = 3;
 
-/// What was read at one moment.
+/// The counts and runners of a store at one moment.
 #[derive(Debug)]
 pub struct Seen {
     /// Counts of the queues that are in use.
@@ -47,7 +51,7 @@ pub struct SeenWithLanes {
     pub waiting: Arc<WaitingJobs>,
 }
 
-/// What ran in the last 60 minutes.
+/// The run counts of the last 60 minutes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LastHour {
     /// The current minute, since 1970 by the store's clock. Its counts still grow.
@@ -56,18 +60,20 @@ pub struct LastHour {
     pub counts: Vec<KindMinute>,
 }
 
-/// A reading, and until when it is the last one.
-type Reading<T> = (Monotonic, Result<Arc<T>, StoreError>);
+/// The result of a read from the store, with its expiry.
+struct Reading<T> {
+    expires_at: Monotonic,
+    result: Result<Arc<T>, StoreError>,
+}
 
 /// The readings of the last hour.
 #[derive(Default)]
 struct HourReadings {
     last: Option<Reading<LastHour>>,
-    /// The last one that succeeded.
     known: Arc<LastHour>,
 }
 
-/// A store that several viewers look at.
+/// Caches a store's counts and runners for several viewers.
 pub struct StoreView {
     store: Arc<dyn Store>,
     last: Mutex<Option<Reading<SeenWithLanes>>>,
@@ -75,7 +81,7 @@ pub struct StoreView {
 }
 
 impl StoreView {
-    /// Reads nothing yet.
+    /// An empty cache. Doesn't contact the store.
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self {
             store,
@@ -89,7 +95,7 @@ impl StoreView {
         &self.store
     }
 
-    /// The last reading, or a new one if that is due.
+    /// The cached snapshot, or a new one if that has expired.
     ///
     /// # Errors
     /// When the store failed at the last reading.
@@ -102,71 +108,83 @@ impl StoreView {
     /// # Errors
     /// When the store failed at the last reading.
     pub async fn look_with_lanes(&self) -> Result<Arc<SeenWithLanes>, StoreError> {
-        let mut last = self.last.lock().await;
-        if let Some((until, seen)) = &*last
-            && monotonic() < *until
+        let mut cache = self.last.lock().await;
+        if let Some(cached) = &*cache
+            && monotonic() < cached.expires_at
         {
-            return seen.clone();
+            return cached.result.clone();
         }
-        let began = monotonic();
-        let seen = read(&*self.store, began).await.map(Arc::new);
-        // One slow reading is a hiccup, and no reason to look away.
-        let took = |read: &Result<Arc<SeenWithLanes>, _>| {
-            read.as_ref().map_or(Duration::ZERO, |read| read.seen.took)
+
+        let result = read(&*self.store, monotonic()).await.map(Arc::new);
+
+        // One slow reading may be an outlier, so only two in a row lengthen the interval.
+        let previous = cache.as_ref().map(|cached| &cached.result);
+        let read_duration = match (&result, previous) {
+            (Ok(current), Some(Ok(previous))) => current.seen.took.min(previous.seen.took),
+            _ => Duration::ZERO,
         };
-        let before = last.as_ref().map_or(Duration::ZERO, |(_, seen)| took(seen));
-        let pause = (took(&seen).min(before) * 100).clamp(READ_EVERY, READ_AT_LEAST_EVERY);
-        *last = Some((monotonic() + pause, seen.clone()));
-        seen
+        let interval = (read_duration * INTERVAL_FACTOR).clamp(READ_EVERY, READ_AT_LEAST_EVERY);
+
+        *cache = Some(Reading {
+            expires_at: monotonic() + interval,
+            result: result.clone(),
+        });
+        result
     }
 
-    /// Lets the next look read again: a queue was changed here.
+    /// Invalidates the cached snapshot. Call it after changing a queue.
     pub async fn forget(&self) {
         *self.last.lock().await = None;
     }
 
-    /// What ran in the last hour. Reads only the last minutes again, at most once a second.
+    /// The run counts of the last hour. Rereads only the latest minutes, at most once a second.
     ///
     /// # Errors
     /// When the store failed at the last reading.
     pub async fn last_hour(&self) -> Result<Arc<LastHour>, StoreError> {
-        let mut hour = self.hour.lock().await;
-        if let Some((until, read)) = &hour.last
-            && monotonic() < *until
+        let mut cache = self.hour.lock().await;
+        if let Some(cached) = &cache.last
+            && monotonic() < cached.expires_at
         {
-            return read.clone();
+            return cached.result.clone();
         }
-        let read = self.read_hour(&hour.known).await.map(Arc::new);
-        if let Ok(read) = &read {
-            hour.known = Arc::clone(read);
+
+        let result = self.read_hour(&cache.known).await.map(Arc::new);
+        if let Ok(hour) = &result {
+            cache.known = Arc::clone(hour);
         }
-        hour.last = Some((monotonic() + READ_EVERY, read.clone()));
-        read
+        cache.last = Some(Reading {
+            expires_at: monotonic() + READ_EVERY,
+            result: result.clone(),
+        });
+        result
     }
 
-    async fn read_hour(&self, known: &LastHour) -> Result<LastHour, StoreError> {
-        let now = self.look().await?.counts.now_ms / 60_000;
-        // After a correction of the store's clock, the known minutes may be others.
-        let is_ahead = known.minute > now + 1;
-        let closed = if is_ahead {
+    /// Reads the minutes that may have changed since `cached`, and joins them with its older ones.
+    async fn read_hour(&self, cached: &LastHour) -> Result<LastHour, StoreError> {
+        let snapshot_minute = self.look().await?.counts.now_ms / 60_000;
+        let start_of_hour = |last_minute: u64| (last_minute + 1).saturating_sub(HOUR);
+
+        // After a correction of the store's clock, the cached minutes may be wrong.
+        let was_clock_set_back = cached.minute > snapshot_minute + 1;
+        let first_open = if was_clock_set_back {
             0
         } else {
-            (known.minute + 1).saturating_sub(MINUTES_OPEN)
+            (cached.minute + 1).saturating_sub(MINUTES_OPEN)
         };
-        let new = self
-            .store
-            .runs_since(closed.max((now + 1).saturating_sub(HOUR)))
-            .await?;
-        // The look may be from a minute ago.
-        let minute = new.last().map_or(now, |last| last.minute.max(now));
-        let first = (minute + 1).saturating_sub(HOUR);
-        let kept = known
-            .counts
-            .iter()
-            .filter(|kind| kind.minute < closed)
-            .cloned();
-        let is_shown = |kind: &KindMinute| kind.minute >= first && !kind.is_of_canary();
-        let counts = kept.chain(new).filter(is_shown).collect();
+        let first_to_read = first_open.max(start_of_hour(snapshot_minute));
+        let fresh = self.store.runs_since(first_to_read).await?;
+
+        // The snapshot may be from the previous minute.
+        let minute = match fresh.last() {
+            Some(latest) => latest.minute.max(snapshot_minute),
+            None => snapshot_minute,
+        };
+        let first_shown = start_of_hour(minute);
+
+        let closed = cached.counts.iter().filter(|kind| kind.minute < first_open);
+        let is_shown = |kind: &KindMinute| kind.minute >= first_shown && !kind.is_of_canary();
+        let counts = closed.cloned().chain(fresh).filter(is_shown).collect();
         Ok(LastHour { minute, counts })
     }
 }

@@ -1,4 +1,4 @@
-//! The way of a job: enqueue, claim, settle, and recovery after a crash.
+//! The lifecycle of a job: enqueue, claim, settle, and recovery after a crash.
 
 pub(crate) mod claim;
 pub mod continuity;
@@ -24,7 +24,7 @@ use crate::{
     RunnerInfo, SessionId, SessionSeen, Settled, Settlement, StoreError, Wake,
 };
 
-/// The role of a store for runners and programs that enqueue: the way of a job.
+/// The role of a store for runners and for programs that enqueue.
 pub trait Work:
     EnqueueJobs
     + ClaimJobs
@@ -57,35 +57,38 @@ impl<
 /// Enqueues jobs.
 #[async_trait]
 pub trait EnqueueJobs: Send + Sync {
-    /// Enqueues up to [`BATCH_MAX`](crate::BATCH_MAX) jobs, all or none, and returns a result for each in order. Invalid input in any job
-    /// is [`StoreError::Invalid`], which names its index. After a lost reply the store retries the call safely by
-    /// itself; a caller may retry it only if all jobs have ids.
+    /// Enqueues up to [`BATCH_MAX`](crate::BATCH_MAX) jobs, all or none, and returns a result for
+    /// each in order. Invalid input in any job is [`StoreError::Invalid`], which names its index.
+    /// After a lost reply the store retries the call safely by itself; a caller may retry it only
+    /// if all jobs have ids.
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError>;
 }
 
 /// Claims jobs for a runner.
 #[async_trait]
 pub trait ClaimJobs: Send + Sync {
-    /// Every lane that a job was ever enqueued to. With more than [`LISTED_MAX`](crate::LISTED_MAX) lanes, those without waiting jobs may
-    /// be omitted.
+    /// Every lane that a job was ever enqueued to. With more than [`LISTED_MAX`](crate::LISTED_MAX)
+    /// lanes, those without waiting jobs may be omitted.
     async fn lanes(&self) -> Result<Vec<Lane>, StoreError>;
 
     /// Takes due jobs under leases.
     async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError>;
 
-    /// Moves claimed jobs that had no key into the lines of their newly assigned keys. The claim does not count as an
-    /// attempt. Skips a job that is cancelled or whose lease is gone. Returns the number of jobs moved.
+    /// Assigns keys to claimed jobs that had none, and returns them to waiting under those keys.
+    /// The claim does not count as an attempt. Skips a job that is cancelled or whose lease is
+    /// gone. Returns the number of jobs moved.
     async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError>;
 }
 
 /// Settles claimed jobs.
 #[async_trait]
 pub trait SettleJobs: Send + Sync {
-    /// Writes the outcomes of up to [`BATCH_MAX`](crate::BATCH_MAX) claimed jobs, and answers for each in order. Safe to repeat.
+    /// Writes the outcomes of up to [`BATCH_MAX`](crate::BATCH_MAX) claimed jobs, and answers for
+    /// each in order. Safe to repeat.
     ///
-    /// Effects (jobs and state written by a handler) are committed atomically with a completion, and dropped for any
-    /// other outcome. Settlements with effects may be written one by one: if one is rejected, earlier ones may already
-    /// be written.
+    /// Effects (jobs and state written by a handler) are committed atomically with a completion,
+    /// and dropped for any other outcome. Settlements with effects may be written one by one: if
+    /// one is rejected, earlier ones may already be written.
     async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError>;
 }
 
@@ -95,25 +98,29 @@ pub trait JobLogs: Send + Sync {
     /// Writes logs and progress of running jobs, and answers for each in order.
     async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError>;
 
-    /// The kept logs of a job's last attempts, oldest first, with those before a requeue. Empty when there is none.
+    /// The kept logs of a job's last attempts, oldest first, with those before a requeue. Empty
+    /// when there is none.
     async fn logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
         let mut logs = self.marked_logs(job).await?;
         logs.retain(|log| !log.is_opening());
         Ok(logs)
     }
 
-    /// Like `logs`, but includes an empty log of attempt 0 as a marker if nothing was logged since the last requeue.
+    /// Like `logs`, but includes an empty log of attempt 0 as a marker if nothing was logged since
+    /// the last requeue.
     async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError>;
 }
 
 /// Keeps the sessions of runners.
 #[async_trait]
 pub trait RunnerSessions: Send + Sync {
-    /// Records that a session is alive, and returns what has changed. An idle runner calls it every second.
+    /// Records that a session is alive, and returns what has changed. An idle runner calls it every
+    /// second.
     ///
-    /// `known_beat` is the highest beat (the session's counter) that the runner has received, or 0. The store does not
-    /// increment a lower stored beat, so data loss stays detectable until a reply has reported it. `lanes` are up to
-    /// [`CLAIM_LANES_MAX`](crate::CLAIM_LANES_MAX) lanes for which the reply has the next due time.
+    /// `known_beat` is the highest beat (the session's counter) that the runner has received, or 0.
+    /// The store does not increment a lower stored beat, so data loss stays detectable until a
+    /// reply has reported it. `lanes` are up to [`CLAIM_LANES_MAX`](crate::CLAIM_LANES_MAX) lanes
+    /// for which the reply has the next due time.
     async fn heartbeat(
         &self,
         session: &SessionId,
@@ -125,8 +132,8 @@ pub trait RunnerSessions: Send + Sync {
             .await
     }
 
-    /// Like `heartbeat`, and keeps `report` with the session until its next heartbeat. Each claim rewrites the session,
-    /// and all runners read it every second, so a report must be small.
+    /// Like `heartbeat`, and keeps `report` with the session until its next heartbeat. Each claim
+    /// rewrites the session, and all runners read it every second, so a report must be small.
     async fn heartbeat_with(
         &self,
         session: &SessionId,
@@ -134,17 +141,17 @@ pub trait RunnerSessions: Send + Sync {
         known_beat: u64,
         lanes: &[Lane],
     ) -> Result<Pulse, StoreError> {
-        Ok(self
+        let (reply, _) = self
             .exchange_reports(session, (info, report), known_beat, lanes)
-            .await?
-            .0)
+            .await?;
+        Ok(reply)
     }
 
     /// Like `heartbeat_with`, and also returns the reports of the reply's sessions.
     async fn exchange_reports(
         &self,
         session: &SessionId,
-        said: (&RunnerInfo, Option<&RawValue>),
+        info_and_report: (&RunnerInfo, Option<&RawValue>),
         known_beat: u64,
         lanes: &[Lane],
     ) -> Result<(Pulse, Reports), StoreError>;
@@ -167,38 +174,43 @@ pub trait RunnerSessions: Send + Sync {
 /// Reclaims the jobs of lost runners.
 #[async_trait]
 pub trait ReclaimJobs: Send + Sync {
-    /// A page of all leases, in no order. Each lease that exists during the whole iteration comes at least once.
+    /// A page of all leases, in no order. Each lease that exists during the whole iteration comes
+    /// at least once.
     async fn leases(&self, cursor: Option<String>) -> Result<Page<LeaseSeen>, StoreError>;
 
-    /// Reclaims up to [`BATCH_MAX`](crate::BATCH_MAX) leases of a lost session. Records a crash for each job, and returns the job to its
-    /// position in its lane or makes it a dead letter. The caller must have verified that the session is lost.
+    /// Reclaims up to [`BATCH_MAX`](crate::BATCH_MAX) leases of a lost session. Records a crash for
+    /// each job, and returns the job to its position in its lane or makes it a dead letter. The
+    /// caller must have verified that the session is lost.
     async fn reclaim(
         &self,
         leases: &[LeaseSeen],
-        dead: Retention,
+        dead_retention: Retention,
     ) -> Result<Reclaimed, StoreError> {
-        self.reclaim_silent(leases, None, dead).await
+        self.reclaim_silent(leases, None, dead_retention).await
     }
 
-    /// Like `reclaim`, but only if the session still has this beat (0 when it is not registered). A different beat
-    /// means that its runner is alive: the store then reclaims no lease, and counts all as stale.
+    /// Like `reclaim`, but only if the session still has this beat (0 when it is not registered). A
+    /// different beat means that its runner is alive: the store then reclaims no lease, and counts
+    /// all as stale.
     async fn reclaim_silent(
         &self,
         leases: &[LeaseSeen],
         beat: Option<u64>,
-        dead: Retention,
+        dead_retention: Retention,
     ) -> Result<Reclaimed, StoreError>;
 }
 
 /// Restores jobs to a store that has lost data.
 #[async_trait]
 pub trait RestoreJobs: Send + Sync {
-    /// Offers jobs that a runner has in flight, and answers for each in order. Safe to repeat. Takes up to
-    /// [`BATCH_MAX`](crate::BATCH_MAX) jobs with [`BATCH_PAYLOAD_BYTES_MAX`](crate::BATCH_PAYLOAD_BYTES_MAX) of payload; a larger payload travels alone.
+    /// Restores jobs that a runner has in flight, and answers for each in order. Safe to repeat.
+    /// Takes up to [`BATCH_MAX`](crate::BATCH_MAX) jobs with
+    /// [`BATCH_PAYLOAD_BYTES_MAX`](crate::BATCH_PAYLOAD_BYTES_MAX) of payload; a larger payload
+    /// travels alone.
     ///
-    /// A waiting job with no later attempt is leased again. A job that is missing from the store is recreated. So the
-    /// caller must be sure that the store has lost data: otherwise a job that ended long ago, and was pruned, would run
-    /// again.
+    /// A waiting job with no later attempt is leased again. A job that is missing from the store is
+    /// recreated. So the caller must be sure that the store has lost data: otherwise a job that
+    /// ended long ago, and was pruned, would run again.
     async fn offer(&self, jobs: &[ClaimedJob]) -> Result<Vec<Offered>, StoreError>;
 }
 
@@ -211,13 +223,15 @@ pub trait PruneJobs: Send + Sync {
 
 /// Signals to runners.
 pub trait WakeSignals: Send + Sync {
-    /// Subscribes to signals about jobs that become claimable earlier than a runner expects. [`Wake::Missed`] follows
-    /// whenever signals may have been lost. The subscription ends when the receiver is dropped.
+    /// Subscribes to signals about jobs that become claimable earlier than a runner expects.
+    /// [`Wake::Missed`] follows whenever signals may have been lost. The subscription ends when the
+    /// receiver is dropped.
     fn wakes(&self) -> mpsc::Receiver<Wake>;
 
-    /// Turns on or off that each claim broadcasts the next due times of its lanes to all runners ([`Wake::Heads`]).
-    /// This costs one signal per claim, and pays off when many runners would poll for the same job.
-    fn tell_heads(&self, _are_wanted: bool) {}
+    /// Sets whether each claim broadcasts its lanes' next due times to all runners
+    /// ([`Wake::Heads`]). This costs one signal per claim, and pays off when many runners would
+    /// poll for the same job.
+    fn tell_heads(&self, _is_enabled: bool) {}
 
     /// Whether claims from this lane broadcast its next due time.
     fn tells_heads_of(&self, _lane: &Lane) -> bool {

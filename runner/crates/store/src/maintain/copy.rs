@@ -1,10 +1,11 @@
 //! Copies a namespace between any two stores: all its data, except runner sessions.
 //!
-//! A copy reads both stores ([`Survey`]) and the last copy between them ([`Past`]). [`merge`] decides about each thing, a
-//! [`Plan`] about all together, and [`Transfer`] writes the result. The stores only read and write.
+//! A copy is a three-way merge. It reads both stores ([`Survey`]) and the last copy between them
+//! ([`Past`]). [`merge`] decides about each item, a [`Plan`] applies the rules that span several
+//! items, and [`Transfer`] writes the result. The stores only read and write.
 //!
-//! A copied id always counts as chosen by the caller, even if the source generated it. So the target keeps it reserved
-//! after the job's end, and never generates it again.
+//! A copied id always counts as chosen by the caller, even if the source generated it. So the
+//! target keeps it reserved after the job's end, and never generates it again.
 
 use async_trait::async_trait;
 
@@ -20,7 +21,7 @@ pub use self::past::Past;
 pub use self::plan::{Plan, Step, Terms};
 pub use self::survey::{CANARY, JobSeen, RELEASE, SCHEDULE, Seen, Survey, TOKEN, Thing};
 pub use self::transfer::{CHANGED, Transfer};
-use crate::checks::random_text;
+use crate::checks::{UNIQUE_TEXT_CHARS, random_text};
 use crate::{Maintain, Store, StoreError};
 
 mod items;
@@ -31,10 +32,12 @@ mod pages;
 mod past;
 mod plan;
 mod runs;
+mod stage;
 mod survey;
 mod transfer;
 
-/// Most bytes in one call of [`import`](crate::ImportJobs::import) with more than one item. A larger item gets a call of its own.
+/// Most bytes in one call of [`import`](crate::ImportJobs::import) with more than one item. A
+/// larger item gets a call of its own.
 pub const IMPORT_BYTES_MAX: usize = 1 << 20;
 
 /// The store that a copy is made from.
@@ -61,8 +64,10 @@ pub struct Origin {
     pub marks: Vec<String>,
 }
 
-/// Keeps texts about copies. `line` is the name of a [`Line`] or a mark, or empty for the store itself. `what` is empty, the name
-/// of a queue, or begins with a colon.
+/// Key-value storage for the bookkeeping of copies. A note's key has two parts:
+///
+/// - `line` is the name of a [`Line`] or a mark, or empty for the store itself.
+/// - `what` is empty, the name of a queue, or begins with a colon.
 #[async_trait]
 pub trait CopyNotes: Send + Sync {
     /// Reads a note.
@@ -77,7 +82,8 @@ pub trait CopyNotes: Send + Sync {
     ) -> Result<(), StoreError>;
 }
 
-/// Begins a copy. Returns the source and the target's line of copies; `None` when both are one store.
+/// Begins a copy. Returns the source and the target's line of copies; `None` when both are one
+/// store.
 ///
 /// # Errors
 /// When a store is unavailable, or the target refuses.
@@ -86,31 +92,31 @@ pub async fn begin(
     to: &dyn Store,
 ) -> Result<Option<(Source, Line)>, StoreError> {
     // Contact the target first, so that the source stays unchanged if the target is unavailable.
-    let target = to.identity().await?;
+    let target_identity = to.identity().await?;
     let origin = from.export_source().await?;
-    let (backup, last) = (origin.name.as_ref() == Some(&target), origin.last);
-    let before = line::marks_before(origin);
-    let mut mark = random_text(20)?;
-    let noted = from.export_begin(&mark).await;
-    let marks_of_target = to.export_source().await?.marks;
-    match noted {
-        Ok(()) if marks_of_target.contains(&mark) => return Ok(None),
+    let is_backup = origin.name.as_ref() == Some(&target_identity);
+    let last_number = origin.last;
+    let earlier_marks = line::marks_before(origin);
+
+    let mut mark = random_text(UNIQUE_TEXT_CHARS)?;
+    let mark_written = from.export_begin(&mark).await;
+    let target_marks = to.export_source().await?.marks;
+    match mark_written {
+        Ok(()) if target_marks.contains(&mark) => return Ok(None),
         Ok(()) => {}
         // The source is read-only. The next copy will find the same marks.
         Err(StoreError::Refused(_) | StoreError::Full(_) | StoreError::NotReady(_)) => {
-            mark = before.first().cloned().unwrap_or(mark);
+            mark = earlier_marks.first().cloned().unwrap_or(mark);
         }
         Err(error) => return Err(error),
     }
-    let line = to.import_begin(&mark, &before).await?;
-    let back = from.import_line(&marks_of_target).await?;
-    Ok(Some((
-        Source {
-            name: line.name.clone(),
-            last,
-            backup,
-            back,
-        },
-        line,
-    )))
+
+    let line = to.import_begin(&mark, &earlier_marks).await?;
+    let source = Source {
+        name: line.name.clone(),
+        last: last_number,
+        backup: is_backup,
+        back: from.import_line(&target_marks).await?,
+    };
+    Ok(Some((source, line)))
 }

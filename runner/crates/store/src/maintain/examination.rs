@@ -1,5 +1,5 @@
-//! The result of [`Store::examine`](crate::ExamineStore::examine): the configuration and health of the server, or of
-//! the file and its disk.
+//! The result of [`Store::examine`](crate::ExamineStore::examine): the configuration and health of
+//! the server, or of the file and its disk.
 
 use std::time::Duration;
 
@@ -8,12 +8,13 @@ use hourhand_core::names::Name;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use crate::checks::random_text;
+use crate::checks::{UNIQUE_TEXT_CHARS, random_text};
 use crate::{ClaimJobs, ClaimRequest, Finding, Lane, LaneClaim, SessionId, Severity, StoreError};
 
 /// A larger difference between the store's clock and this machine's is a finding, in milliseconds.
 const CLOCK_DIFFERENCE_MS: f64 = 1_000.0;
-/// A claim that takes longer than this beyond the round trip is a finding, in milliseconds (rule 6).
+/// A claim that takes longer than this beyond the round trip is a finding, in milliseconds
+/// (rule 6).
 const CLAIM_MS_MAX: f64 = 5.0;
 /// The number of calls that are timed.
 pub const CALLS_TIMED: usize = 20;
@@ -46,8 +47,8 @@ pub enum Value {
 }
 
 impl Examination {
-    /// Adds a failed operation as a finding, if the store refused it or an earlier finding explains it. `what`
-    /// describes the failure.
+    /// Adds a failed operation as a finding, if the store refused it or an earlier finding explains
+    /// it. `what` describes the failure.
     ///
     /// # Errors
     /// Returns `error` if no finding explains it: the store is unavailable, or may work later.
@@ -55,16 +56,17 @@ impl Examination {
         &mut self,
         error: StoreError,
         what: &str,
-        place: &str,
+        store_name: &str,
     ) -> Result<(), StoreError> {
-        let explained = match &error {
+        let is_explained = match &error {
             StoreError::Unreachable(_) => false,
             StoreError::Refused(_) => true,
             _ => self.findings.iter().any(Finding::is_open_error),
         };
-        if !explained {
+        if !is_explained {
             return Err(error);
         }
+
         let text = match &error {
             StoreError::Refused(_) | StoreError::NotReady(_) | StoreError::Full(_) => {
                 error.text().to_owned()
@@ -72,17 +74,13 @@ impl Examination {
             error => error.to_string(),
         };
         let text = text
-            .replacen(&format!("{place}: "), "", 1)
-            .replacen(place, "it", 1);
+            .replacen(&format!("{store_name}: "), "", 1)
+            .replacen(store_name, "it", 1);
+
         let fix = "fix the other findings, and run this again";
         let message = format!("{what}: {text}");
-        self.findings.push(Finding::around(
-            "access",
-            Severity::Error,
-            place,
-            message,
-            fix,
-        ));
+        let finding = Finding::around("access", Severity::Error, store_name, message, fix);
+        self.findings.push(finding);
         Ok(())
     }
 }
@@ -119,7 +117,9 @@ impl Facts {
 
     /// Adds a fact, if it is known.
     pub fn add_known(&mut self, name: &'static str, value: Option<impl Into<Value>>) {
-        self.0.extend(value.map(|value| (name, value.into())));
+        if let Some(value) = value {
+            self.add(name, value);
+        }
     }
 
     /// A fact by name.
@@ -149,12 +149,14 @@ pub struct Spread {
 }
 
 impl Spread {
-    pub fn of(mut took: Vec<Duration>) -> Self {
-        took.sort_unstable();
-        let ms = |took: Option<&Duration>| took.map_or(0.0, |took| took.as_secs_f64() * 1_000.0);
+    /// The median and the maximum of these durations; 0 without any.
+    pub fn of(mut durations: Vec<Duration>) -> Self {
+        durations.sort_unstable();
+        let to_ms = |duration: &Duration| duration.as_secs_f64() * 1_000.0;
+
         Self {
-            median_ms: ms(took.get(took.len() / 2)),
-            max_ms: ms(took.last()),
+            median_ms: durations.get(durations.len() / 2).map_or(0.0, to_ms),
+            max_ms: durations.last().map_or(0.0, to_ms),
         }
     }
 }
@@ -189,42 +191,51 @@ impl Measures {
         facts.add("claim_max_ms", self.claim.max_ms);
     }
 
-    /// The findings about the measurements. `round_trip_ms_max` is the target; `slow` is the advice when it is missed.
-    pub fn judge(&self, place: &str, round_trip_ms_max: f64, slow: &str) -> Vec<Finding> {
+    /// Warnings about clock skew, slow round trips and slow claims. `round_trip_fix` is the advice
+    /// for a median round trip above `round_trip_ms_max`.
+    pub fn judge(
+        &self,
+        store_name: &str,
+        round_trip_ms_max: f64,
+        round_trip_fix: &str,
+    ) -> Vec<Finding> {
         let warning = |check, message: String, fix: &str| {
-            Finding::around(check, Severity::Warning, place, message, fix)
+            Finding::around(check, Severity::Warning, store_name, message, fix)
         };
-        let mut found = Vec::new();
-        let apart_ms = self.clock.ahead_ms.abs();
-        if apart_ms - self.clock.uncertainty_ms > CLOCK_DIFFERENCE_MS {
-            let way = if self.clock.ahead_ms > 0.0 {
+        let mut findings = Vec::new();
+
+        let skew_ms = self.clock.ahead_ms.abs();
+        if skew_ms - self.clock.uncertainty_ms > CLOCK_DIFFERENCE_MS {
+            let direction = if self.clock.ahead_ms > 0.0 {
                 "ahead of"
             } else {
                 "behind"
             };
-            found.push(warning(
+            findings.push(warning(
                 "clock",
                 format!(
-                    "its clock is {:.1} s {way} this machine's, and due times are by its clock: what is enqueued for an \
+                    "its clock is {:.1} s {direction} this machine's, and due times are by its clock: what is enqueued for an \
                      instant runs so much off",
-                    apart_ms / 1_000.0
+                    skew_ms / 1_000.0
                 ),
                 "let both machines keep their time by NTP (`timedatectl set-ntp true`)",
             ));
         }
+
         if self.round_trip.median_ms > round_trip_ms_max {
-            found.push(warning(
+            findings.push(warning(
                 "round-trip",
                 format!(
                     "a round trip takes {:.1} ms: over {round_trip_ms_max} ms jobs start late and throughput falls",
                     self.round_trip.median_ms
                 ),
-                slow,
+                round_trip_fix,
             ));
         }
+
         let claim_ms = (self.claim.median_ms - self.round_trip.median_ms).max(0.0);
         if claim_ms > CLAIM_MS_MAX {
-            found.push(warning(
+            findings.push(warning(
                 "claim-latency",
                 format!(
                     "a claim takes {claim_ms:.1} ms beyond the round trip: over {CLAIM_MS_MAX} ms jobs start late"
@@ -232,20 +243,21 @@ impl Measures {
                 "check what else keeps the store busy: slow commands of other programs, swapping, no free CPU",
             ));
         }
-        found
+        findings
     }
 }
 
-/// Times real claims, using a lane and a session that do not exist. The claims take no jobs, and leave no data behind.
+/// Times real claims, using a lane and a session that do not exist. The claims take no jobs, and
+/// leave no data behind.
 pub async fn time_claims(store: &dyn ClaimJobs) -> Result<Spread, StoreError> {
-    let mark = random_text(20)?;
+    let suffix = random_text(UNIQUE_TEXT_CHARS)?;
     let name = |text: &str| Name::new(text).map_err(|error| StoreError::Invalid(error.to_string()));
     let lane = Lane {
-        queue: name(&format!("doctor.{mark}"))?,
+        queue: name(&format!("doctor.{suffix}"))?,
         kind: name("doctor")?,
     };
     let request = ClaimRequest {
-        session: SessionId(format!("doctor-{mark}").into()),
+        session: SessionId(format!("doctor-{suffix}").into()),
         lanes: vec![LaneClaim::new(lane, 1)],
         due_max: 1,
         ahead_max: 1,
@@ -254,15 +266,17 @@ pub async fn time_claims(store: &dyn ClaimJobs) -> Result<Spread, StoreError> {
         first_token: 1,
         beat: 0,
     };
+
     // The first claim may have to load the script.
     store.claim(&request).await?;
-    let mut took = Vec::with_capacity(CLAIMS_TIMED);
+
+    let mut durations = Vec::with_capacity(CLAIMS_TIMED);
     for _ in 0..CLAIMS_TIMED {
-        let asked = monotonic();
+        let started = monotonic();
         store.claim(&request).await?;
-        took.push(monotonic().saturating_duration_since(asked));
+        durations.push(monotonic().saturating_duration_since(started));
     }
-    Ok(Spread::of(took))
+    Ok(Spread::of(durations))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Findings: damage inside a store ([`Store::doctor`](crate::Store::doctor)), or a problem of its environment
-//! ([`Store::examine`](crate::Store::examine)).
+//! Findings: damage inside a store ([`Store::doctor`](crate::Store::doctor)), or a problem of its
+//! environment ([`Store::examine`](crate::Store::examine)).
 
 use serde::Serialize;
 
@@ -110,6 +110,7 @@ impl Finding {
             _ => REPAIR,
         };
         let fix = repaired.is_none().then(|| advice.to_owned());
+
         Some(Self {
             check,
             severity: Severity::Error,
@@ -120,7 +121,8 @@ impl Finding {
         })
     }
 
-    /// Harmless foreign data under our names, of another program or of a newer Hourhand. A repair leaves it alone.
+    /// A warning about harmless foreign data under Hourhand's names, from another program or a
+    /// newer version. A repair leaves that data alone.
     pub fn stranger(place: String, message: String) -> Self {
         let fix = Some("delete it if no program needs it".to_owned());
         Self {
@@ -133,7 +135,8 @@ impl Finding {
         }
     }
 
-    /// A problem of the server or the file; `check` is one of [`SERVER_CHECKS`].
+    /// A finding about the store's environment: its server or file. `check` is one of
+    /// [`SERVER_CHECKS`].
     pub fn around(
         check: &'static str,
         severity: Severity,
@@ -142,24 +145,23 @@ impl Finding {
         fix: impl Into<String>,
     ) -> Self {
         debug_assert!(SERVER_CHECKS.contains(&check), "{check} is not listed");
-        let (place, message, fix) = (place.into(), message.into(), Some(fix.into()));
+
         Self {
             check,
             severity,
-            place,
-            message,
-            fix,
+            place: place.into(),
+            message: message.into(),
+            fix: Some(fix.into()),
             repaired: None,
         }
     }
 
     /// The finding as one line for a log.
     pub fn line(&self) -> String {
-        let fix = self
-            .fix
-            .as_ref()
-            .map(|fix| format!("; {fix}"))
-            .unwrap_or_default();
+        let fix = match &self.fix {
+            Some(fix) => format!("; {fix}"),
+            None => String::new(),
+        };
         format!("{}: {}{fix}", self.place, self.message)
     }
 

@@ -3,11 +3,13 @@
 use hourhand_core::outcome::capped;
 use hourhand_core::spelled;
 
-use super::listing::LIMIT_MAX;
+use super::listing::{check_limit, invalid_cursor};
 use crate::{JobRef, StoreError};
 
 /// How many waiting last jobs a [`BatchSeen`] names.
 pub const LAST_JOBS_SHOWN: usize = 20;
+/// How much of an invalid cursor an error message quotes, in bytes.
+const QUOTED_CURSOR_BYTES_MAX: usize = 60;
 
 spelled! {
     /// The stage of a batch.
@@ -50,7 +52,8 @@ pub struct BatchSeen {
     pub cancelled: u64,
     /// The first [`LAST_JOBS_SHOWN`] jobs that wait for the batch, in order of due time.
     pub last_jobs: Vec<JobRef>,
-    /// When it last changed, in milliseconds since 1970. `None` if only an earlier version has written it.
+    /// When it last changed, in milliseconds since 1970. `None` if only an earlier version has
+    /// written it.
     pub changed_ms: Option<u64>,
 }
 
@@ -61,7 +64,7 @@ pub struct BatchQuery {
     pub prefix: String,
     /// Only batches whose stored name ends with this.
     pub suffix: String,
-    /// About how many items a page has at most, 1 to 1,000.
+    /// The approximate maximum size of a page, 1 to 1,000.
     pub limit: usize,
     /// The cursor of the previous page.
     pub cursor: Option<String>,
@@ -70,24 +73,20 @@ pub struct BatchQuery {
 impl BatchQuery {
     /// Checks the limit.
     pub fn check(&self) -> Result<(), StoreError> {
-        match self.limit {
-            1..=LIMIT_MAX => Ok(()),
-            limit => Err(StoreError::Invalid(format!(
-                "limit of {limit}: expected 1 to {LIMIT_MAX}"
-            ))),
-        }
+        check_limit(self.limit)
     }
 
     /// The error for a cursor that no page has returned.
     pub fn invalid_cursor(&self) -> StoreError {
-        super::listing::invalid_cursor(&capped(self.cursor.clone().unwrap_or_default(), 60))
+        let cursor = self.cursor.clone().unwrap_or_default();
+        invalid_cursor(&capped(cursor, QUOTED_CURSOR_BYTES_MAX))
     }
 }
 
 /// The result of deleting a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchDeleted {
-    /// The store has forgotten the batch. A batch of this name begins with the numbers 0.
+    /// The batch is deleted. A new batch of this name counts from 0.
     Done,
     /// The batch does not exist.
     NotFound,

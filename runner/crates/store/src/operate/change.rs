@@ -5,35 +5,40 @@ use hourhand_core::outcome::HistoryEvent;
 
 use crate::{Retention, StoreError};
 
-/// An event stores its actor as this and the name.
+/// Precedes the actor's name in the message of an event.
 const ACTOR_PREFIX: &str = "by ";
 /// Maximum length of an actor's name, in bytes.
 const BY_BYTES_MAX: usize = 256;
 
-/// The event of a running job whose runner was asked to stop it. The job is cancelled once its runner has done so.
+/// The event of a running job whose runner was asked to stop it. The job is cancelled once its
+/// runner has done so.
 pub const CANCELLING: &str = "cancelling";
 
 /// A change to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// Cancels a scheduled, ready or running job, and keeps its record for this time. A cancelled job is
-    /// [`Verdict::Done`](crate::Verdict::Done); other finished jobs are in conflict.
+    /// Cancels a scheduled, ready or running job, and keeps its record for this time. A cancelled
+    /// job is [`Verdict::Done`](crate::Verdict::Done); other finished jobs are in conflict.
     Cancel(Retention),
-    /// Changes the due time of a scheduled or ready job. [`Due::NOW`] postpones no job, so an overdue one keeps its place.
+    /// Changes the due time of a scheduled or ready job. [`Due::NOW`] postpones no job, so an
+    /// overdue one keeps its place.
     Reschedule(Due),
-    /// Restarts a finished job: due now, with attempts and crashes at 0, and a new position in the order. A scheduled
-    /// retry becomes due now. Running and ready jobs are in conflict.
+    /// Restarts a finished job: due now, with attempts and crashes at 0, and a new position in the
+    /// order. A scheduled retry becomes due now. Running and ready jobs are in conflict.
     ///
-    /// The store writes the time of the job's last completion into its metadata: see [`Job::completed_us`](hourhand_core::job::Job::completed_us).
+    /// The store writes the time of the job's last completion into its metadata: see
+    /// [`Job::completed_us`](hourhand_core::job::Job::completed_us).
     Requeue,
-    /// Like `Requeue`, but only for a dead letter. A job that is not dead, or died after this time (in milliseconds
-    /// since 1970), is in conflict. So a job that was listed as dead, and was requeued since, is left alone, even if it
-    /// has died again.
+    /// Like `Requeue`, but only for a dead letter. A job that is not dead, or died after this time
+    /// (in milliseconds since 1970), is in conflict. So a job that was listed as dead, and was
+    /// requeued since, is left alone, even if it has died again.
     RequeueDead(u64),
-    /// Deletes a job that is not running, with its logs and history. A finished job's id stays reserved for the usual
-    /// time ([`free_ids`](crate::JobIds::free_ids) frees it). The id of any other job becomes free.
+    /// Deletes a job that is not running, with its logs and history. A finished job's id stays
+    /// reserved for the usual time ([`free_ids`](crate::JobIds::free_ids) frees it). The id of any
+    /// other job becomes free.
     Delete,
-    /// Like `Delete`, but only for a dead letter, with the same condition as [`RequeueDead`](Self::RequeueDead).
+    /// Like `Delete`, but only for a dead letter, with the same condition as
+    /// [`RequeueDead`](Self::RequeueDead).
     DeleteDead(u64),
 }
 
@@ -69,21 +74,21 @@ impl Change {
     }
 }
 
-/// The message of the events of a change, such as `by http:shop`. Empty if nobody is named.
-pub fn message_of(by: &str) -> Result<String, StoreError> {
-    if by.len() > BY_BYTES_MAX || by.contains(char::is_control) {
+/// The history message that names the actor of a change, such as `by http:shop`. Empty without one.
+pub fn message_of(actor: &str) -> Result<String, StoreError> {
+    if actor.len() > BY_BYTES_MAX || actor.contains(char::is_control) {
         return Err(StoreError::Invalid(format!(
-            "invalid name {by:?} of who changes a job: expected at most {BY_BYTES_MAX} bytes without control characters"
+            "invalid name {actor:?} of who changes a job: expected at most {BY_BYTES_MAX} bytes without control characters"
         )));
     }
-    Ok(if by.is_empty() {
-        String::new()
-    } else {
-        format!("{ACTOR_PREFIX}{by}")
-    })
+
+    if actor.is_empty() {
+        return Ok(String::new());
+    }
+    Ok(format!("{ACTOR_PREFIX}{actor}"))
 }
 
-/// Who has made a change, by its event. The inverse of [`message_of`].
+/// The actor that a history event names. The inverse of [`message_of`].
 pub fn actor_of(event: &HistoryEvent) -> Option<&str> {
     event.message.as_deref()?.strip_prefix(ACTOR_PREFIX)
 }

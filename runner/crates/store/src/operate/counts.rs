@@ -9,18 +9,19 @@ use crate::{Lane, served_kind};
 /// With more lanes than this, calls that look for busy lanes leave idle ones out.
 pub const LISTED_MAX: u64 = 1_000;
 
-/// How long a job may be due without starting before it is overdue, in milliseconds. Keep in sync with lua/operate/counts.lua.
+/// How long a job may be due without starting before it is overdue, in milliseconds. Keep in sync
+/// with lua/operate/counts.lua.
 pub const OVERDUE_MS: u64 = 1_000;
 
 /// How long a dead letter counts as new, in milliseconds. Keep in sync with lua/operate/counts.lua.
 pub const NEW_DEAD_MS: u64 = 600_000;
 
-/// Some jobs, and the earliest of their times.
+/// A number of jobs, and the earliest of their timestamps.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Pile {
-    /// How many there are.
+    /// The number of jobs.
     pub jobs: u64,
-    /// In milliseconds since 1970; `None` without jobs.
+    /// The earliest timestamp, in milliseconds since 1970; `None` without jobs.
     pub since_ms: Option<u64>,
 }
 
@@ -33,7 +34,7 @@ impl Pile {
         }
     }
 
-    /// Adds the jobs of another pile.
+    /// Adds the other's jobs, and keeps the earlier timestamp.
     pub fn add(&mut self, other: Self) {
         self.jobs += other.jobs;
         self.since_ms = self.since_ms.into_iter().chain(other.since_ms).min();
@@ -57,13 +58,15 @@ pub struct Backlogs(pub BTreeMap<Lane, Backlog>);
 
 impl Backlogs {
     /// Adds the backlog of a lane, or of its part in one shard.
-    pub fn add(&mut self, lane: &Lane, more: Backlog) {
-        if more != Backlog::default() {
-            let sum = self.0.entry(lane.clone().served()).or_default();
-            sum.overdue.add(more.overdue);
-            sum.blocked.add(more.blocked);
-            sum.new_dead.add(more.new_dead);
+    pub fn add(&mut self, lane: &Lane, backlog: Backlog) {
+        if backlog == Backlog::default() {
+            return;
         }
+
+        let sum = self.0.entry(lane.clone().served()).or_default();
+        sum.overdue.add(backlog.overdue);
+        sum.blocked.add(backlog.blocked);
+        sum.new_dead.add(backlog.new_dead);
     }
 }
 
@@ -78,7 +81,8 @@ pub struct LaneCounts {
     pub waiting: WaitingJobs,
 }
 
-/// The number of waiting jobs in each lane that has any, whenever they are due. Each includes its lane for keys.
+/// The number of waiting jobs in each lane that has any, whenever they are due. Each includes its
+/// lane for keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WaitingJobs(pub BTreeMap<Lane, u64>);
 
@@ -161,14 +165,18 @@ impl QueueCounts {
 
     /// Adds the counts of the same queue in another shard.
     pub fn add(&mut self, other: &Self) {
-        other.kinds.iter().for_each(|kind| self.add_kind(kind));
+        for kind in &other.kinds {
+            self.add_kind(kind);
+        }
         self.kinds.sort_unstable();
+
         self.oldest_due_ms = self
             .oldest_due_ms
             .into_iter()
             .chain(other.oldest_due_ms)
             .min();
         self.paused |= other.paused;
+
         self.scheduled += other.scheduled;
         self.ready += other.ready;
         self.blocked += other.blocked;
@@ -177,13 +185,15 @@ impl QueueCounts {
         self.dead += other.dead;
         self.completed += other.completed;
         self.cancelled += other.cancelled;
+
         self.enqueued_total += other.enqueued_total;
         self.completed_total += other.completed_total;
         self.failed_total += other.failed_total;
         self.dead_dropped_total += other.dead_dropped_total;
     }
 
-    /// The totals, in the order of [`ExportedQueue::totals`](crate::maintain::copy::ExportedQueue::totals).
+    /// The totals, in the order of
+    /// [`ExportedQueue::totals`](crate::maintain::copy::ExportedQueue::totals).
     pub fn totals(&self) -> [u64; 4] {
         [
             self.enqueued_total,
@@ -199,7 +209,8 @@ impl QueueCounts {
 pub enum Counted<'a> {
     /// All queues.
     All,
-    /// With more than [`LISTED_MAX`] lanes, only paused queues and those with waiting, running or dead jobs.
+    /// With more than [`LISTED_MAX`] lanes, only paused queues and those with waiting, running or
+    /// dead jobs.
     Busy,
     /// This queue, if it exists.
     One(&'a Name),

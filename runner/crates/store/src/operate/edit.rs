@@ -13,9 +13,11 @@ pub const EDITED: &str = "edited";
 pub struct Edit {
     /// The new payload.
     pub payload: Bytes,
-    /// Whether the same step makes the change [`Change::Requeue`](crate::Change::Requeue), unless the job is ready.
+    /// Whether the same step makes the change [`Change::Requeue`](crate::Change::Requeue), unless
+    /// the job is ready.
     pub requeue: bool,
-    /// The scope of a bound token that edits the job. The job gets it, so that its handler can reach no other batches.
+    /// The scope of a bound token that edits the job. The job gets it, so that its handler can
+    /// reach no other batches.
     pub scope: Option<BatchScope>,
 }
 
@@ -33,23 +35,14 @@ pub struct Amendment {
 impl Amendment {
     /// Checks the size of the payload.
     pub fn check(&self) -> Result<(), StoreError> {
-        Edit {
-            payload: self.payload.clone().unwrap_or_default(),
-            ..Edit::default()
-        }
-        .check()
+        check_payload_size(self.payload.as_deref().unwrap_or_default())
     }
 }
 
 impl Edit {
     /// Checks the size of the payload.
     pub fn check(&self) -> Result<(), StoreError> {
-        match self.payload.len() {
-            ..=PAYLOAD_BYTES_MAX => Ok(()),
-            bytes => Err(StoreError::Invalid(format!(
-                "payload of {bytes} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)"
-            ))),
-        }
+        check_payload_size(&self.payload)
     }
 
     /// The pair that the scope adds to the job's metadata.
@@ -58,4 +51,14 @@ impl Edit {
         self.scope.as_ref()?.put(&mut meta);
         meta.pop()
     }
+}
+
+fn check_payload_size(payload: &[u8]) -> Result<(), StoreError> {
+    let bytes = payload.len();
+    if bytes > PAYLOAD_BYTES_MAX {
+        return Err(StoreError::Invalid(format!(
+            "payload of {bytes} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)"
+        )));
+    }
+    Ok(())
 }

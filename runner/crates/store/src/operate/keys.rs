@@ -1,7 +1,7 @@
 //! Ordering keys and limit keys, as operators see them.
 //!
-//! No store has an index of keys by backlog, or of held keys. So a store only takes short steps through its keys, and the
-//! provided methods of [`JobKeys`] put a bounded number of them together.
+//! No store has an index of keys by backlog, or of held keys. So a store only scans its keys in
+//! short steps, and the provided methods of [`JobKeys`] combine a bounded number of steps.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -16,14 +16,15 @@ use crate::{Page, StoreError};
 pub const HELD_KEYS_MAX: usize = 100;
 /// Most held keys of all queues in a list.
 const ALL_HELD_KEYS_MAX: usize = 1_000;
-/// How many jobs that have their ordering key one call of [`JobKeys::held_step`] reads.
+/// How many holders of ordering keys one call of [`JobKeys::held_step`] reads.
 pub const HELD_STEP: usize = 100;
-/// Most steps of a search for held keys. They reach the end if a job holds fewer than 10,000 keys, or if fewer than 5,000
-/// keys have waiting jobs.
+/// Most steps of a search for held keys. They reach the end if a job holds fewer than 10,000 keys,
+/// or if fewer than 5,000 keys have waiting jobs.
 const HELD_STEPS: usize = 100;
 /// How many keys one call of [`JobKeys::backlog_step`] reads.
 pub const BACKLOG_STEP: usize = 100;
-/// A list of backlogs reads this many keys one by one, and takes as many samples of the remaining jobs.
+/// A list of backlogs reads this many keys one by one, and takes as many samples of the remaining
+/// jobs.
 const BACKLOG_KEYS: usize = 1_000;
 
 /// An ordering key or a limit key.
@@ -46,16 +47,17 @@ pub struct KeySeen {
     pub waiting: u64,
     /// The waiting jobs that are due.
     pub due: u64,
-    /// The earliest due time of those, in milliseconds since 1970. None counts as due before its enqueue.
+    /// The earliest due time of the due jobs, in milliseconds since 1970. No job counts as due
+    /// before its enqueue.
     pub oldest_due_ms: Option<u64>,
     /// The job that goes first.
     pub first: FirstJob,
 }
 
-/// The job that holds a key, or one of all its places. While a place is free, the key's next job.
+/// A job that holds the key, if the key's concurrency is used up. Otherwise the key's next job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FirstJob {
-    /// The name that leads to the job.
+    /// The job's id, or its lasting name if a newer job has the id.
     pub id: JobId,
     /// Its kind.
     pub kind: Name,
@@ -106,7 +108,7 @@ impl KeySeen {
 pub struct HeldKeys {
     /// The keys, those with the most due jobs first.
     pub keys: Vec<KeySeen>,
-    /// Whether there may be more.
+    /// Whether the list may be incomplete.
     pub is_part: bool,
 }
 
@@ -124,29 +126,32 @@ pub struct LongestKeys {
 pub struct BacklogStep {
     /// Keys, each with about the number of its due jobs.
     pub page: Page<(KeyRef, u64)>,
-    /// One more than the waiting jobs that were skipped before each key.
+    /// The sampling interval, in waiting jobs; 1 if no job was skipped.
     pub stride: u64,
 }
 
 /// Reads ordering keys and limit keys.
 #[async_trait]
 pub trait JobKeys: Send + Sync {
-    /// Those of these keys that have a waiting job, or a job that holds them, in the same order.
+    /// The status of these keys, in the same order. Omits keys without a waiting job or a holder.
     async fn keys(&self, names: &[KeyRef]) -> Result<Vec<KeySeen>, StoreError>;
 
-    /// The first jobs of a key: those that hold it, then the waiting ones in the order in which they start.
+    /// The first jobs of a key: those that hold it, then the waiting ones in the order in which
+    /// they start.
     async fn key_jobs(&self, name: &KeyRef, limit: usize) -> Result<Vec<JobView>, StoreError>;
 
-    /// The next ordering keys that have due jobs, and are held by a job without a lease. It skips the keys that no job
-    /// holds, and those without waiting jobs. A cursor is `<queue>/<key>` with the store's own text for the queue, and any text is a valid one.
+    /// A page of the ordering keys that have due jobs, and are held by a job without a lease. It
+    /// skips the keys that no job holds, and those without waiting jobs.
+    ///
+    /// A cursor is `<queue>/<key>`, with the store's own text for the queue. Any text is valid.
     async fn held_step(
         &self,
         queue: Option<&Name>,
         cursor: &str,
     ) -> Result<Page<KeyRef>, StoreError>;
 
-    /// The next keys with waiting jobs; the first cursor is empty. With `samples`, it takes every n-th job's key, with n
-    /// chosen so that all steps together return about `samples` keys.
+    /// The next keys with waiting jobs; the first cursor is empty. With `samples`, it takes every
+    /// n-th job's key, with n chosen so that all steps together return about `samples` keys.
     async fn backlog_step(
         &self,
         queue: Option<&Name>,
@@ -154,62 +159,80 @@ pub trait JobKeys: Send + Sync {
         samples: Option<usize>,
     ) -> Result<BacklogStep, StoreError>;
 
-    /// The ordering keys that a dead letter holds while due jobs wait behind it: up to [`HELD_KEYS_MAX`] of each queue.
+    /// The ordering keys that a dead letter holds while due jobs wait behind it: up to
+    /// [`HELD_KEYS_MAX`] of each queue.
     async fn held_keys(&self) -> Result<Vec<KeySeen>, StoreError> {
         Ok(self.held_keys_of(None).await?.keys)
     }
 
     /// Like [`held_keys`](Self::held_keys), for one queue or for all.
     async fn held_keys_of(&self, queue: Option<&Name>) -> Result<HeldKeys, StoreError> {
-        let (mut names, mut of_queue) = (Vec::new(), HashMap::<Name, usize>::new());
-        let (mut cursor, mut is_part) = (Some(String::new()), false);
+        let mut names = Vec::new();
+        let mut count_by_queue = HashMap::<Name, usize>::new();
+        let mut next_cursor = Some(String::new());
+        let mut is_partial = false;
+
         for _ in 0..HELD_STEPS {
-            let Some(from) = cursor.take_if(|_| names.len() < ALL_HELD_KEYS_MAX) else {
+            if names.len() >= ALL_HELD_KEYS_MAX {
                 break;
-            };
-            let page = self.held_step(queue, &from).await?;
-            let mut is_full = false;
-            for name in page.items {
-                let count = of_queue.entry(name.queue.clone()).or_default();
-                *count += 1;
-                is_full = *count > HELD_KEYS_MAX;
-                is_part |= is_full;
-                names.extend((!is_full).then_some(name));
             }
-            // Many held keys of one queue must not hide those of the next. '0' follows '/'.
-            cursor = page
-                .cursor
-                .map(|next| match (next.split_once('/'), from.split_once('/')) {
-                    (Some((queue, _)), Some((same, _))) if is_full && queue == same => {
-                        format!("{queue}0")
-                    }
-                    _ => next,
-                });
+            let Some(cursor) = &next_cursor else { break };
+            let page = self.held_step(queue, cursor).await?;
+
+            let mut is_queue_full = false;
+            for name in page.items {
+                let count = count_by_queue.entry(name.queue.clone()).or_default();
+                *count += 1;
+                is_queue_full = *count > HELD_KEYS_MAX;
+                if is_queue_full {
+                    is_partial = true;
+                } else {
+                    names.push(name);
+                }
+            }
+
+            // Many held keys of one queue must not hide those of the next.
+            next_cursor = match page.cursor {
+                Some(next) if is_queue_full => Some(skip_rest_of_queue(cursor, next)),
+                next => next,
+            };
         }
-        is_part |= cursor.is_some() || names.len() > ALL_HELD_KEYS_MAX;
+
+        is_partial |= next_cursor.is_some() || names.len() > ALL_HELD_KEYS_MAX;
         names.truncate(ALL_HELD_KEYS_MAX);
+
         let mut keys = by_backlog(self.keys(&names).await?);
         keys.retain(|key| key.wait() == KeyWait::DeadLetter && key.due > 0);
-        Ok(HeldKeys { keys, is_part })
+        Ok(HeldKeys {
+            keys,
+            is_part: is_partial,
+        })
     }
 
-    /// Up to `limit` keys with the most due jobs, of one queue or of all. A key with a thousandth of the waiting jobs that
-    /// have keys is never skipped.
+    /// Up to `limit` keys with the most due jobs, of one queue or of all. A key with a thousandth
+    /// of the waiting jobs that have keys is never skipped.
     async fn longest_keys(
         &self,
         queue: Option<&Name>,
         limit: usize,
     ) -> Result<LongestKeys, StoreError> {
-        let (mut found, mut cursor, mut skipped_below) = (Vec::new(), Some(String::new()), 1);
-        let mut steps = 0;
-        while let Some(from) = cursor {
-            let samples = (steps * BACKLOG_STEP >= BACKLOG_KEYS).then_some(BACKLOG_KEYS);
-            let BacklogStep { page, stride } = self.backlog_step(queue, &from, samples).await?;
-            found.extend(page.items);
-            (cursor, skipped_below, steps) = (page.cursor, skipped_below.max(stride), steps + 1);
+        let mut due_counts = Vec::new();
+        let mut next_cursor = Some(String::new());
+        let mut skipped_below = 1;
+        let mut keys_scanned = 0;
+
+        while let Some(cursor) = next_cursor {
+            let samples = (keys_scanned >= BACKLOG_KEYS).then_some(BACKLOG_KEYS);
+            let BacklogStep { page, stride } = self.backlog_step(queue, &cursor, samples).await?;
+
+            due_counts.extend(page.items);
+            next_cursor = page.cursor;
+            skipped_below = skipped_below.max(stride);
+            keys_scanned += BACKLOG_STEP;
         }
-        found.sort_by_key(|(_, due)| Reverse(*due));
-        let names: Vec<KeyRef> = found
+
+        due_counts.sort_by_key(|(_, due)| Reverse(*due));
+        let names: Vec<KeyRef> = due_counts
             .into_iter()
             .take(limit)
             .map(|(name, _)| name)
@@ -221,8 +244,21 @@ pub trait JobKeys: Send + Sync {
     }
 }
 
+/// A cursor behind the queue's last key, if both cursors are in the same queue. Otherwise `next`.
+fn skip_rest_of_queue(previous: &str, next: String) -> String {
+    if let Some((queue, _)) = next.split_once('/')
+        && let Some((previous_queue, _)) = previous.split_once('/')
+        && queue == previous_queue
+    {
+        // '0' follows '/' in ASCII.
+        return format!("{queue}0");
+    }
+    next
+}
+
 /// Sorts keys: those with the most due jobs first, then those with the most waiting jobs.
 pub fn by_backlog(mut keys: Vec<KeySeen>) -> Vec<KeySeen> {
-    keys.sort_by(|a, b| (b.due, b.waiting, &a.name).cmp(&(a.due, a.waiting, &b.name)));
+    let backlog = |key: &KeySeen| Reverse((key.due, key.waiting));
+    keys.sort_by(|a, b| (backlog(a), &a.name).cmp(&(backlog(b), &b.name)));
     keys
 }

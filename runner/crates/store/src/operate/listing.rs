@@ -1,7 +1,8 @@
 //! Lists of jobs, in the same order in every store.
 //!
-//! First come waiting jobs, by due time over all lanes; then running jobs; then finished jobs, the newest first over
-//! all queues. A job moves in this order too, so one that moves during a listing may come twice, but is never missed.
+//! First come waiting jobs, by due time over all lanes; then running jobs; then finished jobs, the
+//! newest first over all queues. A job moves in this order too, so one that moves during a listing
+//! may come twice, but is never missed.
 
 use std::fmt::Display;
 
@@ -22,11 +23,12 @@ pub struct ListQuery {
     pub states: Vec<State>,
     /// Filters ready jobs: `true` for blocked ones only, `false` for unblocked ones only.
     pub blocked: Option<bool>,
-    /// Only jobs whose last failure has this text in its reason or message. The empty text asks for any failure. Stores
-    /// answer that much faster, because they skip the waiting jobs that have used no attempt.
+    /// Only jobs whose last failure has this text in its reason or message. The empty text asks for
+    /// any failure. Stores answer that much faster, because they skip the waiting jobs that have
+    /// used no attempt.
     pub error: Option<String>,
-    /// Only jobs that were enqueued (or have ended, if they are finished) at this time or later, in milliseconds since
-    /// 1970.
+    /// Only jobs that were enqueued (or have ended, if they are finished) at this time or later, in
+    /// milliseconds since 1970.
     pub since_ms: Option<u64>,
     /// Most items of the page, 1 to 1,000.
     pub limit: usize,
@@ -43,34 +45,32 @@ impl ListQuery {
         mut self,
         words: impl IntoIterator<Item = &'a str>,
     ) -> Result<Self, String> {
-        let (mut ready, mut blocked) = (false, false);
+        let mut wants_ready = false;
+        let mut wants_blocked = false;
+
         for word in words {
-            let parsed = || {
-                word.parse().map_err(|error: String| {
-                    error.replace("ready, running", "ready, blocked, running")
-                })
-            };
-            let state = if word.eq_ignore_ascii_case(BLOCKED) {
+            let is_blocked = word.eq_ignore_ascii_case(BLOCKED);
+            let state = if is_blocked {
                 State::Ready
             } else {
-                parsed()?
+                word.parse::<State>()
+                    .map_err(|error| error.replace("ready, running", "ready, blocked, running"))?
             };
-            match state {
-                State::Ready if word.eq_ignore_ascii_case(BLOCKED) => blocked = true,
-                State::Ready => ready = true,
-                _ => {}
-            }
+
+            wants_blocked |= is_blocked;
+            wants_ready |= state == State::Ready && !is_blocked;
             if !self.states.contains(&state) {
                 self.states.push(state);
             }
         }
-        self.blocked = (ready != blocked).then_some(blocked);
+
+        self.blocked = (wants_ready != wants_blocked).then_some(wants_blocked);
         Ok(self)
     }
 }
 
-/// One page of a list. Every step is bounded, so a page may have fewer items than asked for, or none, and still a
-/// cursor.
+/// One page of a list. Every step is bounded, so a page may have fewer items than asked for, or
+/// none, and still a cursor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page<T> {
     /// The items.
@@ -103,10 +103,11 @@ impl<T> Page<T> {
 
 /// How many index entries a page scans when the filter needs each job's record.
 pub(crate) const STEP_ENTRIES: usize = 1_000;
-/// The same if most entries are [skipped](skips_untried). Each stands for hundreds of skipped ones.
+/// How many entries a page scans if untried jobs are [skipped](skips_untried). Each entry stands
+/// for hundreds of skipped ones.
 const STEP_TRIED: usize = 100;
 /// Most items of a page.
-pub(super) const LIMIT_MAX: usize = 1_000;
+const LIMIT_MAX: usize = 1_000;
 /// Bytes of payload after which a page ends.
 pub const PAGE_BYTES: usize = 4 << 20;
 
@@ -130,36 +131,22 @@ impl Phase {
     }
 }
 
-/// Where a page begins: a phase, and the position of the last entry of the page before, if it was in this phase.
+/// Where a page begins: a phase, and the position of the last entry of the page before, if it was
+/// in this phase.
 type Start<T> = (Phase, Option<(u64, T)>);
 
 /// Where a page begins. `None` if the list ends here.
 ///
-/// A cursor is `<phase>:<number>:<rest>`. It holds a sort key, not an offset, so concurrent inserts and deletes never
-/// make a list skip an unchanged job. `read` parses the store-specific `<rest>`.
+/// A cursor is `<phase>:<number>:<rest>`. It holds a sort key, not an offset, so concurrent inserts
+/// and deletes never make a list skip an unchanged job. `read` parses the store-specific `<rest>`.
 pub fn begin<T>(
     query: &ListQuery,
     read: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<Start<T>>, StoreError> {
-    if !(1..=LIMIT_MAX).contains(&query.limit) {
-        return Err(StoreError::Invalid(format!(
-            "limit of {}: expected 1 to {LIMIT_MAX}",
-            query.limit
-        )));
-    }
-    let parse = |cursor: &str| {
-        let mut parts = cursor.splitn(3, ':');
-        let (phase, number, rest) = (parts.next()?, parts.next()?, parts.next()?);
-        let phase = Phase::ALL.into_iter().find(|p| p.as_str() == phase)?;
-        let after = if number.is_empty() {
-            None
-        } else {
-            Some((exact_number(number)?, read(rest)?))
-        };
-        Some((phase, after))
-    };
+    check_limit(query.limit)?;
+
     let (phase, after) = match &query.cursor {
-        Some(cursor) => parse(cursor).ok_or_else(|| invalid_cursor(cursor))?,
+        Some(cursor) => parse_cursor(cursor, read).ok_or_else(|| invalid_cursor(cursor))?,
         None => (Phase::Waiting, None),
     };
     if phase_wanted(phase, query) {
@@ -168,7 +155,31 @@ pub fn begin<T>(
     Ok(next_phase(phase, query).map(|next| (next, None)))
 }
 
-/// The cursor of the next page: after `last` in the same phase, or at the next phase. `None` at the end.
+pub(super) fn check_limit(limit: usize) -> Result<(), StoreError> {
+    if !(1..=LIMIT_MAX).contains(&limit) {
+        return Err(StoreError::Invalid(format!(
+            "limit of {limit}: expected 1 to {LIMIT_MAX}"
+        )));
+    }
+    Ok(())
+}
+
+fn parse_cursor<T>(cursor: &str, parse_rest: impl Fn(&str) -> Option<T>) -> Option<Start<T>> {
+    let (letter, position) = cursor.split_once(':')?;
+    let (number, rest) = position.split_once(':')?;
+    let phase = Phase::ALL
+        .into_iter()
+        .find(|phase| phase.as_str() == letter)?;
+    if number.is_empty() {
+        return Some((phase, None));
+    }
+
+    let last_entry = (exact_number(number)?, parse_rest(rest)?);
+    Some((phase, Some(last_entry)))
+}
+
+/// The cursor of the next page: after `last` in the same phase, or at the next phase. `None` at the
+/// end.
 pub fn cursor_behind<T: Display>(
     phase: Phase,
     last: Option<(u64, T)>,
@@ -180,7 +191,8 @@ pub fn cursor_behind<T: Display>(
     }
 }
 
-/// How far a list has come at a cursor: the due time of a waiting job, or the end of a finished one, in milliseconds.
+/// The phase and the timestamp in a cursor, in milliseconds since 1970. That is the due time of a
+/// waiting job, or the end of a finished one.
 pub fn reached(cursor: &str) -> Option<(Phase, u64)> {
     let mut parts = cursor.split(':');
     let letter = parts.next()?;
@@ -190,11 +202,12 @@ pub fn reached(cursor: &str) -> Option<(Phase, u64)> {
     Some((phase, exact_number(parts.next()?)?))
 }
 
-/// Parses a number that every store holds exactly.
+/// Parses a number below 2^53, which every store holds exactly.
 pub fn exact_number(text: &str) -> Option<u64> {
     text.parse().ok().filter(|number| *number < 1 << 53)
 }
 
+/// The error for a cursor that no page has returned.
 pub fn invalid_cursor(cursor: &str) -> StoreError {
     StoreError::Invalid(format!(
         "invalid cursor {cursor:?}: expected the one of the previous page"
@@ -211,35 +224,51 @@ fn next_phase(phase: Phase, query: &ListQuery) -> Option<Phase> {
 }
 
 fn phase_wanted(phase: Phase, query: &ListQuery) -> bool {
-    let of_phase: &[State] = match phase {
+    let phase_states: &[State] = match phase {
         Phase::Waiting => &[State::Scheduled, State::Ready],
         // A prefetched job has a lease and is scheduled.
         Phase::Running => &[State::Running, State::Scheduled],
         Phase::Finished => &[State::Completed, State::Cancelled, State::Dead],
     };
-    query.states.is_empty() || query.states.iter().any(|state| of_phase.contains(state))
+    query.states.is_empty()
+        || query
+            .states
+            .iter()
+            .any(|state| phase_states.contains(state))
 }
 
+/// Whether a job passes all filters of the query.
 pub fn wanted(view: &JobView, query: &ListQuery) -> bool {
-    let since = query.since_ms.is_none_or(|since_ms| match view.ended_us {
-        Some(ended_us) if view.state.is_finished() => ended_us / 1_000 >= since_ms,
-        _ => view.job.enqueued_ms >= since_ms,
-    });
-    let error = query.error.as_ref().is_none_or(|text| {
-        view.error
-            .as_ref()
-            .is_some_and(|e| e.message.contains(text) || e.reason.as_str().contains(text))
-    });
-    since
-        && error
-        && (query.states.is_empty() || query.states.contains(&view.state))
-        && (view.state != State::Ready
-            || query
-                .blocked
-                .is_none_or(|wanted| wanted == view.blocked.is_some()))
+    let timestamp_ms = match view.ended_us {
+        Some(ended_us) if view.state.is_finished() => ended_us / 1_000,
+        _ => view.job.enqueued_ms,
+    };
+    let time_matches = query
+        .since_ms
+        .is_none_or(|since_ms| timestamp_ms >= since_ms);
+
+    let error_matches = match (&query.error, &view.error) {
+        (None, _) => true,
+        (Some(_), None) => false,
+        (Some(text), Some(error)) => {
+            error.message.contains(text) || error.reason.as_str().contains(text)
+        }
+    };
+
+    let state_matches = query.states.is_empty() || query.states.contains(&view.state);
+    let blocked_matches = match query.blocked {
+        Some(wanted) if view.state == State::Ready => wanted == view.blocked.is_some(),
+        _ => true,
+    };
+
+    time_matches
+        && error_matches
+        && state_matches
+        && blocked_matches
         && lane_wanted(&view.job.queue, &view.job.kind, query)
 }
 
+/// Whether a lane passes the query's filters for queue and kind.
 pub fn lane_wanted(queue: &Name, kind: &Name, query: &ListQuery) -> bool {
     query.queue.as_ref().is_none_or(|wanted| wanted == queue)
         && query
@@ -248,25 +277,29 @@ pub fn lane_wanted(queue: &Name, kind: &Name, query: &ListQuery) -> bool {
             .is_none_or(|wanted| *wanted == *served_kind(kind))
 }
 
-/// Whether a store skips waiting jobs that have used no attempt. Its index has the attempts, so it reads no record for that.
-/// It still takes one in some hundred entries as a milestone: so a step stays bounded, and its cursor moves on.
+/// Whether a store skips waiting jobs that have used no attempt. Its index has the attempts, so it
+/// reads no record for that. It still takes one in some hundred entries as a milestone: so a step
+/// stays bounded, and its cursor moves on.
 pub fn skips_untried(query: &ListQuery) -> bool {
     query.error.as_deref() == Some("")
 }
 
-/// How many index entries a page scans: the query's limit, or more if the filter needs each job's record.
+/// How many index entries a page scans: the query's limit, or more if the filter needs each job's
+/// record.
 pub fn entries_of(phase: Phase, query: &ListQuery) -> usize {
     if phase == Phase::Waiting && skips_untried(query) {
         return STEP_TRIED;
     }
-    let in_index = match phase {
+
+    let index_covers_filter = match phase {
         Phase::Waiting => query.blocked.is_none(),
         Phase::Running => query.states.is_empty(),
         // An index may have jobs of other kinds too.
         Phase::Finished => query.kind.is_none(),
     };
-    let exact = in_index && query.error.is_none() && query.since_ms.is_none();
-    if exact {
+    let every_entry_matches =
+        index_covers_filter && query.error.is_none() && query.since_ms.is_none();
+    if every_entry_matches {
         query.limit
     } else {
         STEP_ENTRIES.max(query.limit)

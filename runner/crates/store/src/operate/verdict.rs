@@ -17,7 +17,8 @@ pub struct JobRef {
 pub enum Verdict {
     /// The action was applied.
     Done,
-    /// A runner holds the job, and was asked to cancel or release it. The state changes when the runner settles the job.
+    /// A runner holds the job, and was asked to cancel or release it. The state changes when the
+    /// runner settles the job.
     Asked,
     /// The job does not exist.
     NotFound,
@@ -30,16 +31,18 @@ pub enum Verdict {
 pub struct Purged {
     /// Jobs that it deleted.
     pub jobs: u64,
-    /// Whether there may be more jobs: waiting, or prefetched by runners, which were asked to release them.
+    /// Whether there may be more jobs: waiting, or prefetched by runners, which were asked to
+    /// release them.
     pub more: bool,
     /// The store's sequence at the first step. Later jobs have larger numbers.
     pub mark: u64,
 }
 
-/// What a job has been through since its enqueue, apart from its current lease. A `replace` clears both marks.
+/// Whether a job has run or was requeued, apart from its current lease. A `replace` clears both.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Life {
-    /// A run that [was a start](crate::Settlement::is_start) has ended, or it was reclaimed from a lost runner.
+    /// A run that [was a start](crate::Settlement::is_start) has ended, or it was reclaimed from a
+    /// lost runner.
     pub has_run: bool,
     /// An operator has requeued it. A store may forget that when the job completes.
     pub was_requeued: bool,

@@ -1,7 +1,8 @@
 //! Counts of runs by minute, kind and handler: they feed the charts and the verdict.
 //!
-//! Runners report new counts every few seconds, and the store sums them. A store keeps one text for each minute
-//! ([`Minute`]), which is limited in size and expires automatically. No job depends on these counts.
+//! Runners report new counts every few seconds, and the store sums them. A store keeps one text for
+//! each minute ([`Minute`]), which is limited in size and expires automatically. No job depends on
+//! these counts.
 
 use std::fmt::Write as _;
 
@@ -12,10 +13,12 @@ use crate::{SessionId, Settled, Settlement, StoreError};
 
 mod causes;
 
-/// The outcome of a run whose writes conflict with a concurrent change of state. The job runs again.
+/// The outcome of a run whose writes conflict with a concurrent change of state. The job runs
+/// again.
 const CONFLICT: &str = "conflict";
 
-/// The words of [`Outcome::as_str`](hourhand_core::outcome::Outcome::as_str), and `conflict`: metrics and charts count these.
+/// The words of [`Outcome::as_str`](hourhand_core::outcome::Outcome::as_str), and `conflict`:
+/// metrics and charts count these.
 pub const OUTCOMES: [&str; 7] = [
     "completed",
     "retry",
@@ -25,11 +28,12 @@ pub const OUTCOMES: [&str; 7] = [
     "cancelled",
     CONFLICT,
 ];
-/// These follow [`OUTCOMES`]. A step doesn't count as `snoozed`, and an event doesn't count as `completed`.
+/// These follow [`OUTCOMES`]. A step doesn't count as `snoozed`, and an event doesn't count as
+/// `completed`.
 pub const STEP_OUTCOMES: [&str; 2] = ["step", "event"];
 
-/// Upper bounds of the histogram buckets, in microseconds. All durations use this list, from a claim on a local store
-/// to a job of half an hour.
+/// Upper bounds of the histogram buckets, in microseconds. All durations use this list, from a
+/// claim on a local store to a job of half an hour.
 pub const LIMITS_US: [u64; 17] = [
     1_000,
     2_500,
@@ -55,24 +59,28 @@ pub const BUCKETS: usize = LIMITS_US.len() + 1;
 
 /// Finer buckets, for the runs of a canary: each one ends at √2 times the end of the one before.
 pub const FINE_BUCKETS: usize = 48;
-/// The end of the first fine bucket of durations, in microseconds. Shorter runs count as equally long.
+/// The end of the first fine bucket of durations, in microseconds. Shorter runs count as equally
+/// long.
 const FINE_US: u64 = 1_000;
 /// The end of the first fine bucket of memory, in bytes.
 const FINE_BYTES: u64 = 4 << 20;
 
-/// The label for all kinds or queues that are not counted individually. It can't collide, because no name has parentheses.
+/// The label for all kinds or queues that are not counted individually. It can't collide, because
+/// no name has parentheses.
 pub const OTHERS: &str = "(other)";
 
 /// How many minutes of counts a store keeps, including the current one.
 pub const MINUTES_KEPT: u64 = 70;
 
-/// Most pairs of kind and handler that a store counts in a minute. It adds the others up as [`OTHERS`].
+/// Most pairs of kind and handler that a store counts in a minute. It adds the others up as
+/// [`OTHERS`].
 pub const MINUTE_KINDS_MAX: usize = 300;
 
 /// Most counts in one report.
 pub const REPORT_MAX: usize = 1_000;
 
-/// Most sessions whose last report number a minute records. A repeated report of any further session would count twice.
+/// Most sessions whose last report number a minute records. A repeated report of any further
+/// session would count twice.
 pub const REPORTERS_MAX: usize = 1_000;
 
 /// Digits of a hash that name a handler.
@@ -87,8 +95,9 @@ pub struct KindMinute {
     pub minute: u64,
     /// The kind, or [`OTHERS`].
     pub kind: String,
-    /// First 12 hex digits of the sha256 of the module. Empty for jobs that ended without a run, and for [`OTHERS`].
-    /// For canary counts it is a shorter label instead: see [`is_of_canary`](Self::is_of_canary).
+    /// First 12 hex digits of the sha256 of the module. Empty for jobs that ended without a run,
+    /// and for [`OTHERS`]. For canary counts it is a shorter label instead: see
+    /// [`is_of_canary`](Self::is_of_canary).
     pub handler: String,
     /// Numbers of outcomes, in the order of [`OUTCOMES`].
     pub outcomes: [u64; OUTCOMES.len()],
@@ -96,8 +105,10 @@ pub struct KindMinute {
     pub start_delay: [u64; BUCKETS],
     /// Histogram of run durations.
     pub run: [u64; BUCKETS],
-    /// For canary counts: histograms of the durations and the peak memory of completed runs. Other counts begin it with the
-    /// numbers of [`STEP_OUTCOMES`], and end it with the causes of failures, where earlier versions don't read.
+    /// For canary counts: histograms of the durations and the peak memory of completed runs.
+    ///
+    /// Other entries reuse this space, which earlier versions don't read. It begins with the counts
+    /// of [`STEP_OUTCOMES`], and ends with the causes of failures.
     pub fine: Option<Box<FineCounts>>,
 }
 
@@ -121,7 +132,8 @@ pub enum CanaryCount {
         /// The most memory that it used.
         memory_bytes: u64,
     },
-    /// The job has completed, like an earlier one with its id. The time and memory of one id count once.
+    /// The job has completed, like an earlier one with its id. The time and memory of one id count
+    /// once.
     CompletedAgain,
     /// The attempt has failed.
     Failed,
@@ -131,9 +143,11 @@ pub enum CanaryCount {
     Snoozed,
     /// A job that had snoozed has ended. Its last run counts too.
     EndedAfterSnooze,
-    /// The run was released, or has lost its lease. Its job is not done, but this run can't fail any more.
+    /// The run was released, or has lost its lease. Its job is not done, but this run can't fail
+    /// any more.
     Released,
-    /// The run says nothing about its version: a later snooze, a conflict or a cancel. This takes back its start.
+    /// The run says nothing about its version: a later snooze, a conflict or a cancel. This takes
+    /// back its start.
     TakenBack,
 }
 
@@ -148,7 +162,8 @@ impl KindMinute {
         }
     }
 
-    /// How many runs there were. Jobs that were released or cancelled before their start are not among them.
+    /// How many runs there were. Jobs that were released or cancelled before their start are not
+    /// among them.
     pub fn runs(&self) -> u64 {
         self.run.iter().sum()
     }
@@ -160,6 +175,7 @@ impl KindMinute {
 
     /// Counts the start or the end of a run for a canary.
     pub fn of_canary(&mut self, count: CanaryCount) {
+        // Canary counts give the outcome counters other meanings.
         let [
             completed,
             failed,
@@ -170,6 +186,7 @@ impl KindMinute {
             ended_after_snooze,
         ] = &mut self.outcomes;
         let fine = self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
+
         match count {
             CanaryCount::Begun { delay_us } => self.start_delay[bucket_of(delay_us)] += 1,
             CanaryCount::Completed {
@@ -177,10 +194,10 @@ impl KindMinute {
                 memory_bytes,
             } => {
                 *completed += 1;
-                for (counts, bucket) in fine.iter_mut().zip(fine_buckets(duration_us, memory_bytes))
-                {
-                    counts[bucket] += 1;
-                }
+
+                let [durations, memory] = &mut **fine;
+                durations[fine_bucket(duration_us, FINE_US)] += 1;
+                memory[fine_bucket(memory_bytes, FINE_BYTES)] += 1;
             }
             CanaryCount::CompletedAgain => *completed += 1,
             CanaryCount::Failed => *failed += 1,
@@ -211,23 +228,26 @@ impl KindMinute {
 
     /// The numbers of [`STEP_OUTCOMES`].
     pub fn steps_and_events(&self) -> [u64; 2] {
-        self.fine
-            .as_ref()
-            .map_or([0; 2], |fine| [fine[0][0], fine[0][1]])
+        match self.fine.as_deref() {
+            Some([[steps, events, ..], _]) => [*steps, *events],
+            None => [0; 2],
+        }
     }
 
     /// How many attempts completed a job, a step or an event.
     pub fn succeeded(&self) -> u64 {
-        self.steps_and_events()
-            .into_iter()
-            .fold(self.outcomes[0], u64::saturating_add)
+        let [steps, events] = self.steps_and_events();
+        self.completed()
+            .saturating_add(steps)
+            .saturating_add(events)
     }
 
     /// Adds the counts of another one.
     pub fn add(&mut self, other: &Self) {
         if other.fine.is_some() {
-            self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS));
+            self.ensure_fine_counts();
         }
+
         for (count, more) in self.counts_mut().zip(other.counts()) {
             *count = count.saturating_add(*more);
         }
@@ -235,17 +255,25 @@ impl KindMinute {
 
     /// Counts a settlement, if the store has written it.
     pub fn settled(&mut self, settlement: &Settlement, answer: Settled) {
-        let Some(place) = outcome_place(settlement, answer) else {
+        let Some(index) = outcome_place(settlement, answer) else {
             return;
         };
-        match place.checked_sub(OUTCOMES.len()) {
-            None => self.outcomes[place] += 1,
-            Some(place) => self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS))[0][place] += 1,
+
+        if index < OUTCOMES.len() {
+            self.outcomes[index] += 1;
+        } else {
+            let [step_outcomes, _] = self.ensure_fine_counts();
+            step_outcomes[index - OUTCOMES.len()] += 1;
         }
+
         if let Some(run) = &settlement.run {
             self.start_delay[bucket_of(run.lateness_us)] += 1;
             self.run[bucket_of(run.duration_us)] += 1;
         }
+    }
+
+    fn ensure_fine_counts(&mut self) -> &mut FineCounts {
+        self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS))
     }
 
     fn is_of(&self, kind: &str, handler: &str) -> bool {
@@ -254,21 +282,21 @@ impl KindMinute {
 
     /// All counts, in the order of the fields.
     fn counts(&self) -> impl Iterator<Item = &u64> {
-        let usual = self
+        let coarse = self
             .outcomes
             .iter()
             .chain(&self.start_delay)
             .chain(&self.run);
-        usual.chain(self.fine.iter().flat_map(|fine| fine.iter().flatten()))
+        coarse.chain(self.fine.iter().flat_map(|fine| fine.iter().flatten()))
     }
 
     fn counts_mut(&mut self) -> impl Iterator<Item = &mut u64> {
-        let usual = self
+        let coarse = self
             .outcomes
             .iter_mut()
             .chain(&mut self.start_delay)
             .chain(&mut self.run);
-        usual.chain(
+        coarse.chain(
             self.fine
                 .iter_mut()
                 .flat_map(|fine| fine.iter_mut().flatten()),
@@ -276,7 +304,8 @@ impl KindMinute {
     }
 }
 
-/// The index of a settlement's outcome in [`OUTCOMES`] and [`STEP_OUTCOMES`]; `None` if the store has not written it.
+/// The index of a settlement's outcome in [`OUTCOMES`] and [`STEP_OUTCOMES`]; `None` if the store
+/// has not written it.
 pub fn outcome_place(settlement: &Settlement, answer: Settled) -> Option<usize> {
     let outcome = match answer {
         Settled::Done => settlement.word(),
@@ -294,31 +323,33 @@ pub fn bucket_of(us: u64) -> usize {
     LIMITS_US.partition_point(|limit| *limit < us)
 }
 
-/// The fine buckets of a run, by its duration and by its memory.
-fn fine_buckets(duration_us: u64, memory_bytes: u64) -> [usize; 2] {
-    [(duration_us, FINE_US), (memory_bytes, FINE_BYTES)].map(|(value, first)| {
-        if value <= first {
-            return 0;
-        }
-        let halves = (2.0 * (value as f64 / first as f64).log2()).ceil();
-        (halves as usize).min(FINE_BUCKETS - 1)
-    })
+/// The fine histogram bucket of a value. The buckets' limits grow by √2 from `first_limit`.
+fn fine_bucket(value: u64, first_limit: u64) -> usize {
+    if value <= first_limit {
+        return 0;
+    }
+
+    let doublings = (value as f64 / first_limit as f64).log2();
+    let index = (2.0 * doublings).ceil() as usize;
+    index.min(FINE_BUCKETS - 1)
 }
 
-/// The upper limit of a quantile, in microseconds: with 0.99, at least 99 % of the durations are at most as long.
-/// `u64::MAX` if it is longer than all of [`LIMITS_US`], and `None` without any duration.
+/// The upper limit of a quantile, in microseconds: with 0.99, at least 99 % of the durations are at
+/// most as long. `u64::MAX` if it is longer than all of [`LIMITS_US`], and `None` without any
+/// duration.
 pub fn quantile_us(buckets: &[u64; BUCKETS], quantile: f64) -> Option<u64> {
-    let all: u64 = buckets.iter().sum();
-    let wanted = ((all as f64 * quantile).ceil() as u64).clamp(1, all.max(1));
-    let mut passed = 0;
-    let place = buckets.iter().position(|count| {
-        passed += count;
-        passed >= wanted
+    let total: u64 = buckets.iter().sum();
+    let rank = ((total as f64 * quantile).ceil() as u64).clamp(1, total.max(1));
+
+    let mut cumulative = 0;
+    let index = buckets.iter().position(|count| {
+        cumulative += count;
+        cumulative >= rank
     })?;
-    Some(LIMITS_US.get(place).copied().unwrap_or(u64::MAX))
+    Some(LIMITS_US.get(index).copied().unwrap_or(u64::MAX))
 }
 
-/// Checks a report.
+/// Checks a runner's report of counts: its session, its size, and the labels of each entry.
 pub fn check_counts(session: &SessionId, counts: &[KindMinute]) -> Result<(), StoreError> {
     check_session(session)?;
     if counts.len() > REPORT_MAX {
@@ -327,13 +358,15 @@ pub fn check_counts(session: &SessionId, counts: &[KindMinute]) -> Result<(), St
             "report of {got} counts: expected at most {REPORT_MAX}"
         )));
     }
+
     for KindMinute { kind, handler, .. } in counts {
         if kind != OTHERS {
             Name::new(kind).map_err(|error| StoreError::Invalid(error.to_string()))?;
         }
-        if handler.len() > HANDLER_DIGITS
-            || !handler.bytes().all(|byte| byte.is_ascii_alphanumeric())
-        {
+
+        let is_valid_handler = handler.len() <= HANDLER_DIGITS
+            && handler.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        if !is_valid_handler {
             return Err(StoreError::Invalid(format!(
                 "invalid handler {handler:?}: expected 12 hex digits"
             )));
@@ -342,14 +375,16 @@ pub fn check_counts(session: &SessionId, counts: &[KindMinute]) -> Result<(), St
     Ok(())
 }
 
-/// Whether a store keeps the counts of a minute. The clock of a runner may be a moment ahead after a failover.
-pub fn is_kept(minute: u64, now: u64) -> bool {
-    minute > now.saturating_sub(MINUTES_KEPT) && minute <= now + 1
+/// Whether a store keeps the counts of a minute. The clock of a runner may be a moment ahead after
+/// a failover.
+pub fn is_kept(minute: u64, current_minute: u64) -> bool {
+    minute > current_minute.saturating_sub(MINUTES_KEPT) && minute <= current_minute + 1
 }
 
-/// The counts of one minute, as text. The first line has `session number` for the last report of each session. Then
-/// follows a line for each kind and handler: `kind handler place:count …`. `place` is an index into
-/// [`KindMinute::counts`]; zeros are left out. lua/records/count_runs.lua adds reports to the same text.
+/// The counts of one minute, as text. The first line has `session number` for the last report of
+/// each session. Then follows a line for each kind and handler: `kind handler index:count …`.
+/// `index` points into [`KindMinute::counts`]; zeros are left out. lua/records/count_runs.lua adds
+/// reports to the same text.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Minute {
     reports: Vec<(String, u64)>,
@@ -361,9 +396,9 @@ impl Minute {
     pub fn read(minute: u64, text: &str) -> Self {
         let (reports, lines) = text.split_once('\n').unwrap_or_default();
         let words: Vec<&str> = reports.split(' ').collect();
-        let report = |pair: &[&str]| Some((pair[0].to_owned(), pair.get(1)?.parse().ok()?));
+        let parse_report = |pair: &[&str]| Some((pair[0].to_owned(), pair.get(1)?.parse().ok()?));
         Self {
-            reports: words.chunks(2).filter_map(report).collect(),
+            reports: words.chunks(2).filter_map(parse_report).collect(),
             kinds: lines
                 .lines()
                 .filter_map(|line| read_line(minute, line))
@@ -371,48 +406,53 @@ impl Minute {
         }
     }
 
-    /// Adds a report, unless this or a later report of the session was already added. Returns whether it added the report.
+    /// Adds a report, unless this or a later report of the session was already added. Returns
+    /// whether it added the report.
     pub fn add<'a>(
         &mut self,
         (session, number): (&SessionId, u64),
         counts: impl Iterator<Item = &'a KindMinute>,
     ) -> bool {
-        if self
+        let is_repeat = self
             .reports
             .iter()
-            .any(|(name, last)| *name == *session.0 && *last >= number)
-        {
+            .any(|(name, last)| *name == *session.0 && *last >= number);
+        if is_repeat {
             return false;
         }
+
         self.reports.retain(|(name, _)| *name != *session.0);
         if self.reports.len() < REPORTERS_MAX {
             self.reports.push((session.to_string(), number));
         }
-        for more in counts {
-            let is_known = self
-                .kinds
-                .iter()
-                .any(|known| known.is_of(&more.kind, &more.handler));
-            let (kind, handler) = match is_known || self.kinds.len() < MINUTE_KINDS_MAX {
-                true => (&*more.kind, &*more.handler),
-                false => (OTHERS, ""),
-            };
-            match self
-                .kinds
-                .iter_mut()
-                .find(|known| known.is_of(kind, handler))
-            {
-                Some(known) => known.add(more),
-                None => self.kinds.push(KindMinute {
-                    kind: kind.to_owned(),
-                    handler: handler.to_owned(),
-                    ..more.clone()
-                }),
-            }
+
+        for entry in counts {
+            self.add_counts(entry);
         }
         true
     }
 
+    /// Adds counts to the entry of their kind and handler, or to [`OTHERS`] if the minute is full.
+    fn add_counts(&mut self, counts: &KindMinute) {
+        let mut kind = counts.kind.as_str();
+        let mut handler = counts.handler.as_str();
+        let has_entry = self.kinds.iter().any(|entry| entry.is_of(kind, handler));
+        if !has_entry && self.kinds.len() >= MINUTE_KINDS_MAX {
+            kind = OTHERS;
+            handler = "";
+        }
+
+        match self.kinds.iter_mut().find(|sum| sum.is_of(kind, handler)) {
+            Some(sum) => sum.add(counts),
+            None => self.kinds.push(KindMinute {
+                kind: kind.to_owned(),
+                handler: handler.to_owned(),
+                ..counts.clone()
+            }),
+        }
+    }
+
+    /// The stored form, which [`read`](Self::read) parses.
     pub fn text(&self) -> String {
         let reports: Vec<String> = self
             .reports
@@ -428,7 +468,7 @@ impl Minute {
     }
 }
 
-/// The lines of some counts in the text of a minute.
+/// Formats counts for the text of a minute, one line for each kind and handler.
 pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinute>) -> String {
     let mut text = String::new();
     for kind in kinds {
@@ -437,11 +477,12 @@ pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinute>) -> String {
         } else {
             &kind.handler
         };
-        let counted = kind.counts().enumerate().filter(|(_, count)| **count > 0);
+        let nonzero = kind.counts().enumerate().filter(|(_, count)| **count > 0);
+
         // Writing to a string does not fail.
         let _ = write!(text, "{} {handler} ", kind.kind);
-        let counts: Vec<String> = counted
-            .map(|(place, count)| format!("{place}:{count}"))
+        let counts: Vec<String> = nonzero
+            .map(|(index, count)| format!("{index}:{count}"))
             .collect();
         text.push_str(&counts.join(" "));
         text.push('\n');
@@ -451,27 +492,28 @@ pub fn lines<'a>(kinds: impl Iterator<Item = &'a KindMinute>) -> String {
 
 fn read_line(minute: u64, line: &str) -> Option<KindMinute> {
     let mut words = line.split(' ');
-    let (kind, handler) = (words.next()?, words.next()?);
-    let mut read = KindMinute::new(
-        minute,
-        kind,
-        if handler == NO_HANDLER { "" } else { handler },
-    );
-    read.fine = Some(Box::new(NO_FINE_COUNTS));
+    let kind = words.next()?;
+    let handler = match words.next()? {
+        NO_HANDLER => "",
+        handler => handler,
+    };
+    let mut counts = KindMinute::new(minute, kind, handler);
+    counts.fine = Some(Box::new(NO_FINE_COUNTS));
+
     for word in words {
-        let Some((place, count)) = word.split_once(':') else {
-            continue;
-        };
-        if let (Ok(place), Ok(count)) = (place.parse(), count.parse())
-            && let Some(known) = read.counts_mut().nth(place)
+        if let Some((index, count)) = word.split_once(':')
+            && let Ok(index) = index.parse()
+            && let Ok(count) = count.parse()
+            && let Some(counter) = counts.counts_mut().nth(index)
         {
-            *known = count;
+            *counter = count;
         }
     }
-    if !read.is_of_canary() && read.steps_and_events() == [0; 2] && !read.has_causes() {
-        read.fine = None;
+
+    if !counts.is_of_canary() && counts.steps_and_events() == [0; 2] && !counts.has_causes() {
+        counts.fine = None;
     }
-    Some(read)
+    Some(counts)
 }
 
 #[cfg(test)]

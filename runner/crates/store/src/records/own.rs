@@ -1,10 +1,12 @@
-//! The runner's own records: the place, the key and the limit of each.
+//! The runner's internal records: the bucket, the key and the limit of each.
 //!
-//! All but one are entries of [reserved](hourhand_core::effects::is_reserved) buckets, and only this module names those. Their
-//! writers repeat or repair each other's work, so they need no compare-and-set.
+//! All but one are entries of [reserved](hourhand_core::effects::is_reserved) buckets, and only
+//! this module names those. Their writers repeat or repair each other's work, so they need no
+//! compare-and-set.
 //!
-//! The list of releases is a field of the record that [`Canaries`](crate::Canaries) replaces by compare-and-set. So a promotion
-//! and its release are one write, which a full store accepts and each heartbeat announces. Runners of 0.3 look for it there too.
+//! The list of releases is a field of the record that [`Canaries`](crate::Canaries) replaces by
+//! compare-and-set. So a promotion and its release are one write, which a full store accepts and
+//! each heartbeat announces. Runners of 0.3 look for it there too.
 
 use bytes::Bytes;
 use hourhand_core::effects::STATE_VALUE_BYTES_MAX;
@@ -23,9 +25,11 @@ pub const PIECE_BYTES: usize = STATE_VALUE_BYTES_MAX;
 pub const STEP_MINUTES: u64 = 10;
 /// The steps that are kept: those of a week.
 pub const STEPS_KEPT: u64 = 7 * 24 * 60 / STEP_MINUTES;
-/// Bytes of the kinds that have their own line in a step. The step's other lines take at most 1,100 more.
+/// Bytes of the kinds that have their own line in a step. The step's other lines take at most 1,100
+/// more.
 pub const STEP_KINDS_BYTES_MAX: usize = 7_000;
-/// Once [`OpenAlerts`] has this many alerts, it takes no more about dead letters. Alerts of other sorts are few, and always fit.
+/// Once [`OpenAlerts`] has this many alerts, it takes no more about dead letters. Alerts of other
+/// sorts are few, and always fit.
 pub const ALERTS_MAX: usize = 100;
 
 /// A reserved bucket that is in use.
@@ -64,7 +68,6 @@ impl Bucket {
         Self::Links,
     ];
 
-    /// Its name, and what it holds in words for people.
     fn row(self) -> (&'static str, &'static str) {
         match self {
             Self::ReleasePieces => ("hourhand.releases", "releases"),
@@ -81,23 +84,28 @@ impl Bucket {
 
     /// The bucket with this name.
     pub fn named(name: &Name) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|bucket| bucket.row().0 == name.as_str())
+        Self::ALL.into_iter().find(|bucket| {
+            let (bucket_name, _) = bucket.row();
+            bucket_name == name.as_str()
+        })
     }
 
     /// Its name in a store.
     pub fn name(self) -> Name {
-        Name::new(self.row().0).expect("it is a name")
+        let (name, _) = self.row();
+        Name::new(name).expect("it is a name")
     }
 
     /// What it holds, for people.
     pub fn purpose(self) -> &'static str {
-        self.row().1
+        let (_, purpose) = self.row();
+        purpose
     }
 
-    /// Whether a copy of a store treats it like the state of handlers. Marks and results must follow the jobs, or all rows are sent
-    /// again. A copy brings only the files that its releases need. The others stay with their store.
+    /// Whether a store copy includes the bucket, like the state of handlers.
+    ///
+    /// Outbox markers and results must follow the jobs, or all rows would be sent again. Release
+    /// files are copied separately, as the releases need them. All other buckets stay behind.
     pub fn is_copied(self) -> bool {
         matches!(self, Self::OutboxMarks | Self::OutboxResults | Self::Steps)
     }
@@ -107,7 +115,7 @@ impl Bucket {
 pub trait Key {
     /// The bucket of all records of this sort.
     const BUCKET: Bucket;
-    /// How their keys begin.
+    /// The prefix of all keys of this sort.
     const PREFIX: &'static str = "";
 
     /// The key, without the prefix.
@@ -122,7 +130,8 @@ pub struct ReleasePiece<'a>(pub &'a str, pub usize);
 #[derive(Debug)]
 pub struct ReleaseFile<'a>(pub &'a str);
 
-/// The counts of runs in the step with this minute since 1970. A step replaces the one of a week before.
+/// The run counts of the chart interval (*step*) that contains this minute since 1970. An interval
+/// overwrites the one of a week before.
 #[derive(Debug)]
 pub struct ChartStep(pub u64);
 
@@ -158,7 +167,8 @@ impl Key for ReleasePiece<'_> {
     const BUCKET: Bucket = Bucket::ReleasePieces;
 
     fn text(&self) -> String {
-        format!("{}/{}", self.0, self.1)
+        let Self(file_hash, number) = self;
+        format!("{file_hash}/{number}")
     }
 }
 
@@ -174,7 +184,8 @@ impl Key for ChartStep {
     const BUCKET: Bucket = Bucket::Charts;
 
     fn text(&self) -> String {
-        (self.0 / STEP_MINUTES % STEPS_KEPT).to_string()
+        let Self(minute) = self;
+        (minute / STEP_MINUTES % STEPS_KEPT).to_string()
     }
 }
 
@@ -199,7 +210,8 @@ impl Key for OutboxMark<'_> {
     const BUCKET: Bucket = Bucket::OutboxMarks;
 
     fn text(&self) -> String {
-        format!("{}/{}", self.0, ["a", "b"][self.1])
+        let Self(database, index) = *self;
+        format!("{database}/{}", ["a", "b"][index])
     }
 }
 
@@ -216,13 +228,15 @@ impl Key for OutboxResults<'_> {
     const BUCKET: Bucket = Bucket::OutboxResults;
 
     fn text(&self) -> String {
-        format!("{}/{}", self.0, self.1)
+        let Self(database, page) = self;
+        format!("{database}/{page}")
     }
 }
 
 /// The database in the key of some [`OutboxResults`].
 pub fn table_of_results(key: &str) -> Option<&str> {
-    Some(key.split_once('/')?.0)
+    let (database, _page) = key.split_once('/')?;
+    Some(database)
 }
 
 impl Key for FleetEvent<'_> {
@@ -251,12 +265,10 @@ pub async fn read<K: Key>(
     keys: &[K],
 ) -> Result<Vec<Option<Bytes>>, StoreError> {
     let keys: Vec<String> = keys.iter().map(stored).collect();
-    let found = store.read_state(&K::BUCKET.name(), &keys).await?;
-    Ok(found
-        .values
-        .into_iter()
-        .map(|found| Some(found?.value))
-        .collect())
+    let snapshot = store.read_state(&K::BUCKET.name(), &keys).await?;
+
+    let entries = snapshot.values.into_iter();
+    Ok(entries.map(|entry| Some(entry?.value)).collect())
 }
 
 /// Reads one record.
@@ -267,24 +279,25 @@ pub async fn read_one<K: Key>(
     Ok(read(store, &[key]).await?.pop().flatten())
 }
 
-/// Reads all records of a sort, each with the [text](Key::text) of its key. A record may come twice.
+/// Reads all records of a sort, each with the [text](Key::text) of its key. A record may come
+/// twice.
 pub async fn read_all<K: Key>(
     store: &dyn HandlerState,
 ) -> Result<Vec<(String, Bytes)>, StoreError> {
-    let (mut all, mut cursor) = (Vec::new(), None);
+    let mut records = Vec::new();
+    let mut cursor = None;
+
     loop {
         let page = store.state_page(&K::BUCKET.name(), cursor).await?;
         for entry in page.items {
-            all.extend(
-                entry
-                    .key
-                    .strip_prefix(K::PREFIX)
-                    .map(|key| (key.to_owned(), entry.found.value)),
-            );
+            if let Some(key) = entry.key.strip_prefix(K::PREFIX) {
+                records.push((key.to_owned(), entry.found.value));
+            }
         }
+
         cursor = page.cursor;
         if cursor.is_none() {
-            return Ok(all);
+            return Ok(records);
         }
     }
 }
@@ -301,7 +314,7 @@ pub async fn write<K: Key>(
         .map(drop)
 }
 
-/// Deletes a record, if there is one. A full store does that too.
+/// Deletes a record, if there is one. This also works in a full store.
 pub async fn delete<K: Key>(store: &dyn HandlerState, key: K) -> Result<(), StoreError> {
     store
         .delete_state(&K::BUCKET.name(), &stored(&key))
@@ -311,32 +324,35 @@ pub async fn delete<K: Key>(store: &dyn HandlerState, key: K) -> Result<(), Stor
 
 /// Reads and deletes a record that is written only once. Of several callers, at most one gets it.
 pub async fn take<K: Key>(store: &dyn HandlerState, key: K) -> Result<Option<Bytes>, StoreError> {
-    let place = stored(&key);
+    let state_key = stored(&key);
     let Some(value) = read_one(store, key).await? else {
         return Ok(None);
     };
-    Ok(store
-        .delete_state(&K::BUCKET.name(), &place)
-        .await?
-        .then_some(value))
+
+    let was_deleted = store.delete_state(&K::BUCKET.name(), &state_key).await?;
+    Ok(was_deleted.then_some(value))
 }
 
-/// Checks a new record of canaries and releases. Each part has its own limit, so neither takes the room of the other.
+/// Checks a new record of canaries and releases. Each part has its own limit, so neither takes the
+/// room of the other.
 pub fn check_canaries(record: &str) -> Result<(), StoreError> {
     #[derive(Deserialize)]
-    struct Parts<'a> {
+    struct ReleasesField<'a> {
         #[serde(borrow)]
         releases: &'a RawValue,
     }
-    let releases =
-        serde_json::from_str(record).map_or(0, |parts: Parts<'_>| parts.releases.get().len());
-    for (what, bytes, max) in [
-        ("canaries", record.len() - releases, CANARIES_BYTES_MAX),
-        ("releases", releases, RELEASES_BYTES_MAX),
+
+    let release_bytes = serde_json::from_str::<ReleasesField<'_>>(record)
+        .map_or(0, |field| field.releases.get().len());
+    let canary_bytes = record.len() - release_bytes;
+
+    for (part, bytes, max) in [
+        ("canaries", canary_bytes, CANARIES_BYTES_MAX),
+        ("releases", release_bytes, RELEASES_BYTES_MAX),
     ] {
         if bytes > max {
             return Err(StoreError::Invalid(format!(
-                "record of {bytes} bytes for {what}: expected at most {max}"
+                "record of {bytes} bytes for {part}: expected at most {max}"
             )));
         }
     }
@@ -359,6 +375,7 @@ mod tests {
             );
             format!("{name} {}", stored(key))
         }
+
         let shop = Name::new("shop").expect("a name");
         assert_eq!(place(&ReleasePiece("ab", 3)), "hourhand.releases ab/3");
         assert_eq!(place(&ReleaseFile("ab")), "hourhand.releases.catalog ab");
@@ -379,9 +396,13 @@ mod tests {
     #[test]
     fn canaries_and_releases_each_have_their_own_limit() {
         let check = |canaries: usize, releases: usize| {
-            let record = serde_json::json!({"kinds": "x".repeat(canaries), "releases": "x".repeat(releases)});
+            let record = serde_json::json!({
+                "kinds": "x".repeat(canaries),
+                "releases": "x".repeat(releases),
+            });
             check_canaries(&record.to_string()).map_err(|error| error.to_string())
         };
+
         assert_eq!(check(1_000_000, 1_000_000), Ok(()));
         assert!(
             check(1 << 20, 0)

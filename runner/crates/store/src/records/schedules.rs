@@ -1,5 +1,6 @@
-//! The stored form of schedules. A store keeps each schedule's record, and changes it atomically with the jobs of its
-//! slots (firing times). The module `schedule` interprets the record and decides when it fires.
+//! The stored form of schedules. A store keeps each schedule's record, and changes it atomically
+//! with the jobs of its slots (firing times). The module `schedule` interprets the record and
+//! decides when it fires.
 
 use hourhand_core::job::NewJob;
 use hourhand_core::names::{JobId, Name};
@@ -10,9 +11,11 @@ use crate::{Lane, StoreError};
 pub const SCHEDULES_MAX: usize = 20_000;
 /// Longest record of a schedule, in bytes.
 pub const SCHEDULE_BYTES_MAX: usize = 128 << 10;
-/// If no runner sends a heartbeat for longer than this, the slots in that gap count as missed. In milliseconds.
+/// If no runner sends a heartbeat for longer than this, the slots in that gap count as missed. In
+/// milliseconds.
 pub const AWAY_MS: u64 = 5_000;
-/// Version 0.3 merges gaps that are less than this far apart, in milliseconds. This version merges none.
+/// Version 0.3 merges gaps that are less than this far apart, in milliseconds. This version merges
+/// none.
 pub const BACK_MS: u64 = 60_000;
 
 /// A schedule as a store keeps it.
@@ -35,13 +38,16 @@ pub struct ScheduleChange {
     pub name: Name,
     /// The version that the change was made from; 0 if there was no such schedule.
     pub version: u64,
-    /// The deadline for the change, in milliseconds since 1970. From then on the result is [`ScheduleChanged::Stale`].
+    /// The deadline for the change, in milliseconds since 1970. From then on the result is
+    /// [`ScheduleChanged::Stale`].
     pub before_ms: Option<u64>,
     /// The new content; `None` deletes the schedule.
     pub becomes: Option<ScheduleText>,
-    /// Jobs that are deleted if they have not started yet, also from the lane for keys. All others stay as they are.
+    /// Jobs that are deleted if they have not started yet, also from the lane for keys. All others
+    /// stay as they are.
     pub withdrawn: Vec<(Lane, JobId)>,
-    /// Jobs to enqueue. All have ids. A job is skipped if an unfinished job has its id, but takes over the id of a finished job.
+    /// Jobs to enqueue. All have ids. A job is skipped if an unfinished job has its id, but takes
+    /// over the id of a finished job.
     pub jobs: Vec<NewJob>,
 }
 
@@ -60,8 +66,12 @@ impl ScheduleChange {
 
     /// The size of its payloads and record, in bytes.
     pub fn bytes(&self) -> usize {
-        let jobs: usize = self.jobs.iter().map(|job| job.payload.len()).sum();
-        jobs + self.becomes.as_ref().map_or(0, |text| text.record.len())
+        let payload_bytes: usize = self.jobs.iter().map(|job| job.payload.len()).sum();
+        payload_bytes + self.record_bytes()
+    }
+
+    fn record_bytes(&self) -> usize {
+        self.becomes.as_ref().map_or(0, |text| text.record.len())
     }
 }
 
@@ -77,16 +87,17 @@ pub struct ScheduleText {
 /// The answer to a [`ScheduleChange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScheduleChanged {
-    /// All of it is written.
+    /// The whole change is written.
     Done,
     /// The schedule has another version, or it is too late: nothing is written.
     Stale,
-    /// A runner has prefetched a job that is to be deleted, and is asked to release it: nothing else is written. Try
-    /// again in a moment.
+    /// A runner has prefetched a job that is to be deleted, and is asked to release it: nothing
+    /// else is written. Try again in a moment.
     Held,
 }
 
-/// The latest gap without any runner, in milliseconds since 1970. `from_ms` is 0 for the time before the first runner ever.
+/// The latest gap without any runner, in milliseconds since 1970. `from_ms` is 0 for the time
+/// before the first runner ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Away {
     /// The last heartbeat before it.
@@ -95,32 +106,36 @@ pub struct Away {
     pub to_ms: u64,
 }
 
-/// The latest gap without a runner, updated for a heartbeat at `now_ms`. `before` is the stored gap, and `lived_ms` the
+/// The latest gap without a runner, updated for a heartbeat at `now_ms`. `last_heartbeat_ms` is the
 /// time of the previous heartbeat of any runner.
-pub fn away_after(before: Option<Away>, lived_ms: Option<u64>, now_ms: u64) -> Option<Away> {
-    match (before, lived_ms) {
-        (None, None) => Some(Away {
-            from_ms: 0,
-            to_ms: now_ms,
-        }),
-        (_, Some(lived_ms)) if now_ms.saturating_sub(lived_ms) > AWAY_MS => Some(Away {
-            from_ms: lived_ms,
-            to_ms: now_ms,
-        }),
-        _ => before,
-    }
+pub fn away_after(
+    stored_gap: Option<Away>,
+    last_heartbeat_ms: Option<u64>,
+    now_ms: u64,
+) -> Option<Away> {
+    let from_ms = match last_heartbeat_ms {
+        None if stored_gap.is_none() => 0,
+        Some(last_ms) if now_ms.saturating_sub(last_ms) > AWAY_MS => last_ms,
+        _ => return stored_gap,
+    };
+
+    Some(Away {
+        from_ms,
+        to_ms: now_ms,
+    })
 }
 
 /// Validates all changes before a store applies any.
 pub fn check_changes(changes: &[ScheduleChange]) -> Result<(), StoreError> {
     for change in changes {
-        let bytes = change.becomes.as_ref().map_or(0, |text| text.record.len());
+        let bytes = change.record_bytes();
         if bytes > SCHEDULE_BYTES_MAX {
             return Err(StoreError::Invalid(format!(
                 "record of {bytes} bytes for schedule {}: expected at most {SCHEDULE_BYTES_MAX}",
                 change.name
             )));
         }
+
         if let Some(error) = change.jobs.iter().find_map(|job| job.validate().err()) {
             return Err(StoreError::Invalid(format!(
                 "a job of schedule {}: {error}",

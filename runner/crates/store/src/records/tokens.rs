@@ -14,7 +14,8 @@ const RECORD_BYTES_MAX: usize = 4 << 10;
 pub struct StoredToken {
     /// Its name.
     pub name: Name,
-    /// Its role, its queues and the hash of its secret, as JSON of at most 4 KiB. Only the API reads it.
+    /// Its role, its queues and the hash of its secret, as JSON of at most 4 KiB. Only the API
+    /// reads it.
     pub record: String,
 }
 

@@ -8,18 +8,19 @@ use crate::{Lane, SessionId};
 /// Most lanes that one claim looks at.
 pub const CLAIM_LANES_MAX: usize = 64;
 
-/// What to claim from one lane, with the retry settings of its handler. A job's own settings take precedence. The
-/// effective values are stored in the lease, for a later reclaim.
+/// What to claim from one lane, with the retry settings of its handler. A job's own settings take
+/// precedence. The effective values are stored in the lease, for a later reclaim.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LaneClaim {
     /// The lane.
     pub lane: Lane,
     /// Attempts for jobs without a setting of their own.
     pub max_attempts: u32,
-    /// The kind's weight in the round robin: its turns per turn of a kind of weight 1. At least 1; the same in all
-    /// lanes of a kind.
+    /// The kind's weight in the round robin: its turns per turn of a kind of weight 1. At least 1;
+    /// the same in all lanes of a kind.
     pub weight: u32,
-    /// Most jobs of the lane's kind in this claim; the same in all lanes of a kind. `None` is no limit.
+    /// Most jobs of the lane's kind in this claim; the same in all lanes of a kind. `None` is no
+    /// limit.
     pub kind_max: Option<u32>,
     /// Most attempts of any job in the lane, whatever its own setting.
     pub attempts_cap: Option<u32>,
@@ -61,13 +62,13 @@ pub struct Limits {
     pub rate: Option<Rate>,
 }
 
-/// A claimed job that goes back to waiting, in the lane for keys. Its key is in its metadata. Without one, it waits
-/// there for no other job.
+/// A claimed job that returns to waiting, in the lane for keys. Its metadata has the key. A job
+/// without a key waits in that lane too, but no other job blocks it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GetsKey {
     /// The job.
     pub job: ClaimedJob,
-    /// May be `None`: the store knows which rates have counted the claim as a start, and gives it back.
+    /// May be `None`: the store records which rate limits have counted the claim, and refunds them.
     pub rate: Option<Rate>,
 }
 
@@ -81,25 +82,27 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// When the full burst is available again, in microseconds since 1970. `known` is the stored value of that time. It
-    /// is clamped: a value too far ahead stems from a different rate, or from before the clock was set back.
-    pub fn rested_us(self, known: u64, now_us: u64) -> u64 {
-        known
-            .min(now_us + u64::from(self.burst.max(1)) * self.interval_us)
-            .max(now_us)
+    /// When the full burst is available again, in microseconds since 1970. `stored_us` is the
+    /// stored value of that time. It is clamped: a value too far ahead stems from a different rate,
+    /// or from before the clock was set back.
+    pub fn rested_us(self, stored_us: u64, now_us: u64) -> u64 {
+        let refill_duration_us = u64::from(self.burst.max(1)) * self.interval_us;
+        stored_us.min(now_us + refill_duration_us).max(now_us)
     }
 
     /// The earliest time at which the next job may start, in microseconds since 1970.
-    pub fn next_start_us(self, known: u64, now_us: u64) -> u64 {
-        self.rested_us(known, now_us)
-            .saturating_sub(u64::from(self.burst.max(1) - 1) * self.interval_us)
+    pub fn next_start_us(self, stored_us: u64, now_us: u64) -> u64 {
+        let refilled_at_us = self.rested_us(stored_us, now_us);
+        let burst_tolerance_us = u64::from(self.burst.max(1) - 1) * self.interval_us;
+        refilled_at_us.saturating_sub(burst_tolerance_us)
     }
 
     /// How many jobs may start by now, if the first of them may at `next_us`.
     pub fn starts_by(self, next_us: u64, now_us: u64) -> usize {
-        now_us
-            .checked_sub(next_us)
-            .map_or(0, |late| (late / self.interval_us.max(1)) as usize + 1)
+        match now_us.checked_sub(next_us) {
+            Some(elapsed_us) => (elapsed_us / self.interval_us.max(1)) as usize + 1,
+            None => 0,
+        }
     }
 }
 
@@ -110,50 +113,54 @@ pub struct ClaimRequest {
     pub session: SessionId,
     /// At most [`CLAIM_LANES_MAX`] lanes, in round-robin order.
     ///
-    /// Jobs of a higher priority come first, whatever their lane. Within a priority, kinds share the claim by weight,
-    /// and the lanes of a kind share equally. An unused share goes to the others. No kind or lane gets a second turn
-    /// before each has had its first.
+    /// Jobs of a higher priority come first, whatever their lane. Within a priority, kinds share
+    /// the claim by weight, and the lanes of a kind share equally. An unused share goes to the
+    /// others. No kind or lane gets a second turn before each has had its first.
     ///
-    /// A lane stands for its jobs with and without keys, by due time. If its [lane for keys](Lane::for_keys) is named
-    /// after it, with other limits, each of the two is claimed by its own. Then the jobs of the first are claimed only for
-    /// [`give_keys`](crate::ClaimJobs::give_keys): like prefetched ones, they have not started.
+    /// A lane covers its jobs with and without keys, by due time. If its
+    /// [lane for keys](Lane::for_keys) follows it in this list with other limits, each of the two
+    /// uses its own limits. The jobs of the first lane are then claimed only for
+    /// [`give_keys`](crate::ClaimJobs::give_keys). Like prefetched jobs, they have not started.
     pub lanes: Vec<LaneClaim>,
-    /// Most jobs that are due, up to [`BATCH_MAX`](crate::BATCH_MAX). They come in the order in which they should
-    /// start.
+    /// Most jobs that are due, up to [`BATCH_MAX`](crate::BATCH_MAX). They come in the order in
+    /// which they should start.
     pub due_max: usize,
     /// Most jobs that become due within `look_ahead_ms` (prefetched jobs).
     pub ahead_max: usize,
     /// How far to look ahead, in milliseconds.
     pub look_ahead_ms: u64,
-    /// Whether the claim may include one suspect: a job with two recorded crashes. It never includes more than one, so
-    /// that a poison pill can be identified.
+    /// Whether the claim may include one suspect: a job with two recorded crashes. It never
+    /// includes more than one, so that a poison pill can be identified.
     pub suspect: bool,
     /// The first of `due_max + ahead_max` lease tokens that this session has never used.
     pub first_token: u64,
-    /// The highest beat (the session's counter) that the runner has received; 0 before the first reply. If the store
-    /// has a lower beat or none, it has lost data or dropped the session. Then the claim takes no jobs, because this
-    /// session may already have the waiting jobs in flight.
+    /// The highest beat (the session's counter) that the runner has received; 0 before the first
+    /// reply. If the store has a lower beat or none, it has lost data or dropped the session. Then
+    /// the claim takes no jobs, because this session may already have the waiting jobs in flight.
     pub beat: u64,
 }
 
 impl ClaimRequest {
-    /// The earliest due time among the jobs that remain in the lanes and that the same runner may still claim.
+    /// The earliest due time among the jobs that remain in the lanes and that the same runner may
+    /// still claim.
     pub fn next_due_ms(&self, jobs: &[ClaimedJob], heads: &[LaneHead]) -> Option<u64> {
-        let suspect = self.suspect && !jobs.iter().any(ClaimedJob::is_suspect);
-        let is_full = |claim: &LaneClaim| {
+        let mut earliest = LaneHead::default();
+        for (claim, head) in self.lanes.iter().zip(heads) {
             let of_kind = jobs.iter().filter(|job| job.job.kind == claim.lane.kind);
-            claim
+            let is_kind_full = claim
                 .kind_max
-                .is_some_and(|most| of_kind.count() >= most as usize)
-        };
-        let open = self
-            .lanes
-            .iter()
-            .zip(heads)
-            .filter(|(claim, _)| !is_full(claim));
-        open.flat_map(|(_, head)| [head.due_ms, head.suspect_ms.filter(|_| suspect)])
-            .flatten()
-            .min()
+                .is_some_and(|max| of_kind.count() >= max as usize);
+            if !is_kind_full {
+                earliest = earliest.or_earlier(*head);
+            }
+        }
+
+        let may_claim_suspect = self.suspect && !jobs.iter().any(ClaimedJob::is_suspect);
+        if may_claim_suspect {
+            earlier(earliest.due_ms, earliest.suspect_ms)
+        } else {
+            earliest.due_ms
+        }
     }
 }
 
@@ -162,21 +169,26 @@ impl ClaimRequest {
 pub struct Claimed {
     /// The jobs, each under a lease of the session. Due jobs come first.
     pub jobs: Vec<ClaimedJob>,
-    /// The store's clock during the claim, in microseconds since 1970. The claim compared due times with this value.
+    /// The store's clock during the claim, in microseconds since 1970. The claim compared due times
+    /// with this value.
     pub now_us: u64,
-    /// The store's clock, read as late as possible before replying, in microseconds since 1970. The caller synchronises
-    /// its own clock with it. It is later than `now_us` if the reply waited for other calls or for the disk.
+    /// The store's clock, read as late as possible before replying, in microseconds since 1970. The
+    /// caller synchronises its own clock with it. It is later than `now_us` if the reply waited for
+    /// other calls or for the disk.
     pub answered_us: u64,
-    /// The earliest due time of the jobs that are left and may be claimed, in milliseconds since 1970. It lies in the
-    /// past when more jobs are ready than were asked for. A kind that has reached its limit does not count.
+    /// The earliest due time of the jobs that are left and may be claimed, in milliseconds
+    /// since 1970. It lies in the past when more jobs are ready than were asked for. A kind that
+    /// has reached its limit does not count.
     pub next_due_ms: Option<u64>,
-    /// When the next jobs of each lane are due, in the order of the request. Empty for paused queues.
+    /// When the next jobs of each lane are due, in the order of the request. Empty for paused
+    /// queues.
     pub heads: Vec<LaneHead>,
-    /// Damaged entries that the claim passed over: entries without a record, entries with a due time of 0 or below, and
-    /// indexes with foreign data. The entries are in quarantine now.
+    /// Damaged entries that the claim passed over: entries without a record, entries with a due
+    /// time of 0 or below, and indexes with foreign data. The entries are in quarantine now.
     pub damaged: u64,
-    /// The session's beat; 0 when it is not registered. A claim that takes jobs increments it, as a heartbeat does. If
-    /// it is lower than the request's beat, the claim took no jobs, and the next heartbeat shows why.
+    /// The session's beat; 0 when it is not registered. A claim that takes jobs increments it, as a
+    /// heartbeat does. If it is lower than the request's beat, the claim took no jobs, and the next
+    /// heartbeat shows why.
     pub beat: u64,
 }
 
@@ -192,12 +204,16 @@ pub struct LaneHead {
 impl LaneHead {
     /// Merges two heads, taking the earlier time for each field.
     pub fn or_earlier(self, other: Self) -> Self {
-        let earlier = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
         Self {
             due_ms: earlier(self.due_ms, other.due_ms),
             suspect_ms: earlier(self.suspect_ms, other.suspect_ms),
         }
     }
+}
+
+/// The earlier of two timestamps, ignoring a missing one.
+fn earlier(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    a.into_iter().chain(b).min()
 }
 
 /// A claimed job.
@@ -211,23 +227,26 @@ pub struct ClaimedJob {
     pub lease: Lease,
     /// This attempt; the first is 1.
     pub attempt: u32,
-    /// The effective limit.
+    /// The effective limit of attempts.
     pub max_attempts: u32,
     /// Crashes in a row before this attempt.
     pub crashes: u32,
     /// When it is due, in milliseconds since 1970.
     pub due_ms: u64,
-    /// Opaque store data, to be passed back with the outcome. It may be empty. It only makes settling faster.
+    /// Opaque store data, to be passed back with the outcome. It may be empty. It only makes
+    /// settling faster.
     pub receipt: Bytes,
 }
 
 impl ClaimedJob {
-    /// From when its start delay counts, in milliseconds since 1970. A job can be due before it was enqueued.
+    /// From when its start delay counts, in milliseconds since 1970. A job can be due before it was
+    /// enqueued.
     pub fn ready_ms(&self) -> u64 {
         self.due_ms.max(self.job.enqueued_ms)
     }
 
-    /// One crash may be the fault of another job. After two, a job runs without other suspects (rule 11).
+    /// Whether the job may be a poison pill. One crash may be the fault of another job. After two,
+    /// the job runs without other suspects (rule 11).
     pub fn is_suspect(&self) -> bool {
         self.crashes + 1 >= hourhand_core::job::CRASHES_MAX
     }
@@ -250,16 +269,16 @@ mod tests {
 
     #[test]
     fn a_rate_allows_a_burst_after_a_rest_and_outlives_a_clock_that_is_set_back() {
-        let (rate, now) = (
-            Rate {
-                interval_us: 10_000,
-                burst: 10,
-            },
-            1_000_000_000,
-        );
+        let rate = Rate {
+            interval_us: 10_000,
+            burst: 10,
+        };
+        let now = 1_000_000_000;
+
         let starts = |known| rate.starts_by(rate.next_start_us(known, now), now);
         assert_eq!((starts(0), starts(now), starts(now + 30_000)), (10, 10, 7));
         assert_eq!(starts(now + 100_000), 0);
+
         let hour_ahead = now + 3_600_000_000;
         assert_eq!(rate.next_start_us(hour_ahead, now), now + rate.interval_us);
     }

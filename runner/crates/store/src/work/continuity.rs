@@ -1,15 +1,17 @@
-//! Detects that the store has lost data: by a restart with a truncated log, a failover to a lagging replica, or
-//! replacement with a backup or an empty store. No IO.
+//! Detects that the store has lost data: by a restart with a truncated log, a failover to a lagging
+//! replica, or replacement with a backup or an empty store. No IO.
 //!
-//! Detection uses three values, and no clock. Only a session's own heartbeats and claims increment its *beat*: if one
-//! of them is lost, the beat is lower than the store reported before. If the session itself is lost, the store's
-//! identity differs, or its sequence (which each heartbeat increments) has not advanced. Without such proof the runner
-//! does nothing, because it would recreate in-flight jobs that may have ended. One case stays undetected: a backup of
-//! the same store from before this runner's start, whose sequence other clients have since advanced past the last value
-//! seen.
+//! Detection uses three values, and no clock. Only a session's own heartbeats and claims increment
+//! its *beat*: if one of them is lost, the beat is lower than the store reported before. If the
+//! session itself is lost, the store's identity differs, or its sequence (which each heartbeat
+//! increments) has not advanced. Without such proof the runner does nothing, because it would
+//! recreate in-flight jobs that may have ended. One case stays undetected: a backup of the same
+//! store from before this runner's start, whose sequence other clients have since advanced past the
+//! last value seen.
 
 use crate::Pulse;
 
+/// Compares heartbeat replies with earlier ones, to detect that the store has lost data.
 #[derive(Debug, Default)]
 pub struct RollbackDetector {
     seen: Watermark,
@@ -24,12 +26,13 @@ pub struct Watermark {
     sequence: u64,
 }
 
-/// What a heartbeat shows.
+/// Whether a heartbeat's reply shows a loss of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Continuity {
     /// Nothing that the store reported is lost.
     Intact,
-    /// The session is no longer registered: other runners declared it lost, or its entry was deleted. The store has lost no data.
+    /// The session is no longer registered: other runners declared it lost, or its entry was
+    /// deleted. The store has lost no data.
     Forgotten,
     /// The store has lost data. The text names the evidence.
     RolledBack(&'static str),
@@ -52,34 +55,38 @@ impl RollbackDetector {
     }
 
     /// Checks the reply to a heartbeat. `before` is the watermark from when the heartbeat was sent.
-    pub fn check(&mut self, before: Watermark, pulse: &Pulse) -> Continuity {
-        let continuity = self.judge(before, pulse);
+    pub fn check(&mut self, before: Watermark, reply: &Pulse) -> Continuity {
+        let continuity = self.judge(before, reply);
         if continuity == Continuity::Intact {
-            self.claimed(pulse.beat);
-            self.seen.sequence = self.seen.sequence.max(pulse.mark);
+            self.claimed(reply.beat);
+            self.seen.sequence = self.seen.sequence.max(reply.mark);
         } else {
             self.seen = Watermark {
-                beat: pulse.beat,
-                sequence: pulse.mark,
+                beat: reply.beat,
+                sequence: reply.mark,
             };
         }
+
         if self.identity.is_empty() {
-            self.set_identity(&pulse.identity);
+            self.set_identity(&reply.identity);
         }
         continuity
     }
 
-    fn judge(&self, before: Watermark, pulse: &Pulse) -> Continuity {
-        if before == Watermark::default() {
+    fn judge(&self, before: Watermark, reply: &Pulse) -> Continuity {
+        let is_first_heartbeat = before == Watermark::default();
+        if is_first_heartbeat {
             return Continuity::Intact;
         }
-        if !self.identity.is_empty() && pulse.identity != self.identity {
+
+        if !self.identity.is_empty() && reply.identity != self.identity {
             return Continuity::RolledBack("it is another store");
         }
-        if pulse.mark <= before.sequence {
+        if reply.mark <= before.sequence {
             return Continuity::RolledBack("its sequence is lower than it was");
         }
-        match pulse.beat_before {
+
+        match reply.beat_before {
             Some(beat) if beat < before.beat => {
                 Continuity::RolledBack("it has lost calls of this runner")
             }
@@ -133,7 +140,9 @@ mod tests {
                 Continuity::Intact
             );
         }
-        // Two other calls incremented the beat: one whose reply was lost, and one that was answered in between.
+
+        // Two other calls incremented the beat: one whose reply was lost, and one that was answered
+        // in between.
         let seen = detector.watermark();
         detector.claimed(seen.beat + 1);
         assert_eq!(
@@ -151,6 +160,7 @@ mod tests {
             matches!(continuity, Continuity::RolledBack(_)),
             "{continuity:?}"
         );
+
         let seen = detector.watermark();
         assert_eq!(
             detector.check(seen, &pulse(Some(1_001), 52, "a")),
@@ -180,6 +190,7 @@ mod tests {
             detector.check(seen, &pulse(None, 51, "a")),
             Continuity::Forgotten
         );
+
         let seen = detector.watermark();
         assert_eq!(seen.beat, 1_000, "it starts again");
         assert_eq!(

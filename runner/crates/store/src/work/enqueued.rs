@@ -3,12 +3,12 @@
 use hourhand_core::job::State;
 use hourhand_core::names::JobId;
 
-/// The answer for one job.
+/// The result of enqueuing one job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Enqueued {
     /// The job's id, chosen or generated.
     pub id: JobId,
-    /// What was done.
+    /// Whether the job was created, or what happened to an existing one.
     pub disposition: Disposition,
     /// The job's state now. If the old job was kept, its state.
     pub state: State,
@@ -27,6 +27,7 @@ pub enum Disposition {
     Replaced,
     /// A job had the id already: its due time changed.
     Rescheduled,
-    /// A job had the id already, and its state does not allow the caller's `on_conflict`: nothing changed.
+    /// A job had the id already, and its state does not allow the caller's `on_conflict`: nothing
+    /// changed.
     Conflict,
 }

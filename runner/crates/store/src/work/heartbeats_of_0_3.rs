@@ -1,12 +1,13 @@
-//! Translates between the heartbeats of version 0.3 and later ones, so that both versions work in one fleet.
+//! Translates between the heartbeats of version 0.3 and later ones, so that both versions work in
+//! one fleet.
 //!
-//! A report of 0.3 has no `format`, `databases` or `outboxes`. That version lists the last two among the broken modules,
-//! whose names have no slash:
+//! A report of 0.3 has no `format`, `databases` or `outboxes`. That version lists the last two
+//! among the broken modules, whose names have no slash:
 //!
 //! | `kind` | `error` |
 //! |---|---|
 //! | `database/NAME/STATE/KIND,KIND` | the cause |
-//! | `database/NAME/outbox` | an `Outbox` as JSON |
+//! | `database/NAME/outbox` | the status of the outbox table, as JSON |
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -45,27 +46,26 @@ struct Outbox {
 }
 
 impl Fields {
-    /// `None` for a real module, and for an entry that 0.3 can't have written.
+    /// Parses an entry of 0.3 into the fields. `None` for a real module, and for a malformed entry.
     fn add(&mut self, entry: &BrokenModule) -> Option<()> {
         let parts: Vec<&str> = entry.kind.strip_prefix(PREFIX)?.split('/').collect();
         let database = Name::new(parts[0]).ok()?;
+
         match parts[1..] {
             ["outbox"] => {
-                _ = self
-                    .outboxes
-                    .insert(database, serde_json::from_str(&entry.error).ok()?)
+                let outbox = serde_json::from_str(&entry.error).ok()?;
+                self.outboxes.insert(database, outbox);
             }
             [state @ ("unavailable" | "busy"), kinds] => {
                 let kinds = kinds
                     .split(',')
                     .filter_map(|kind| Name::new(kind).ok())
                     .collect();
-                let (state, message) = (state.to_owned(), entry.error.clone());
                 self.databases.push(Wait {
                     database,
-                    state,
+                    state: state.to_owned(),
                     kinds,
-                    message,
+                    message: entry.error.clone(),
                 });
             }
             _ => return None,
@@ -79,6 +79,7 @@ fn is_of_0_3(report: &RawValue) -> bool {
     struct Numbered {
         format: Option<u32>,
     }
+
     matches!(
         serde_json::from_str(report.get()),
         Ok(Numbered { format: None })
@@ -91,55 +92,59 @@ pub(super) fn remove_entries(info: &mut RunnerInfo) {
         .retain(|module| !module.kind.starts_with(PREFIX));
 }
 
-/// A report of 0.3 with the entries of its heartbeat as fields. `None` if the report is complete as it is.
+/// A report of 0.3 with the entries of its heartbeat as fields. `None` if the report is complete as
+/// it is.
 pub(super) fn completed(report: &RawValue, broken: &[BrokenModule]) -> Option<Box<RawValue>> {
     let mut fields = Fields::default();
-    if broken.iter().filter_map(|entry| fields.add(entry)).count() == 0 || !is_of_0_3(report) {
+    let mut has_entries = false;
+    for entry in broken {
+        has_entries |= fields.add(entry).is_some();
+    }
+    if !has_entries || !is_of_0_3(report) {
         return None;
     }
+
     let mut report: Map<String, Value> = serde_json::from_str(report.get()).ok()?;
     report.insert("databases".to_owned(), json!(fields.databases));
     report.insert("outboxes".to_owned(), json!(fields.outboxes));
     to_raw_value(&report).ok()
 }
 
-/// Adapts a runner's heartbeats to the runners of 0.3 in its fleet. It assumes that there are some until the first reply.
+/// Adapts a runner's heartbeats to the runners of 0.3 in its fleet. It assumes that there are some
+/// until the first reply.
 #[derive(Debug, Default)]
 pub struct OlderPeers {
     are_absent: AtomicBool,
 }
 
 impl OlderPeers {
-    /// Takes in the live sessions of a heartbeat's reply. Runners of 0.1 and 0.2 have no report, and need no entries.
+    /// Records whether any live session is of version 0.3. Runners of 0.1 and 0.2 have no report,
+    /// and need no entries.
     pub fn note<'a>(&self, live: impl Iterator<Item = &'a SessionSeen>, reports: &Reports) {
         let mut reports = live.filter_map(|seen| reports.get(&seen.session));
-        self.are_absent
-            .store(!reports.any(|report| is_of_0_3(report)), SeqCst);
+        let has_legacy_peer = reports.any(|report| is_of_0_3(report));
+        self.are_absent.store(!has_legacy_peer, SeqCst);
     }
 
-    /// Repeats the databases and outbox tables of `report` as entries of `info`, if a runner of 0.3 may read them.
+    /// Repeats the databases and outbox tables of `report` as entries of `info`, if a runner of 0.3
+    /// may read them.
     pub fn adapt(&self, info: &mut RunnerInfo, report: &RawValue) {
         if self.are_absent.load(SeqCst) {
             return;
         }
+
         let Fields {
             databases,
             outboxes,
         } = serde_json::from_str(report.get()).unwrap_or_default();
-        for Wait {
-            database,
-            state,
-            kinds,
-            message,
-        } in databases
-        {
-            let kinds = Vec::from_iter(kinds.iter().map(Name::as_str)).join(",");
-            let kind = format!("{PREFIX}{database}/{state}/{kinds}");
+        for wait in databases {
+            let kinds = Vec::from_iter(wait.kinds.iter().map(Name::as_str)).join(",");
             info.broken.push(BrokenModule {
-                kind,
-                error: message,
+                kind: format!("{PREFIX}{}/{}/{kinds}", wait.database, wait.state),
+                error: wait.message,
             });
         }
+
         for (database, outbox) in outboxes {
             let error = serde_json::to_string(&outbox).expect("numbers and texts are JSON");
             info.broken.push(BrokenModule {
@@ -175,7 +180,10 @@ mod tests {
             {"database": "logs", "state": "busy", "kinds": ["outbox"], "message": "all in use"},
             {"database": "spare", "state": "unavailable", "kinds": [], "message": "down too"},
         ], "outboxes": {
-            "shop": {"is_readable": false, "waited_ms": 31000, "refused": null, "obstacle": ["database", "down"]},
+            "shop": {
+                "is_readable": false, "waited_ms": 31000, "refused": null,
+                "obstacle": ["database", "down"],
+            },
         }});
         if let Some(format) = format {
             report["format"] = format.into();
@@ -196,8 +204,11 @@ mod tests {
             .iter()
             .map(|(kind, error)| json!({"kind": kind, "error": error}))
             .collect();
-        let info = json!({"name": "host:7", "host": "host", "pid": 7, "version": "0.3.0", "started_ms": 1,
-            "concurrency": 128, "running": 0, "held": 0, "kinds": ["a", "b"], "stopping": false, "broken": broken});
+        let info = json!({
+            "name": "host:7", "host": "host", "pid": 7, "version": "0.3.0", "started_ms": 1,
+            "concurrency": 128, "running": 0, "held": 0, "kinds": ["a", "b"], "stopping": false,
+            "broken": broken,
+        });
         serde_json::from_str(&info.to_string()).expect("info")
     }
 
@@ -246,7 +257,8 @@ mod tests {
 
     #[test]
     fn entries_are_written_at_first_and_while_a_runner_of_0_3_is_live() {
-        let (peers, own) = (OlderPeers::default(), report(Some(2)));
+        let peers = OlderPeers::default();
+        let own = report(Some(2));
         let written = || {
             let mut info = info(&ENTRIES[..1]);
             peers.adapt(&mut info, &raw(&own));
@@ -256,7 +268,9 @@ mod tests {
             peers.note(other.sessions.iter().take(live), &other.reports);
             written()
         };
-        let (with, without) = (info(&ENTRIES), info(&ENTRIES[..1]));
+        let with = info(&ENTRIES);
+        let without = info(&ENTRIES[..1]);
+
         assert_eq!(written(), with, "before the first reply");
         assert_eq!(
             beside(stored(&ENTRIES, Some(&own)), 1),

@@ -1,8 +1,9 @@
 //! The logs of a job's attempts, and the numbers under which they are kept.
 //!
-//! A requeue resets the attempts of a job, and keeps the earlier logs. So a log's number is its attempt plus [`LIFE`]
-//! for each requeue since the first log, and the latest log has the highest number. An attempt of 0 marks a requeue
-//! after which no attempt has logged anything yet. lua/includes/logs.lua has the same numbers.
+//! A requeue resets the attempts of a job, and keeps the earlier logs. So a log's number is its
+//! attempt plus [`LIFE`] for each requeue since the first log, and the latest log has the highest
+//! number. An attempt of 0 marks a requeue after which no attempt has logged anything yet.
+//! lua/includes/logs.lua has the same numbers.
 
 use hourhand_core::effects::Progress;
 
@@ -15,7 +16,8 @@ pub struct LogWrite {
     pub lease: Lease,
     /// The attempt that logs.
     pub attempt: u32,
-    /// The whole log of the attempt so far, cut to its limit by the caller. It replaces the earlier text.
+    /// The whole log of the attempt so far, cut to its limit by the caller. It replaces the earlier
+    /// text.
     pub text: String,
     /// The attempt's progress, if it has reported any. `None` keeps the earlier report.
     pub progress: Option<Progress>,
@@ -36,7 +38,7 @@ pub struct AttemptLog {
 const LIFE: u64 = 1_000_000;
 
 impl AttemptLog {
-    /// A log as it is stored.
+    /// Builds a log from its stored number and text.
     pub fn kept(number: u64, text: String) -> Self {
         Self {
             attempt: (number % LIFE) as u32,
@@ -58,16 +60,21 @@ impl AttemptLog {
 
 /// The number for an attempt's log. `latest` is the highest number of the job's logs, or 0.
 pub fn number_for(latest: u64, attempt: u32) -> u64 {
-    let (last, attempt) = (latest % LIFE, u64::from(attempt));
-    // A lower attempt than the last one means that an early Hourhand version requeued the job without writing a marker.
-    let life = if attempt < last { LIFE } else { 0 };
-    latest - last + life + attempt
+    let attempt = u64::from(attempt);
+    let last_attempt = latest % LIFE;
+    let base = latest - last_attempt;
+
+    // A lower attempt means that an early version has requeued the job without writing a marker.
+    if attempt < last_attempt {
+        return base + LIFE + attempt;
+    }
+    base + attempt
 }
 
 /// The number that marks a requeue. `None` if no attempt has logged anything since the last one.
 pub fn opening_after(latest: u64) -> Option<u64> {
-    let last = latest % LIFE;
-    (last > 0).then(|| latest - last + LIFE)
+    let last_attempt = latest % LIFE;
+    (last_attempt > 0).then(|| latest - last_attempt + LIFE)
 }
 
 #[cfg(test)]
@@ -77,16 +84,18 @@ mod tests {
     #[test]
     fn attempts_after_a_requeue_have_higher_numbers_than_all_before_it() {
         let mut latest = 0;
-        let mut say = |attempt| {
+        let mut write_log = |attempt| {
             latest = number_for(latest, attempt);
             latest
         };
-        assert_eq!([say(1), say(1), say(3)], [1, 1, 3]);
+        assert_eq!([write_log(1), write_log(1), write_log(3)], [1, 1, 3]);
+
         assert_eq!(opening_after(0), None, "there is nothing to tell apart");
         let opening = opening_after(3).expect("a life");
         assert_eq!((opening, opening_after(opening)), (1_000_000, None));
         assert_eq!(number_for(opening, 3), 1_000_003, "of the same attempt");
         assert_eq!(number_for(1_000_003, 1), 2_000_001, "nobody has opened it");
+
         let log = AttemptLog::kept(1_000_003, String::new());
         assert_eq!((log.life, log.attempt, log.number()), (2, 3, 1_000_003));
         assert!(AttemptLog::kept(opening, String::new()).is_opening() && !log.is_opening());

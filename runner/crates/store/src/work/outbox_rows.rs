@@ -1,7 +1,8 @@
-//! The rows of outbox tables in a store. The step that applies a row also records its result, so a row is decided once.
+//! The rows of outbox tables in a store. The step that applies a row also records its result, so a
+//! row is decided once.
 //!
-//! The results are entries of a reserved bucket, in the shard of the row's job. A store that loses a row's effect loses its
-//! result too.
+//! The results are entries of a reserved bucket, in the shard of the row's job. A store that loses
+//! a row's effect loses its result too.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -15,7 +16,7 @@ use crate::operate::change::message_of;
 use crate::records::own::{self, Bucket, Key, OutboxResults};
 use crate::{FindJobs, HandlerState, JobRef, Retention, StoreError};
 
-/// One entry has the results of so many rows, by their numbers.
+/// How many consecutive rows share one state entry (a *page*) for their results.
 const PAGE_ROWS: i64 = 64;
 /// The start of a table's name in the source and the history of a job.
 const SOURCE_PREFIX: &str = "outbox:";
@@ -25,11 +26,12 @@ const SOURCE_PREFIX: &str = "outbox:";
 pub trait OutboxRows: FindJobs + HandlerState {
     /// Applies rows in their order, and answers for each. No job starts between two rows of a call.
     ///
-    /// Safe to repeat: a row with a recorded result gets that, and changes nothing. But a cancel or a reschedule applies again
-    /// after a row of the same call has changed its job. An error may leave the first rows applied.
+    /// Safe to repeat: a row with a recorded result returns that result, and changes nothing. But a
+    /// cancel or a reschedule applies again after a row of the same call has changed its job. An
+    /// error may leave the first rows applied.
     async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError>;
 
-    /// The recorded results of these rows, and of some others.
+    /// The recorded results of these rows, and of the other rows on their pages.
     async fn row_results(
         &self,
         database: &Name,
@@ -95,9 +97,9 @@ pub struct RowCall {
 pub struct RowCommand {
     /// The row.
     pub row: RowId,
-    /// What it does.
+    /// The operation on the row's job.
     pub action: RowAction,
-    /// When it is [busy](RowReply::Busy).
+    /// The leases on that job that make the reply [`RowReply::Busy`].
     pub waits_for: WaitsFor,
 }
 
@@ -119,7 +121,7 @@ pub enum RowAction {
     },
 }
 
-/// What a new job does if its id is known.
+/// What the store does with a new job whose id another job has or had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdRule {
     /// The same as in any enqueue.
@@ -139,18 +141,19 @@ pub struct RowTarget {
     pub job: JobRef,
     /// A job of another kind is not found.
     pub kinds: Vec<Name>,
-    /// Whether the row is superseded, unless an earlier row of the call has made or changed the job.
+    /// Whether the row is superseded, unless an earlier row of the call has made or changed the
+    /// job.
     pub only_after_change: bool,
 }
 
-/// The runners for which a row waits, if it would replace or reschedule a job that they have.
+/// The leases for which a row waits, if it would replace or reschedule a leased job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitsFor {
-    /// It waits for no runner.
+    /// The row never waits.
     Nothing,
-    /// One that has prefetched the job.
+    /// The row waits while the job is prefetched.
     Prefetch,
-    /// Also one whose job shows as running.
+    /// The row waits while the job is prefetched or running.
     AnyLease,
 }
 
@@ -159,17 +162,17 @@ pub enum WaitsFor {
 pub enum RowReply {
     /// What the row has done, now or earlier.
     Result(RowResult),
-    /// The job with the id doesn't allow it. The fields are that job's state and due time.
+    /// The existing job doesn't allow the action. The fields are that job's state and due time.
     Conflict(State, u64),
     /// The job would be due after its deadline, which is at this time.
     PastDeadline(u64),
-    /// A runner has the job of this row, or of an earlier row with its queue and id. A prefetched job is recalled.
-    /// The last job of a batch also waits for each earlier row.
+    /// A runner has the job of this row, or of an earlier row with its queue and id. A prefetched
+    /// job is recalled. The last job of a batch also waits for each earlier row.
     Busy,
 }
 
 impl RowCall {
-    /// Whether a full store refuses it.
+    /// Whether any row enqueues a job. A full store rejects such a call.
     pub fn has_enqueues(&self) -> bool {
         self.jobs().next().is_some()
     }
@@ -232,7 +235,7 @@ impl RowAction {
     }
 }
 
-/// How jobs and their histories name a table.
+/// The name of an outbox table in a job's source and history.
 pub fn source_of(database: &Name) -> String {
     format!("{SOURCE_PREFIX}{database}")
 }

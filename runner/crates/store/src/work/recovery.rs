@@ -1,13 +1,14 @@
 //! Recovery of jobs after a lost runner, or after the store has lost data.
 //!
-//! A job that loses its runner gets a crash on its record, and becomes a dead letter (`lost`) after three in a row.
-//! Only consecutive crashes count: any run that finishes resets them, and their attempts then no longer count. So a job
-//! that runs for months survives three unrelated kills, but a poison pill, which never finishes, does not. A release
-//! keeps the crashes, because it does not show that the job can finish.
+//! A job that loses its runner gets a crash on its record, and becomes a dead letter (`lost`) after
+//! three in a row. Only consecutive crashes count: any run that finishes resets them, and their
+//! attempts then no longer count. So a job that runs for months survives three unrelated kills, but
+//! a poison pill, which never finishes, does not. A release keeps the crashes, because it does not
+//! show that the job can finish.
 //!
-//! Jobs with two crashes (suspects) run one at a time. So of the jobs that crashed twice together with a poison pill,
-//! only the pill crashes a third time. After one crash, jobs still run concurrently: otherwise all jobs of a killed
-//! runner would recover one after the other.
+//! Jobs with two crashes (suspects) run one at a time. So of the jobs that crashed twice together
+//! with a poison pill, only the pill crashes a third time. After one crash, jobs still run
+//! concurrently: otherwise all jobs of a killed runner would recover one after the other.
 
 use hourhand_core::job::{CRASHES_MAX, State};
 
@@ -47,11 +48,12 @@ pub enum Offered {
     },
     /// The store had lost the lease, or the job too. Both are restored.
     Restored {
-        /// The job's record. It differs from the lease's if the store has given that number to another job.
+        /// The job's record. It differs from the lease's if the store has given that number to
+        /// another job.
         record: u64,
     },
-    /// The job no longer belongs to the runner: it has ended, another runner has it or had it since, or a newer job has
-    /// its id. Nothing changed.
+    /// The job no longer belongs to the runner: it has ended, another runner has it or had it
+    /// since, or a newer job has its id. Nothing changed.
     Taken,
 }
 
@@ -61,6 +63,7 @@ pub struct LostLease<'a> {
     pub max_attempts: u32,
     pub crashes: u32,
     pub due_ms: u64,
+    /// The sequence number that orders the job in its lane.
     pub place: u64,
     /// The runner's name.
     pub runner: &'a str,
@@ -73,9 +76,11 @@ pub struct LostLease<'a> {
 /// What a reclaim does with the job of a lost runner.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fate<'a> {
-    /// The job's new attempt count. `None` if the job was prefetched and had not started: then the count is unchanged.
+    /// The job's new attempt count. `None` if the job was prefetched and had not started: then the
+    /// count is unchanged.
     pub attempt: Option<u32>,
-    /// The job's new count of consecutive crashes. It is based on the lease, so it is correct even after a rollback of the store.
+    /// The job's new count of consecutive crashes. It is based on the lease, so it is correct even
+    /// after a rollback of the store.
     pub crashes: u32,
     /// The events for its history: word, runner, reason and message of each.
     pub events: Vec<(&'static str, &'a str, &'static str, String)>,
@@ -84,38 +89,41 @@ pub struct Fate<'a> {
 }
 
 impl<'a> LostLease<'a> {
-    /// Decides what happens to the job. lua/work/reclaim.lua duplicates this rule, because it has to run inside Redis. Don't
-    /// change the messages: they are stored, and `dead retry --error` finds jobs by them.
+    /// Decides what happens to the job. lua/work/reclaim.lua duplicates this rule, because it has
+    /// to run inside Redis. Don't change the messages: they are stored, and `dead retry --error`
+    /// finds jobs by them.
     pub fn fate(&self, now_ms: u64) -> Fate<'a> {
-        let started = self.due_ms <= now_ms && !self.for_key;
-        let crashes = self.crashes + u32::from(started);
-        let mut fate = Fate {
-            attempt: None,
-            crashes,
-            events: Vec::new(),
-            end: None,
-        };
-        if started {
-            fate.attempt = Some(self.attempt);
-            fate.events.push((
-                "reclaimed",
-                self.runner,
-                "lost",
-                "its runner went away".to_owned(),
-            ));
+        let has_started = self.due_ms <= now_ms && !self.for_key;
+        let crashes = self.crashes + u32::from(has_started);
+        let is_poison_pill = crashes >= CRASHES_MAX;
+        let was_last_attempt = self.attempt >= self.max_attempts;
+
+        let mut events = Vec::new();
+        if has_started {
+            let message = "its runner went away".to_owned();
+            events.push(("reclaimed", self.runner, "lost", message));
         }
+
+        let mut end = None;
         if self.cancel {
-            fate.events.push(("cancelled", "", "", String::new()));
-            fate.end = Some(State::Cancelled);
-        } else if started && (crashes >= CRASHES_MAX || self.attempt >= self.max_attempts) {
-            let why = match crashes {
-                CRASHES_MAX.. => format!("{crashes} runners went away while they had it"),
-                _ => "its runner went away in its last attempt".to_owned(),
+            events.push(("cancelled", "", "", String::new()));
+            end = Some(State::Cancelled);
+        } else if has_started && (is_poison_pill || was_last_attempt) {
+            let message = if is_poison_pill {
+                format!("{crashes} runners went away while they had it")
+            } else {
+                "its runner went away in its last attempt".to_owned()
             };
-            fate.events.push(("dead", "", "lost", why));
-            fate.end = Some(State::Dead);
+            events.push(("dead", "", "lost", message));
+            end = Some(State::Dead);
         }
-        fate
+
+        Fate {
+            attempt: has_started.then_some(self.attempt),
+            crashes,
+            events,
+            end,
+        }
     }
 }
 
@@ -149,6 +157,7 @@ mod tests {
                 end,
             )
         };
+
         assert_eq!(
             fate(lease(1, 0, false), 99),
             (None, 0, vec![], None),
@@ -158,6 +167,7 @@ mod tests {
             fate(lease(1, 0, false), 100),
             (Some(1), 1, vec!["reclaimed"], None)
         );
+
         let dead = vec!["reclaimed", "dead"];
         assert_eq!(
             fate(lease(3, 2, false), 100),
@@ -168,6 +178,7 @@ mod tests {
             (Some(5), 1, dead, Some(State::Dead)),
             "no attempt is left"
         );
+
         assert_eq!(
             fate(lease(1, 0, true), 99),
             (None, 0, vec!["cancelled"], Some(State::Cancelled))

@@ -3,17 +3,18 @@
 use hourhand_core::job::State;
 use hourhand_core::names::Name;
 
-/// How long a waiting command may take to read its job's outcome, allowing for a store outage, in milliseconds.
+/// How long a waiting command may take to read its job's outcome, allowing for a store outage, in
+/// milliseconds.
 const AWAITED_MS: u64 = 120_000;
 
 /// How long finished jobs are kept (rule 14). `None` is no limit; an age of 0 keeps nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// Milliseconds after the end of the job.
+    /// The maximum age, in milliseconds after the end of the job.
     pub age_ms: Option<u64>,
-    /// Jobs of each queue, kind and state, with and without a key together.
+    /// The maximum number of jobs for each queue, kind and state, with and without a key together.
     pub count: Option<u64>,
-    /// Bytes of those jobs at their end, with their logs and journals.
+    /// The maximum size of those jobs at their end, with their logs and journals.
     pub bytes: Option<u64>,
 }
 
@@ -31,17 +32,19 @@ impl Retention {
         bytes: None,
     };
 
-    /// The retention for a job that a command waits for: the record stays for at least two minutes, so that the command
-    /// can read it.
+    /// The retention for a job that a command waits for: the record stays for at least two minutes,
+    /// so that the command can read it.
     #[must_use]
     pub fn for_awaited(self) -> Self {
-        if [self.age_ms, self.count, self.bytes].contains(&Some(0)) {
+        let keeps_nothing = [self.age_ms, self.count, self.bytes].contains(&Some(0));
+        if keeps_nothing {
             return Self {
                 age_ms: Some(AWAITED_MS),
                 count: None,
                 bytes: None,
             };
         }
+
         Self {
             age_ms: self.age_ms.map(|age_ms| age_ms.max(AWAITED_MS)),
             ..self
@@ -52,10 +55,11 @@ impl Retention {
 /// How long a finished job keeps its id (rule 13), so that a repeated enqueue is recognised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdMemory {
-    /// Milliseconds after the end of the job, whether or not its record is kept. 0 frees the id at the end.
+    /// Milliseconds after the end of the job, whether or not its record is kept. 0 frees the id at
+    /// the end.
     pub age_ms: u64,
-    /// Bytes of ids without a record in a namespace. Ids that a `Client` has generated go
-    /// first, then the oldest.
+    /// The maximum size of a namespace's ids without a record. Ids that a `Client` has generated
+    /// are evicted first, then the oldest.
     pub bytes: u64,
 }
 
@@ -70,8 +74,8 @@ impl Default for IdMemory {
 }
 
 impl IdMemory {
-    /// This setting without the limit in bytes. Operator commands use it, so that only a runner, which has the
-    /// deployment's settings, evicts ids.
+    /// This setting without the limit in bytes. Operator commands use it, so that only a runner,
+    /// which has the deployment's settings, evicts ids.
     pub fn untrimmed(self) -> Self {
         Self {
             bytes: u64::MAX,
@@ -104,12 +108,14 @@ pub struct Pruned {
     pub ids: u64,
     /// Whether the bound was reached, and more can be removed now.
     pub more: bool,
-    /// Milliseconds until more can be removed, unless a job ends before. 0 if there may be something now; `None` if
-    /// nothing expires.
+    /// Milliseconds until more can be removed, unless a job ends before. 0 if there may be
+    /// something now; `None` if nothing expires.
     pub again_ms: Option<u64>,
-    /// For each queue that this call visited, its [`dead_dropped_total`](crate::QueueCounts::dead_dropped_total). A
-    /// runner reports the increase since its last call, so a lost reply loses no count.
+    /// For each queue that this call visited, its
+    /// [`dead_dropped_total`](crate::QueueCounts::dead_dropped_total). A runner reports the
+    /// increase since its last call, so a lost reply loses no count.
     pub dead_dropped: Vec<(Name, u64)>,
-    /// Whether this call completed a pass over all queues. With many queues, each call visits only some.
+    /// Whether this call completed a pass over all queues. With many queues, each call visits only
+    /// some.
     pub round: bool,
 }

@@ -18,9 +18,9 @@ pub const LEASE_DEFAULT: Duration = Duration::from_secs(5);
 /// The shortest lease that can be set.
 pub const LEASE_MIN: Duration = Duration::from_secs(1);
 
-/// The lease assumed for a runner that sends none, as the first versions did. Most of those use the default, but some
-/// use a longer lease to survive network outages. Too long a lease delays a dead runner's jobs once, by one minute. Too
-/// short a lease would run jobs twice.
+/// The lease assumed for a runner that sends none, as the first versions did. Most of those use the
+/// default, but some use a longer lease to survive network outages. Too long a lease delays a dead
+/// runner's jobs once, by one minute. Too short a lease would run jobs twice.
 const LEASE_UNSAID: Duration = Duration::from_secs(60);
 
 /// One run of a runner, from start to end. Leases belong to it. Random, never reused.
@@ -44,7 +44,8 @@ pub struct RunnerInfo {
     pub pid: u32,
     /// Hourhand's version.
     pub version: String,
-    /// When it started, by the store's clock in milliseconds since 1970. 0 until it knows that clock.
+    /// When it started, by the store's clock in milliseconds since 1970. 0 until it knows that
+    /// clock.
     pub started_ms: u64,
     /// Its slots.
     pub concurrency: u32,
@@ -59,14 +60,15 @@ pub struct RunnerInfo {
     /// The only queues that it takes jobs from; all when empty. The first versions do not send it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queues: Vec<Name>,
-    /// Modules that do not load, and whose kinds it does not serve: the first few. The first versions do not send them.
+    /// Modules that do not load, and whose kinds it does not serve: the first few. The first
+    /// versions do not send them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub broken: Vec<BrokenModule>,
     /// The candidates that it has loaded. Earlier versions do not send them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub candidates: Vec<CandidateSeen>,
-    /// Whether it can send alerts about the store to a webhook; `None` if it does not monitor the store. Earlier
-    /// versions do not send it.
+    /// Whether it can send alerts about the store to a webhook; `None` if it does not monitor the
+    /// store. Earlier versions do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reports: Option<bool>,
     /// The share of the fleet's work that it takes at most, in percent; `None` without a limit.
@@ -77,7 +79,8 @@ pub struct RunnerInfo {
     pub loading: bool,
 }
 
-/// A candidate that a runner has loaded. Versions are named by the first 12 hex digits of their hashes.
+/// A candidate that a runner has loaded. Versions are named by the first 12 hex digits of their
+/// hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CandidateSeen {
     /// The kind.
@@ -104,16 +107,17 @@ pub struct SessionSeen {
     pub session: SessionId,
     /// Counts up with each heartbeat, and with each claim that takes jobs.
     pub beat: u64,
-    /// When the store received the last heartbeat, in milliseconds since 1970. It is for people only: no decision about
-    /// a lease uses it.
+    /// When the store received the last heartbeat, in milliseconds since 1970. It is for people
+    /// only: no decision about a lease uses it.
     pub beat_ms: u64,
     /// What the runner reports about itself; `None` if that cannot be parsed.
     pub info: Option<RunnerInfo>,
-    /// How long it may miss heartbeats before other runners reclaim its jobs, in milliseconds. 0 if the runner sends no value.
+    /// How long it may miss heartbeats before other runners reclaim its jobs, in milliseconds. 0 if
+    /// the runner sends no value.
     pub lease_ms: u64,
 }
 
-/// The reports in heartbeats, which mean nothing to a store. Runners of 0.1 and 0.2 send none.
+/// The report in each session's heartbeat, opaque to a store. Runners of 0.1 and 0.2 send none.
 pub type Reports = BTreeMap<SessionId, Box<RawValue>>;
 
 /// The registered sessions, with the reports of their last heartbeats.
@@ -132,24 +136,24 @@ pub struct Pulse {
     pub now_us: u64,
     /// The session's beat after this heartbeat.
     pub beat: u64,
-    /// The session's beat before this heartbeat; `None` if it was not registered. It is lower than an earlier answer
-    /// only if the store has lost data.
+    /// The session's beat before this heartbeat; `None` if it was not registered. It is lower than
+    /// an earlier answer only if the store has lost data.
     pub beat_before: Option<u64>,
     /// A new number of the store's sequence, higher than all before.
     pub mark: u64,
-    /// The store's name as [`Store::identity`](crate::Store::identity) returns it; empty until that is called for the
-    /// first time.
+    /// The store's name as [`Store::identity`](crate::Store::identity) returns it; empty until that
+    /// is called for the first time.
     pub identity: String,
-    /// All sessions that are registered or have a lease. A session that is known by its leases alone has `info: None`
-    /// and beat 0.
+    /// All sessions that are registered or have a lease. A session that is known by its leases
+    /// alone has `info: None` and beat 0.
     pub sessions: Vec<SessionSeen>,
     /// Leases of this session that an operator recalls.
     pub recalls: Vec<Recall>,
-    /// The earliest due time in the requested lanes, suspects included, in milliseconds since 1970. It lies in the past
-    /// when a job is ready. Paused queues do not count.
+    /// The earliest due time in the requested lanes, suspects included, in milliseconds since 1970.
+    /// It lies in the past when a job is ready. Paused queues do not count.
     pub next_due_ms: Option<u64>,
-    /// Whether any session has a lease. If not, [`leases`](crate::ReclaimJobs::leases) would have been empty at this
-    /// moment.
+    /// Whether any session has a lease. If not, [`leases`](crate::ReclaimJobs::leases) would have
+    /// been empty at this moment.
     pub leased: bool,
     /// A number that changes when there are new lanes ([`lanes`](crate::ClaimJobs::lanes)).
     pub lanes: u64,
@@ -205,50 +209,57 @@ pub fn said(
     lease: Option<Duration>,
 ) -> Result<String, StoreError> {
     let lease_ms = lease.map_or(0, |lease| lease.as_millis() as u64);
-    serde_json::to_string(&Said {
+    let heartbeat = Said {
         info,
         lease_ms,
         report,
-    })
-    .map_err(|error| StoreError::Invalid(format!("invalid runner info: {error}")))
+    };
+
+    serde_json::to_string(&heartbeat)
+        .map_err(|error| StoreError::Invalid(format!("invalid runner info: {error}")))
 }
 
 impl Registered {
-    /// Adds a session, with the report in `said`, the JSON of its last heartbeat.
-    pub fn add(&mut self, seen: SessionSeen, said: &str) {
+    /// Adds a session, with the report from its last heartbeat.
+    pub fn add(&mut self, snapshot: SessionSeen, heartbeat_json: &str) {
         #[derive(Deserialize)]
         struct Reported {
             report: Box<RawValue>,
             #[serde(default)]
             broken: Vec<BrokenModule>,
         }
-        if let Ok(Reported { report, broken }) = serde_json::from_str(said) {
+
+        if let Ok(Reported { report, broken }) = serde_json::from_str(heartbeat_json) {
             let report = heartbeats_of_0_3::completed(&report, &broken).unwrap_or(report);
-            self.reports.insert(seen.session.clone(), report);
+            self.reports.insert(snapshot.session.clone(), report);
         }
-        self.sessions.push(seen);
+        self.sessions.push(snapshot);
     }
 }
 
 impl SessionSeen {
-    /// Parses a session from the JSON of its last heartbeat. `said` is empty for an unregistered session that only has leases.
-    pub fn heard(session: SessionId, beat: u64, beat_ms: u64, said: &str) -> Self {
-        let mut heard: Option<Heard> = serde_json::from_str(said).ok();
-        if let Some(Heard { info, .. }) = &mut heard {
-            heartbeats_of_0_3::remove_entries(info);
+    /// Parses a session from its last heartbeat. `heartbeat_json` is empty for an unregistered
+    /// session that only has leases.
+    pub fn heard(session: SessionId, beat: u64, beat_ms: u64, heartbeat_json: &str) -> Self {
+        let mut info = None;
+        let mut lease_ms = 0;
+        if let Ok(mut heartbeat) = serde_json::from_str::<Heard>(heartbeat_json) {
+            heartbeats_of_0_3::remove_entries(&mut heartbeat.info);
+            info = Some(heartbeat.info);
+            lease_ms = heartbeat.lease_ms;
         }
-        let lease_ms = heard.as_ref().map_or(0, |heard| heard.lease_ms);
+
         Self {
             session,
             beat,
             beat_ms,
-            info: heard.map(|heard| heard.info),
+            info,
             lease_ms,
         }
     }
 
-    /// How long it may miss heartbeats before other runners may reclaim its jobs. This is its own runner's setting, not
-    /// the caller's. `None` for an unregistered session that only has leases.
+    /// How long it may miss heartbeats before other runners may reclaim its jobs. This is its own
+    /// runner's setting, not the caller's. `None` for an unregistered session that only has leases.
     pub fn lease(&self) -> Option<Duration> {
         match self.lease_ms {
             0 if self.beat == 0 => None,
@@ -268,11 +279,13 @@ mod tests {
             "concurrency": 128, "running": 2, "held": 1, "kinds": ["a"], "stopping": false}"#;
         let info: RunnerInfo = serde_json::from_str(first_version).expect("info");
         let heard = |text: &str| SessionSeen::heard(SessionId("s".into()), 1, 0, text);
+
         let seen = heard(&said(&info, None, Some(Duration::from_secs(7))).expect("text"));
         assert_eq!(
             (seen.lease(), seen.info.as_ref()),
             (Some(Duration::from_secs(7)), Some(&info))
         );
+
         let seen = heard(first_version);
         assert_eq!((seen.lease(), seen.info), (Some(LEASE_UNSAID), Some(info)));
         assert_eq!(

@@ -24,24 +24,24 @@ pub struct Settlement {
     pub retention: Retention,
     /// How long its id is remembered if this ends the job.
     pub id_memory: IdMemory,
-    /// Jobs and state that are written together with a completion or a snooze (rule 12). Any other outcome drops them.
+    /// Jobs and state that are written together with a completion or a snooze (rule 12). Any other
+    /// outcome drops them.
     pub effects: Option<Box<Effects>>,
-    /// The receipt from the claim ([`ClaimedJob::receipt`](crate::ClaimedJob::receipt)); it may be empty.
+    /// The receipt from the claim ([`ClaimedJob::receipt`](crate::ClaimedJob::receipt)); it may be
+    /// empty.
     pub receipt: Bytes,
 }
 
 impl Settlement {
     /// The effects that are written with it: those of a completion or a step, if there are any.
     pub fn commits(&self) -> Option<&Effects> {
-        let effects = self
-            .effects
-            .as_deref()
-            .filter(|effects| !effects.is_empty())?;
-        matches!(
+        let effects = self.effects.as_deref()?;
+        let can_commit = matches!(
             self.outcome,
             Outcome::Completed { .. } | Outcome::Snoozed { .. }
-        )
-        .then_some(effects)
+        );
+
+        (can_commit && !effects.is_empty()).then_some(effects)
     }
 
     /// Whether it is a step of a run: a snooze with effects. A step resets the job's attempts.
@@ -49,7 +49,8 @@ impl Settlement {
         matches!(self.outcome, Outcome::Snoozed { .. }) && self.commits().is_some()
     }
 
-    /// The word of its outcome, or `step`, or `event` for a job that has completed without a module.
+    /// The outcome's label in metrics. It is `step` for a step, and `event` for a job that has
+    /// completed without a module.
     pub fn word(&self) -> &'static str {
         match (&self.outcome, &self.run) {
             (Outcome::Completed { result: Some(_) }, Some(run)) if run.handler.is_empty() => {
@@ -62,15 +63,16 @@ impl Settlement {
 
     /// The kind and name of the step that the attempt has stored, or in which it has failed.
     pub fn step(&self) -> Option<Step> {
-        Step::named_in(match &self.outcome {
+        let text = match &self.outcome {
             Outcome::Retry { message, .. } | Outcome::Dead { message, .. } => message,
             _ => self.run.as_ref()?.note.as_ref()?,
-        })
+        };
+        Step::named_in(text)
     }
 
     /// Whether the job counts as started from now on: see [`RunFacts::note`].
     pub fn is_start(&self) -> bool {
-        let waits = matches!(
+        let is_postponed = matches!(
             self.outcome,
             Outcome::Snoozed { .. } | Outcome::Released { .. }
         );
@@ -80,15 +82,19 @@ impl Settlement {
         let note = run.note.as_deref();
         let may_have_run = note.is_none_or(|note| note.starts_with(MAY_HAVE_RUN_NOTE));
 
-        !waits || may_have_run || self.is_step()
+        !is_postponed || may_have_run || self.is_step()
     }
 
-    /// When a snooze that is no start ends, in milliseconds since 1970. It counts from the end of the run, so that a slow
-    /// settle can't move the job beyond its `expires_in`, which would lift that. So does the wait of a step.
+    /// The next due time after a step that waits, or after a snooze that doesn't count as a start,
+    /// in milliseconds since 1970.
+    ///
+    /// The delay counts from the end of the run. Otherwise a slow settle could move the job beyond
+    /// its `expires_in`, which would lift that expiry.
     pub fn fixed_due_ms(&self) -> Option<u64> {
         let (Outcome::Snoozed { delay_ms }, Some(run)) = (&self.outcome, &self.run) else {
             return None;
         };
+
         let is_fixed = if self.is_step() {
             *delay_ms > 0
         } else {
@@ -111,12 +117,13 @@ pub struct RunFacts {
     pub runner: String,
     /// First 12 hex digits of the sha256 of the module.
     pub handler: String,
-    /// An optional human-readable note for the history event of a completion. With a completion that has no result, a note
-    /// means that the handler's result was not kept, and explains why. See
-    /// [`CompletionNote`](hourhand_core::job::notes::CompletionNote).
+    /// An optional human-readable note for the history event of a completion. With a completion
+    /// that has no result, a note means that the handler's result was not kept, and explains why.
+    /// See [`CompletionNote`](hourhand_core::job::notes::CompletionNote).
     ///
-    /// With a snooze or a release, a note names what the job waits for, and means that the run was no start, unless it
-    /// begins with [`MAY_HAVE_RUN_NOTE`]. The job still holds its ordering key. The note of a step is its name.
+    /// With a snooze or a release, a note names what the job waits for, and means that the run was
+    /// no start, unless it begins with [`MAY_HAVE_RUN_NOTE`]. The job still holds its ordering key.
+    /// The note of a step is its name.
     pub note: Option<String>,
 }
 
@@ -134,8 +141,9 @@ pub enum Settled {
     Done,
     /// The lease is no longer held: nothing changed.
     Stale,
-    /// State that the run read has changed since, or the run's change no longer applies or exceeds the bucket's limits.
-    /// None of the handler's jobs and state are written. The job is back in its position, and the attempt does not
-    /// count; if an operator has cancelled it meanwhile, it is cancelled. A repeat gets the same answer.
+    /// State that the run read has changed since, or the run's change no longer applies or exceeds
+    /// the bucket's limits. None of the handler's jobs and state are written. The job is back in
+    /// its position, and the attempt does not count; if an operator has cancelled it meanwhile, it
+    /// is cancelled. A repeat gets the same answer.
     Conflict,
 }

@@ -1,7 +1,7 @@
-//! Reports child jobs that a completion skipped because their ids are taken, in the history and in the log.
+//! Reports child jobs that a completion skipped because their ids are taken, in the history and in
+//! the log.
 
 use hourhand_core::clock::monotonic;
-use hourhand_core::effects::META_PARENT;
 use hourhand_core::names::Name;
 use hourhand_core::throttled::Throttled;
 use parking_lot::Mutex;
@@ -10,38 +10,39 @@ use crate::{Disposition, Enqueued, Settlement};
 
 /// How many skipped jobs a message names. Keep in sync with lua/work/commit.lua.
 const NAMED: usize = 5;
-/// How the message ends if a job was skipped as a conflict. lua/work/commit.lua reports that only in this way.
+/// How the message ends if a job was skipped as a conflict. lua/work/commit.lua reports that only
+/// in this way.
 const CONFLICT: &str = ". A job of another kind is no duplicate: choose another id";
 
 /// Limits the log lines: a handler may enqueue existing ids thousands of times, on purpose.
 static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());
 static WARNED: Mutex<Throttled> = Mutex::new(Throttled::new());
 
-/// The message for the history of the completed job; empty if no job was skipped. Keep in sync with lua/work/commit.lua.
+/// The message for the history of the completed job; empty if no job was skipped. Keep in sync with
+/// lua/work/commit.lua.
 pub fn text(skipped: &[(Name, Enqueued)]) -> String {
     if skipped.is_empty() {
         return String::new();
     }
-    let named = skipped
-        .iter()
-        .take(NAMED)
-        .map(|(queue, Enqueued { id, state, .. })| {
-            let state = if state.is_finished() {
-                state.as_str()
-            } else {
-                "not ended"
-            };
-            format!("{queue}/{id} ({state})")
-        });
+
+    let mut named = Vec::new();
+    for (queue, Enqueued { id, state, .. }) in skipped.iter().take(NAMED) {
+        let state = if state.is_finished() {
+            state.as_str()
+        } else {
+            "not ended"
+        };
+        named.push(format!("{queue}/{id} ({state})"));
+    }
     let more = match skipped.len().saturating_sub(NAMED) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    let named: Vec<String> = named.collect();
-    let conflict = skipped
+
+    let has_conflict = skipped
         .iter()
-        .find(|(_, it)| it.disposition == Disposition::Conflict)
-        .map_or("", |_| CONFLICT);
+        .any(|(_, reply)| reply.disposition == Disposition::Conflict);
+    let conflict = if has_conflict { CONFLICT } else { "" };
     format!(
         "not enqueued, because another job has the id: {}{more}{conflict}",
         named.join(", ")
@@ -50,41 +51,40 @@ pub fn text(skipped: &[(Name, Enqueued)]) -> String {
 
 /// Logs jobs that were skipped when they came from another shard, each as `queue/id`.
 pub fn log_arrived(skipped: &[&str]) {
-    let Some(unsaid) = SAID.lock().admit(monotonic()) else {
+    let Some(suppressed) = SAID.lock().admit(monotonic()) else {
         return;
     };
+
     let named = skipped[..skipped.len().min(NAMED)].join(", ");
     tracing::info!(
         jobs = skipped.len(),
-        unsaid,
+        unsaid = suppressed,
         "not enqueued, because another job has the id: {named}"
     );
 }
 
-/// Logs the text.
+/// Logs the message about a settlement's skipped jobs, with a rate limit. A conflict is a warning.
 pub fn log(settlement: &Settlement, text: &str) {
     let is_conflict = text.ends_with(CONFLICT);
-    let Some(unsaid) = (if is_conflict { &WARNED } else { &SAID })
-        .lock()
-        .admit(monotonic())
-    else {
+    let throttle = if is_conflict { &WARNED } else { &SAID };
+    let Some(suppressed) = throttle.lock().admit(monotonic()) else {
         return;
     };
-    let children = settlement
-        .effects
-        .iter()
-        .flat_map(|effects| &effects.children);
-    let job = children
-        .flat_map(|child| &child.meta)
-        .find(|(key, _)| key == META_PARENT);
-    let (kind, job) = (
-        settlement.lane.served_kind(),
-        job.map(|(_, place)| place.as_str()).unwrap_or_default(),
-    );
-    match is_conflict {
-        true => {
-            tracing::warn!(%kind, job, unsaid, text, "a follow-up job is lost: another kind has its id")
-        }
-        false => tracing::info!(%kind, job, unsaid, "completed, but {text}"),
+
+    let kind = settlement.lane.served_kind();
+    let job = settled_job_name(settlement).unwrap_or_default();
+    if is_conflict {
+        tracing::warn!(
+            %kind, job, unsaid = suppressed, text,
+            "a follow-up job is lost: another kind has its id"
+        );
+    } else {
+        tracing::info!(%kind, job, unsaid = suppressed, "completed, but {text}");
     }
+}
+
+/// The settled job as `queue/id`. A settlement has it only in the metadata of its follow-up jobs.
+fn settled_job_name(settlement: &Settlement) -> Option<&str> {
+    let children = &settlement.effects.as_ref()?.children;
+    children.iter().find_map(|child| child.facts().parent())
 }

@@ -12,8 +12,9 @@ pub enum Wake {
         /// The due time, in milliseconds since 1970.
         due_ms: u64,
     },
-    /// The next due time of each of these lanes after a claim; `None` if a lane has no next job. Sent only if enabled
-    /// ([`WakeSignals::tell_heads`](crate::WakeSignals::tell_heads)), and never for a lane that still has due jobs.
+    /// The next due time of each of these lanes after a claim; `None` if a lane has no next job.
+    /// Sent only if enabled ([`WakeSignals::tell_heads`](crate::WakeSignals::tell_heads)), and
+    /// never for a lane that still has due jobs.
     Heads(Vec<(Lane, Option<u64>)>),
     /// A recall is pending for this session. The reply to its next heartbeat contains it.
     Recall(SessionId),

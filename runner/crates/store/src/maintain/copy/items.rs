@@ -7,11 +7,20 @@ use hourhand_core::names::{JobId, Name};
 
 use crate::checks::lasting_name;
 use crate::history::{Owner, ReportedProgress, add_event, netstring};
-use crate::work::recovery::{Fate, LostLease};
+use crate::work::recovery::LostLease;
 use crate::{AttemptLog, BatchState, IdMemory, JobRef, QueueCounts, Retention};
 
 /// The message of the event by which a copy cancels a job.
 pub(super) const BY_COPY: &str = "by store copy";
+
+/// The estimated size of a job without its payload, history and logs.
+const JOB_BASE_BYTES: usize = 1_000;
+/// The estimated size of any other item without its variable parts.
+const ITEM_BASE_BYTES: usize = 500;
+/// The estimated size of each kind in a queue.
+const KIND_BYTES: usize = 1_000;
+/// The longest reservation of an id, so that its end is a number that every store holds exactly.
+const ID_AGE_MS_MAX: u64 = 1 << 52;
 
 /// One item of a copy.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,7 +49,7 @@ pub struct ExportedState {
 pub struct ExportedJob {
     /// Its record in the source; unique there.
     pub record: u64,
-    /// Its place in the source's order; unique there.
+    /// The sequence number that orders the job among those with its due time; unique in the source.
     pub place: u64,
     /// The job as it was enqueued.
     pub job: Job,
@@ -78,21 +87,26 @@ pub struct ExportedJob {
     pub is_member: bool,
     /// Whether it is a last job whose batch has ended. It waits for no later batch of that name.
     pub is_freed: bool,
-    /// The number of events at the end of `history` that the copy has added, and that the source does not have.
+    /// The number of events at the end of `history` that the copy has added, and that the source
+    /// does not have.
     pub noted: usize,
 }
 
 impl ExportedJob {
-    /// Sets the payload of a batch's follow-up job to the batch's counts of completed, dead and cancelled jobs.
+    /// Sets the payload of a batch's follow-up job to the batch's counts of completed, dead and
+    /// cancelled jobs.
     pub fn tell_ended(&mut self, batch: &str, ended: [u64; 3]) {
-        let ([completed, dead, cancelled], jobs) = (ended, ended.iter().sum::<u64>());
-        if jobs > 0 {
-            let batch = serde_json::Value::from(batch);
-            let text = format!(
-                r#"{{"batch":{batch},"jobs":{jobs},"completed":{completed},"dead":{dead},"cancelled":{cancelled}}}"#
-            );
-            self.job.payload = text.into();
+        let [completed, dead, cancelled] = ended;
+        let jobs = completed + dead + cancelled;
+        if jobs == 0 {
+            return;
         }
+
+        let batch = serde_json::Value::from(batch);
+        let text = format!(
+            r#"{{"batch":{batch},"jobs":{jobs},"completed":{completed},"dead":{dead},"cancelled":{cancelled}}}"#
+        );
+        self.job.payload = text.into();
     }
 
     /// A job without a history.
@@ -128,7 +142,8 @@ impl ExportedJob {
         }
     }
 
-    /// Adds the progress that a view of the job would show. `owner` is the job's lease in the source, or its last settled lease.
+    /// Adds the progress that a view of the job would show. `owner` is the job's lease in the
+    /// source, or its last settled lease.
     pub fn add_progress(&mut self, reported: Option<ReportedProgress>, owner: Option<&Owner>) {
         self.progress = reported.and_then(|reported| reported.shown(self.attempt, owner, None));
     }
@@ -171,7 +186,8 @@ pub struct ExportedQueue {
     pub kinds: Vec<Name>,
     /// Whether claims skip it.
     pub paused: bool,
-    /// Jobs ever enqueued, jobs ever completed, attempts ever failed, dead letters ever dropped by a limit.
+    /// Jobs ever enqueued, jobs ever completed, attempts ever failed, dead letters ever dropped by
+    /// a limit.
     pub totals: [u64; 4],
 }
 
@@ -187,15 +203,17 @@ impl From<QueueCounts> for Exported {
     }
 }
 
-/// A write of a copy, with the target's own sequence numbers. It names what it expects to find, because runners may be at work.
+/// A write to the target of a copy, with the target's own sequence numbers. It is conditional
+/// (compare-and-set), because runners may be working on the target.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Put {
     /// Writes a job under its record.
     Job {
         job: Box<ExportedJob>,
-        /// The [last event](ExportedJob::last_event) of the job that has this record, and no lease. `None` if the record is free.
+        /// The condition: the job in this record has no lease, and has this
+        /// [last event](ExportedJob::last_event). With `None`, the record must be free.
         over: Option<Vec<u8>>,
-        /// The only unfinished job from which it may take its id; 0 for none.
+        /// The record of the only unfinished job from which this one may take its id; 0 for none.
         id_from: u64,
     },
     /// Remembers an id, unless a job with a record reserves it.
@@ -210,7 +228,8 @@ pub enum Put {
         version: u64,
         over: u64,
     },
-    /// Sets the stage of a batch, and its numbers of completed, dead and cancelled jobs. One that has jobs can't end.
+    /// Sets the stage of a batch, and its numbers of completed, dead and cancelled jobs. One that
+    /// has jobs can't end.
     Batch(String, BatchState, [u64; 3]),
 }
 
@@ -220,10 +239,10 @@ impl Put {
         match self {
             Self::Job { job, .. } => job.bytes(),
             Self::State { key, value, .. } => {
-                500 + key.len() + value.as_ref().map_or(0, Bytes::len)
+                ITEM_BASE_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len)
             }
-            Self::Queue(queue) => 500 + 1_000 * queue.kinds.len(),
-            Self::Id(_) | Self::Batch(..) => 500,
+            Self::Queue(queue) => ITEM_BASE_BYTES + KIND_BYTES * queue.kinds.len(),
+            Self::Id(_) | Self::Batch(..) => ITEM_BASE_BYTES,
         }
     }
 }
@@ -235,12 +254,13 @@ pub enum Imported {
     Copied,
     /// The target has an item of that queue and id: nothing changed.
     There,
-    /// An earlier complete copy imported the item, and the target has removed it since: nothing changed.
+    /// An earlier complete copy imported the item, and the target has removed it since: nothing
+    /// changed.
     Before,
     /// The target had the item from an earlier copy, and has its newer state now.
     Renewed,
-    /// The source is a backup of the target, which no longer has the job. The job is due, and may have run since the
-    /// backup was made: nothing changed.
+    /// The source is a backup of the target, which no longer has the job. The job is due, and may
+    /// have run since the backup was made: nothing changed.
     Doubtful,
 }
 
@@ -249,51 +269,51 @@ impl Exported {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Job(job) => job.bytes(),
-            Self::Id(_) => 500,
-            Self::Queue(queue) => 500 + 1_000 * queue.kinds.len(),
-            Self::State(state) => 500 + state.entry.key.len() + state.entry.found.value.len(),
+            Self::Id(_) => ITEM_BASE_BYTES,
+            Self::Queue(queue) => ITEM_BASE_BYTES + KIND_BYTES * queue.kinds.len(),
+            Self::State(state) => {
+                ITEM_BASE_BYTES + state.entry.key.len() + state.entry.found.value.len()
+            }
         }
     }
 }
 
 impl ExportedJob {
     fn bytes(&self) -> usize {
-        1_000 + self.job.payload.len() + self.past_bytes()
+        JOB_BASE_BYTES + self.job.payload.len() + self.past_bytes()
     }
 
     /// The size of its history, result and logs, which retention counts.
     pub fn past_bytes(&self) -> usize {
-        self.history.len()
-            + self.result.len()
-            + self.logs.iter().map(|log| log.text.len()).sum::<usize>()
+        let log_bytes: usize = self.logs.iter().map(|log| log.text.len()).sum();
+        self.history.len() + self.result.len() + log_bytes
     }
 
     /// Whether nothing has happened to it since it was enqueued.
     pub fn is_fresh(&self) -> bool {
-        self.end.is_none()
-            && self.events == 0
-            && (self.attempt, self.max_attempts, self.crashes) == (0, 0, 0)
-            && self.place == self.record
-            && self.due_ms == self.first_due_ms
-            && self.due_ms >= self.job.enqueued_ms
+        let has_history = self.end.is_some() || self.events > 0;
+        let was_claimed = self.attempt > 0 || self.max_attempts > 0 || self.crashes > 0;
+        let has_moved = self.place != self.record || self.due_ms != self.first_due_ms;
+        let is_backdated = self.due_ms < self.job.enqueued_ms;
+
+        !(has_history || was_claimed || has_moved || is_backdated)
     }
 
     /// Reclaims the job as if its runner were lost. `id_memory` applies if this ends the job.
     pub fn take_back(&mut self, lease: &LostLease<'_>, id_memory: IdMemory, now_us: u64) {
         self.taken_back = true;
-        (self.max_attempts, self.due_ms, self.place) =
-            (lease.max_attempts, lease.due_ms, lease.place);
-        let Fate {
-            attempt,
-            crashes,
-            events,
-            end,
-        } = lease.fate(now_us / 1_000);
-        (self.attempt, self.crashes) = (attempt.unwrap_or(self.attempt), crashes);
-        for (word, runner, reason, message) in events {
+        self.max_attempts = lease.max_attempts;
+        self.due_ms = lease.due_ms;
+        self.place = lease.place;
+
+        let decision = lease.fate(now_us / 1_000);
+        self.attempt = decision.attempt.unwrap_or(self.attempt);
+        self.crashes = decision.crashes;
+        for (word, runner, reason, message) in decision.events {
             self.note(now_us, word, runner, reason, &message);
         }
-        if let Some(state) = end {
+
+        if let Some(state) = decision.end {
             let retention = if state == State::Dead {
                 Retention::DEAD
             } else {
@@ -327,28 +347,26 @@ impl ExportedJob {
     /// Cancels a job that the other store no longer has. Its id is free.
     pub(super) fn cancel(&mut self, now_us: u64) {
         self.note(now_us, "cancelled", "", "", BY_COPY);
-        self.finish(
-            State::Cancelled,
-            Retention::FINISHED,
-            IdMemory {
-                age_ms: 0,
-                ..IdMemory::default()
-            },
-            now_us,
-        );
+
+        let free_at_once = IdMemory {
+            age_ms: 0,
+            ..IdMemory::default()
+        };
+        self.finish(State::Cancelled, Retention::FINISHED, free_at_once, now_us);
     }
 
     /// The last event of its history, as a netstring; empty without any.
     pub fn last_event(&self) -> Vec<u8> {
-        self.own_events()
-            .last()
-            .map_or(Vec::new(), |event| as_netstring(event))
+        match self.own_events().last() {
+            Some(event) => as_netstring(event),
+            None => Vec::new(),
+        }
     }
 
     /// The events that are stored in the source, without those that the copy has added.
     pub(super) fn own_events(&self) -> Vec<&[u8]> {
         let mut events = events(&self.history);
-        events.truncate(events.len() - self.noted.min(events.len()));
+        events.truncate(events.len().saturating_sub(self.noted));
         events
     }
 
@@ -357,6 +375,7 @@ impl ExportedJob {
         let event = format!(
             "E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"
         );
+
         self.noted += 1;
         let mut history = self.history.to_vec();
         add_event(&mut history, &mut self.events, &event);
@@ -364,13 +383,15 @@ impl ExportedJob {
     }
 
     fn finish(&mut self, state: State, retention: Retention, id_memory: IdMemory, now_us: u64) {
+        self.is_first = false;
+        self.is_member = false;
+
         let at_ms = now_us / 1_000;
-        (self.is_first, self.is_member) = (false, false);
         self.end = Some(JobEnd {
             state,
             at_ms,
             expires_ms: retention.age_ms.map(|age_ms| at_ms + age_ms),
-            forget_ms: at_ms + id_memory.age_ms.min(1 << 52),
+            forget_ms: at_ms + id_memory.age_ms.min(ID_AGE_MS_MAX),
         });
     }
 }

@@ -1,7 +1,8 @@
-//! The *ledger* that the target of a copy keeps: the key of each thing of the source, and what was decided of it.
+//! The *ledger* that the target of a copy keeps: the key and content digest of each item of the
+//! source. It is the merge base of the next copy.
 //!
-//! A copy begins a new ledger with all that it need not write, and adds a page after each write. So a copy that is interrupted has a
-//! ledger too, which lacks one write at most.
+//! A copy begins a new ledger with the items that need no write, and adds a page after each write.
+//! So an interrupted copy has a ledger too, which lacks at most one write.
 
 use std::collections::HashMap;
 
@@ -12,23 +13,27 @@ use super::line::note_first;
 use crate::StoreError;
 use crate::checks::random_text;
 
-/// The note of a line with the generation of its ledger, and the tag of its pages. Without a line, the lines that have a ledger.
+/// Under a line, this note has the ledger's generation and tag. Under the store itself, it lists
+/// the lines that have a ledger.
 const HEAD: &str = ":ledger";
 /// Most entries of a page.
 const PAGE: usize = 12_000;
+const TAG_CHARS: usize = 8;
 
-/// A ledger in a store.
+/// Reads or appends to the pages of a ledger in a store.
 pub struct Ledger<'a> {
     store: &'a dyn CopyNotes,
     line: String,
-    /// How many copies between the two stores have begun one.
+    /// How many copies between the two stores have begun a ledger.
     pub(super) generation: u64,
+    /// Random text in the page names, so that a new ledger doesn't overwrite the one it replaces.
     tag: String,
     /// The pages that were read or written so far.
     pages: usize,
 }
 
 impl<'a> Ledger<'a> {
+    /// Reads the header of a line's ledger. `None` if the line has no ledger.
     pub(super) async fn open(
         store: &'a dyn CopyNotes,
         line: &str,
@@ -37,6 +42,7 @@ impl<'a> Ledger<'a> {
         let Some((generation, tag)) = head.split_once(' ') else {
             return Ok(None);
         };
+
         let generation = generation.parse::<u32>().map_or(0, u64::from);
         Ok(Some(Self {
             store,
@@ -54,30 +60,37 @@ impl<'a> Ledger<'a> {
         generation: u64,
         entries: &[(u64, u64)],
     ) -> Result<Self, StoreError> {
-        let mut old = Vec::from_iter(Self::open(store, line).await?);
+        let mut obsolete = Vec::from_iter(Self::open(store, line).await?);
+
         let mut ledger = Self {
             store,
             line: line.to_owned(),
             generation,
-            tag: random_text(8)?,
+            tag: random_text(TAG_CHARS)?,
             pages: 0,
         };
         ledger.add(entries).await?;
-        store
-            .set_copy_note(line, HEAD, Some(&format!("{generation} {}", ledger.tag)))
-            .await?;
-        for oldest in note_first(store, HEAD, line, '\n').await? {
-            old.extend(Self::open(store, &oldest).await?);
-            store.set_copy_note(&oldest, HEAD, None).await?;
+        let header = format!("{generation} {}", ledger.tag);
+        store.set_copy_note(line, HEAD, Some(&header)).await?;
+
+        for evicted_line in note_first(store, HEAD, line, '\n').await? {
+            obsolete.extend(Self::open(store, &evicted_line).await?);
+            store.set_copy_note(&evicted_line, HEAD, None).await?;
         }
-        for mut old in old {
-            while let page = old.next_page()
-                && store.copy_note(&old.line, &page).await?.is_some()
-            {
-                store.set_copy_note(&old.line, &page, None).await?;
-            }
+        for old_ledger in obsolete {
+            old_ledger.delete_pages().await?;
         }
         Ok(ledger)
+    }
+
+    async fn delete_pages(mut self) -> Result<(), StoreError> {
+        loop {
+            let page = self.next_page();
+            if self.store.copy_note(&self.line, &page).await?.is_none() {
+                return Ok(());
+            }
+            self.store.set_copy_note(&self.line, &page, None).await?;
+        }
     }
 
     fn next_page(&mut self) -> String {
@@ -87,13 +100,13 @@ impl<'a> Ledger<'a> {
 
     /// Adds entries, which replace earlier ones of their keys.
     pub async fn add(&mut self, entries: &[(u64, u64)]) -> Result<(), StoreError> {
-        for entries in entries.chunks(PAGE) {
-            let bytes = Vec::from_iter(
-                entries
-                    .iter()
-                    .flat_map(|(key, value)| [*key, *value])
-                    .flat_map(u64::to_be_bytes),
-            );
+        for page_entries in entries.chunks(PAGE) {
+            let mut bytes = Vec::new();
+            for (key, value) in page_entries {
+                bytes.extend(key.to_be_bytes());
+                bytes.extend(value.to_be_bytes());
+            }
+
             let page = self.next_page();
             self.store
                 .set_copy_note(&self.line, &page, Some(&BASE64_STANDARD.encode(bytes)))
@@ -108,17 +121,17 @@ impl<'a> Ledger<'a> {
                 "the record of the last copy is damaged: copy into an empty store".to_owned(),
             )
         };
+
         let mut entries = HashMap::new();
         while let page = self.next_page()
             && let Some(text) = self.store.copy_note(&self.line, &page).await?
         {
             let bytes = BASE64_STANDARD.decode(text).map_err(damaged)?;
-            let (pairs, _) = bytes.as_chunks::<8>().0.as_chunks::<2>();
-            entries.extend(
-                pairs
-                    .iter()
-                    .map(|[key, value]| (u64::from_be_bytes(*key), u64::from_be_bytes(*value))),
-            );
+            let (numbers, _) = bytes.as_chunks::<8>();
+            let (pairs, _) = numbers.as_chunks::<2>();
+            for [key, value] in pairs {
+                entries.insert(u64::from_be_bytes(*key), u64::from_be_bytes(*value));
+            }
         }
         Ok(entries)
     }

@@ -1,30 +1,37 @@
-//! A line of copies: the series of all copies from one source to one target, and the target's record of them.
+//! A line of copies: the series of all copies from one source to one target, and the target's
+//! record of them.
 //!
-//! A store can be cloned, replaced under the same path, or restored from a backup. So neither its path nor its identity
-//! shows whether it was copied before. Instead, each copy has a random mark that both stores record. If the next copy
-//! finds a mark in both stores, it continues that line and replaces the mark.
+//! A store can be cloned, replaced under the same path, or restored from a backup. So neither its
+//! path nor its identity shows whether it was copied before. Instead, each copy has a random mark
+//! that both stores record. If the next copy finds a mark in both stores, it continues that line
+//! and replaces the mark.
 //!
-//! Two stores without a common mark start a new line. This happens for the second of two clones, and for a source that
-//! was restored to a time before the copy.
+//! Two stores without a common mark start a new line. This happens for the second of two clones,
+//! and for a source that was restored to a time before the copy.
 //!
-//! Record numbers and places come from the source's sequence. The target adds an offset to them, so that jobs keep their
-//! order, also if a copy is interrupted.
+//! Record numbers and places come from the source's sequence. The target adds an offset to them, so
+//! that jobs keep their order, also if a copy is interrupted.
 
 use std::fmt::Write as _;
 
 use super::{CopyNotes, Origin};
 use crate::{ImportJobs, StoreError};
 
-/// How many marks a source keeps, and how many ledgers a target. A store may be copied to several others in turn, or from them.
+/// How many marks a source keeps, and how many ledgers a target. A store may be copied to several
+/// others in turn, or from them.
 const KEPT: usize = 100;
-/// The note of a mark in a target: the name of its line, or nothing once a later copy has replaced the mark.
+/// No sequence comes near this number. Larger ones are damage, and their sums would overflow.
+const SEQUENCE_LIMIT: u64 = 1 << 60;
+/// The note of a mark in a target: the name of its line, or nothing once a later copy has replaced
+/// the mark.
 pub const MARK: &str = ":";
 
-/// A line of copies, as the target has recorded it before the next copy.
+/// The series of all copies from one source to one target, as the target has recorded it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
     /// The target's name for it.
     pub name: String,
+    /// Maps the source's sequence numbers to the target's.
     pub stretches: Stretches,
 }
 
@@ -33,8 +40,9 @@ impl Line {
         to: &(impl CopyNotes + ?Sized),
         name: String,
     ) -> Result<Self, StoreError> {
+        let text = to.copy_note(&name, "").await?.unwrap_or_default();
         Ok(Self {
-            stretches: Stretches::read(&to.copy_note(&name, "").await?.unwrap_or_default()),
+            stretches: Stretches::read(&text),
             name,
         })
     }
@@ -51,13 +59,18 @@ impl Line {
     ) -> Result<Option<(&'a str, Self)>, StoreError> {
         for mark in marks {
             let name = match to.copy_note(mark, MARK).await? {
-                Some(name) => Some(name).filter(|name| !name.is_empty()),
+                // A later copy has replaced this mark.
+                Some(name) if name.is_empty() => continue,
+                Some(name) => name,
                 // Early versions named the line after the source.
-                None => to.copy_note(mark, "").await?.map(|_| mark.clone()),
+                None => match to.copy_note(mark, "").await? {
+                    Some(_) => mark.clone(),
+                    None => continue,
+                },
             };
-            if let Some(name) = name {
-                return Ok(Some((mark, Self::read(to, name).await?)));
-            }
+
+            let line = Self::read(to, name).await?;
+            return Ok(Some((mark, line)));
         }
         Ok(None)
     }
@@ -68,25 +81,28 @@ impl Line {
         to: &(impl ImportJobs + ?Sized),
         last: u64,
     ) -> Result<(), StoreError> {
-        let reached = self.stretches.stretches.last().map_or(0, |(upto, _)| *upto);
-        if last > reached {
-            let sequence = to.reserve_numbers(last - reached).await?;
-            self.stretches
-                .stretches
-                .push((last, sequence.saturating_sub(last)));
-            self.save(to).await?;
+        let ranges = &mut self.stretches.stretches;
+        let mapped_up_to = ranges.last().map_or(0, |range| range.last);
+        if last <= mapped_up_to {
+            return Ok(());
         }
-        Ok(())
+
+        let last_reserved = to.reserve_numbers(last - mapped_up_to).await?;
+        let offset = last_reserved.saturating_sub(last);
+        ranges.push(MappedSequenceRange { last, offset });
+        self.save(to).await
     }
 
-    /// Maps a record number of the target to the source's, if an earlier complete copy imported that job.
+    /// Maps a record number of the target to the source's, if an earlier complete copy imported
+    /// that job.
     pub fn record_in_source(&self, record: u64) -> Option<u64> {
         self.stretches
             .number_in_source(record)
             .filter(|number| *number <= self.stretches.complete)
     }
 
-    /// Maps a record number of the source to the target's, if an earlier complete copy imported that job.
+    /// Maps a record number of the source to the target's, if an earlier complete copy imported
+    /// that job.
     pub fn record_in_target(&self, record: u64) -> Option<u64> {
         (record <= self.stretches.complete).then(|| self.stretches.place(record))
     }
@@ -102,7 +118,8 @@ pub fn marks_of(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// The marks by which a target may know a source. Before the first copy, its name stands for one.
+/// The marks under which a target may have recorded a source. Before the first copy, the source's
+/// name serves as its mark.
 pub(super) fn marks_before(Origin { name, marks, .. }: Origin) -> Vec<String> {
     if marks.is_empty() {
         name.into_iter().collect()
@@ -111,77 +128,91 @@ pub(super) fn marks_before(Origin { name, marks, .. }: Origin) -> Vec<String> {
     }
 }
 
-/// Puts an entry at the start of a list in a note of the store itself. Returns the entries for which there is no room.
+/// Moves or adds an entry to the front of a list in one of the store's own notes. Returns the
+/// oldest entries, which no longer fit.
 pub(crate) async fn note_first(
     store: &(impl CopyNotes + ?Sized),
-    what: &str,
+    note: &str,
     entry: &str,
     separator: char,
 ) -> Result<Vec<String>, StoreError> {
-    let before = store.copy_note("", what).await?.unwrap_or_default();
-    let others = before
-        .split(separator)
-        .filter(|other| !other.is_empty() && *other != entry);
-    let mut all: Vec<String> = [entry]
-        .into_iter()
-        .chain(others)
-        .map(str::to_owned)
-        .collect();
-    let oldest = all.split_off(all.len().min(KEPT));
-    store
-        .set_copy_note("", what, Some(&all.join(&separator.to_string())))
-        .await?;
-    Ok(oldest)
+    let old_text = store.copy_note("", note).await?.unwrap_or_default();
+    let mut entries = vec![entry.to_owned()];
+    for other in old_text.split(separator) {
+        if !other.is_empty() && other != entry {
+            entries.push(other.to_owned());
+        }
+    }
+    let evicted = entries.split_off(entries.len().min(KEPT));
+
+    let new_text = entries.join(&separator.to_string());
+    store.set_copy_note("", note, Some(&new_text)).await?;
+    Ok(evicted)
 }
 
-/// The mapping from a source's sequence numbers to the target's, and the number up to which the source was copied
-/// completely. A stretch is a range of source numbers, stored as its last number and the offset that the target adds.
+/// The mapping from a source's sequence numbers to the target's, and the number up to which the
+/// source was copied completely.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stretches {
     complete: u64,
-    stretches: Vec<(u64, u64)>,
+    stretches: Vec<MappedSequenceRange>,
+}
+
+/// A range of the source's sequence numbers. It begins after the previous range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct MappedSequenceRange {
+    last: u64,
+    /// What the target adds to each number.
+    offset: u64,
 }
 
 impl Stretches {
+    /// Parses the output of [`text`](Self::text), up to the first damaged number.
     pub fn read(text: &str) -> Self {
-        // No sequence comes near 2^60. Larger numbers are damage, and their sums would overflow.
-        let mut numbers = text
-            .split(' ')
-            .map_while(|number| number.parse().ok().filter(|n: &u64| *n < 1 << 60));
+        let parse = |word: &str| word.parse().ok().filter(|number| *number < SEQUENCE_LIMIT);
+        let mut numbers = text.split(' ').map_while(parse);
+
         let complete = numbers.next().unwrap_or(0);
         let mut stretches = Vec::new();
-        while let (Some(upto), Some(by)) = (numbers.next(), numbers.next()) {
-            stretches.push((upto, by));
+        while let Some(last) = numbers.next()
+            && let Some(offset) = numbers.next()
+        {
+            stretches.push(MappedSequenceRange { last, offset });
         }
+
         Self {
             complete,
             stretches,
         }
     }
 
+    /// The stored form: `COPIED_UP_TO`, then ` LAST OFFSET` for each range.
     pub fn text(&self) -> String {
         let mut text = self.complete.to_string();
-        for (upto, by) in &self.stretches {
+        for MappedSequenceRange { last, offset } in &self.stretches {
             // Writing to a string does not fail.
-            let _ = write!(text, " {upto} {by}");
+            let _ = write!(text, " {last} {offset}");
         }
         text
     }
 
-    /// The number in the target for one of the source's.
+    /// Maps a sequence number of the source to the target's.
     pub fn place(&self, number: u64) -> u64 {
-        let stretch = self.stretches.iter().find(|(upto, _)| number <= *upto);
-        stretch.map_or(number, |(_, by)| by + number)
+        match self.stretches.iter().find(|range| number <= range.last) {
+            Some(range) => range.offset + number,
+            None => number,
+        }
     }
 
-    /// The number in the source for one of the target's; `None` if the number did not come from the source.
-    pub fn number_in_source(&self, place: u64) -> Option<u64> {
-        let mut from = 0;
-        for (upto, by) in &self.stretches {
-            if (by + from + 1..=by + upto).contains(&place) {
-                return Some(place - by);
+    /// Maps a sequence number of the target to the source's; `None` if it did not come from there.
+    pub fn number_in_source(&self, target_number: u64) -> Option<u64> {
+        let mut previous_last = 0;
+        for MappedSequenceRange { last, offset } in &self.stretches {
+            let target_range = offset + previous_last + 1..=offset + last;
+            if target_range.contains(&target_number) {
+                return Some(target_number - offset);
             }
-            from = *upto;
+            previous_last = *last;
         }
         None
     }
@@ -205,6 +236,7 @@ mod tests {
         );
         assert_eq!(Stretches::read(&stretches.text()), stretches);
         assert_eq!(Stretches::read(""), Stretches::default());
+
         let in_source =
             [40, 41, 140, 141, 200, 201, 250, 251].map(|place| stretches.number_in_source(place));
         assert_eq!(
@@ -220,6 +252,7 @@ mod tests {
                 None
             ]
         );
+
         let line = Line {
             name: "l".to_owned(),
             stretches,

@@ -1,16 +1,19 @@
-//! The one rule of a copy: what becomes of a thing, given its versions in the source, in the target, and at the last copy.
+//! The three-way merge of one item: its versions in the source, in the target, and at the last
+//! copy.
 
 use sha2::{Digest, Sha256};
 
-/// The value of `decided` for a thing that does not exist.
+/// The content digest of an item that does not exist.
 pub(super) const ABSENT: u64 = 0;
 
-/// What a copy compares of a job, an entry of state, a schedule, a token, a canary, a batch or a pause.
+/// What a copy compares of a job, an entry of state, a schedule, a token, a canary, a batch or a
+/// pause.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Version {
-    /// A [`digest`] of all that must not get lost, such as a payload, an edit, an end, or an expression.
+    /// The *content digest*: a [`digest`] of all that must not get lost, such as a payload, an
+    /// edit, an end, or an expression.
     pub decided: u64,
-    /// How far the thing has got by itself, such as by failed attempts. Higher is further.
+    /// How far the item has advanced by itself, such as by failed attempts. Higher is further.
     pub progress: u64,
     /// Whether it has no more effect, like a finished job.
     pub is_over: bool,
@@ -19,7 +22,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// Whether it is the other version, or was that once.
+    /// Whether this version's history contains the other's latest event.
     fn follows(&self, other: &Self) -> bool {
         other
             .history
@@ -33,45 +36,65 @@ impl Version {
 pub enum Merged {
     /// The target stays as it is.
     Keep,
-    /// The target gets the source's version, or loses the thing if the source has none.
+    /// The target gets the source's version, or loses the item if the source has none.
     Take,
     /// Either result would lose something.
     Conflict,
 }
 
-/// Decides about one thing. `last` is what the source of the last copy had decided, in either direction; `None` if that is unknown.
-pub fn merge(source: Option<&Version>, target: Option<&Version>, last: Option<u64>) -> Merged {
-    let none = Version {
+/// Decides which store's version of an item wins. `base` is the item's content digest in the source
+/// of the last copy, in either direction; `None` if that is unknown.
+pub fn merge(source: Option<&Version>, target: Option<&Version>, base: Option<u64>) -> Merged {
+    let absent = Version {
         is_over: true,
         ..Version::default()
     };
-    let (source, target) = (source.unwrap_or(&none), target.unwrap_or(&none));
-    let further = if source.progress > target.progress {
+    let source = source.unwrap_or(&absent);
+    let target = target.unwrap_or(&absent);
+
+    // If only one side has changed since the last copy, that side wins.
+    let contents_differ = source.decided != target.decided;
+    if contents_differ && base == Some(source.decided) {
+        return Merged::Keep;
+    }
+    if contents_differ && base == Some(target.decided) {
+        return Merged::Take;
+    }
+
+    // If one side continues the other's history, that side wins.
+    match (source.follows(target), target.follows(source)) {
+        (true, false) => return Merged::Take,
+        (false, true) => return Merged::Keep,
+        (true, true) if contents_differ => return Merged::Keep,
+        _ => {}
+    }
+
+    if contents_differ {
+        let are_both_over = source.is_over && target.is_over;
+        if !are_both_over {
+            return Merged::Conflict;
+        }
+        if target.decided == ABSENT {
+            return Merged::Keep;
+        }
+    }
+
+    if source.progress > target.progress {
         Merged::Take
     } else {
         Merged::Keep
-    };
-    let differ = source.decided != target.decided;
-    match (source.follows(target), target.follows(source)) {
-        _ if differ && last == Some(source.decided) => Merged::Keep,
-        _ if differ && last == Some(target.decided) => Merged::Take,
-        (true, false) => Merged::Take,
-        (false, true) => Merged::Keep,
-        _ if !differ => further,
-        (true, true) => Merged::Keep,
-        _ if !(source.is_over && target.is_over) => Merged::Conflict,
-        _ if target.decided == ABSENT => Merged::Keep,
-        _ => further,
     }
 }
 
-/// A number that stands for these parts. Stores keep it, so it must never change. It is never 0.
+/// A 64-bit hash of these parts that is never 0. Stores keep it, so the algorithm must never
+/// change.
 pub fn digest(parts: &[&[u8]]) -> u64 {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
     }
+
     hash.finalize()[..8]
         .iter()
         .fold(0, |number, byte| number << 8 | u64::from(*byte))
@@ -121,16 +144,13 @@ mod tests {
                 history: history.to_vec(),
             })
         };
-        let (fresh, failed, failed_there) = (
-            job(1, 0, false, &[7]),
-            job(1, 5, false, &[7, 8]),
-            job(1, 6, false, &[7, 9]),
-        );
-        let (ended, ended_there, edited) = (
-            job(2, 8, true, &[7, 4]),
-            job(3, 9, true, &[7, 5]),
-            job(4, 9, false, &[6, 3]),
-        );
+        let fresh = job(1, 0, false, &[7]);
+        let failed = job(1, 5, false, &[7, 8]);
+        let failed_there = job(1, 6, false, &[7, 9]);
+        let ended = job(2, 8, true, &[7, 4]);
+        let ended_there = job(3, 9, true, &[7, 5]);
+        let edited = job(4, 9, false, &[6, 3]);
+
         for (source, target, last, expected) in [
             (&ended, &fresh, None, Take),
             (&fresh, &ended, None, Keep),

@@ -1,193 +1,236 @@
-//! Copies for programs that export and import page by page. The same rules decide as for the command, but a page shows only a part
-//! of the source: nothing is removed, and the target wins each conflict.
+//! Copies for programs that export and import page by page. The same rules decide as for the
+//! command, but a page shows only a part of the source: nothing is removed, and the target wins
+//! each conflict.
 
 use hourhand_core::effects::StateEntry;
 use hourhand_core::job::Key;
-use hourhand_core::names::Name;
+use hourhand_core::names::{JobId, Name};
 
-use super::plan::{Plan, Step, Terms};
+use super::plan::{Plan, Terms};
 use super::survey::{Survey, Thing};
 use super::{
-    Exported, ExportedState, IMPORT_BYTES_MAX, Imported, Line, Past, Put, RememberedId, Source,
-    Transfer,
+    Exported, ExportedQueue, ExportedState, IMPORT_BYTES_MAX, Imported, Line, Past, Put,
+    RememberedId, Source, Transfer,
 };
 use crate::checks::{lasting_name, too_many};
 use crate::{ApiTokens, BATCH_MAX, BatchState, Counted, JobRef, Store, StoreError};
 
-/// Does what [`import`](crate::ImportJobs::import) says.
+/// Merges one page of exported items into the target, and returns the outcome of each. Every store
+/// implements [`ImportJobs::import`](crate::ImportJobs::import) with it.
 pub async fn import(
     to: &dyn Store,
     source: &Source,
     items: &[Exported],
 ) -> Result<Vec<Imported>, StoreError> {
-    let bytes: usize = items.iter().map(Exported::bytes).sum();
-    if items.len() > BATCH_MAX {
-        return Err(too_many(items.len()));
-    } else if items.len() > 1 && bytes > IMPORT_BYTES_MAX {
-        let expected = format!("expected at most {IMPORT_BYTES_MAX}, or a single item");
-        return Err(StoreError::Invalid(format!(
-            "batch of {bytes} bytes: {expected}"
-        )));
-    }
-    let (mut page, mut keys) = (Survey::default(), Vec::new());
-    for item in items {
-        keys.push(page.add_item(item, 0));
-        if let (Exported::Job(job), Some(Thing::Job(seen))) = (
-            item,
-            page.things
-                .get_mut(&keys[keys.len() - 1])
-                .map(|seen| &mut seen.thing),
-        ) {
-            seen.whole = Some(job.clone());
-        }
-    }
+    check_page_size(items)?;
+    let (page, keys) = survey_page(items);
+
     let mut line = Line::read(to, source.name.clone()).await?;
     line.reach(to, source.last.max(page.last_number)).await?;
+
     let mut target = Survey::default();
     for item in items {
-        for known in namesakes(to, item, &line).await? {
-            target.add_item(&known, 0);
+        for counterpart in namesakes(to, item, &line).await? {
+            target.add_item(&counterpart, 0);
         }
     }
-    let mut past = Past::of_line(line.clone(), source.back.clone());
-    past.read_queues(to, &source.name, &page).await?;
-    let terms = Terms {
+    let mut baseline = Past::of_line(line.clone(), source.back.clone());
+    baseline.read_queues(to, &source.name, &page).await?;
+
+    let options = Terms {
         backup: source.backup,
         now_ms: to.counts_of(Counted::None).await?.now_ms,
         ..Terms::default()
     };
-    let mut plan = Plan::new(page, target, &past, terms);
-    // The caller makes dead letters of doubtful jobs.
-    plan.steps
-        .values_mut()
-        .for_each(|step| step.takes &= !step.is_gone() && !step.is_doubtful);
-    let batches = items
-        .iter()
-        .zip(&keys)
-        .filter(|(_, key)| plan.steps.get(key).is_some_and(|step| step.takes));
-    let batches: Vec<Put> = batches.filter_map(|(item, _)| batch_of(item)).collect();
+    let mut plan = Plan::new(page, target, &baseline, options);
+    for step in plan.steps.values_mut() {
+        // A page removes nothing, and the caller makes dead letters of doubtful jobs.
+        if step.is_gone() || step.is_doubtful {
+            step.takes = false;
+        }
+    }
+
+    let mut batch_writes = Vec::new();
+    for (item, key) in items.iter().zip(&keys) {
+        if plan.steps.get(key).is_some_and(|step| step.takes) {
+            batch_writes.extend(batch_of(item));
+        }
+    }
     let transfer = Transfer {
         parts: &[],
         lines: &[line],
         to,
     };
-    transfer.put(batches).await?;
+    transfer.put(batch_writes).await?;
     transfer.write(&mut plan, &mut None, &mut |_| {}).await?;
 
-    let mut answers = Vec::new();
+    let mut outcomes = Vec::new();
     for (item, key) in items.iter().zip(keys) {
-        answers.push(match (item, plan.steps.remove(&key)) {
-            (Exported::Queue(queue), _) => {
-                let totals = queue
-                    .totals
-                    .iter()
-                    .zip(past.totals(&queue.queue))
-                    .map(|(now, then)| then.max(*now).to_string());
-                let note =
-                    Vec::from_iter(totals).join(" ") + if queue.paused { " paused" } else { "" };
-                to.set_copy_note(&source.name, queue.queue.as_str(), Some(&note))
-                    .await?;
-                if past.knows(key) {
-                    Imported::There
-                } else {
-                    Imported::Copied
-                }
-            }
-            (
-                _,
-                Some(Step {
-                    is_doubtful: true, ..
-                }),
-            ) => Imported::Doubtful,
-            (_, step) => step.map_or(Imported::There, |step| step.answer()),
-        });
+        if let Exported::Queue(queue) = item {
+            let note = queue_note(queue, &baseline);
+            to.set_copy_note(&source.name, queue.queue.as_str(), Some(&note))
+                .await?;
+        }
+
+        let outcome = match (item, plan.steps.remove(&key)) {
+            (Exported::Queue(_), _) if baseline.knows(key) => Imported::There,
+            (Exported::Queue(_), _) => Imported::Copied,
+            (_, Some(step)) if step.is_doubtful => Imported::Doubtful,
+            (_, Some(step)) => step.answer(),
+            (_, None) => Imported::There,
+        };
+        outcomes.push(outcome);
     }
-    Ok(answers)
+    Ok(outcomes)
 }
 
-/// What the target has under the name of an item.
+fn check_page_size(items: &[Exported]) -> Result<(), StoreError> {
+    if items.len() > BATCH_MAX {
+        return Err(too_many(items.len()));
+    }
+
+    let bytes: usize = items.iter().map(Exported::bytes).sum();
+    if items.len() > 1 && bytes > IMPORT_BYTES_MAX {
+        let expected = format!("expected at most {IMPORT_BYTES_MAX}, or a single item");
+        return Err(StoreError::Invalid(format!(
+            "batch of {bytes} bytes: {expected}"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns a survey of the page, and the key of each item. The survey keeps the whole jobs, because
+/// the source can't be read again.
+fn survey_page(items: &[Exported]) -> (Survey, Vec<u64>) {
+    let mut survey = Survey::default();
+    let mut keys = Vec::new();
+
+    for item in items {
+        let key = survey.add_item(item, 0);
+        keys.push(key);
+
+        if let Exported::Job(job) = item
+            && let Some(surveyed) = survey.things.get_mut(&key)
+            && let Thing::Job(summary) = &mut surveyed.thing
+        {
+            summary.whole = Some(job.clone());
+        }
+    }
+    (survey, keys)
+}
+
+/// The note with a queue's imported totals and its pause, which [`Past::read_queues`] parses.
+fn queue_note(queue: &ExportedQueue, baseline: &Past) -> String {
+    let mut totals = Vec::new();
+    for (current, imported) in queue.totals.iter().zip(baseline.totals(&queue.queue)) {
+        totals.push(imported.max(*current).to_string());
+    }
+
+    let suffix = if queue.paused { " paused" } else { "" };
+    totals.join(" ") + suffix
+}
+
+/// Reads the target's items that have the name of an item of the source.
 async fn namesakes(
     to: &dyn Store,
     item: &Exported,
     line: &Line,
 ) -> Result<Vec<Exported>, StoreError> {
-    let (queue, ids) = match item {
+    match item {
         Exported::Job(job) => {
-            let lasting = [line.stretches.place(job.record), job.record]
-                .map(|record| lasting_name(&job.job.id, record));
-            (
-                &job.job.queue,
-                [&[job.job.id.clone()][..], &lasting].concat(),
-            )
+            let records = [line.stretches.place(job.record), job.record];
+            read_id_holders(to, &job.job.queue, &job.job.id, &records).await
         }
-        Exported::Id(id) => (&id.queue, vec![id.id.clone()]),
+        Exported::Id(id) => read_id_holders(to, &id.queue, &id.id, &[]).await,
         Exported::Queue(queue) => {
             let counts = to.counts_of(Counted::One(&queue.queue)).await?;
-            return Ok(counts.queues.into_iter().map(Exported::from).collect());
+            Ok(counts.queues.into_iter().map(Exported::from).collect())
         }
-        Exported::State(ExportedState {
-            bucket,
-            entry: StateEntry { key, .. },
-        }) => {
-            let found = to
-                .read_state(bucket, std::slice::from_ref(key))
-                .await?
-                .values
-                .into_iter()
-                .flatten();
-            let state = |found| ExportedState {
-                bucket: bucket.clone(),
-                entry: StateEntry {
-                    key: key.clone(),
-                    found,
-                },
-            };
-            return Ok(found.map(state).map(Exported::State).collect());
-        }
-    };
-    let kept = to
-        .kept_ids(Some(queue), &ids[0])
-        .await?
-        .into_iter()
-        .filter(|kept| !kept.has_record)
-        .map(|kept| {
-            let (queue, id) = (kept.queue, ids[0].clone());
-            Exported::Id(RememberedId {
-                queue,
-                id,
-                state: kept.state,
-                due_ms: kept.due_ms,
-                forget_ms: kept.until_ms,
-            })
-        });
-    let names = Vec::from_iter(ids.iter().map(|id| JobRef {
-        queue: queue.clone(),
-        id: id.clone(),
-    }));
-    let jobs = to.export_jobs(&names).await?.into_iter().flatten();
-    Ok(jobs
-        .map(|job| Exported::Job(Box::new(job)))
-        .chain(kept)
-        .collect())
+        Exported::State(state) => read_state_entry(to, &state.bucket, &state.entry.key).await,
+    }
 }
 
-/// The numbers of a batch travel in the payload of its last job.
+async fn read_state_entry(
+    to: &dyn Store,
+    bucket: &Name,
+    key: &str,
+) -> Result<Vec<Exported>, StoreError> {
+    let snapshot = to.read_state(bucket, &[key.to_owned()]).await?;
+
+    let mut items = Vec::new();
+    for found in snapshot.values.into_iter().flatten() {
+        let entry = StateEntry {
+            key: key.to_owned(),
+            found,
+        };
+        items.push(Exported::State(ExportedState {
+            bucket: bucket.clone(),
+            entry,
+        }));
+    }
+    Ok(items)
+}
+
+/// Reads the job or the reservation that has this id, and the jobs in `records` that once had it.
+async fn read_id_holders(
+    to: &dyn Store,
+    queue: &Name,
+    id: &JobId,
+    records: &[u64],
+) -> Result<Vec<Exported>, StoreError> {
+    let in_queue = |id| JobRef {
+        queue: queue.clone(),
+        id,
+    };
+    let mut names = vec![in_queue(id.clone())];
+    for record in records {
+        names.push(in_queue(lasting_name(id, *record)));
+    }
+
+    let reservations = to.kept_ids(Some(queue), id).await?;
+    let jobs = to.export_jobs(&names).await?;
+
+    let mut holders = Vec::new();
+    for job in jobs.into_iter().flatten() {
+        holders.push(Exported::Job(Box::new(job)));
+    }
+    for reservation in reservations {
+        if !reservation.has_record {
+            holders.push(Exported::Id(RememberedId {
+                queue: reservation.queue,
+                id: id.clone(),
+                state: reservation.state,
+                due_ms: reservation.due_ms,
+                forget_ms: reservation.until_ms,
+            }));
+        }
+    }
+    Ok(holders)
+}
+
+/// The write that restores a batch's counts, if the item is its waiting last job. An export carries
+/// the counts in that job's payload.
 fn batch_of(item: &Exported) -> Option<Put> {
     let Exported::Job(job) = item else {
         return None;
     };
-    let (Some(Key::AfterBatch(batch)), None, false) = (job.job.key(), job.end, job.is_freed) else {
+    let Some(Key::AfterBatch(batch)) = job.job.key() else {
         return None;
     };
+    if job.end.is_some() || job.is_freed {
+        return None;
+    }
+
     let payload: serde_json::Value = serde_json::from_slice(&job.job.payload).ok()?;
-    let numbers = ["completed", "dead", "cancelled"].map(|key| payload[key].as_u64().unwrap_or(0));
-    Some(Put::Batch(batch.to_owned(), BatchState::Open, numbers))
+    let counts = ["completed", "dead", "cancelled"].map(|key| payload[key].as_u64().unwrap_or(0));
+    Some(Put::Batch(batch.to_owned(), BatchState::Open, counts))
 }
 
-/// Copies the tokens of the HTTP API. Returns the number copied, and the names of the skipped tokens.
+/// Copies the tokens of the HTTP API. Returns the number copied, and the names of the skipped
+/// tokens.
 ///
-/// Only the first complete copy between two stores adds tokens: a later one could restore a revoked token. A token is
-/// also skipped if the target has a different token of that name.
+/// Only the first complete copy between two stores adds tokens: a later one could restore a revoked
+/// token. A token is also skipped if the target has a different token of that name.
 ///
 /// # Errors
 /// When a store is unavailable, or refuses.
@@ -199,19 +242,20 @@ pub async fn tokens(
 ) -> Result<(u64, Vec<Name>), StoreError> {
     let was_copied =
         source.backup || line.has_brought() || source.back.as_ref().is_some_and(Line::has_brought);
-    let there = to.tokens().await?;
-    let (mut copied, mut left_out) = (0, Vec::new());
-    for token in from
-        .tokens()
-        .await?
-        .into_iter()
-        .filter(|token| !there.contains(token))
-    {
+    let target_tokens = to.tokens().await?;
+
+    let mut copied = 0;
+    let mut skipped = Vec::new();
+    for token in from.tokens().await? {
+        if target_tokens.contains(&token) {
+            continue;
+        }
+
         if !was_copied && to.add_token(&token).await? {
             copied += 1;
         } else {
-            left_out.push(token.name);
+            skipped.push(token.name);
         }
     }
-    Ok((copied, left_out))
+    Ok((copied, skipped))
 }

@@ -1,7 +1,8 @@
-//! What two stores know of the last copy between them.
+//! The record of the last copy between two stores, which is the base of the three-way merge.
 //!
-//! A copy in either direction compares with the newer of their two [`Ledger`]s. Versions up to 0.2 and the library's
-//! [`import`](crate::ImportJobs::import) keep none. Then the sequence numbers of the [`Line`] tell what they can.
+//! A copy in either direction compares with the newer of the two stores' [`Ledger`]s. Versions up
+//! to 0.2 and the library's [`import`](crate::ImportJobs::import) keep no ledger. Then the base is
+//! inferred from the sequence numbers of the [`Line`].
 
 use std::collections::HashMap;
 
@@ -14,11 +15,26 @@ use super::survey::{JobSeen, Seen, Survey, Thing, key_of};
 use super::{CopyNotes, Ledger, Line};
 use crate::{Maintain, StoreError};
 
-/// The note under the name of a store with the line of the last copy from it, or from a clone or a backup of it.
+/// The note, under a store's name, with the line of the last copy from that store or from a *twin*:
+/// a clone, a backup, or the store itself before a restore.
 const TWIN: &str = ":twin";
 
-/// The entry of a thing of which it is unknown what was decided.
+/// The ledger's value for an item whose content digest is unknown.
 const UNKNOWN: u64 = u64::MAX;
+
+/// One of the two stores of a copy.
+#[derive(Debug, Clone, Copy)]
+enum CopySide {
+    Source,
+    Target,
+}
+
+/// A ledger that may be that of the last copy.
+struct CandidateLedger<'a> {
+    ledger: Ledger<'a>,
+    /// Set if the ledger records a copy from a twin of this store.
+    twin_of: Option<CopySide>,
+}
 
 /// The last copy between two stores.
 #[derive(Debug, Default)]
@@ -26,12 +42,12 @@ pub struct Past {
     /// How many copies have left a ledger; 0 if there is none.
     generation: u64,
     ledger: HashMap<u64, u64>,
-    /// If the last copy came from a clone or a backup of one store, or from that store before it was restored: whether that is the source.
-    twin_of_source: Option<bool>,
-    /// The source's name.
+    /// Set if the last copy came from a twin of this store.
+    twin_of: Option<CopySide>,
     name: Option<String>,
-    /// The line of each part of the source, and that of the way back.
+    /// The line of each shard of the source.
     lines: Vec<Option<Line>>,
+    /// The line of copies from the target to the source.
     back: Option<Line>,
 }
 
@@ -44,61 +60,51 @@ impl Past {
         }
     }
 
-    /// Reads it from the parts of the source and from the target. Changes nothing.
+    /// Reads the record of the last copy from the source's shards and the target. Changes nothing.
     pub async fn read(
         parts: &[&dyn Maintain],
         to: &dyn Maintain,
         source: &Survey,
     ) -> Result<Self, StoreError> {
-        let (source_origin, target_origin) =
-            (parts[0].export_source().await?, to.export_source().await?);
-        let mut past = Self {
-            name: source_origin.name,
+        let from = parts[0];
+        let source_info = from.export_source().await?;
+        let target_info = to.export_source().await?;
+        let target_name = target_info.name.clone();
+
+        let mut baseline = Self {
+            name: source_info.name,
             ..Self::default()
         };
         for part in parts {
-            past.lines.push(
-                to.import_line(&marks_before(part.export_source().await?))
-                    .await?,
-            );
+            let marks = marks_before(part.export_source().await?);
+            baseline.lines.push(to.import_line(&marks).await?);
         }
-        let target_name = target_origin.name.clone();
-        past.back = parts[0].import_line(&marks_before(target_origin)).await?;
-        let mut ledgers = Vec::new();
-        let ways = [
-            (to, &past.lines[0], &past.name, true),
-            (parts[0], &past.back, &target_name, false),
-        ];
-        for (store, line, other, is_source) in ways {
-            let (line, twin) = match (line, other) {
-                (Some(line), _) => (Some(line.name.clone()), None),
-                (None, Some(name)) => (store.copy_note(name, TWIN).await?, Some(is_source)),
-                (None, None) => continue,
-            };
-            let Some(line) = line else { continue };
-            ledgers.extend(
-                Ledger::open(store, &line)
-                    .await?
-                    .map(|ledger| (ledger, twin)),
-            );
-        }
-        if let Some((newest, twin)) = ledgers
+        baseline.back = from.import_line(&marks_before(target_info)).await?;
+
+        let forward = find_ledger(to, &baseline.lines[0], &baseline.name, CopySide::Source).await?;
+        let reverse = find_ledger(from, &baseline.back, &target_name, CopySide::Target).await?;
+        let newest = [forward, reverse]
             .into_iter()
-            .max_by_key(|(ledger, twin)| (ledger.generation, twin.is_none()))
-        {
-            (past.generation, past.twin_of_source) = (newest.generation, twin);
-            past.ledger = newest.entries().await?;
-            return Ok(past);
+            .flatten()
+            .max_by_key(|candidate| (candidate.ledger.generation, candidate.twin_of.is_none()));
+        if let Some(CandidateLedger { ledger, twin_of }) = newest {
+            baseline.generation = ledger.generation;
+            baseline.twin_of = twin_of;
+            baseline.ledger = ledger.entries().await?;
+            return Ok(baseline);
         }
-        let mut lines = Vec::from_iter(past.back.clone().map(|back| (parts[0], back)));
-        lines.extend(past.lines.iter().flatten().map(|line| (to, line.clone())));
-        for (store, line) in lines {
-            past.read_queues(store, &line.name, source).await?;
+
+        if let Some(line) = baseline.back.clone() {
+            baseline.read_queues(from, &line.name, source).await?;
         }
-        Ok(past)
+        for line in baseline.lines.clone().into_iter().flatten() {
+            baseline.read_queues(to, &line.name, source).await?;
+        }
+        Ok(baseline)
     }
 
-    /// Without a ledger, each queue has a note: the totals that were added, and ` paused` if it was.
+    /// Loads the notes that a copy without a ledger leaves for each queue. A note has the totals
+    /// that were imported, then ` paused` if the queue was paused.
     pub(super) async fn read_queues(
         &mut self,
         store: &dyn CopyNotes,
@@ -109,20 +115,19 @@ impl Past {
             let Some(note) = store.copy_note(line, queue.as_str()).await? else {
                 continue;
             };
-            for (i, total) in note
-                .split(' ')
-                .map_while(|word| word.parse::<u64>().ok())
-                .enumerate()
-            {
-                *self.ledger.entry(total_key(queue, i)).or_default() += total;
+
+            let totals = note.split(' ').map_while(|word| word.parse::<u64>().ok());
+            for (index, total) in totals.enumerate() {
+                *self.ledger.entry(total_key(queue, index)).or_default() += total;
             }
-            let paused = if note.ends_with(" paused") {
+
+            let pause_digest = if note.ends_with(" paused") {
                 digest(&[])
             } else {
                 ABSENT
             };
             self.ledger
-                .insert(key_of(&Thing::Pause(queue.clone())), paused);
+                .insert(key_of(&Thing::Pause(queue.clone())), pause_digest);
         }
         Ok(())
     }
@@ -131,85 +136,96 @@ impl Past {
         self.ledger.contains_key(&key)
     }
 
-    /// The totals that a queue had.
+    /// The totals that a queue had at the last copy.
     pub(super) fn totals(&self, queue: &Name) -> [u64; 4] {
         std::array::from_fn(|i| self.ledger.get(&total_key(queue, i)).copied().unwrap_or(0))
     }
 
     /// The target's record of a job of the source, if a copy in either direction has brought it.
     pub(super) fn record_in_target(&self, job: &JobSeen) -> Option<u64> {
-        let came = self
-            .back
-            .as_ref()
-            .and_then(|back| back.record_in_source(job.record))
-            .filter(|_| job.part == 0);
-        came.or_else(|| {
-            self.lines
-                .get(job.part)?
-                .as_ref()?
-                .record_in_target(job.record)
-        })
+        if job.part == 0
+            && let Some(reverse_line) = &self.back
+            && let Some(record) = reverse_line.record_in_source(job.record)
+        {
+            return Some(record);
+        }
+
+        let line = self.lines.get(job.part)?.as_ref()?;
+        line.record_in_target(job.record)
     }
 
-    /// What was decided of a thing; `None` if that is unknown.
+    /// The content digest that an item had at the last copy; `None` if that is unknown.
     pub(super) fn decided(&self, step: &Step) -> Option<u64> {
-        let key = step.key;
-        let last = self.ledger.get(&key).copied().unwrap_or(ABSENT);
-        if let Some(is_source) = self.twin_of_source {
-            // What the other store has from the twin may be older or newer than what this one has.
-            let other = if is_source {
-                &step.target
-            } else {
-                &step.source
+        let recorded = self.ledger.get(&step.key).copied().unwrap_or(ABSENT);
+
+        if let Some(side) = self.twin_of {
+            // The version that the other store got from the twin may be older or newer than this
+            // store's.
+            let in_other_store = match side {
+                CopySide::Source => &step.target,
+                CopySide::Target => &step.source,
             };
-            return Some(last).filter(|_| {
-                other
-                    .as_ref()
-                    .is_none_or(|seen| seen.version.decided != last)
-            });
+            return match in_other_store {
+                Some(item) if item.version.decided == recorded => None,
+                _ => Some(recorded),
+            };
         }
+
+        if self.generation > 0 || self.knows(step.key) || !self.has_complete_copy() {
+            return (recorded != UNKNOWN).then_some(recorded);
+        }
+        self.infer_base_digest(step)
+    }
+
+    fn has_complete_copy(&self) -> bool {
         let mut lines = self.lines.iter().chain([&self.back]).flatten();
-        if self.generation > 0 || self.knows(key) || !lines.any(Line::has_brought) {
-            return Some(last).filter(|last| *last != UNKNOWN);
-        }
-        let number = |seen: &Seen| match &seen.thing {
-            Thing::Job(job) => Some((job.part, job.record.max(job.place))),
-            Thing::State(state) => Some((0, state.entry.found.version)),
-            _ => None,
-        };
-        let back = self.back.as_ref();
-        let came = step.target.as_ref().filter(|seen| {
-            let came = |n| {
-                self.lines
-                    .iter()
-                    .flatten()
-                    .any(|line| line.record_in_source(n).is_some())
-            };
-            number(seen).is_some_and(|(_, n)| {
-                came(n) || back.is_some_and(|back| back.record_in_target(n).is_some())
-            })
-        });
-        let went = step.source.as_ref().filter(|seen| {
-            let went = |part: usize, n| {
-                self.lines[part]
-                    .as_ref()
-                    .is_some_and(|line| line.record_in_target(n).is_some())
-            };
-            number(seen).is_some_and(|(part, n)| {
-                went(part, n) || back.is_some_and(|back| back.record_in_source(n).is_some())
-            })
-        });
+        lines.any(Line::has_brought)
+    }
+
+    /// Without a ledger, a version whose sequence number an earlier copy has covered is the base.
+    fn infer_base_digest(&self, step: &Step) -> Option<u64> {
         match step.thing() {
             // A job keeps its numbers when it changes, so its history must decide.
-            Thing::Job(_) if step.source.is_some() && step.target.is_some() => None,
-            Thing::Record(..) => None,
-            _ if step.is_replacement => Some(ABSENT),
-            _ => Some(came.or(went).map_or(ABSENT, |seen| seen.version.decided)),
+            Thing::Job(_) if step.source.is_some() && step.target.is_some() => return None,
+            Thing::Record(..) => return None,
+            _ if step.is_replacement => return Some(ABSENT),
+            _ => {}
+        }
+
+        match (&step.source, &step.target) {
+            (_, Some(item)) if self.was_target_item_copied(item) => Some(item.version.decided),
+            (Some(item), _) if self.was_source_item_copied(item) => Some(item.version.decided),
+            _ => Some(ABSENT),
         }
     }
 
-    /// Begins the ledger of a copy. Things that are still to be written, or are left out, keep their entries. So do all others if
-    /// the plan has not read all of the source.
+    /// Whether an earlier complete copy, in either direction, has covered this item of the target.
+    fn was_target_item_copied(&self, item: &Seen) -> bool {
+        let Some(number) = sequence_number(item) else {
+            return false;
+        };
+
+        let was_imported = |line: &Line| line.record_in_source(number).is_some();
+        let was_exported = |line: &Line| line.record_in_target(number).is_some();
+        self.lines.iter().flatten().any(was_imported)
+            || self.back.as_ref().is_some_and(was_exported)
+    }
+
+    /// Whether an earlier complete copy, in either direction, has covered this item of the source.
+    fn was_source_item_copied(&self, item: &Seen) -> bool {
+        let Some(number) = sequence_number(item) else {
+            return false;
+        };
+        let shard = item.job().map_or(0, |job| job.part);
+
+        let was_exported = |line: &Line| line.record_in_target(number).is_some();
+        let was_imported = |line: &Line| line.record_in_source(number).is_some();
+        self.lines[shard].as_ref().is_some_and(was_exported)
+            || self.back.as_ref().is_some_and(was_imported)
+    }
+
+    /// Begins the ledger of a new copy. Items that are still to be written, or are left out, keep
+    /// their entries. So do the items outside the plan, unless it `has_read_all` of the source.
     pub async fn go_on<'a>(
         &self,
         plan: &Plan,
@@ -222,25 +238,22 @@ impl Past {
         } else {
             self.ledger.clone()
         };
+
         for step in plan.steps.values() {
             let is_settled = !step.takes && (step.is_conflict || step.left_out.is_none());
-            entries.insert(
-                step.key,
-                if is_settled {
-                    step.entry().1
-                } else {
-                    self.decided(step).unwrap_or(UNKNOWN)
-                },
-            );
+            let content_digest = if is_settled {
+                step.source_digest()
+            } else {
+                self.decided(step).unwrap_or(UNKNOWN)
+            };
+            entries.insert(step.key, content_digest);
         }
         for queue in plan.queues.keys() {
             entries.extend(total_entries(queue, self.totals(queue)));
         }
-        let entries = Vec::from_iter(
-            entries
-                .into_iter()
-                .filter(|(_, decided)| *decided != ABSENT),
-        );
+        entries.retain(|_, value| *value != ABSENT);
+
+        let entries = Vec::from_iter(entries);
         let ledger = Ledger::begin(to, line, self.generation + 1, &entries).await?;
         if let Some(name) = &self.name {
             to.set_copy_note(name, TWIN, Some(line)).await?;
@@ -249,11 +262,43 @@ impl Past {
     }
 }
 
+/// Opens the ledger that `store` keeps of copies from the other store. Without a line between the
+/// two, it looks for a ledger of the other store's twin.
+async fn find_ledger<'a>(
+    store: &'a dyn CopyNotes,
+    line: &Option<Line>,
+    other_name: &Option<String>,
+    other_side: CopySide,
+) -> Result<Option<CandidateLedger<'a>>, StoreError> {
+    let line_name = match (line, other_name) {
+        (Some(line), _) => Some(line.name.clone()),
+        (None, Some(name)) => store.copy_note(name, TWIN).await?,
+        (None, None) => None,
+    };
+    let Some(line_name) = line_name else {
+        return Ok(None);
+    };
+
+    let twin_of = line.is_none().then_some(other_side);
+    let ledger = Ledger::open(store, &line_name).await?;
+    Ok(ledger.map(|ledger| CandidateLedger { ledger, twin_of }))
+}
+
+/// The latest sequence number of a job or a state entry. Other items have none.
+fn sequence_number(item: &Seen) -> Option<u64> {
+    match &item.thing {
+        Thing::Job(job) => Some(job.record.max(job.place)),
+        Thing::State(state) => Some(state.entry.found.version),
+        _ => None,
+    }
+}
+
 /// The entries of a ledger for the totals of a queue.
 pub(super) fn total_entries(queue: &Name, totals: [u64; 4]) -> [(u64, u64); 4] {
     std::array::from_fn(|i| (total_key(queue, i), totals[i]))
 }
 
-fn total_key(queue: &Name, total: usize) -> u64 {
-    digest(&[b"total", queue.as_str().as_bytes(), &[total as u8]])
+/// The ledger's key for one of a queue's four totals.
+fn total_key(queue: &Name, index: usize) -> u64 {
+    digest(&[b"total", queue.as_str().as_bytes(), &[index as u8]])
 }

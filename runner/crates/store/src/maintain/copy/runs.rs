@@ -2,18 +2,26 @@
 
 use std::collections::HashMap;
 
-use hourhand_core::job::State;
 use hourhand_core::steps::stored::BUCKET;
 
 use super::{Plan, Step, Thing};
+
+/// Whether the target gets the job of a run from the source, and in which state.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum JobCopyStatus {
+    #[default]
+    NotCopied,
+    Copied,
+    CopiedAsCompleted,
+}
 
 impl Step {
     /// The run's key, if this is a job or an entry of a run.
     pub(super) fn run(&self) -> Option<&str> {
         match self.thing() {
             Thing::Job(job) => Some(&job.run.0),
-            Thing::State(it) if it.bucket.as_str() == BUCKET => {
-                it.entry.key.split(['/', '@']).next()
+            Thing::State(state) if state.bucket.as_str() == BUCKET => {
+                state.entry.key.split(['/', '@']).next()
             }
             _ => None,
         }
@@ -21,30 +29,39 @@ impl Step {
 }
 
 impl Plan {
-    /// Decides the pages of a run as its job is decided. An event that only one store has received is kept.
+    /// Takes the pages of a run from the same store as its job. An event that only one store has
+    /// received is kept.
     pub(super) fn runs_follow_jobs(&mut self) {
-        // Of each run whose job the target gets: whether that has completed.
-        let mut runs: HashMap<String, Option<bool>> = HashMap::new();
+        let mut status_by_run: HashMap<String, JobCopyStatus> = HashMap::new();
         for step in self.steps.values() {
             let Thing::Job(job) = step.thing() else {
                 continue;
             };
-            let comes = runs.entry(job.run.0.clone()).or_default();
+
+            let status = status_by_run.entry(job.run.0.clone()).or_default();
             if step.takes && step.source.is_some() {
-                *comes = Some(job.end.is_some_and(|end| end.state == State::Completed));
+                *status = if job.has_completed() {
+                    JobCopyStatus::CopiedAsCompleted
+                } else {
+                    JobCopyStatus::Copied
+                };
             }
         }
+
         for step in self.steps.values_mut() {
             let Thing::State(state) = step.thing() else {
                 continue;
             };
-            let Some(comes) = step.run().and_then(|run| runs.get(run)) else {
+            let Some(&status) = step.run().and_then(|run| status_by_run.get(run)) else {
                 continue;
             };
-            if !state.entry.key.contains('@') || step.source.is_some() == comes.is_some() {
-                step.settle(comes.is_some() && step.differs());
+
+            let is_job_copied = status != JobCopyStatus::NotCopied;
+            let is_page = !state.entry.key.contains('@');
+            if is_page || step.source.is_some() == is_job_copied {
+                step.settle(is_job_copied && step.differs());
             }
-            step.is_after_job = *comes == Some(true);
+            step.is_after_job = status == JobCopyStatus::CopiedAsCompleted;
         }
     }
 }

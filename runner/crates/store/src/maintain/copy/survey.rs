@@ -1,4 +1,5 @@
-//! Reads all things of a store, without the payloads and logs of its jobs, and says what a copy compares of each.
+//! Reads an inventory of a store: all items, each with the version that a copy compares. It keeps
+//! no payloads or logs.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -9,36 +10,36 @@ use hourhand_core::steps::stored::RunKey;
 
 use super::items::BY_COPY;
 use super::merge::{ABSENT, Version, digest};
-use super::transfer::Stage;
+use super::stage::WriteStage;
 use super::{Exported, ExportedJob, ExportedQueue, ExportedState, JobEnd, RememberedId};
 use crate::history::{Event, letter_of, read_event};
 use crate::records::own::Bucket;
 use crate::{BATCH_MAX, BatchQuery, BatchSeen, BatchState, Batches, JobRef, Maintain, StoreError};
 
-/// The things of one store.
+/// The items of one store.
 #[derive(Debug, Default)]
 pub struct Survey {
-    /// By a digest of what makes two things the same in all stores.
+    /// By item key: a digest that identifies an item across stores.
     pub(super) things: HashMap<u64, Seen>,
     pub(super) queues: BTreeMap<Name, ExportedQueue>,
     /// How many jobs were read.
     pub jobs: u64,
     /// The highest sequence number that was read.
     pub last_number: u64,
-    /// The sorts of things, as in [`Thing::name`], of which some could not be read.
+    /// The sorts of items, as in [`Thing::name`], of which some could not be read.
     pub unread: Vec<&'static str>,
-    /// Whether the doctor has set jobs aside.
+    /// Whether the doctor has quarantined jobs.
     pub has_quarantine: bool,
 }
 
-/// A thing in one store.
+/// An item with its version in one store.
 #[derive(Debug, Clone)]
 pub struct Seen {
     pub thing: Thing,
     pub version: Version,
 }
 
-/// Something that a copy decides about.
+/// The unit that a copy merges.
 #[derive(Debug, Clone)]
 pub enum Thing {
     Job(Box<JobSeen>),
@@ -46,7 +47,8 @@ pub enum Thing {
     State(ExportedState),
     Batch(Box<BatchSeen>),
     Pause(Name),
-    /// A [`TOKEN`], [`SCHEDULE`], [`CANARY`] or the list of each [`RELEASE`], with its stored text. The command reads and writes these.
+    /// A [`TOKEN`], [`SCHEDULE`], [`CANARY`] or the list of each [`RELEASE`], with its stored text.
+    /// The command reads and writes these.
     Record(&'static str, Name, String),
 }
 
@@ -64,7 +66,7 @@ impl Thing {
             Self::State(state) => ("state", format!("{}/{}", state.bucket, state.entry.key)),
             Self::Batch(batch) => ("batch", batch.name.clone()),
             Self::Pause(queue) => ("pause", queue.to_string()),
-            Self::Record(what, name, _) => (what, name.to_string()),
+            Self::Record(sort, name, _) => (sort, name.to_string()),
         }
     }
 }
@@ -76,28 +78,44 @@ pub struct JobSeen {
     pub name: JobRef,
     pub(super) has_id: bool,
     pub(super) run: RunKey,
-    /// The shard that has it, by its place among the parts of the source.
+    /// The index of the job's shard in the source.
     pub(super) part: usize,
     pub record: u64,
     pub(super) place: u64,
-    /// A digest of what has given it that place.
+    /// A digest of the enqueue or requeue that has given the job its position.
     pub(super) placed_by: u64,
     pub(super) enqueued_ms: u64,
     pub(super) due_ms: u64,
-    /// Its highest attempt. A retry by hand counts from 1 again.
+    /// The job's highest attempt. A requeue counts from 1 again.
     pub(super) attempts: u32,
     pub(super) end: Option<JobEnd>,
     pub taken_back: bool,
-    /// The schedule of which it is a slot.
+    /// The schedule that has enqueued the job.
     pub(super) schedule: Option<Name>,
-    pub(super) stage: Stage,
+    pub(super) stage: WriteStage,
     pub(super) last_event: Vec<u8>,
-    /// All of it, if it can't be read again.
+    /// The complete job, if the source can't be read again.
     pub(super) whole: Option<Box<ExportedJob>>,
 }
 
+impl JobSeen {
+    pub(super) fn is_waiting(&self) -> bool {
+        self.end.is_none()
+    }
+
+    pub(super) fn has_completed(&self) -> bool {
+        self.end.is_some_and(|end| end.state == State::Completed)
+    }
+
+    /// Whether the job has no history event since its enqueue.
+    pub(super) fn is_untouched(&self) -> bool {
+        self.last_event.is_empty()
+    }
+}
+
 impl Survey {
-    /// Adds all that a store, or one shard, exports. `now_ms` is the time by which remembered ids have lapsed.
+    /// Adds all items that a store or a shard exports. Skips remembered ids that have expired by
+    /// `now_ms`, and the reserved buckets that stay with their store.
     pub async fn read(
         &mut self,
         store: &dyn Maintain,
@@ -108,13 +126,18 @@ impl Survey {
         loop {
             let page = store.export(cursor).await?;
             for item in &page.items {
-                match item {
-                    Exported::Id(id) if id.forget_ms <= now_ms => {}
-                    Exported::State(state)
-                        if Bucket::named(&state.bucket).is_some_and(|it| !it.is_copied()) => {}
-                    _ => _ = self.add_item(item, part),
+                let is_copied = match item {
+                    Exported::Id(id) => id.forget_ms > now_ms,
+                    Exported::State(state) => {
+                        Bucket::named(&state.bucket).is_none_or(Bucket::is_copied)
+                    }
+                    Exported::Job(_) | Exported::Queue(_) => true,
+                };
+                if is_copied {
+                    self.add_item(item, part);
                 }
             }
+
             let Some(next) = page.cursor else {
                 return Ok(());
             };
@@ -122,12 +145,13 @@ impl Survey {
         }
     }
 
-    /// Adds the batches. A Redis user who may not use gates has none.
+    /// Adds the batches, or marks them as unreadable: a Redis user may lack access to gates.
     pub async fn read_batches(&mut self, store: &dyn Batches) -> Result<(), StoreError> {
         let mut query = BatchQuery {
             limit: BATCH_MAX,
             ..BatchQuery::default()
         };
+
         loop {
             let page = match store.batches(&query).await {
                 Err(StoreError::Refused(_)) => {
@@ -136,9 +160,10 @@ impl Survey {
                 }
                 page => page?,
             };
-            page.items
-                .into_iter()
-                .for_each(|batch| self.add_batch(batch));
+            for batch in page.items {
+                self.add_batch(batch);
+            }
+
             let Some(next) = page.cursor else {
                 return Ok(());
             };
@@ -148,11 +173,12 @@ impl Survey {
 
     pub(super) fn add_batch(&mut self, batch: BatchSeen) {
         let is_over = batch.state == BatchState::Ended;
-        // A batch of which nothing has ended follows from its jobs.
+        // A batch without an ended member needs no write: copying its jobs recreates it.
         let decided = match [batch.completed, batch.dead, batch.cancelled] {
             [0, 0, 0] => ABSENT,
             numbers => digest(&[format!("{numbers:?} {is_over}").as_bytes()]),
         };
+
         let version = Version {
             decided,
             progress: batch.changed_ms.unwrap_or(0),
@@ -162,7 +188,7 @@ impl Survey {
         self.add(Thing::Batch(Box::new(batch)), version);
     }
 
-    /// Adds a thing that is known by its name. Returns its key.
+    /// Adds an item that its name identifies. Returns its key.
     pub fn add(&mut self, thing: Thing, version: Version) -> u64 {
         let key = key_of(&thing);
         self.things.insert(key, Seen { thing, version });
@@ -171,67 +197,71 @@ impl Survey {
 
     /// Adds an item, and returns its key.
     pub(super) fn add_item(&mut self, item: &Exported, part: usize) -> u64 {
-        let version = |parts: &[&[u8]]| Version {
-            decided: digest(parts),
-            ..Version::default()
-        };
-        self.last_number = self.last_number.max(match item {
+        let sequence_number = match item {
             Exported::Job(job) => job.record.max(job.place),
             Exported::State(state) => state.entry.found.version,
             _ => 0,
-        });
+        };
+        self.last_number = self.last_number.max(sequence_number);
+
         match item {
             Exported::Job(job) => self.add_job(job, part),
             Exported::Id(id) => {
-                let version = version(&[&id.forget_ms.to_be_bytes()]);
-                self.add(
-                    Thing::Id(id.clone()),
-                    Version {
-                        progress: id.forget_ms,
-                        is_over: true,
-                        ..version
-                    },
-                )
-            }
-            Exported::State(state) => self.add(
-                Thing::State(state.clone()),
-                version(&[&state.entry.found.value]),
-            ),
-            Exported::Queue(queue) => {
-                let none = || ExportedQueue {
-                    kinds: Vec::new(),
-                    totals: [0; 4],
-                    ..queue.clone()
+                let version = Version {
+                    progress: id.forget_ms,
+                    is_over: true,
+                    ..content_version(&[&id.forget_ms.to_be_bytes()])
                 };
-                let sum = self.queues.entry(queue.queue.clone()).or_insert_with(none);
-                sum.kinds.extend_from_slice(&queue.kinds);
-                sum.totals = std::array::from_fn(|i| sum.totals[i] + queue.totals[i]);
-                let pause = Thing::Pause(queue.queue.clone());
-                if queue.paused {
-                    self.add(pause, version(&[]))
-                } else {
-                    key_of(&pause)
-                }
+                self.add(Thing::Id(id.clone()), version)
             }
+            Exported::State(state) => {
+                let version = content_version(&[&state.entry.found.value]);
+                self.add(Thing::State(state.clone()), version)
+            }
+            Exported::Queue(queue) => self.add_queue(queue),
         }
     }
 
-    fn add_job(&mut self, exported: &ExportedJob, part: usize) -> u64 {
-        let (mut key, mut seen) = job_seen(exported, part);
-        let number = |seen: &Seen| seen.job().map(|job| (job.has_id, job.part, job.record));
-        // Two jobs of one millisecond or one slot may have had the same id. The newer one keeps the key.
-        while let Some(other) = self.things.get_mut(&key) {
-            if number(other).map(|(_, part, record)| (part, record))
-                == Some((part, exported.record))
-            {
+    /// Sums a queue's kinds and totals over the shards. Returns the item key of the queue's pause.
+    fn add_queue(&mut self, queue: &ExportedQueue) -> u64 {
+        let empty = || ExportedQueue {
+            kinds: Vec::new(),
+            totals: [0; 4],
+            ..queue.clone()
+        };
+        let sum = self.queues.entry(queue.queue.clone()).or_insert_with(empty);
+        sum.kinds.extend_from_slice(&queue.kinds);
+        sum.totals = std::array::from_fn(|i| sum.totals[i] + queue.totals[i]);
+
+        let pause = Thing::Pause(queue.queue.clone());
+        if queue.paused {
+            self.add(pause, content_version(&[]))
+        } else {
+            key_of(&pause)
+        }
+    }
+
+    /// Adds a job, unless an earlier page of the export had it. Returns the last key that it
+    /// probed.
+    fn add_job(&mut self, exported: &ExportedJob, shard: usize) -> u64 {
+        let (mut key, mut item) = job_seen(exported, shard);
+        let is_same_job = |job: &JobSeen| job.part == shard && job.record == exported.record;
+        let recency = |item: &Seen| item.job().map(|job| (job.has_id, job.part, job.record));
+
+        // Two jobs of one millisecond or one slot may have had the same id. The newer one keeps the
+        // key, and the older one moves to the next.
+        while let Some(occupant) = self.things.get_mut(&key) {
+            if occupant.job().is_some_and(is_same_job) {
                 return key;
-            } else if number(other) < number(&seen) {
-                std::mem::swap(other, &mut seen);
+            }
+            if recency(occupant) < recency(&item) {
+                std::mem::swap(occupant, &mut item);
             }
             key = key.wrapping_add(1);
         }
+
         self.jobs += 1;
-        self.things.insert(key, seen);
+        self.things.insert(key, item);
         key
     }
 }
@@ -246,53 +276,141 @@ impl Seen {
 }
 
 pub(super) fn key_of(thing: &Thing) -> u64 {
-    let (what, name) = thing.name();
-    digest(&[what.as_bytes(), name.as_bytes()])
+    let (sort, name) = thing.name();
+    digest(&[sort.as_bytes(), name.as_bytes()])
 }
 
-/// The schedule of which a job is a slot. Its id is `name@time`.
+/// A version that consists of a content digest alone.
+fn content_version(content: &[&[u8]]) -> Version {
+    Version {
+        decided: digest(content),
+        ..Version::default()
+    }
+}
+
+/// The schedule that has enqueued a job. Such a job has the id `name@time`.
 fn schedule_of(id: &JobId, meta: &[(String, String)]) -> Option<Name> {
     let name = Facts::of(meta).schedule()?;
     let is_slot = id.as_str().strip_prefix(name.as_str())?.starts_with('@');
     is_slot.then_some(name)
 }
 
-/// A job with its key. An id is not enough for a key: a later job may have it too.
-pub(super) fn job_seen(exported: &ExportedJob, part: usize) -> (u64, Seen) {
-    let ExportedJob {
-        job,
-        has_id,
-        record,
-        place,
-        due_ms,
-        end,
-        taken_back,
-        ..
-    } = exported;
+/// Reduces an exported job to the parts that a plan needs, and returns them with its item key.
+pub(super) fn job_seen(exported: &ExportedJob, shard: usize) -> (u64, Seen) {
+    let job = &exported.job;
     let schedule = schedule_of(&job.id, &job.meta);
-    // Two stores may each have enqueued the job of one slot.
-    let times = [job.enqueued_ms, exported.first_due_ms.max(job.enqueued_ms)];
-    let [enqueued, first_due] =
-        if schedule.is_some() { [0; 2] } else { times }.map(u64::to_be_bytes);
-    let names = [
-        job.queue.as_str(),
-        job.kind.as_str(),
-        job.id.as_str(),
-        job.batch().unwrap_or_default(),
-    ];
-    let key = digest(&[&names.map(str::as_bytes)[..], &[&enqueued]].concat());
 
-    // A debounce replaces a job without an event or a new time of enqueue. Stores write the payload of a batch's last job.
-    let is_last = matches!(job.key(), Some(Key::AfterBatch(_)));
-    let start = digest(&[
-        if is_last { &[] } else { &job.payload },
-        &first_due,
-        job.priority.as_str().as_bytes(),
+    // Two stores may each have enqueued the same job of a schedule, so its timestamps don't count.
+    let timestamp_bytes = |ms: u64| match schedule {
+        Some(_) => 0u64.to_be_bytes(),
+        None => ms.to_be_bytes(),
+    };
+    let first_due = timestamp_bytes(exported.first_due_ms.max(job.enqueued_ms));
+
+    // The id is not enough for a key, because a later job may have it too.
+    let key = digest(&[
+        job.queue.as_str().as_bytes(),
+        job.kind.as_str().as_bytes(),
+        job.id.as_str().as_bytes(),
+        job.batch().unwrap_or_default().as_bytes(),
+        &timestamp_bytes(job.enqueued_ms),
     ]);
-    let events = exported.own_events();
-    let (mut by_hand, mut requeued, mut latest_us): (&[u8], &[u8], u64) = (&[], &[], 0);
-    let (mut is_removed, mut attempts) = (false, exported.attempt);
-    for text in &events {
+
+    let history = JobHistorySummary::new(exported);
+    let version = job_version(exported, &first_due, &history);
+    let summary = JobSeen {
+        name: exported.reference(),
+        has_id: exported.has_id,
+        run: RunKey::of(job),
+        part: shard,
+        record: exported.record,
+        place: exported.place,
+        placed_by: digest(&[&first_due, history.last_requeue]),
+        enqueued_ms: job.enqueued_ms,
+        due_ms: exported.due_ms,
+        attempts: history.highest_attempt,
+        end: exported.end,
+        taken_back: exported.taken_back,
+        schedule,
+        stage: WriteStage::for_job(exported),
+        last_event: exported.last_event(),
+        whole: None,
+    };
+
+    let thing = Thing::Job(Box::new(summary));
+    (key, Seen { thing, version })
+}
+
+/// Computes the version of a job that the merge compares.
+fn job_version(
+    exported: &ExportedJob,
+    first_due: &[u8],
+    history: &JobHistorySummary<'_>,
+) -> Version {
+    // Such a cancel only mirrors a removal in the other store, so the job counts as absent here
+    // too.
+    if history.is_cancelled_by_copy {
+        return Version {
+            is_over: true,
+            ..Version::default()
+        };
+    }
+
+    // A debounce replaces a job without an event or a new time of enqueue, so the payload counts.
+    // The exception is a batch's last job, whose payload the stores write.
+    let job = &exported.job;
+    let is_last_job = matches!(job.key(), Some(Key::AfterBatch(_)));
+    let payload: &[u8] = if is_last_job { &[] } else { &job.payload };
+    let enqueue_digest = digest(&[payload, first_due, job.priority.as_str().as_bytes()]);
+
+    // A completion outranks any other end, and then the later event wins. The lowest bit shows that
+    // a last job's batch has ended, which leaves no event.
+    let state = exported.end.map_or("w", |end| letter_of(end.state));
+    let is_completed = state == letter_of(State::Completed);
+    let progress =
+        (u64::from(is_completed) << 63) | (history.latest_us << 1) | u64::from(exported.is_freed);
+
+    Version {
+        decided: digest(&[
+            &enqueue_digest.to_be_bytes(),
+            history.last_change,
+            state.as_bytes(),
+        ]),
+        progress,
+        is_over: exported.end.is_some(),
+        history: [&[enqueue_digest], history.event_digests.as_slice()].concat(),
+    }
+}
+
+/// The parts of a job's history that a copy compares.
+#[derive(Default)]
+struct JobHistorySummary<'a> {
+    event_digests: Vec<u64>,
+    /// The text of the last step, reschedule, edit or requeue; empty without any.
+    last_change: &'a [u8],
+    /// The text of the last requeue; empty without any.
+    last_requeue: &'a [u8],
+    /// The timestamp of the last event.
+    latest_us: u64,
+    highest_attempt: u32,
+    is_cancelled_by_copy: bool,
+}
+
+impl<'a> JobHistorySummary<'a> {
+    fn new(job: &'a ExportedJob) -> Self {
+        let mut summary = Self {
+            highest_attempt: job.attempt,
+            ..Self::default()
+        };
+        for text in job.own_events() {
+            summary.add_event(text);
+        }
+        summary
+    }
+
+    fn add_event(&mut self, text: &'a [u8]) {
+        self.event_digests.push(digest(&[text]));
+
         match read_event(text) {
             Some(Event::Run {
                 started_us,
@@ -300,8 +418,11 @@ pub(super) fn job_seen(exported: &ExportedJob, part: usize) -> (u64, Seen) {
                 is_step,
                 ..
             }) => {
-                by_hand = if is_step { text } else { by_hand };
-                (latest_us, attempts) = (started_us, attempts.max(attempt))
+                self.latest_us = started_us;
+                self.highest_attempt = self.highest_attempt.max(attempt);
+                if is_step {
+                    self.last_change = text;
+                }
             }
             Some(Event::Other {
                 at_us,
@@ -309,63 +430,16 @@ pub(super) fn job_seen(exported: &ExportedJob, part: usize) -> (u64, Seen) {
                 message,
                 ..
             }) => {
-                is_removed = message.as_deref() == Some(BY_COPY);
-                latest_us = at_us;
-                requeued = if event == "requeued" { text } else { requeued };
-                by_hand = if ["rescheduled", "edited", "requeued"].contains(&&*event) {
-                    text
-                } else {
-                    by_hand
-                };
+                self.latest_us = at_us;
+                self.is_cancelled_by_copy = message.as_deref() == Some(BY_COPY);
+                if event == "requeued" {
+                    self.last_requeue = text;
+                }
+                if matches!(event.as_str(), "rescheduled" | "edited" | "requeued") {
+                    self.last_change = text;
+                }
             }
             None => {}
         }
     }
-    let state = end.map_or("w", |end| letter_of(end.state));
-    let version = Version {
-        decided: digest(&[&start.to_be_bytes(), by_hand, state.as_bytes()]),
-        // Of two ends, a completion counts. The end of its batch leaves no event in a last job.
-        progress: latest_us << 1
-            | u64::from(exported.is_freed)
-            | u64::from(state == letter_of(State::Completed)) << 63,
-        is_over: end.is_some(),
-        history: [start]
-            .into_iter()
-            .chain(events.iter().map(|event| digest(&[event])))
-            .collect(),
-    };
-    // A job that a copy has cancelled is as gone as it is in the other store. That was no decision of this one.
-    let version = if is_removed {
-        Version {
-            is_over: true,
-            ..Version::default()
-        }
-    } else {
-        version
-    };
-    let seen = JobSeen {
-        name: exported.reference(),
-        has_id: *has_id,
-        run: RunKey::of(job),
-        part,
-        record: *record,
-        place: *place,
-        placed_by: digest(&[&first_due, requeued]),
-        enqueued_ms: job.enqueued_ms,
-        due_ms: *due_ms,
-        attempts,
-        end: *end,
-        taken_back: *taken_back,
-        schedule,
-        stage: Stage::of(exported),
-        last_event: exported.last_event(),
-        whole: None,
-    };
-    (
-        key,
-        Seen {
-            thing: Thing::Job(Box::new(seen)),
-            version,
-        },
-    )
 }

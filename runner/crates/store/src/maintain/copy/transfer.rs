@@ -2,79 +2,84 @@
 
 use std::collections::{HashMap, HashSet};
 
-use hourhand_core::job::facts::META_FOLLOWS;
-use hourhand_core::job::{Key, facts};
+use hourhand_core::job::facts::{self, META_FOLLOWS};
 
 use super::past::total_entries;
 use super::plan::{Plan, Step, Terms};
+use super::stage::WriteStage;
 use super::survey::{Thing, job_seen};
-use super::{ExportedJob, ExportedQueue, IMPORT_BYTES_MAX, Ledger, Line, Put};
+use super::{ExportedJob, ExportedQueue, ExportedState, IMPORT_BYTES_MAX, Ledger, Line, Put};
 use crate::{BatchState, Store, StoreError, Verdict};
 
 /// Most items of one call. A job may name three lanes, and a call to Redis only some hundred.
 const STEP: usize = 150;
-/// Why a thing is left out that a plan has taken.
+/// The reason for leaving out an item that has changed since it was planned.
 pub const CHANGED: &str = "it changed during the copy: copy again";
 
-/// The target's record for a part and record of the source, where the line may not give it.
+/// Maps a shard and record of the source to the target's record. It overrides the line's mapping.
 type Records = HashMap<(usize, u64), u64>;
 
-/// The order of writes. A job that leaves its batch changes that, so batches are set afterwards.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
-    Pauses,
-    State,
-    Removals,
-    Finished,
-    CompletedRuns,
-    Batches,
-    /// Of an ordering key, the job that has started comes first. The others follow as they are due.
-    Started,
-    Waiting,
-    /// The event for the end of a call must find the run that it wakes.
-    EndedCalls,
-    /// Those that are given up or have ended. A new member would begin a new batch.
-    ClosedBatches,
-    LastJobs,
-    Ids,
-    Resumes,
+/// The sort key of a write.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct WriteSortKey {
+    stage: WriteStage,
+    due_ms: u64,
+    position: u64,
 }
 
-impl Stage {
-    pub(super) fn of(job: &ExportedJob) -> Self {
-        match job.job.key() {
-            _ if job.end.is_none() && job.is_freed && job.job.event().is_some() => Self::EndedCalls,
-            _ if job.end.is_some() || job.is_freed => Self::Finished,
-            Some(Key::AfterBatch(_)) => Self::LastJobs,
-            _ if job.is_first => Self::Started,
-            _ => Self::Waiting,
+/// When a step is written. `None` for the records that the command writes itself.
+fn order(step: &Step) -> Option<WriteSortKey> {
+    let is_in_source = step.source.is_some();
+    let stage = match step.thing() {
+        Thing::Record(..) => return None,
+        Thing::Pause(_) if is_in_source => WriteStage::Pauses,
+        Thing::Pause(_) => WriteStage::Resumes,
+        _ if step.is_after_job => WriteStage::CompletedRuns,
+        Thing::State(_) => WriteStage::State,
+        Thing::Batch(batch) if is_in_source && batch.state != BatchState::Open => {
+            WriteStage::ClosedBatches
+        }
+        Thing::Batch(_) => WriteStage::Batches,
+        Thing::Id(_) => WriteStage::Ids,
+        Thing::Job(job) if is_in_source => job.stage,
+        Thing::Job(_) => WriteStage::Removals,
+    };
+
+    let job = step.source_job();
+    Some(WriteSortKey {
+        stage,
+        due_ms: job.map_or(0, |job| job.due_ms),
+        position: job.map_or(0, |job| job.place),
+    })
+}
+
+/// The steps that change the target, in the order of their writes. A run's entries stay together.
+fn sorted_writes(plan: &mut Plan) -> Vec<(WriteSortKey, &mut Step)> {
+    let mut writes = Vec::new();
+    for step in plan.steps.values_mut() {
+        if step.takes
+            && let Some(key) = order(step)
+        {
+            writes.push((key, step));
         }
     }
+
+    writes.sort_unstable_by(|(key, step), (other_key, other)| {
+        key.cmp(other_key)
+            .then_with(|| step.run().cmp(&other.run()))
+    });
+    writes
 }
 
-/// The stage of a step, and its place in it. `None` for what the command writes.
-fn order(step: &Step) -> Option<(Stage, u64, u64)> {
-    let stage = match (step.thing(), step.source.is_some()) {
-        (Thing::Record(..), _) => return None,
-        (Thing::Pause(_), true) => Stage::Pauses,
-        (Thing::Pause(_), false) => Stage::Resumes,
-        _ if step.is_after_job => Stage::CompletedRuns,
-        (Thing::State(_), _) => Stage::State,
-        (Thing::Batch(batch), true) if batch.state != BatchState::Open => Stage::ClosedBatches,
-        (Thing::Batch(_), _) => Stage::Batches,
-        (Thing::Id(_), _) => Stage::Ids,
-        (_, false) => Stage::Removals,
-        (Thing::Job(job), _) => job.stage,
-    };
-    let job = step.source_job();
-    Some((
-        stage,
-        job.map_or(0, |job| job.due_ms),
-        job.map_or(0, |job| job.place),
-    ))
+/// The write that registers a queue in the target, and adds `totals` to its totals there.
+fn queue_write(queue: &ExportedQueue, totals: [u64; 4]) -> Put {
+    Put::Queue(ExportedQueue {
+        totals,
+        ..queue.clone()
+    })
 }
 
-/// The two stores of a copy.
+/// Writes a plan to the target of a copy.
 pub struct Transfer<'a> {
     /// The source, or its shards. Each has its own sequence numbers, and so its own line.
     pub parts: &'a [&'a dyn Store],
@@ -83,282 +88,343 @@ pub struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Writes all but tokens, schedules, canaries and releases. `on_progress` gets the number of things that are written so far.
+    /// Writes all items but tokens, schedules, canaries and releases. `on_progress` gets the number
+    /// of items that are written so far.
     pub async fn write(
         &self,
         plan: &mut Plan,
         ledger: &mut Option<Ledger<'_>>,
         on_progress: &mut (dyn FnMut(usize) + Send),
     ) -> Result<(), StoreError> {
-        let queues = |has_totals: bool| {
-            let put = |(queue, more): &(ExportedQueue, [u64; 4])| ExportedQueue {
-                totals: if has_totals { *more } else { [0; 4] },
-                ..queue.clone()
-            };
-            Vec::from_iter(plan.queues.values().map(put).map(Put::Queue))
-        };
-        self.put(queues(false)).await?;
+        let queues = plan.queues.values();
+        let without_totals = Vec::from_iter(queues.map(|(queue, _)| queue_write(queue, [0; 4])));
+        self.put(without_totals).await?;
+
+        self.write_stages(plan, ledger, on_progress).await?;
+
+        let mut total_writes = Vec::new();
+        let mut entries = Vec::new();
+        for (name, (queue, missing_totals)) in &plan.queues {
+            total_writes.push(queue_write(queue, *missing_totals));
+            entries.extend(total_entries(name, queue.totals));
+        }
+        self.put(total_writes).await?;
+        if let Some(ledger) = ledger {
+            ledger.add(&entries).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the plan's steps stage by stage, and records each chunk in the ledger. Once a part of
+    /// a run has changed during the copy, later chunks skip the rest of that run.
+    async fn write_stages(
+        &self,
+        plan: &mut Plan,
+        ledger: &mut Option<Ledger<'_>>,
+        on_progress: &mut (dyn FnMut(usize) + Send),
+    ) -> Result<(), StoreError> {
+        let options = plan.terms;
         let records = self.records(plan).await?;
-        let taken = plan.steps.values_mut().filter(|step| step.takes);
-        let mut steps: Vec<_> = taken
-            .filter_map(|step| Some((order(step)?, step)))
-            .collect();
-        steps.sort_unstable_by(|(a, one), (b, other)| {
-            a.cmp(b).then_with(|| one.run().cmp(&other.run()))
-        });
-        let (mut written, mut changed_runs) = (0, HashSet::new());
-        for stage in steps.chunk_by_mut(|(a, _), (b, _)| a.0 == b.0) {
-            for some in stage.chunks_mut(STEP) {
-                let (stage, mut some) = (
-                    some[0].0.0,
-                    Vec::from_iter(some.iter_mut().map(|(_, step)| &mut **step)),
-                );
-                some.extract_if(.., |step| {
-                    step.run().is_some_and(|run| changed_runs.contains(run))
-                })
-                .for_each(|step| step.leave_out(CHANGED));
-                let done = match stage {
-                    Stage::Removals => self.remove(&some, plan.terms).await?,
-                    _ => self.bring(&mut some, &records, plan.terms).await?,
-                };
-                for (step, is_done) in some.iter_mut().zip(done) {
-                    (step.takes, step.is_done) = (is_done, is_done);
+        let mut writes = sorted_writes(plan);
+        let mut chunks = Vec::new();
+        for stage_writes in writes.chunk_by_mut(|(a, _), (b, _)| a.stage == b.stage) {
+            chunks.extend(stage_writes.chunks_mut(STEP));
+        }
+
+        let mut written = 0;
+        let mut changed_runs = HashSet::new();
+        for chunk in chunks {
+            let (WriteSortKey { stage, .. }, _) = chunk[0];
+            let mut steps = Vec::new();
+            for (_, step) in chunk {
+                if step.run().is_some_and(|run| changed_runs.contains(run)) {
+                    step.leave_out(CHANGED);
+                } else {
+                    steps.push(&mut **step);
+                }
+            }
+
+            let done = match stage {
+                WriteStage::Removals => self.remove(&steps, options).await?,
+                _ => self.bring(&mut steps, &records, options).await?,
+            };
+
+            let mut entries = Vec::new();
+            for (step, is_done) in steps.iter_mut().zip(done) {
+                step.takes = is_done;
+                step.is_done = is_done;
+                match stage {
+                    _ if is_done => entries.push(step.entry()),
                     // An id that a job has taken meanwhile need not be remembered.
-                    if !is_done && stage != Stage::Ids {
+                    WriteStage::Ids => {}
+                    _ => {
                         step.leave_out(CHANGED);
                         changed_runs.extend(step.run().map(str::to_owned));
                     }
                 }
-                if let Some(ledger) = ledger {
-                    let entries = Vec::from_iter(
-                        some.iter()
-                            .filter(|step| step.is_done)
-                            .map(|step| step.entry()),
-                    );
-                    ledger.add(&entries).await?;
-                }
-                written += some.len();
-                on_progress(written);
             }
+
+            if let Some(ledger) = ledger {
+                ledger.add(&entries).await?;
+            }
+            written += steps.len();
+            on_progress(written);
         }
-        self.put(queues(true)).await?;
-        let totals = Vec::from_iter(
-            plan.queues
-                .iter()
-                .flat_map(|(name, (queue, _))| total_entries(name, queue.totals)),
-        );
-        let Some(ledger) = ledger else { return Ok(()) };
-        ledger.add(&totals).await
+        Ok(())
     }
 
-    /// Cancels waiting jobs, so that an operator can still retry them. Deletes the others.
-    async fn remove(&self, steps: &[&mut Step], terms: Terms) -> Result<Vec<bool>, StoreError> {
-        let (mut cancelled, mut deleted) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
-        for (at, step) in steps.iter().enumerate() {
+    /// Cancels waiting jobs in the target, so that an operator can still retry them, and deletes
+    /// the others. Returns for each step whether it succeeded.
+    async fn remove(&self, steps: &[&mut Step], options: Terms) -> Result<Vec<bool>, StoreError> {
+        let mut to_cancel = Vec::new();
+        let mut to_delete = Vec::new();
+        for (index, step) in steps.iter().enumerate() {
             let Some(job) = step.target_job() else {
                 continue;
             };
-            let stays = job.end.is_none() && job.schedule.is_none() && !step.replaces;
-            if stays { &mut cancelled } else { &mut deleted }.extend([(at, job.name.clone())]);
+            if job.is_waiting() && job.schedule.is_none() && !step.replaces {
+                to_cancel.push((index, job));
+            } else {
+                to_delete.push((index, job));
+            }
         }
-        let (mut done, mut puts) = (vec![true; steps.len()], (Vec::new(), Vec::new()));
-        for (at, verdict) in deleted.0.into_iter().zip(self.to.delete(&deleted.1).await?) {
-            done[at] = matches!(verdict, Verdict::Done | Verdict::NotFound);
+
+        let mut done = vec![true; steps.len()];
+        let names = Vec::from_iter(to_delete.iter().map(|(_, job)| job.name.clone()));
+        let verdicts = self.to.delete(&names).await?;
+        for ((index, _), verdict) in to_delete.into_iter().zip(verdicts) {
+            done[index] = matches!(verdict, Verdict::Done | Verdict::NotFound);
         }
-        for (at, job) in cancelled
-            .0
-            .into_iter()
-            .zip(self.to.export_jobs(&cancelled.1).await?)
-        {
-            let Some((mut job, seen)) = job
-                .zip(steps[at].target_job())
-                .filter(|(job, seen)| job.record == seen.record)
-            else {
-                continue;
-            };
-            job.cancel(terms.now_ms * 1_000);
-            puts.extend([(
-                at,
-                Put::Job {
+
+        let names = Vec::from_iter(to_cancel.iter().map(|(_, job)| job.name.clone()));
+        let current_jobs = self.to.export_jobs(&names).await?;
+        let mut writes = Vec::new();
+        for ((index, planned), current) in to_cancel.into_iter().zip(current_jobs) {
+            if let Some(mut job) = current
+                && job.record == planned.record
+            {
+                job.cancel(options.now_ms * 1_000);
+                let write = Put::Job {
                     job: Box::new(job),
-                    over: Some(seen.last_event.clone()),
+                    over: Some(planned.last_event.clone()),
                     id_from: 0,
-                },
-            )]);
+                };
+                writes.push((index, write));
+            }
         }
-        puts.0
-            .into_iter()
-            .zip(self.put(puts.1).await?)
-            .for_each(|(at, is_done)| done[at] = is_done);
+
+        self.put_indexed(writes, &mut done).await?;
         Ok(done)
     }
 
-    /// A job that has replaced another has the same record in the source. It needs a new one if that other job stays in the target.
+    /// Chooses the target's record for the jobs that can't use the line's mapping.
+    ///
+    /// A job that the target has already keeps its record. A job that has replaced another has that
+    /// job's record in the source, so it needs a new one if the other job stays in the target.
     async fn records(&self, plan: &Plan) -> Result<Records, StoreError> {
-        let stays = plan.steps.values().filter(|step| !step.replaces);
-        let used: HashSet<u64> = stays
-            .filter_map(|step| Some(step.target_job()?.record))
+        let staying = plan.steps.values().filter(|step| !step.replaces);
+        let occupied: HashSet<u64> = staying
+            .filter_map(Step::target_job)
+            .map(|job| job.record)
             .collect();
+
         let mut records = Records::new();
         for step in plan.steps.values() {
             let Some(job) = step.source_job() else {
                 continue;
             };
-            if let Some(old) = step.target_job() {
-                records.insert((job.part, job.record), old.record);
-            } else if step.takes && used.contains(&self.lines[job.part].stretches.place(job.record))
-            {
-                records.insert((job.part, job.record), self.to.reserve_numbers(1).await?);
+
+            let source_record = (job.part, job.record);
+            if let Some(existing) = step.target_job() {
+                records.insert(source_record, existing.record);
+            } else if step.takes {
+                let mapped = self.lines[job.part].stretches.place(job.record);
+                if occupied.contains(&mapped) {
+                    records.insert(source_record, self.to.reserve_numbers(1).await?);
+                }
             }
         }
         Ok(records)
     }
 
+    /// Gives the target the source's version of each item. Returns for each whether that succeeded.
     async fn bring(
         &self,
         steps: &mut [&mut Step],
         records: &Records,
-        terms: Terms,
+        options: Terms,
     ) -> Result<Vec<bool>, StoreError> {
-        let (mut done, mut puts, mut places) = (vec![true; steps.len()], Vec::new(), Vec::new());
         let jobs = self.read_again(steps).await?;
-        for (at, (step, job)) in steps.iter_mut().zip(jobs).enumerate() {
-            let is_there = step.source.is_some();
-            puts.push(match (step.thing(), job) {
-                (_, Some(job)) => self.placed(job, step, records, terms),
+
+        let mut done = vec![true; steps.len()];
+        let mut writes = Vec::new();
+        for (index, (step, job)) in steps.iter_mut().zip(jobs).enumerate() {
+            let is_in_source = step.source.is_some();
+            let write = match (step.thing(), job) {
+                (_, Some(job)) => self.placed(job, step, records, options),
                 (Thing::Id(id), _) => Put::Id(id.clone()),
-                (Thing::State(state), _) => Put::State {
-                    bucket: state.bucket.clone(),
-                    key: state.entry.key.clone(),
-                    value: is_there.then(|| state.entry.found.value.clone()),
-                    version: self.lines[0].stretches.place(state.entry.found.version),
-                    over: match step.target.as_ref().map(|seen| &seen.thing) {
-                        Some(Thing::State(old)) => old.entry.found.version,
-                        _ => 0,
-                    },
-                },
-                (Thing::Batch(batch), _) if is_there => Put::Batch(
-                    batch.name.clone(),
-                    batch.state,
-                    [batch.completed, batch.dead, batch.cancelled],
-                ),
+                (Thing::State(state), _) => self.prepare_state_write(state, step),
+                (Thing::Batch(batch), _) if is_in_source => {
+                    let counts = [batch.completed, batch.dead, batch.cancelled];
+                    Put::Batch(batch.name.clone(), batch.state, counts)
+                }
                 (Thing::Batch(batch), _) => {
                     Put::Batch(batch.name.clone(), BatchState::Open, [0; 3])
                 }
                 (Thing::Pause(queue), _) => {
-                    if is_there {
-                        self.to.pause(queue)
+                    if is_in_source {
+                        self.to.pause(queue).await?;
                     } else {
-                        self.to.resume(queue)
+                        self.to.resume(queue).await?;
                     }
-                    .await?;
                     continue;
                 }
-                _ => {
-                    done[at] = false;
+                (Thing::Job(_) | Thing::Record(..), None) => {
+                    done[index] = false;
                     continue;
                 }
-            });
-            places.push(at);
+            };
+            writes.push((index, write));
         }
-        places
-            .into_iter()
-            .zip(self.put(puts).await?)
-            .for_each(|(at, is_done)| done[at] = is_done);
+        self.put_indexed(writes, &mut done).await?;
+
         for step in steps {
-            if let (Thing::Batch(batch), None) = (step.thing(), &step.source) {
+            if let Thing::Batch(batch) = step.thing()
+                && step.source.is_none()
+            {
                 self.to.delete_batch(&batch.name).await?;
             }
         }
         Ok(done)
     }
 
-    /// The whole job of each step, unless it has changed since the survey.
+    /// Reads the complete job of each step from the source. `None` for a job that has changed since
+    /// it was planned, and for other items.
     async fn read_again(
         &self,
         steps: &[&mut Step],
     ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
-        let mut jobs = Vec::from_iter(
-            steps
-                .iter()
-                .map(|step| step.source_job()?.whole.as_deref().cloned()),
-        );
-        for part in 0..self.parts.len() {
-            let own = steps
-                .iter()
-                .enumerate()
-                .filter_map(|(at, step)| Some((at, step.source_job()?)));
-            let (places, names): (Vec<_>, Vec<_>) = own
-                .filter(|(_, job)| job.part == part)
-                .map(|(at, job)| (at, job.name.clone()))
-                .unzip();
-            for (at, job) in places
-                .into_iter()
-                .zip(self.parts[part].export_jobs(&names).await?)
-            {
-                let planned = steps[at].source.as_ref().map(|seen| seen.version.decided);
-                jobs[at] = job.filter(|job| Some(job_seen(job, part).1.version.decided) == planned);
+        let kept_job = |step: &Step| step.source_job()?.whole.as_deref().cloned();
+        let mut jobs = Vec::from_iter(steps.iter().map(|step| kept_job(step)));
+
+        for shard in 0..self.parts.len() {
+            let mut indexes = Vec::new();
+            let mut names = Vec::new();
+            for (index, step) in steps.iter().enumerate() {
+                if let Some(job) = step.source_job()
+                    && job.part == shard
+                {
+                    indexes.push(index);
+                    names.push(job.name.clone());
+                }
+            }
+
+            let exported = self.parts[shard].export_jobs(&names).await?;
+            for (index, job) in indexes.into_iter().zip(exported) {
+                let is_unchanged = |job: &ExportedJob| {
+                    let (_, current) = job_seen(job, shard);
+                    current.version.decided == steps[index].source_digest()
+                };
+                jobs[index] = job.filter(is_unchanged);
             }
         }
         Ok(jobs)
     }
 
-    /// A job with the target's numbers.
+    /// The write that sets a state entry in the target, or deletes it if the source has none.
+    fn prepare_state_write(&self, state: &ExportedState, step: &Step) -> Put {
+        let stored = &state.entry.found;
+        let expected_version = match step.target_item() {
+            Some(Thing::State(existing)) => existing.entry.found.version,
+            _ => 0,
+        };
+
+        Put::State {
+            bucket: state.bucket.clone(),
+            key: state.entry.key.clone(),
+            value: step.source.is_some().then(|| stored.value.clone()),
+            version: self.lines[0].stretches.place(stored.version),
+            over: expected_version,
+        }
+    }
+
+    /// Translates a job to the target's sequence numbers, and records its name there in `step`.
     fn placed(
         &self,
         mut job: ExportedJob,
         step: &mut Step,
         records: &Records,
-        terms: Terms,
+        options: Terms,
     ) -> Put {
-        let part = step.source_job().map_or(0, |job| job.part);
-        let numbers = &self.lines[part].stretches;
-        let over = step.target_job().map(|old| old.last_event.clone());
-        let placed_by = step.source_job().map(|job| job.placed_by);
-        let stays = step
-            .target_job()
-            .filter(|old| Some(old.placed_by) == placed_by);
-        job.place = stays.map_or(numbers.place(job.place), |old| old.place);
-        let in_target = |record| {
-            records
-                .get(&(part, record))
-                .copied()
-                .unwrap_or(numbers.place(record))
+        let shard = step.source_job().map_or(0, |job| job.part);
+        let number_map = &self.lines[shard].stretches;
+        let target_record = |record| match records.get(&(shard, record)) {
+            Some(assigned) => *assigned,
+            None => number_map.place(record),
         };
-        job.record = in_target(job.record);
-        let earlier = Vec::from_iter(
-            job.job
-                .follows()
-                .map(|record| in_target(record).to_string()),
-        );
-        if !earlier.is_empty() {
-            facts::set(&mut job.job.meta, META_FOLLOWS, earlier.join(" "));
+
+        job.record = target_record(job.record);
+        job.place = match (step.source_job(), step.target_job()) {
+            (Some(new), Some(old)) if new.placed_by == old.placed_by => old.place,
+            _ => number_map.place(job.place),
+        };
+        let predecessors: Vec<String> = job
+            .job
+            .follows()
+            .map(|record| target_record(record).to_string())
+            .collect();
+        if !predecessors.is_empty() {
+            facts::set(&mut job.job.meta, META_FOLLOWS, predecessors.join(" "));
         }
+
         job.has_id = step.id_from.is_some();
         if step.is_doubtful {
-            job.doubt(terms.now_ms * 1_000);
+            job.doubt(options.now_ms * 1_000);
         }
-        // A key has gone on since the backup.
-        job.holds_key &= !terms.backup;
+        if options.backup {
+            // The ordering key has moved on to later jobs since the backup.
+            job.holds_key = false;
+        }
+
         step.written = Some(job.reference());
         Put::Job {
             job: Box::new(job),
-            over,
+            over: step.target_job().map(|old| old.last_event.clone()),
             id_from: step.id_from.unwrap_or(0),
         }
     }
 
-    pub(super) async fn put(&self, items: Vec<Put>) -> Result<Vec<bool>, StoreError> {
-        let (mut done, mut rest) = (Vec::new(), &items[..]);
-        while !rest.is_empty() {
+    /// Sends writes to the target, and stores each result in `done` at the write's index.
+    async fn put_indexed(
+        &self,
+        writes: Vec<(usize, Put)>,
+        done: &mut [bool],
+    ) -> Result<(), StoreError> {
+        let (indexes, writes): (Vec<_>, Vec<_>) = writes.into_iter().unzip();
+        let results = self.put(writes).await?;
+
+        for (index, is_done) in indexes.into_iter().zip(results) {
+            done[index] = is_done;
+        }
+        Ok(())
+    }
+
+    /// Sends writes to the target in calls of limited size. Returns for each whether it applied.
+    pub(super) async fn put(&self, writes: Vec<Put>) -> Result<Vec<bool>, StoreError> {
+        let mut done = Vec::new();
+        let mut unsent = writes.as_slice();
+
+        while !unsent.is_empty() {
             let mut bytes = 0;
-            let fitting = rest.iter().take(STEP).take_while(|item| {
-                bytes += item.bytes();
+            let fitting = unsent.iter().take(STEP).take_while(|write| {
+                bytes += write.bytes();
                 bytes <= IMPORT_BYTES_MAX
             });
-            let (some, left) = rest.split_at(fitting.count().max(1));
-            done.extend(self.to.put(some).await?);
-            rest = left;
+            // An oversized write gets a call of its own.
+            let (chunk, rest) = unsent.split_at(fitting.count().max(1));
+
+            done.extend(self.to.put(chunk).await?);
+            unsent = rest;
         }
         Ok(done)
     }
@@ -370,21 +436,23 @@ impl Transfer<'_> {
             let Some(job) = step.source_job() else {
                 continue;
             };
-            let is_same = step
-                .target
-                .as_ref()
-                .zip(step.source.as_ref())
-                .is_some_and(|(a, b)| a.version == b.version);
-            let kept = step.target_job().filter(|_| is_same).map(|job| &job.name);
-            let Some(name) = step.written.as_ref().filter(|_| step.is_done).or(kept) else {
-                continue;
+
+            let was_same = match (&step.source, &step.target) {
+                (Some(source), Some(target)) => source.version == target.version,
+                _ => false,
             };
+            let target_name = match (&step.written, step.target_job()) {
+                (Some(name), _) if step.is_done => name,
+                (_, Some(existing)) if was_same => &existing.name,
+                _ => continue,
+            };
+
             for attempt in 1..=job.attempts {
-                if let Some(journal) = self.parts[job.part]
-                    .journal(&job.name, Some(attempt))
-                    .await?
+                let shard = self.parts[job.part];
+                if let Some(journal) = shard.journal(&job.name, Some(attempt)).await?
+                    && self.to.copy_journal(target_name, &journal).await?
                 {
-                    written += u64::from(self.to.copy_journal(name, &journal).await?);
+                    written += 1;
                 }
             }
         }

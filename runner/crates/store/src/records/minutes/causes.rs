@@ -1,11 +1,11 @@
 //! The counts of a minute that record why attempts failed, and which jobs expired.
 //!
-//! [`KindMinute`] is released, and takes no new field. So these counts lie in its fine buckets of memory above 8 GiB, which
-//! no run reaches.
+//! [`KindMinute`] is released, and takes no new field. So these counts lie in its fine buckets of
+//! memory above 8 GiB, which no run reaches.
 
 use hourhand_core::outcome::Reason;
 
-use super::{FINE_BUCKETS, KindMinute, NO_FINE_COUNTS};
+use super::{FINE_BUCKETS, KindMinute};
 
 /// The index of the buckets of memory in [`KindMinute::fine`].
 const MEMORY: usize = 1;
@@ -51,7 +51,7 @@ impl KindMinute {
     }
 
     fn bucket_mut(&mut self, index: usize) -> &mut u64 {
-        &mut self.fine.get_or_insert_with(|| Box::new(NO_FINE_COUNTS))[MEMORY][index]
+        &mut self.ensure_fine_counts()[MEMORY][index]
     }
 }
 

@@ -1,10 +1,10 @@
 use super::*;
 
-/// Buckets with these counts at these places.
+/// A histogram with these counts at these indexes.
 fn buckets(counts: &[(usize, u64)]) -> [u64; BUCKETS] {
     let mut buckets = [0; BUCKETS];
-    for (place, count) in counts {
-        buckets[*place] = *count;
+    for (index, count) in counts {
+        buckets[*index] = *count;
     }
     buckets
 }
@@ -35,6 +35,7 @@ fn a_quantile_is_at_most_the_limit_of_its_bucket() {
     ] {
         assert_eq!(quantile_us(&hundred, quantile), Some(limit), "{quantile}");
     }
+
     assert_eq!(
         quantile_us(&buckets(&[(3, 1)]), 0.5),
         Some(10_000),
@@ -56,6 +57,7 @@ fn runs_and_failures_are_told_from_other_outcomes() {
         ..KindMinute::new(7, "mail", "0123456789ab")
     };
     assert_eq!((kind.runs(), kind.failed()), (23, 5));
+
     let mut both = kind.clone();
     both.add(&kind);
     assert_eq!((both.runs(), both.failed(), both.outcomes[6]), (46, 10, 14));
@@ -69,11 +71,12 @@ fn a_minute_reads_back_and_skips_what_is_foreign() {
         outcomes: [3, 0, 0, 0, 0, 0, 1],
         ..KindMinute::new(7, "mail", "0123456789ab")
     };
-    let held = KindMinute {
+    let others = KindMinute {
         run: buckets(&[(17, u64::MAX)]),
         ..KindMinute::new(7, OTHERS, "")
     };
-    assert!(minute.add((&session, 1), [&mail, &held].into_iter()));
+
+    assert!(minute.add((&session, 1), [&mail, &others].into_iter()));
     assert_eq!(
         minute.text(),
         format!(
@@ -84,6 +87,10 @@ fn a_minute_reads_back_and_skips_what_is_foreign() {
     );
     assert_eq!(Minute::read(7, &minute.text()), minute);
     assert!(!minute.add((&session, 1), [&mail].into_iter()), "a repeat");
+}
+
+#[test]
+fn malformed_parts_of_a_minute_are_skipped() {
     assert_eq!(Minute::read(7, "foreign"), Minute::default());
     let odd = Minute::read(7, "s\nmail\nmail - 0:x 99:1 1 2:5\n").into_kinds();
     assert_eq!(
