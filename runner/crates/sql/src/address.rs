@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use hourhand_core::spelled;
 
+use self::parse::QueryEncoding;
+
 spelled! {
     /// The kind of a database.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,10 +46,10 @@ pub struct Server {
     pub(crate) password: Option<Password>,
     pub(crate) database: Option<String>,
     pub(crate) tls: Tls,
-    /// The defaults, for MySQL.
+    /// For MySQL, these keep their defaults.
     pub(crate) postgres: PostgresOptions,
     pub(crate) connect_timeout: Option<Duration>,
-    /// The further hosts of a list.
+    /// The remaining hosts, if the URL lists several.
     pub(crate) others: Vec<Server>,
 }
 
@@ -58,27 +60,28 @@ impl Server {
             Target::PreferStandby => vec![Target::Standby, Target::Any],
             target => vec![target],
         };
-        let with = |server: &Self, target| Self {
-            postgres: PostgresOptions {
-                target,
-                ..server.postgres.clone()
-            },
-            others: Vec::new(),
-            ..server.clone()
-        };
-        targets
-            .into_iter()
-            .map(|target| {
-                [self]
-                    .into_iter()
-                    .chain(&self.others)
-                    .map(|it| with(it, target))
-                    .collect()
-            })
-            .collect()
+
+        let mut groups = Vec::new();
+        for target in targets {
+            let hosts = std::iter::once(self).chain(&self.others);
+            groups.push(hosts.map(|host| host.single_host(target)).collect());
+        }
+        groups
     }
 
-    /// The name of its host or the path of its socket, its port, and the database.
+    /// This host with another target, and without the other hosts of its list.
+    fn single_host(&self, target: Target) -> Self {
+        Self {
+            postgres: PostgresOptions {
+                target,
+                ..self.postgres.clone()
+            },
+            others: Vec::new(),
+            ..self.clone()
+        }
+    }
+
+    /// The host name or socket path, the port, and the name of the database.
     pub fn place(&self) -> (String, Option<u16>, Option<&str>) {
         match &self.host {
             Host::Tcp(host) => (host.clone(), Some(self.port), self.database.as_deref()),
@@ -102,7 +105,8 @@ pub(crate) struct Password(pub(crate) String);
 pub(crate) struct Tls {
     /// `Disable` on a Unix socket. Never `Require` with `authorities`: that is `VerifyCa`.
     pub(crate) mode: SslMode,
-    /// A PEM file of the only authorities that count. Without it, those of this machine count. `VerifyCa` always has it.
+    /// A PEM file with the only trusted authorities. Without it, the system's are trusted.
+    /// `VerifyCa` always has this file.
     pub(crate) authorities: Option<PathBuf>,
     /// The PEM files of the client's certificate and of its key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
@@ -151,7 +155,7 @@ pub(crate) struct PostgresOptions {
     pub(crate) is_pooled: Option<bool>,
 }
 
-/// `target_session_attrs`.
+/// The kind of server that the URL asks for with `target_session_attrs`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Target {
     #[default]
@@ -164,7 +168,7 @@ pub(crate) enum Target {
 }
 
 impl Target {
-    /// Why such a server is not the target.
+    /// Why a server with these properties does not match the target, if it doesn't.
     pub(crate) fn refusal(self, is_standby: bool, is_read_only: bool) -> Option<&'static str> {
         match self {
             Self::ReadWrite if is_read_only => {
@@ -200,27 +204,34 @@ impl Address {
     /// What was expected. The message does not quote the password.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let (scheme, rest) = text
-            .strip_prefix("jdbc:")
+        let after_jdbc = text.strip_prefix("jdbc:");
+        let (scheme, rest) = after_jdbc
             .unwrap_or(text)
             .split_once(':')
             .unwrap_or_default();
+
+        // SQLAlchemy appends its driver to the scheme, and Doctrine prefixes it.
         let scheme = scheme.to_ascii_lowercase();
-        // SQLAlchemy names its driver, and so does Doctrine.
-        let (scheme, has_driver) = scheme
-            .split_once('+')
-            .map_or((&*scheme, false), |(scheme, _)| (scheme, true));
+        let (scheme, has_driver) = match scheme.split_once('+') {
+            Some((scheme, _driver)) => (scheme, true),
+            None => (scheme.as_str(), false),
+        };
         let scheme = ["pdo-", "pdo_"]
             .iter()
             .find_map(|pdo| scheme.strip_prefix(pdo))
             .unwrap_or(scheme);
-        let is_form = has_driver || text.starts_with("jdbc:");
+        let encoding = if has_driver || after_jdbc.is_some() {
+            QueryEncoding::WebForm
+        } else {
+            QueryEncoding::Percent
+        };
+
         match (scheme, rest.strip_prefix("//")) {
             ("postgres" | "postgresql" | "postgis" | "pgsql", Some(rest)) => {
-                parse::server(Dialect::Postgres, rest, is_form).map(Self::Postgres)
+                parse::server(Dialect::Postgres, rest, encoding).map(Self::Postgres)
             }
             ("mysql" | "mariadb" | "mysql2" | "mysqli" | "trilogy", Some(rest)) => {
-                parse::server(Dialect::Mysql, rest, is_form).map(Self::Mysql)
+                parse::server(Dialect::Mysql, rest, encoding).map(Self::Mysql)
             }
             ("sqlite", Some(path)) if has_driver => {
                 parse::file(path.strip_prefix('/').unwrap_or(path)).map(Self::Sqlite)
@@ -245,10 +256,9 @@ impl Address {
 
     /// Its server, or the first of a list. `None` for a file.
     pub fn server(&self) -> Option<&Server> {
-        if let Self::Postgres(server) | Self::Mysql(server) = self {
-            Some(server)
-        } else {
-            None
+        match self {
+            Self::Postgres(server) | Self::Mysql(server) => Some(server),
+            Self::Sqlite(_) => None,
         }
     }
 
@@ -274,13 +284,16 @@ impl fmt::Display for Address {
             Self::Sqlite(path) => return write!(f, "sqlite:{}", path.display()),
             Self::Postgres(server) | Self::Mysql(server) => server,
         };
-        let (scheme, user) = (self.dialect().as_str(), &server.user);
+
+        let scheme = self.dialect().as_str();
+        let user = &server.user;
         let database = server.database.as_deref().unwrap_or_default();
         let others: String = server
             .others
             .iter()
             .map(|other| format!(",{other}"))
             .collect();
+
         match server.host {
             Host::Tcp(_) => write!(f, "{scheme}://{user}@{server}{others}/{database}"),
             Host::Socket(_) => write!(f, "{scheme}://{user}@/{database}?socket={server}{others}"),

@@ -1,4 +1,4 @@
-//! The statements of one attempt: their connections and transactions, and the end of those.
+//! The connections and transactions of one attempt, and their commit or rollback.
 
 mod statements;
 
@@ -17,22 +17,24 @@ use crate::receipts::{self, Receipt};
 use crate::transaction::Transaction;
 use crate::{Access, Grant, Isolation, Listener, Verdict};
 
-/// A timeout uses no attempt if the job has waited for connections for more than its time divided by this number.
+/// A timeout doesn't count as an attempt if the job has waited for connections for longer than its
+/// timeout divided by this number.
 const WAITING_PART: u32 = 10;
 
-/// How long a job waits in a long queue for its start. It was claimed while transactions were short.
+/// How long a job waits for its first connection if the pool's queue is long. The job was claimed
+/// while transactions were short.
 const START_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What an attempt needs of its job.
+/// The job that an attempt writes a receipt for.
 #[async_trait]
 pub trait Job: Send + Sync {
-    /// Its receipt.
+    /// The job's receipt.
     fn receipt(&self) -> Receipt<'_>;
 
     /// Whether the attempt is a step of a run. The grant covers all steps, so a step takes no connection until it needs one.
     fn is_step(&self) -> bool;
 
-    /// Whether the job is still this runner's. Otherwise nothing is committed.
+    /// Whether this runner still holds the job's lease. Otherwise nothing is committed.
     fn is_leased(&self) -> bool;
 
     /// Whether the job had completed with this outcome before this attempt. Then an operator wants it to run again.
@@ -45,6 +47,7 @@ pub trait Job: Send + Sync {
 /// One attempt of a job, as its databases see it.
 pub struct Attempt {
     databases: Arc<Databases>,
+    /// The attempt's position in the queues of the pools. The lowest rank is served first.
     rank: u64,
     /// `None` in a rehearsal.
     job: Option<Arc<dyn Job>>,
@@ -61,7 +64,7 @@ struct State {
     unconnected: Option<Arc<Database>>,
     /// The connection of statements that commit by themselves. For a module, it is here for one statement.
     session: Option<Seat>,
-    /// The word with which a module's last statement has left something in its session.
+    /// The keyword, such as `SET`, with which a module's last statement has changed its session.
     left: Option<String>,
     is_one_statement: bool,
     /// See [`Caller::counts_as_client`].
@@ -74,23 +77,41 @@ struct State {
     verdict: Option<Verdict>,
     /// The database of a statement that has no answer yet.
     unanswered: Option<(Arc<Database>, Access)>,
-    /// The last database for whose connections it has waited, since when it waits now, and how long it has before.
-    waited: Option<(Arc<Database>, Option<Monotonic>, Duration)>,
+    pool_wait: Option<ConnectionWait>,
+}
+
+/// The time that an attempt has spent waiting for connections.
+struct ConnectionWait {
+    /// The database of the latest wait.
+    database: Arc<Database>,
+    /// The start of a wait that has not ended.
+    waiting_since: Option<Monotonic>,
+    /// The sum of the waits that have ended.
+    completed: Duration,
+}
+
+impl ConnectionWait {
+    fn total(&self) -> Duration {
+        match self.waiting_since {
+            Some(since) => self.completed + since.elapsed(),
+            None => self.completed,
+        }
+    }
 }
 
 impl State {
-    /// How long a statement waits for a connection: two attempts could each hold the one that the other one waits for.
+    /// How long a statement may wait for a connection. The wait is limited while the attempt holds
+    /// another connection, because two attempts could deadlock.
     fn patience(&self) -> Option<Duration> {
-        self.transactions
-            .first()
-            .map(|held| held.database.settings().idle_timeout / 2)
+        let transaction = self.transactions.first()?;
+        Some(transaction.database.settings().idle_timeout / 2)
     }
 
     /// Resets the session, and ends a statement that was left running.
     async fn end_session(&mut self) {
-        if let Some(mut seat) = self.session.take() {
-            drop(in_time(seat.rollback()).await);
-            seat.clean_up().await;
+        if let Some(mut slot) = self.session.take() {
+            drop(in_time(slot.rollback()).await);
+            slot.clean_up().await;
         }
     }
 }
@@ -113,17 +134,15 @@ impl Attempt {
             job: Some(job),
             ..Self::rehearsal(Arc::clone(databases), listener)
         };
+
         let mut state = State::default();
         for grant in grants {
-            let Some(database) = grant
-                .settings
-                .as_ref()
-                .map(|settings| databases.get(settings))
-            else {
+            let Some(settings) = &grant.settings else {
                 continue;
             };
-            if let Some(trouble) = database.trouble(grant.access) {
-                return Err(Verdict::waits(&database, &trouble));
+            let database = databases.get(settings);
+            if let Some(outage) = database.trouble(grant.access) {
+                return Err(Verdict::waits(&database, &outage));
             }
             if grant.access != Access::Write {
                 continue;
@@ -134,8 +153,8 @@ impl Attempt {
             }
             if !is_step || may_have_run {
                 let Usage { waiting, max, .. } = database.usage();
-                let patience = (waiting >= max).then_some(START_WAIT_MAX);
-                let mut transaction = attempt.for_receipt(database, patience).await?;
+                let pool_timeout = (waiting >= max).then_some(START_WAIT_MAX);
+                let mut transaction = attempt.for_receipt(database, pool_timeout).await?;
                 if may_have_run {
                     transaction.look_for_receipt().await?;
                 }
@@ -144,6 +163,7 @@ impl Attempt {
                 }
             }
         }
+
         Ok(Self {
             state: Mutex::new(state),
             ..attempt
@@ -152,13 +172,12 @@ impl Attempt {
 
     /// An attempt that can only roll back, for tests of a handler. It has no receipt, and `autocommit` doesn't commit.
     pub fn rehearsal(databases: Arc<Databases>, listener: Listener) -> Self {
-        let (rank, has_committed) = (databases.next_rank(), AtomicBool::new(false));
         Self {
-            rank,
+            rank: databases.next_rank(),
             databases,
             job: None,
             listener,
-            has_committed,
+            has_committed: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }
@@ -171,29 +190,37 @@ impl Attempt {
     /// Lets a rehearsal go on with the next step. Undoes this step's writes under the `write` grants in `undone`.
     /// False if the writes of earlier steps are lost.
     pub async fn end_step(&self, undone: &[Grant]) -> bool {
-        let (state, mut is_whole) = (&mut *self.state.lock().await, true);
-        (state.statements, state.left) = (0, None);
-        for open in &mut state.transactions {
-            let writes =
-                |it: &Grant| it.access == Access::Write && it.name == open.database.settings().name;
-            is_whole &= open.end_step(undone.iter().any(writes)).await;
+        let state = &mut *self.state.lock().await;
+        state.statements = 0;
+        state.left = None;
+
+        let mut keeps_earlier_steps = true;
+        for transaction in &mut state.transactions {
+            let name = transaction.database.name();
+            let is_undone = undone
+                .iter()
+                .any(|grant| grant.access == Access::Write && grant.name == *name);
+            keeps_earlier_steps &= transaction.end_step(is_undone).await;
         }
-        is_whole
+        keeps_earlier_steps
     }
 
     /// Why a rehearsal could not commit now, if so. Its transactions stay open until [`Self::stop`].
     pub async fn try_commit(&self) -> Option<String> {
         let state = &mut *self.state.lock().await;
         state.end_session().await;
+
         for transaction in &mut state.transactions {
-            state.verdict = state
-                .verdict
-                .take()
-                .or(transaction.try_commit().await.err());
+            let earlier_verdict = state.verdict.take();
+            let commit_verdict = transaction.try_commit().await.err();
+            state.verdict = earlier_verdict.or(commit_verdict);
         }
+
         match state.verdict.take()? {
             Verdict::Receipt(_) => None,
-            Verdict::Wait(why) | Verdict::Again(why) | Verdict::Failed(why) => Some(why),
+            Verdict::Wait(reason) | Verdict::Again(reason) | Verdict::Failed(reason) => {
+                Some(reason)
+            }
         }
     }
 
@@ -204,9 +231,11 @@ impl Attempt {
     pub async fn commit(&self, outcome: &[u8]) -> Result<(), Verdict> {
         let mut state = std::mem::take(&mut *self.state.lock().await);
         state.end_session().await;
+
         let mut result = state.verdict.map_or(Ok(()), Err);
         if result.is_ok()
-            && let Some(database) = state.unconnected.filter(|it| it.settings().receipts)
+            && let Some(database) = state.unconnected
+            && database.settings().receipts
         {
             let transaction = self.for_receipt(database, None).await?;
             state.transactions.push(transaction);
@@ -214,23 +243,28 @@ impl Attempt {
 
         for transaction in &mut state.transactions {
             if result.is_ok() {
-                result = match self.check_lease() {
-                    Ok(())
-                        if outcome.len() + size_of::<crate::Value>()
-                            > receipts::OUTCOME_BYTES_MAX =>
-                    {
-                        Err(Verdict::failed(
-                            &transaction.database,
-                            receipts::too_large(outcome.len()),
-                        ))
-                    }
-                    Ok(()) => transaction.commit(outcome).await,
-                    Err(lost) => Err(lost),
-                };
+                result = self.commit_transaction(transaction, outcome).await;
             }
             transaction.roll_back().await;
         }
         result
+    }
+
+    async fn commit_transaction(
+        &self,
+        transaction: &mut Transaction,
+        outcome: &[u8],
+    ) -> Result<(), Verdict> {
+        self.check_lease()?;
+
+        // A later attempt must be able to read the outcome as one value.
+        let value_bytes = outcome.len() + size_of::<crate::Value>();
+        if value_bytes > receipts::OUTCOME_BYTES_MAX {
+            let reason = receipts::too_large(outcome.len());
+            return Err(Verdict::failed(&transaction.database, reason));
+        }
+
+        transaction.commit(outcome).await
     }
 
     /// Rolls back after the run was stopped from outside.
@@ -243,35 +277,39 @@ impl Attempt {
         state.verdict.take()
     }
 
-    /// Rolls back after the handler has failed or snoozed, and finds out whether that counts. `timeout` is the time
-    /// that it has run out of, if it has.
+    /// Rolls back after the handler has failed or snoozed. Returns the verdict that overrides the
+    /// handler's outcome, if any. `timeout` is the job's timeout, if the handler has exceeded it.
     pub async fn fail(&self, timeout: Option<Duration>) -> Option<Verdict> {
-        let unanswered = self
-            .state
-            .lock()
-            .await
-            .unanswered
-            .take()
-            .filter(|_| timeout.is_some());
-        // A slow statement is the job's, a silent server is not. Only a look at this moment tells them apart.
-        let examining = async {
-            match &unanswered {
+        let unanswered = self.state.lock().await.unanswered.take();
+        let timed_out_statement = unanswered.filter(|_| timeout.is_some());
+
+        // A slow statement is the job's fault, and an unresponsive server is not. Only a login at
+        // this moment distinguishes them.
+        let login_probe = async {
+            match &timed_out_statement {
                 Some((database, _)) => database.takes_a_login().await,
                 None => Ok(true),
             }
         };
-        let (verdict, takes_a_login) = tokio::join!(self.stop(), examining);
+        let (verdict, accepts_login) = tokio::join!(self.stop(), login_probe);
+
         let State {
             mut transactions,
             unconnected,
-            waited,
+            pool_wait,
             has_answers,
             ..
         } = std::mem::take(&mut *self.state.lock().await);
-        if let Some(verdict) = verdict.or(takes_a_login.clone().err()) {
-            return Some(verdict);
+        if verdict.is_some() {
+            return verdict;
         }
-        if let Some(database) = unconnected.filter(|it| it.settings().receipts) {
+        let accepts_login = match accepts_login {
+            Ok(accepts_login) => accepts_login,
+            Err(verdict) => return Some(verdict),
+        };
+
+        // The receipt of another attempt overrides this failure.
+        if let Some(database) = unconnected.filter(|database| database.settings().receipts) {
             match self.for_receipt(database, None).await {
                 Ok(transaction) => transactions.push(transaction),
                 Err(verdict) => return Some(verdict),
@@ -282,22 +320,39 @@ impl Attempt {
                 return Some(verdict);
             }
         }
-        // The server may only lack room for a further connection. The check needs the seat that is free now.
-        if let (Some((database, access)), Ok(false)) = (unanswered, takes_a_login)
-            && let Some(trouble) = database.examine(access).await
+
+        // The server may only be at its connection limit. The check uses the pool's connection that
+        // is free now.
+        if !accepts_login
+            && let Some((database, access)) = timed_out_statement
+            && let Some(outage) = database.examine(access).await
         {
-            return Some(Verdict::waits(&database, &trouble));
+            return Some(Verdict::waits(&database, &outage));
         }
-        let (database, since, before) = waited?;
-        let waited = before + since.map_or(Duration::ZERO, |since| since.elapsed());
-        // Jobs that are too long by themselves also make each other wait. A step may have made its requests before it waited.
+
+        self.excuse_timeout(&pool_wait?, timeout?, has_answers)
+    }
+
+    /// The verdict for a timeout, if waiting for connections has taken much of the job's time.
+    fn excuse_timeout(
+        &self,
+        wait: &ConnectionWait,
+        timeout: Duration,
+        has_answers: bool,
+    ) -> Option<Verdict> {
+        if wait.total() <= timeout / WAITING_PART {
+            return None;
+        }
+
+        // Jobs that are too slow by themselves also make each other wait. A step may have sent its
+        // requests before it waited.
         let is_step = self.job.as_ref().is_some_and(|job| job.is_step());
-        let verdict = if has_answers || is_step {
-            Verdict::Again
+        let reason = wait.database.too_busy();
+        if has_answers || is_step {
+            Some(Verdict::Again(reason))
         } else {
-            Verdict::Wait
-        };
-        (waited > timeout? / WAITING_PART).then(|| verdict(database.too_busy()))
+            Some(Verdict::Wait(reason))
+        }
     }
 
     fn check_lease(&self) -> Result<(), Verdict> {
@@ -313,54 +368,75 @@ impl Attempt {
     async fn for_receipt(
         &self,
         database: Arc<Database>,
-        patience: Option<Duration>,
+        pool_timeout: Option<Duration>,
     ) -> Result<Transaction, Verdict> {
-        let seat = self
-            .connected(&database, Access::Write, patience, &mut State::default())
+        let slot = self
+            .connected(
+                &database,
+                Access::Write,
+                pool_timeout,
+                &mut State::default(),
+            )
             .await?;
-        Ok(Transaction::new(database, seat, self.job.clone()))
+        Ok(Transaction::new(database, slot, self.job.clone()))
     }
 
-    /// Waits for a seat, and gives it a connection.
+    /// Waits for a slot in the pool, and connects it for this attempt.
     async fn connected(
         &self,
         database: &Arc<Database>,
         access: Access,
-        patience: Option<Duration>,
+        pool_timeout: Option<Duration>,
         state: &mut State,
     ) -> Result<Seat, Verdict> {
         loop {
-            let (since, before) = (
-                monotonic(),
-                state
-                    .waited
-                    .take()
-                    .map_or(Duration::ZERO, |waited| waited.2),
-            );
-            state.waited = Some((Arc::clone(database), Some(since), before));
-            let mut seat = match patience {
-                Some(most) => tokio::time::timeout(most, database.seat(self.rank))
-                    .await
-                    .map_err(|_| Verdict::Wait(database.too_busy()))?,
-                None => database.seat(self.rank).await,
-            };
-            state.waited = Some((Arc::clone(database), None, before + since.elapsed()));
-            if let Some(trouble) = database.trouble(access) {
-                return Err(Verdict::waits(database, &trouble));
+            let mut slot = self.wait_for_pool(database, pool_timeout, state).await?;
+            if let Some(outage) = database.trouble(access) {
+                return Err(Verdict::waits(database, &outage));
             }
-            let (listener, counts_as_client) = (self.listener.clone(), state.counts_as_client);
-            seat.caller = Caller {
-                listener,
-                counts_as_client,
+
+            slot.caller = Caller {
+                listener: self.listener.clone(),
+                counts_as_client: state.counts_as_client,
                 isolation: Isolation::default(),
                 is_one_statement: state.is_one_statement,
                 is_trial: self.job.is_none(),
             };
-            match database.connect(&mut seat).await {
-                Ok(_) => return Ok(seat),
-                Err(trouble) if database.makes_do(&trouble) => {}
-                Err(trouble) => return Err(Verdict::unavailable(database, &trouble)),
+            match database.connect(&mut slot).await {
+                Ok(_) => return Ok(slot),
+                Err(outage) if database.makes_do(&outage) => {}
+                Err(outage) => return Err(Verdict::unavailable(database, &outage)),
             }
         }
+    }
+
+    /// Waits for a slot in the pool. Records the wait in `state`, also if this future is dropped.
+    async fn wait_for_pool(
+        &self,
+        database: &Arc<Database>,
+        timeout: Option<Duration>,
+        state: &mut State,
+    ) -> Result<Seat, Verdict> {
+        let started = monotonic();
+        let earlier_waits = state
+            .pool_wait
+            .take()
+            .map_or(Duration::ZERO, |wait| wait.completed);
+        let wait = state.pool_wait.insert(ConnectionWait {
+            database: Arc::clone(database),
+            waiting_since: Some(started),
+            completed: earlier_waits,
+        });
+
+        let slot = match timeout {
+            Some(timeout) => tokio::time::timeout(timeout, database.seat(self.rank))
+                .await
+                .map_err(|_| Verdict::Wait(database.too_busy()))?,
+            None => database.seat(self.rank).await,
+        };
+
+        wait.waiting_since = None;
+        wait.completed += started.elapsed();
+        Ok(slot)
     }
 }

@@ -16,13 +16,15 @@ use crate::{
 
 /// The connections to a server, unless the operator sets another number. A SQLite file has one writer at a time.
 const CONNECTIONS_DEFAULT: usize = 10;
-/// The first and the longest pause between two checks of a database with trouble.
-const RECHECK_AFTER: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-/// Trouble that returns within this time is the same outage: its pauses stay long, and it is not logged again.
+/// The first and the longest delay between two checks of an unavailable database.
+const RECHECK_DELAY_MIN: Duration = Duration::from_millis(100);
+const RECHECK_DELAY_MAX: Duration = Duration::from_secs(2);
+/// A failure within this time continues the last outage: the delays stay long, and it is not logged
+/// again.
 const SAME_OUTAGE_WITHIN: Duration = Duration::from_secs(30);
-/// The time for a statement of the runner itself.
+/// The timeout of the runner's own statements.
 pub(crate) const OWN_STATEMENT_TIME_MAX: Duration = Duration::from_secs(30);
-/// A server that takes longer for a login counts as silent.
+/// A server that takes longer for a login counts as unresponsive.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The rank of checks: before all attempts.
 const FIRST: u64 = 0;
@@ -42,6 +44,7 @@ impl Databases {
         if let Some(known) = all.iter().find(|known| is_same(&known.settings)) {
             return Arc::clone(known);
         }
+
         let database = Arc::new(Database::new(Arc::clone(settings)));
         all.push(Arc::clone(&database));
         database
@@ -51,7 +54,11 @@ impl Databases {
     pub fn tidy(&self) {
         self.all.lock().retain(|database| {
             let is_used = Arc::strong_count(database) > 1;
-            database.pool.close_idle(!is_used);
+            if is_used {
+                database.pool.close_expired();
+            } else {
+                database.pool.close_all_idle();
+            }
             is_used
         });
     }
@@ -64,34 +71,44 @@ impl Databases {
             .any(|database| database.usage().waiting > 0)
     }
 
-    /// The place of a new attempt in the queues of all pools.
+    /// The position of a new attempt in the queues of all pools.
     pub(crate) fn next_rank(&self) -> u64 {
         FIRST + 1 + self.ranks.fetch_add(1, Relaxed)
     }
 }
 
-/// One database.
+/// One database, with its connection pool and its health.
 pub struct Database {
     settings: Arc<Settings>,
     address: Result<Arc<Address>, Trouble>,
     pool: Arc<Pool>,
     health: Mutex<Health>,
-    /// The place of the host that answered last, in the URL's list.
+    /// The index of the host that answered last, in the URL's list.
     host: AtomicUsize,
 }
 
 #[derive(Default)]
 struct Health {
-    /// Those of the newest connection.
+    /// `caveat` and `is_pooled` come from the newest connection.
     caveat: Option<String>,
     is_pooled: Option<bool>,
-    /// The most access that has been asked for. Trouble with more is ignored.
+    /// The highest access that a handler needs. An outage of a higher access is ignored.
     wanted: Option<Access>,
     trouble: Option<Trouble>,
-    /// When trouble was last seen, and the pause before the next check.
-    outage: Option<(Monotonic, Duration)>,
-    /// The message that was logged for this outage, and whether its end was logged.
-    logged: Option<(String, bool)>,
+    backoff: Option<RecheckBackoff>,
+    logged: Option<LoggedOutage>,
+}
+
+#[derive(Clone, Copy)]
+struct RecheckBackoff {
+    last_failure: Monotonic,
+    /// The delay before the next check.
+    delay: Duration,
+}
+
+struct LoggedOutage {
+    message: String,
+    is_end_logged: bool,
 }
 
 impl Database {
@@ -103,6 +120,7 @@ impl Database {
             CONNECTIONS_DEFAULT
         };
         let pool = Pool::new(settings.connections.map_or(default, |count| count as usize));
+
         Self {
             settings,
             address,
@@ -131,7 +149,7 @@ impl Database {
     pub fn trouble(&self, access: Access) -> Option<Trouble> {
         let known = self.health.lock().trouble.clone();
         known
-            .filter(|trouble| trouble.from <= access)
+            .filter(|outage| outage.from <= access)
             .or_else(|| self.pool.stuck())
     }
 
@@ -161,7 +179,7 @@ impl Database {
         self.health.lock().is_pooled
     }
 
-    /// Notes that a handler has this access. True if none had as much before.
+    /// Records that a handler needs this access. True if no handler needed as much before.
     pub fn want(&self, access: Access) -> bool {
         let wanted = &mut self.health.lock().wanted;
         let before = *wanted;
@@ -174,42 +192,44 @@ impl Database {
     /// # Errors
     /// The cause, and what to do.
     pub async fn check(&self, access: Access) -> Result<(), Trouble> {
-        let mut seat = self.pool.seat(FIRST).await;
+        let mut slot = self.pool.seat(FIRST).await;
         let receipts = access == Access::Write && self.settings.receipts;
+
         loop {
-            let is_new = self.connect(&mut seat).await?;
-            let error =
-                match tokio::time::timeout(CONNECT_TIME_MAX, probe(&mut seat, access, receipts))
-                    .await
-                {
-                    Ok(Ok(())) => return Ok(()),
-                    Ok(Err(Error::Unavailable(trouble))) if trouble.from > access => return Ok(()),
-                    Ok(Err(Error::Unavailable(trouble))) => {
-                        // After a failover, only a new connection reaches the new primary.
-                        seat.disconnect().await;
-                        return Err(trouble);
-                    }
-                    Ok(Err(Error::Broken(_))) if !is_new => continue,
-                    Ok(Err(error)) => error.to_string(),
-                    Err(_) => format!("no answer within {} s", CONNECT_TIME_MAX.as_secs()),
-                };
-            return Err(Trouble::down(error));
+            let is_new_connection = self.connect(&mut slot).await?;
+            let probing = probe(&mut slot, access, receipts);
+            let Ok(result) = tokio::time::timeout(CONNECT_TIME_MAX, probing).await else {
+                return Err(Trouble::down(no_answer_within(CONNECT_TIME_MAX)));
+            };
+
+            match result {
+                Ok(()) => return Ok(()),
+                Err(Error::Unavailable(outage)) if outage.from > access => return Ok(()),
+                Err(Error::Unavailable(outage)) => {
+                    // After a failover, only a new connection reaches the new primary.
+                    slot.disconnect().await;
+                    return Err(outage);
+                }
+                // A connection from the pool may be stale.
+                Err(Error::Broken(_)) if !is_new_connection => {}
+                Err(error) => return Err(Trouble::down(error.to_string())),
+            }
         }
     }
 
     /// Like [`Self::check`], and jobs wait if it fails.
     pub async fn examine(self: &Arc<Self>, access: Access) -> Option<Trouble> {
-        self.check(access)
-            .await
-            .err()
-            .inspect(|trouble| self.report(trouble))
+        let outage = self.check(access).await.err()?;
+        self.report(&outage);
+        Some(outage)
     }
 
-    /// After an attempt has run out of time without an answer: whether the server takes a login, or why the attempt
-    /// doesn't count. This connects beside the pool, whose connections may all wait for the same server.
+    /// Whether the server accepts a login, after a statement has timed out. If the server does not
+    /// respond, returns the attempt's verdict. Bypasses the pool, whose connections may all hang.
     pub(crate) async fn takes_a_login(self: &Arc<Self>) -> Result<bool, Verdict> {
         let connecting =
             async { driver::connect(&*self.known_address()?, &self.settings, &self.host).await };
+
         match tokio::time::timeout(SILENCE_MAX, connecting).await {
             Ok(Ok(connection)) => {
                 tokio::spawn(connection.close());
@@ -217,11 +237,10 @@ impl Database {
             }
             Ok(Err(_)) => Ok(false),
             Err(_) => {
-                let trouble =
-                    Trouble::down(format!("no answer within {} s", SILENCE_MAX.as_secs()));
-                self.report(&trouble);
+                let outage = Trouble::down(no_answer_within(SILENCE_MAX));
+                self.report(&outage);
                 Err(Verdict::Again(format!(
-                    "database {} is unavailable: {trouble}",
+                    "database {} is unavailable: {outage}",
                     self.name()
                 )))
             }
@@ -230,7 +249,8 @@ impl Database {
 
     /// Why an attempt that has waited for a connection is released.
     pub(crate) fn too_busy(&self) -> String {
-        let (name, connections) = (self.name(), self.usage().max);
+        let name = self.name();
+        let connections = self.usage().max;
         format!(
             "database {name} is busy: the job waited too long for one of its {connections} connections"
         )
@@ -247,128 +267,148 @@ impl Database {
         parameters: &[Value],
         is_read_only: bool,
     ) -> Result<Rows, Error> {
-        let mut seat = self.pool.seat(databases.next_rank()).await;
-        self.connect(&mut seat).await.map_err(Error::Unavailable)?;
-        own(&mut seat, text, parameters, is_read_only).await
+        let mut slot = self.pool.seat(databases.next_rank()).await;
+        self.connect(&mut slot).await.map_err(Error::Unavailable)?;
+
+        let query = internal_query(text, parameters);
+        in_time(slot.alone(query, is_read_only)).await
     }
 
     pub(crate) async fn seat(&self, rank: u64) -> Seat {
         self.pool.seat(rank).await
     }
 
-    /// Gives the seat a clean connection. True if that is new.
-    pub(crate) async fn connect(&self, seat: &mut Seat) -> Result<bool, Trouble> {
-        if seat.reuse().await {
+    /// Gives the slot a clean connection. True if the connection is new, and not from the pool.
+    pub(crate) async fn connect(&self, slot: &mut Seat) -> Result<bool, Trouble> {
+        if slot.reuse().await {
             return Ok(false);
         }
+
         let connection =
             driver::connect(&*self.known_address()?, &self.settings, &self.host).await?;
+
         let mut health = self.health.lock();
-        (health.caveat, health.is_pooled) = (connection.caveat(), Some(connection.is_pooled()));
-        seat.put(connection);
+        health.caveat = connection.caveat();
+        health.is_pooled = Some(connection.is_pooled());
+        slot.put(connection);
         Ok(true)
     }
 
-    /// After a failure to connect: whether other connections still work. The pool then keeps to those for a while.
-    pub(crate) fn makes_do(&self, trouble: &Trouble) -> bool {
-        let (before, connections) = (self.pool.usage().max, self.pool.shrink(trouble));
-        if (1..before).contains(&connections) {
+    /// After a failure to connect, limits the pool to its open connections for a while. Returns
+    /// whether it has any.
+    pub(crate) fn makes_do(&self, outage: &Trouble) -> bool {
+        let previous_max = self.pool.usage().max;
+        let connections = self.pool.shrink(outage);
+
+        if (1..previous_max).contains(&connections) {
             let database = self.name().as_str();
-            tracing::warn!(database, connections, why = %trouble, "no further connection to a database");
+            tracing::warn!(database, connections, why = %outage, "no further connection to a database");
         }
         connections > 0
     }
 
     /// Lets jobs wait until a check succeeds.
-    pub(crate) fn report(self: &Arc<Self>, trouble: &Trouble) {
+    pub(crate) fn report(self: &Arc<Self>, outage: &Trouble) {
         let mut health = self.health.lock();
-        health.wanted = health.wanted.max(Some(trouble.from));
+        health.wanted = health.wanted.max(Some(outage.from));
         if health.trouble.is_none() {
             tokio::spawn(recheck(Arc::downgrade(self)));
         }
-        if health
+
+        let affects_more_jobs = health
             .trouble
             .as_ref()
-            .is_none_or(|known| trouble.from < known.from)
-        {
-            health.set(self.name(), Some(trouble.clone()));
+            .is_none_or(|known| outage.from < known.from);
+        if affects_more_jobs {
+            health.set(self.name(), Some(outage.clone()));
         }
     }
 }
 
 impl Health {
-    fn set(&mut self, database: &Name, trouble: Option<Trouble>) {
-        let (database, (first, longest)) = (database.as_str(), RECHECK_AFTER);
-        let outage = self
-            .outage
-            .filter(|(seen, _)| seen.elapsed() < SAME_OUTAGE_WITHIN);
-        match (&trouble, &mut self.logged) {
-            (Some(trouble), Some((logged, _)))
-                if outage.is_some() && *logged == trouble.message => {}
-            (Some(trouble), logged) => {
-                tracing::warn!(database, why = %trouble, "database unavailable: its jobs wait");
-                *logged = Some((trouble.message.clone(), false));
-            }
-            (None, Some((_, is_end_logged @ false))) => {
+    /// Records the result of a check, logs a change, and doubles the delay after each failure.
+    fn set(&mut self, database: &Name, outage: Option<Trouble>) {
+        let database = database.as_str();
+        let Some(outage) = outage else {
+            if let Some(logged) = &mut self.logged
+                && !logged.is_end_logged
+            {
                 tracing::info!(database, "database available again");
-                *is_end_logged = true;
+                logged.is_end_logged = true;
             }
-            (None, _) => {}
+            self.trouble = None;
+            return;
+        };
+
+        let ongoing = self
+            .backoff
+            .filter(|backoff| backoff.last_failure.elapsed() < SAME_OUTAGE_WITHIN);
+        let has_same_message = self
+            .logged
+            .as_ref()
+            .is_some_and(|logged| logged.message == outage.message);
+        if ongoing.is_none() || !has_same_message {
+            tracing::warn!(database, why = %outage, "database unavailable: its jobs wait");
+            self.logged = Some(LoggedOutage {
+                message: outage.message.clone(),
+                is_end_logged: false,
+            });
         }
-        if trouble.is_some() {
-            self.outage = Some((
-                monotonic(),
-                outage.map_or(first, |(_, pause)| longest.min(2 * pause)),
-            ));
-        }
-        self.trouble = trouble;
+
+        let delay = match ongoing {
+            Some(backoff) => RECHECK_DELAY_MAX.min(2 * backoff.delay),
+            None => RECHECK_DELAY_MIN,
+        };
+        self.backoff = Some(RecheckBackoff {
+            last_failure: monotonic(),
+            delay,
+        });
+        self.trouble = Some(outage);
     }
 }
 
-/// Checks a database until it has no trouble, or is forgotten.
+/// Checks a database until it is available again, or has been dropped.
 async fn recheck(database: Weak<Database>) {
     loop {
-        let Some(outage) = database
-            .upgrade()
-            .map(|database| database.health.lock().outage)
-        else {
-            return;
+        let backoff = match database.upgrade() {
+            Some(database) => database.health.lock().backoff,
+            None => return,
         };
-        tokio::time::sleep(outage.map_or(RECHECK_AFTER.0, |(_, pause)| pause)).await;
+        let delay = backoff.map_or(RECHECK_DELAY_MIN, |backoff| backoff.delay);
+        tokio::time::sleep(delay).await;
+
         let Some(database) = database.upgrade() else {
             return;
         };
-        let wanted = database.health.lock().wanted.unwrap_or(Access::Read);
-        let trouble = database.check(wanted).await.err();
-        if trouble
-            .as_ref()
-            .is_some_and(|trouble| trouble.from < Access::Write)
+        let access = database.health.lock().wanted.unwrap_or(Access::Read);
+        let outage = database.check(access).await.err();
+        if let Some(outage) = &outage
+            && outage.from < Access::Write
         {
-            // The others would fail too, each after its own timeout.
-            database.pool.close_idle(true);
+            // The other connections would fail too, each after its own timeout.
+            database.pool.close_all_idle();
         }
-        let is_over = trouble.is_none();
-        database.health.lock().set(database.name(), trouble);
-        if is_over {
+
+        let is_available = outage.is_none();
+        database.health.lock().set(database.name(), outage);
+        if is_available {
             return;
         }
     }
 }
 
-async fn probe(seat: &mut Seat, access: Access, receipts: bool) -> Result<(), Error> {
-    let query = Query {
-        text: "select 1",
-        parameters: &[],
-        bounds: own_bounds(),
-    };
-    seat.alone(query, true).await?;
-    seat.check(receipts).await?;
+/// Reads, runs the driver's checks, and commits an empty transaction if `access` can write.
+async fn probe(slot: &mut Seat, access: Access, receipts: bool) -> Result<(), Error> {
+    let query = internal_query("select 1", &[]);
+    slot.alone(query, true).await?;
+    slot.check(receipts).await?;
     if access == Access::Read {
         return Ok(());
     }
+
     let committed = async {
-        seat.begin(None, query).await?;
-        seat.commit(None).await
+        slot.begin(None, query).await?;
+        slot.commit(None).await
     };
     committed.await.map_err(|error| match error {
         Error::Unavailable(_) => error,
@@ -379,19 +419,33 @@ async fn probe(seat: &mut Seat, access: Access, receipts: bool) -> Result<(), Er
     })
 }
 
-/// Runs a statement of the runner itself.
-pub(crate) async fn own(
-    seat: &mut Seat,
+/// Runs one of the runner's own statements in a read-only transaction.
+pub(crate) async fn read_internal(
+    slot: &mut Seat,
     text: &str,
     parameters: &[Value],
-    is_read_only: bool,
 ) -> Result<Rows, Error> {
-    let query = Query {
+    let is_read_only = true;
+    in_time(slot.alone(internal_query(text, parameters), is_read_only)).await
+}
+
+/// Runs and commits one of the runner's own statements.
+pub(crate) async fn write_internal(
+    slot: &mut Seat,
+    text: &str,
+    parameters: &[Value],
+) -> Result<Rows, Error> {
+    let is_read_only = false;
+    in_time(slot.alone(internal_query(text, parameters), is_read_only)).await
+}
+
+/// A query with the limits of the runner's own statements.
+pub(crate) fn internal_query<'a>(text: &'a str, parameters: &'a [Value]) -> Query<'a> {
+    Query {
         text,
         parameters,
         bounds: own_bounds(),
-    };
-    in_time(seat.alone(query, is_read_only)).await
+    }
 }
 
 pub(crate) fn own_bounds() -> Bounds {
@@ -407,14 +461,18 @@ pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> 
     in_time_after(monotonic(), call).await
 }
 
-/// The same for a call that may take until `deadline`.
+/// Like [`in_time`], but the timeout starts at `deadline`.
 pub(crate) async fn in_time_after<T>(
     deadline: Monotonic,
     call: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let most = deadline.saturating_duration_since(monotonic()) + OWN_STATEMENT_TIME_MAX;
-    let silent = || Error::Broken(format!("no answer within {} s", most.as_secs()));
-    tokio::time::timeout(most, call)
+    let timeout = deadline.saturating_duration_since(monotonic()) + OWN_STATEMENT_TIME_MAX;
+
+    tokio::time::timeout(timeout, call)
         .await
-        .unwrap_or_else(|_| Err(silent()))
+        .unwrap_or_else(|_| Err(Error::Broken(no_answer_within(timeout))))
+}
+
+fn no_answer_within(timeout: Duration) -> String {
+    format!("no answer within {} s", timeout.as_secs())
 }

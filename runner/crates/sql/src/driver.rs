@@ -1,4 +1,4 @@
-//! What each driver does. Pool, retries and the rules of an attempt are the same for all, and are not here.
+//! The interface of the drivers. The pool, retries and the rules of an attempt are built on it.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub struct Query<'a> {
     pub bounds: Bounds,
 }
 
-/// Whom a connection serves.
+/// The options of the attempt that is using a connection.
 #[derive(Clone, Default)]
 pub struct Caller {
     /// Gets the server's notices and warnings.
@@ -48,7 +48,7 @@ pub trait Connection: Send {
     /// if the server is known to have closed it. Never waits.
     fn is_usable(&mut self) -> bool;
 
-    /// Comes before each other call.
+    /// Sets the options for the next call. The pool calls this before each statement.
     fn serve(&mut self, _: &Caller) {}
 
     /// Whether a pooler may give each transaction another session of the server.
@@ -73,7 +73,7 @@ pub trait Connection: Send {
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error>;
 
     /// Prepares a statement without running it, and waits only briefly for a lock. One that cannot be prepared alone passes.
-    /// [`Error::Invalid`] is an error that no migration would mend, as of syntax.
+    /// [`Error::Invalid`] is an error that no migration would fix, such as a syntax error.
     async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error>;
 
     /// Reads the number that a frequent statement of the runner selects, if possible without any other statement. Only for a
@@ -120,7 +120,7 @@ pub trait Connection: Send {
     async fn close(self: Box<Self>);
 }
 
-/// Connects and logs in. `first_tried` is the place in a list of hosts at which to begin.
+/// Connects and logs in. `first_tried` is the index of the listed host to try first.
 ///
 /// # Errors
 /// The cause, and what to do.
@@ -132,25 +132,29 @@ pub async fn connect(
     let Some(first) = address.server() else {
         return connect_once(address, settings).await;
     };
+
     let mut failures = Vec::new();
     for group in first.groups() {
         // A host that is down costs its timeout, so the next connection begins with the one that has answered.
         let start = first_tried.load(Relaxed) % group.len();
         for index in (start..group.len()).chain(0..start) {
-            let of_dialect = if address.dialect() == Dialect::Mysql {
-                Address::Mysql
+            let server = group[index].clone();
+            let host_address = if address.dialect() == Dialect::Mysql {
+                Address::Mysql(server)
             } else {
-                Address::Postgres
+                Address::Postgres(server)
             };
-            match connect_once(&of_dialect(group[index].clone()), settings).await {
+
+            match connect_once(&host_address, settings).await {
                 Ok(connection) => {
                     first_tried.store(index, Relaxed);
                     return Ok(connection);
                 }
-                Err(trouble) => failures.push(trouble.message),
+                Err(outage) => failures.push(outage.message),
             }
         }
     }
+
     let mut message = failures.join("; ");
     if first.tls.is_default && message.contains("TLS") {
         message += " (the URL has no sslmode: here that means verify-full, while other clients default to prefer)";
@@ -169,16 +173,19 @@ async fn connect_once(
             Address::Sqlite(path) => sqlite::connect(path, settings).await,
         }
     };
-    let most = address
-        .server()
+    let server = address.server();
+    let timeout = server
         .and_then(|server| server.connect_timeout)
         .unwrap_or(CONNECT_TIME_MAX);
-    let to = address
-        .server()
+    if let Ok(result) = tokio::time::timeout(timeout, connecting).await {
+        return result;
+    }
+
+    let to_server = server
         .map(|server| format!(" to {server}"))
         .unwrap_or_default();
-    let silent = || format!("cannot connect{to}: no answer within {} s", most.as_secs());
-    tokio::time::timeout(most, connecting)
-        .await
-        .unwrap_or_else(|_| Err(Trouble::down(silent())))
+    Err(Trouble::down(format!(
+        "cannot connect{to_server}: no answer within {} s",
+        timeout.as_secs()
+    )))
 }

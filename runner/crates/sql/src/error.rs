@@ -1,4 +1,4 @@
-//! Why a statement has no answer. No message has a password.
+//! The errors of statements and connections. No message contains a password.
 
 use crate::Access;
 
@@ -23,14 +23,14 @@ pub struct DbError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Trouble {
-    /// The least access that does not work. Handlers with less go on.
+    /// The lowest access that does not work. Handlers with a lower one keep running.
     pub from: Access,
     /// The cause, and what to do. It does not name the database.
     pub message: String,
 }
 
 impl Trouble {
-    /// Nothing works.
+    /// An outage of every access, reads included.
     pub fn down(message: impl Into<String>) -> Self {
         Self {
             from: Access::Read,
@@ -57,7 +57,7 @@ pub enum Error {
     /// The connection is lost. After a commit was sent, its result is unknown.
     #[error("{0}")]
     Broken(String),
-    /// The cause is not the job's: no connection, a full disk, a read-only server, or no table for receipts.
+    /// The job is not at fault: no connection, a full disk, a read-only server, or no receipts table.
     #[error(transparent)]
     Unavailable(Trouble),
     /// An earlier attempt has committed this job's receipt.
@@ -71,10 +71,10 @@ pub enum CallError {
     /// The server rejected the statement. The message quotes no parameter.
     #[error(transparent)]
     Failed(DbError),
-    /// It is over one of the job's limits.
+    /// The statement exceeds one of the job's limits.
     #[error("{0}")]
     Limit(String),
-    /// It is not allowed here: says what was expected and what came.
+    /// The statement is not allowed here. The message has what was expected, and what was found.
     #[error("{0}")]
     Invalid(String),
     /// The attempt cannot go on, and the handler must be stopped. The [`Peer`](crate::Peer) has the reason.

@@ -1,4 +1,4 @@
-//! What a handler may do in a database, and what answers its statements.
+//! A handler's permissions in a database, and the executor of its statements.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub struct Grant {
 /// Answers the statements of one attempt: real databases, or recorded answers.
 #[async_trait]
 pub trait Peer: Send + Sync {
-    /// The kind of the grant's database, if this peer has a database for it.
+    /// The dialect of the grant's database, if this executor has a database for the grant.
     fn dialect(&self, _: &Grant) -> Option<Dialect> {
         None
     }
@@ -49,6 +49,6 @@ pub trait Peer: Send + Sync {
         &self,
         grant: &Grant,
         statement: Statement<'_>,
-        bounds: Bounds,
+        limits: Bounds,
     ) -> Result<Rows, CallError>;
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::Value;
 use crate::mask::masked;
 
-/// How much a message of the server matters.
+/// The severity of a server's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
     /// It reports progress, or something that was expected.
@@ -16,7 +16,7 @@ pub enum Level {
 
 type Log = dyn Fn(Level, &str) + Send + Sync;
 
-/// Where the messages go. The default drops them.
+/// Receives a server's notices and warnings. The default drops them.
 #[derive(Clone, Default)]
 pub struct Listener(Option<Arc<Log>>);
 
@@ -26,10 +26,10 @@ impl Listener {
         Self(Some(Arc::new(log)))
     }
 
-    /// Logs a message about a statement with these parameters.
+    /// Logs a message about a statement, with the values of its parameters masked.
     pub(crate) fn log(&self, level: Level, message: &str, parameters: &[Value]) {
-        self.0
-            .iter()
-            .for_each(|log| log(level, &masked(message, parameters)));
+        if let Some(callback) = &self.0 {
+            callback(level, &masked(message, parameters));
+        }
     }
 }

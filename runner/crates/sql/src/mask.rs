@@ -1,88 +1,110 @@
 //! Removes the values of parameters from a server's message, which goes into histories, logs and alerts.
 
+use std::cmp::Reverse;
+use std::ops::Range;
+
 use hourhand_core::hex;
 
 use crate::Value;
 
-/// Servers cut long values. So many bytes of a value's beginning are enough to find it.
+/// Servers truncate long values. A prefix of this length is enough to recognize a value.
 const BEGINNING_BYTES: usize = 16;
 /// The longest message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 2 << 10;
+/// The most pieces of a JSON parameter that are searched for.
+const JSON_PIECES_MAX: usize = 10_000;
 
 /// The message with `(parameter N)` wherever a parameter stands as a word of its own.
 pub(crate) fn masked(message: &str, parameters: &[Value]) -> String {
     let message = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
-    // Start, end, and the number of the parameter.
-    let mut found = Vec::new();
+
+    // Each range of the message, with the number of its parameter.
+    let mut matches = Vec::new();
     for (number, parameter) in (1..).zip(parameters) {
-        let mut find = |text: &str| {
+        for_each_spelling(parameter, |text| {
             let text = text.trim();
             let text = &text[..text.ceil_char_boundary(MESSAGE_BYTES_MAX)];
             // Messages of MySQL and MariaDB have no characters of four bytes.
             let narrow = text.replace(|c: char| c.len_utf8() == 4, "?");
-            for text in std::iter::once(text).chain((narrow != text).then_some(&*narrow)) {
-                if found.len() < MESSAGE_BYTES_MAX {
-                    found.extend(places(message, text).map(|(start, end)| (start, end, number)));
+            let mysql_spelling = (narrow != text).then_some(narrow.as_str());
+
+            for text in std::iter::once(text).chain(mysql_spelling) {
+                if matches.len() < MESSAGE_BYTES_MAX {
+                    matches.extend(places(message, text).map(|range| (range, number)));
                 }
             }
-        };
-        match parameter {
-            Value::Null | Value::Boolean(_) => {}
-            Value::Integer(number) | Value::Milliseconds(number) => find(&number.to_string()),
-            Value::Real(number) => find(&number.to_string()),
-            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => find(text),
-            Value::Json(text) => {
-                find(text);
-                // The server may quote one element of it.
-                text.split(['"', ',', '[', ']', '{', '}', ':'])
-                    .take(10_000)
-                    .for_each(&mut find);
-                // For `IN`, it gets the elements without their escapes.
-                if text.contains('\\') {
-                    let elements: Vec<serde_json::Value> =
-                        serde_json::from_str(text).unwrap_or_default();
-                    elements
-                        .iter()
-                        .filter_map(|element| element.as_str())
-                        .for_each(find);
-                }
-            }
-            Value::Bytes(bytes) => {
-                let bytes = &bytes[..bytes.len().min(MESSAGE_BYTES_MAX)];
-                find(&String::from_utf8_lossy(bytes));
-                find(&format!("\\x{}", hex::encode(bytes)));
-            }
-            Value::Texts(texts) => texts.iter().flatten().for_each(|text| find(text)),
-        }
+        });
     }
-    found.sort_unstable_by_key(|(start, end, _)| (*start, usize::MAX - end));
-    let (mut result, mut from) = (String::new(), 0);
-    for (start, end, number) in found {
-        if start >= from {
-            result += &format!("{}(parameter {number})", &message[from..start]);
+    matches.sort_unstable_by_key(|(range, _)| (range.start, Reverse(range.end)));
+
+    let mut result = String::new();
+    let mut copied_to = 0;
+    for (range, number) in matches {
+        if range.start >= copied_to {
+            result += &format!("{}(parameter {number})", &message[copied_to..range.start]);
         }
-        from = from.max(end);
+        copied_to = copied_to.max(range.end);
     }
-    result + &message[from..]
+    result + &message[copied_to..]
 }
 
-/// Where `text` is in the message, or a long beginning of it.
-fn places<'a>(message: &'a str, text: &'a str) -> impl Iterator<Item = (usize, usize)> + 'a {
-    let beginning = &text[..text.ceil_char_boundary(BEGINNING_BYTES)];
+/// Calls `visit` with each text by which a server may quote the parameter.
+fn for_each_spelling(parameter: &Value, mut visit: impl FnMut(&str)) {
+    match parameter {
+        Value::Null | Value::Boolean(_) => {}
+        Value::Integer(number) | Value::Milliseconds(number) => visit(&number.to_string()),
+        Value::Real(number) => visit(&number.to_string()),
+        Value::Text(text) | Value::Decimal(text) | Value::Time(text) => visit(text),
+        Value::Json(text) => {
+            visit(text);
+
+            // The server may quote a single element.
+            let pieces = text.split(['"', ',', '[', ']', '{', '}', ':']);
+            for piece in pieces.take(JSON_PIECES_MAX) {
+                visit(piece);
+            }
+
+            // For `IN`, the server gets the elements without their escapes.
+            if text.contains('\\') {
+                let elements: Vec<serde_json::Value> =
+                    serde_json::from_str(text).unwrap_or_default();
+                for element in elements.iter().filter_map(|element| element.as_str()) {
+                    visit(element);
+                }
+            }
+        }
+        Value::Bytes(bytes) => {
+            let bytes = &bytes[..bytes.len().min(MESSAGE_BYTES_MAX)];
+            visit(&String::from_utf8_lossy(bytes));
+            visit(&format!("\\x{}", hex::encode(bytes)));
+        }
+        Value::Texts(texts) => {
+            for text in texts.iter().flatten() {
+                visit(text);
+            }
+        }
+    }
+}
+
+/// The ranges in which the message has `text` as a whole word, or a long prefix of `text`.
+fn places<'a>(message: &'a str, text: &'a str) -> impl Iterator<Item = Range<usize>> + 'a {
+    let prefix = &text[..text.ceil_char_boundary(BEGINNING_BYTES)];
     let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
+
     message
-        .match_indices(beginning)
+        .match_indices(prefix)
         .filter(|_| !text.is_empty())
         .filter_map(move |(start, _)| {
-            let same = message[start..]
-                .chars()
-                .zip(text.chars())
-                .take_while(|(a, b)| a == b);
-            let end = start + same.map(|(c, _)| c.len_utf8()).sum::<usize>();
-            let is_alone =
+            let end = start + common_prefix_bytes(&message[start..], text);
+            let is_whole_word =
                 !message[..start].ends_with(is_word) && !message[end..].starts_with(is_word);
-            (is_alone || beginning.len() >= BEGINNING_BYTES).then_some((start, end))
+            (is_whole_word || prefix.len() >= BEGINNING_BYTES).then_some(start..end)
         })
+}
+
+fn common_prefix_bytes(one: &str, other: &str) -> usize {
+    let equal_pairs = one.chars().zip(other.chars()).take_while(|(a, b)| a == b);
+    equal_pairs.map(|(c, _)| c.len_utf8()).sum()
 }
 
 #[cfg(test)]

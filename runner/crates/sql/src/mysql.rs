@@ -8,6 +8,7 @@ mod errors;
 mod init_connect;
 mod login;
 mod setup;
+mod state;
 mod times;
 mod values;
 mod warnings;
@@ -27,12 +28,13 @@ use self::errors::{
     DUPLICATE, NO_SAVEPOINT, ended, of_outcome, of_receipts, of_setup, past_deadline,
 };
 use self::setup::{Commits, Facts};
+use self::state::{ConnectionHealth, MysqlSessionState, RowCountMode, SessionCleanup, SessionMode};
 pub(crate) use self::times::is_in_rfc3339;
 pub(crate) use self::words::fits_in_transaction;
 use crate::address::Server;
 use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
 use crate::receipts::{self, Key, Receipt};
-use crate::{ANSWER_BYTES_MAX, Error, Isolation, Level, Rows, Settings, Trouble, Value};
+use crate::{ANSWER_BYTES_MAX, Error, Isolation, Level, Rows, Settings, Trouble};
 
 /// The largest statement, and the largest row that is read into memory.
 const PACKET_BYTES_MAX: usize = ANSWER_BYTES_MAX + (1 << 20);
@@ -47,64 +49,43 @@ struct Mysql {
     /// `None` after it was closed.
     conn: Option<Conn>,
     server: Server,
-    /// Tells the session from one with the same id on another server, after a restart or behind a balancer.
+    /// Distinguishes the session from one with the same id on another server, after a restart or
+    /// behind a load balancer.
     mark: Vec<String>,
     facts: Facts,
     idle_timeout: Duration,
     caller: Caller,
-    /// See [`Caller::counts_as_client`].
-    counts_as_client: bool,
-    is_read_only: bool,
-    /// Whether the session's time zone is surely UTC.
-    is_in_utc: bool,
-    /// Whether statements commit by themselves, and no reset has followed.
-    is_in_session: bool,
-    /// Whether the session may have something that a reset keeps: another default database, or a role.
-    has_traces: bool,
-    has_sent: bool,
-    /// The number of warnings that the last statement had, and its parameters.
-    unread: Option<(u16, Vec<Value>)>,
-    /// Whether `begin` has opened a transaction, and no reset has followed.
-    is_open: bool,
-    /// Whether the server may be running a statement whose answer will not be read.
-    is_running: bool,
-    /// Whether a call has not returned.
+    row_count_mode: RowCountMode,
+    session: MysqlSessionState,
+    health: ConnectionHealth,
+    /// Whether a call has not returned. It stays true if the call's future is dropped.
     is_in_call: bool,
-    /// Whether the connection must not be used again.
-    is_spent: bool,
-    /// The function whose value a statement of the driver has changed since the handler's last one.
-    lost: Option<&'static str>,
-    /// Whether the session is set up for polls, and no reset has followed.
-    is_polling: bool,
+    /// See [`Connection::has_sent`].
+    has_sent: bool,
 }
 
 pub(crate) async fn connect(
     server: &Server,
     settings: &Settings,
 ) -> Result<Box<dyn Connection>, Trouble> {
-    let mut conn = login::login(server, false).await?;
-    let cannot = |error| Trouble::down(format!("cannot connect to {server}: {error}"));
+    let mut conn = login::login(server, RowCountMode::Matched).await?;
+    let connect_error = |error| Trouble::down(format!("cannot connect to {server}: {error}"));
     let id = conn.id();
+
     Ok(Box::new(Mysql {
-        facts: Facts::read(&mut conn, settings).await.map_err(cannot)?,
+        facts: Facts::read(&mut conn, settings)
+            .await
+            .map_err(connect_error)?,
         mark: mark(&mut conn, id).await,
         conn: Some(conn),
         server: server.clone(),
         idle_timeout: settings.idle_timeout,
         caller: Caller::default(),
-        counts_as_client: false,
-        is_read_only: false,
-        is_in_utc: true,
-        is_in_session: false,
-        has_traces: false,
-        has_sent: false,
-        unread: None,
-        is_open: false,
-        is_running: false,
+        row_count_mode: RowCountMode::Matched,
+        session: MysqlSessionState::default(),
+        health: ConnectionHealth::Usable,
         is_in_call: false,
-        is_spent: false,
-        lost: None,
-        is_polling: false,
+        has_sent: false,
     }))
 }
 
@@ -117,7 +98,8 @@ async fn strings(conn: &mut Conn, text: &str) -> Result<Vec<String>, Error> {
         .collect())
 }
 
-/// Empty if the session is gone, or if a proxy does not show it.
+/// The server's name and port, and the client's address, of the session `id`. Empty if the session
+/// is gone, or if a proxy does not show it.
 async fn mark(conn: &mut Conn, id: u32) -> Vec<String> {
     let text = format!(
         "select @@hostname, @@port, host from information_schema.processlist where id = {id}"
@@ -150,61 +132,88 @@ impl Mysql {
         Ok(self.conn()?.query_drop(text).await?)
     }
 
-    /// Begins a call. Outside a transaction, a statement that `needs_transaction` would commit by itself.
-    fn enter(&mut self, needs_transaction: bool) -> Result<(), Error> {
-        if !self.is_usable() || needs_transaction && !self.is_open {
+    fn enter(&mut self) -> Result<(), Error> {
+        if !self.is_usable() {
             return Err(closed());
         }
-        (self.is_in_call, self.has_sent) = (true, false);
+
+        self.is_in_call = true;
+        self.has_sent = false;
         Ok(())
     }
 
-    /// Ends a call, which has no result if its deadline has passed. Resets the connection if the call `ends` its use,
-    /// or if no statement can follow.
-    async fn leave<T>(&mut self, result: Option<Result<T, Error>>, ends: bool) -> Result<T, Error> {
-        self.is_running |= result.is_none();
-        let result = result.unwrap_or_else(|| Err(past_deadline()));
-        // After trouble, the name of the host may lead to another server.
-        self.is_spent |= matches!(result, Err(Error::Broken(_) | Error::Unavailable(_)));
-        // The library closes its socket after an error of its own, which leaves the server at work.
-        let is_cut = self.conn.as_ref().is_some_and(Conn::is_disconnected);
-        self.is_running |= is_cut && !matches!(result, Err(Error::Broken(_)));
-        let ends = ends
-            || !self.is_in_session && matches!(result, Err(Error::Conflict(_) | Error::HasReceipt));
-        if self.is_running || self.is_spent || ends && self.has_traces {
-            self.disconnect().await;
-        } else if ends {
-            (
-                self.is_open,
-                self.is_in_session,
-                self.is_read_only,
-                self.is_polling,
-            ) = (false, false, false, false);
-            (self.lost, self.unread) = (None, None);
-            let reset = timeout(CONNECT_TIME_MAX, self.conn()?.reset()).await;
-            if !matches!(reset, Ok(Ok(true))) {
-                self.disconnect().await;
-            }
+    /// Begins a call that needs an open transaction. Without one, its statement would commit.
+    fn begin_call_in_transaction(&mut self) -> Result<(), Error> {
+        if self.session.mode != SessionMode::Transaction {
+            return Err(closed());
         }
+        self.enter()
+    }
+
+    /// Runs after each call, and closes the connection or resets its session where needed. `result`
+    /// is `None` if the call has passed its deadline.
+    async fn leave<T>(
+        &mut self,
+        result: Option<Result<T, Error>>,
+        cleanup: SessionCleanup,
+    ) -> Result<T, Error> {
+        let is_timed_out = result.is_none();
+        let result = result.unwrap_or_else(|| Err(past_deadline()));
+
+        // The library closes its socket after an error of its own, while the server keeps working.
+        let is_closed_by_library = self.conn.as_ref().is_some_and(Conn::is_disconnected)
+            && !matches!(result, Err(Error::Broken(_)));
+        if is_timed_out || is_closed_by_library {
+            self.health.degrade_to(ConnectionHealth::MustKill);
+        }
+        // After an outage, the host name may lead to another server.
+        if matches!(result, Err(Error::Broken(_) | Error::Unavailable(_))) {
+            self.health.degrade_to(ConnectionHealth::MustClose);
+        }
+
+        let is_transaction_over = self.session.mode != SessionMode::Autocommit
+            && matches!(result, Err(Error::Conflict(_) | Error::HasReceipt));
+        if self.health != ConnectionHealth::Usable {
+            self.disconnect().await;
+        } else if cleanup == SessionCleanup::Reset || is_transaction_over {
+            self.reset_or_disconnect().await?;
+        }
+
         self.is_in_call = false;
         result
+    }
+
+    /// Rolls back and clears the session. Disconnects if a reset cannot do that.
+    async fn reset_or_disconnect(&mut self) -> Result<(), Error> {
+        if self.session.survives_reset {
+            self.disconnect().await;
+            return Ok(());
+        }
+
+        self.session = MysqlSessionState::default();
+        let reset = timeout(CONNECT_TIME_MAX, self.conn()?.reset()).await;
+        if !matches!(reset, Ok(Ok(true))) {
+            self.disconnect().await;
+        }
+        Ok(())
     }
 
     async fn disconnect(&mut self) {
         let Some(conn) = self.conn.take() else { return };
         let id = conn.id();
-        // Only one try: it would read the rest of an answer first. So would a connection that is just dropped.
+
+        // The zero timeout allows one try: the library would first read the rest of an answer. It
+        // also does so for a connection that is just dropped.
         let _ = timeout(Duration::ZERO, conn.disconnect()).await;
-        if self.is_running {
-            // In a task, so that it goes on if this future is dropped.
-            let kill = timeout(
-                CONNECT_TIME_MAX,
-                kill(self.server.clone(), id, std::mem::take(&mut self.mark)),
-            );
-            let _ = tokio::spawn(kill).await;
+
+        if self.health == ConnectionHealth::MustKill {
+            let killing = kill(self.server.clone(), id, std::mem::take(&mut self.mark));
+            // A task continues if this future is dropped.
+            let _ = tokio::spawn(timeout(CONNECT_TIME_MAX, killing)).await;
         }
     }
 
+    /// Sets the session up, begins a transaction and inserts the receipt.
     async fn open(
         &mut self,
         receipt: Option<Receipt<'_>>,
@@ -217,21 +226,17 @@ impl Mysql {
                 chosen.words()
             ),
         };
-        let trial = || {
-            format!(
-                " {TRIAL_SETTING}{isolation}; xa start {}; savepoint hourhand",
-                hex_literal(&receipts::key_of_a_check())
-            )
-        };
-        // A compatible server may lack XA.
-        if self.caller.is_trial
-            && self
-                .set_up(deadline, Commits::Together, &trial())
-                .await
-                .is_ok()
-        {
-            return Ok(());
+
+        if self.caller.is_trial {
+            let xid = hex_literal(&receipts::key_of_a_check());
+            let begin = format!(" {TRIAL_SETTING}{isolation}; xa start {xid}; savepoint hourhand");
+            let result = self.set_up(deadline, Commits::Together, &begin).await;
+            // A compatible server may lack XA, and then gets an ordinary transaction.
+            if result.is_ok() {
+                return Ok(());
+            }
         }
+
         // The savepoint ends with the transaction, also if a procedure then begins another.
         let Some(receipt) = receipt else {
             let begin = format!("{isolation}; start transaction; savepoint hourhand");
@@ -240,6 +245,7 @@ impl Mysql {
                 .await
                 .map_err(of_setup);
         };
+
         let begin = format!(
             "{isolation}; start transaction; {}; savepoint hourhand",
             insert(receipt)
@@ -263,10 +269,15 @@ impl Mysql {
                 hex_literal(key)
             )
         };
-        if let (true, Some(database)) = (self.has_traces, &self.server.database) {
+
+        // The handler may have changed the default database.
+        if self.session.survives_reset
+            && let Some(database) = &self.server.database
+        {
             self.send(&format!("use `{}`", database.replace('`', "``")))
                 .await?;
         }
+
         if outcome.len() + PACKET_BYTES_SPARE > self.facts.packet_max {
             return Err(Error::Limit(format!(
                 "the job's result and new jobs take {} bytes in its receipt: expected at most {}, by the server's \
@@ -274,7 +285,10 @@ impl Mysql {
                 outcome.len(),
                 self.facts.packet_max.saturating_sub(PACKET_BYTES_SPARE)
             )));
-        } else if outcome.len() <= LITERAL_BYTES_MAX.min(self.facts.packet_max / 4) {
+        }
+
+        let fits_in_literal = outcome.len() <= LITERAL_BYTES_MAX.min(self.facts.packet_max / 4);
+        if fits_in_literal {
             self.send(&update(&hex_literal(outcome)))
                 .await
                 .map_err(of_outcome)?;
@@ -284,6 +298,7 @@ impl Mysql {
                 .await
                 .map_err(|error| of_outcome(error.into()))?;
         }
+
         match self.conn()?.affected_rows() {
             1 => Ok(()),
             _ => Err(Error::Invalid(
@@ -299,7 +314,8 @@ impl Mysql {
             .await
             .map_err(|error| match error {
                 Error::Failed(error) if error.code == NO_SAVEPOINT => ended(),
-                // MySQL defers no constraint. So it was interrupted or has failed inside, and may have committed.
+                // MySQL defers no constraint. So the commit was interrupted or has failed
+                // internally, and may have taken effect.
                 Error::Failed(error) => Error::Broken(format!("the commit has no result: {error}")),
                 other => other,
             })
@@ -307,11 +323,12 @@ impl Mysql {
 }
 
 /// Ends a session from a second connection. The server would notice a closed socket only when it has an answer.
-async fn kill(server: Server, id: u32, expected: Vec<String>) {
-    let Ok(mut conn) = login::login(&server, false).await else {
+async fn kill(server: Server, id: u32, fingerprint: Vec<String>) {
+    let Ok(mut conn) = login::login(&server, RowCountMode::Matched).await else {
         return;
     };
-    if mark(&mut conn, id).await == expected {
+
+    if mark(&mut conn, id).await == fingerprint {
         let _ = conn.query_drop(format!("kill {id}")).await;
     }
     let _ = conn.disconnect().await;
@@ -336,29 +353,34 @@ impl Connection for Mysql {
     }
 
     async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.enter(false)?;
+        self.enter()?;
+
         let work = async {
-            if !self.is_in_session {
-                self.is_read_only = is_read_only;
+            if self.session.mode != SessionMode::Autocommit {
+                self.session.is_read_only = is_read_only;
                 self.set_up(query.bounds.deadline, Commits::Each, "")
                     .await?;
-                self.is_in_session = true;
+                self.session.mode = SessionMode::Autocommit;
             }
             self.answer(query).await
         };
+
         let result = timeout_at(query.bounds.deadline.into(), work).await.ok();
-        self.leave(result, false).await
+        self.leave(result, SessionCleanup::Keep).await
     }
 
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        self.enter(false)?;
-        self.is_read_only = is_read_only;
+        self.enter()?;
+        self.session.is_read_only = is_read_only;
+
         let work = async {
             self.set_up(query.bounds.deadline, Commits::Together, "")
                 .await?;
             let rows = self.answer(query).await?;
-            self.log_warnings("").await.map(|()| rows)
+            self.log_warnings("").await?;
+            Ok(rows)
         };
+
         let mut result = timeout_at(query.bounds.deadline.into(), work).await.ok();
         if !is_read_only
             && let Some(Ok(_)) = result
@@ -366,31 +388,31 @@ impl Connection for Mysql {
         {
             result = Some(Err(error));
         }
-        self.leave(result, true).await
+        self.leave(result, SessionCleanup::Reset).await
     }
 
     async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
-        self.enter(false)?;
-        self.is_read_only = is_read_only;
+        self.enter()?;
+        self.session.is_read_only = is_read_only;
         let result = self.only_prepare(query).await;
-        self.leave(Some(result), true).await
+        self.leave(Some(result), SessionCleanup::Reset).await
     }
 
     async fn poll(&mut self, query: Query<'_>) -> Result<Option<i64>, Error> {
-        self.enter(false)?;
+        self.enter()?;
+
         let work = async {
-            if !self.is_polling {
+            if self.session.mode != SessionMode::Polling {
                 self.send("set autocommit = 1, time_zone = '+00:00'")
                     .await?;
-                self.is_polling = true;
+                self.session.mode = SessionMode::Polling;
             }
-            Ok(strings(self.conn()?, query.text)
-                .await?
-                .first()
-                .and_then(|text| text.parse().ok()))
+            let values = strings(self.conn()?, query.text).await?;
+            Ok(values.first().and_then(|text| text.parse().ok()))
         };
+
         let result = timeout_at(query.bounds.deadline.into(), work).await.ok();
-        self.leave(result, false).await
+        self.leave(result, SessionCleanup::Keep).await
     }
 
     async fn begin(
@@ -398,26 +420,29 @@ impl Connection for Mysql {
         receipt: Option<Receipt<'_>>,
         first: Query<'_>,
     ) -> Result<Rows, Error> {
-        self.enter(false)?;
+        self.enter()?;
+
         let deadline = first.bounds.deadline;
         let opened = timeout_at(deadline.into(), self.open(receipt, deadline))
             .await
             .ok();
-        self.leave(opened, false).await?;
-        self.is_open = true;
+        self.leave(opened, SessionCleanup::Keep).await?;
+
+        self.session.mode = SessionMode::Transaction;
         self.run(first).await
     }
 
     async fn run(&mut self, query: Query<'_>) -> Result<Rows, Error> {
-        self.enter(true)?;
+        self.begin_call_in_transaction()?;
         let result = timeout_at(query.bounds.deadline.into(), self.answer(query))
             .await
             .ok();
-        self.leave(result, false).await
+        self.leave(result, SessionCleanup::Keep).await
     }
 
     async fn commit(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Result<(), Error> {
-        self.enter(true)?;
+        self.begin_call_in_transaction()?;
+
         let work = async {
             self.log_warnings("").await?;
             if let Some((receipt, outcome)) = outcome {
@@ -425,8 +450,9 @@ impl Connection for Mysql {
             }
             self.send_commit("release savepoint hourhand; ").await
         };
+
         let result = work.await;
-        self.leave(Some(result), true).await
+        self.leave(Some(result), SessionCleanup::Reset).await
     }
 
     async fn rollback(&mut self) -> Result<(), Error> {
@@ -434,11 +460,14 @@ impl Connection for Mysql {
         if self.conn.is_none() {
             return Ok(());
         }
-        self.enter(false)?;
+        self.enter()?;
+
         let work = async {
             self.log_warnings("").await?;
-            // Only this shows a write to a table without transactions. A procedure may have ended the savepoint.
-            if self.is_open
+
+            // Only the warning of a rollback shows a write to a table without transactions. The
+            // rollback fails if a procedure has ended the savepoint.
+            if self.session.mode == SessionMode::Transaction
                 && self.send("rollback to hourhand").await.is_ok()
                 && self.conn()?.get_warnings() > 0
             {
@@ -450,21 +479,24 @@ impl Connection for Mysql {
             }
             Ok(())
         };
+
         let result = work.await;
-        self.leave(Some(result), true).await
+        self.leave(Some(result), SessionCleanup::Reset).await
     }
 
     async fn check(&mut self, receipts: bool) -> Result<(), Error> {
-        self.enter(false)?;
+        self.enter()?;
         let result = self.probe(receipts).await.map_err(|error| match error {
             Error::Conflict(error) => Error::Unavailable(receipts::unusable(error.message)),
             other => other,
         });
-        self.leave(Some(result), true).await
+        self.leave(Some(result), SessionCleanup::Reset).await
     }
 
     async fn close(mut self: Box<Self>) {
-        self.is_running |= self.is_in_call;
+        if self.is_in_call {
+            self.health.degrade_to(ConnectionHealth::MustKill);
+        }
         self.disconnect().await;
     }
 }

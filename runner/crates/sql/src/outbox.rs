@@ -16,12 +16,12 @@ use hourhand_core::outbox::{RowId, RowResult};
 pub use self::drain::Drain;
 pub use self::text::schema;
 use self::text::{READ_ONLY, Text};
-use crate::database::{Database, in_time, own, own_bounds};
+use crate::database::{Database, in_time, internal_query, own_bounds, read_internal};
 use crate::driver::Query;
 use crate::pool::Seat;
 use crate::{Bounds, Error, Rows, Settings, Trouble, Value};
 
-/// The most bytes of a job that come with its row.
+/// The most bytes of the column `job` that are read with its row.
 const START_BYTES: usize = 8 << 10;
 /// Rows are counted up to this number.
 pub const COUNT_MAX: u64 = 100_000;
@@ -42,20 +42,20 @@ pub struct Outbox {
 /// The column `state`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// The store does not have it yet.
+    /// The row has not been sent to the store yet.
     Waiting = 0,
-    /// The store has it.
+    /// The store has received the row.
     Sent = 1,
-    /// It is wrong, and waits for an operator.
+    /// The row is invalid, and waits for an operator.
     Refused = 2,
-    /// A sent cancel or reschedule that stays beyond its time, because it may be meant for a refused row.
+    /// A sent cancel or reschedule that is kept beyond `keep`, because it may apply to a refused row.
     Held = 3,
 }
 
-/// A row.
+/// A row of the outbox table.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
-    /// Its number.
+    /// The primary key.
     pub seq: i64,
     /// The column `action`.
     pub action: String,
@@ -65,9 +65,9 @@ pub struct Row {
     pub is_cut: bool,
     /// The column `created_at`, in milliseconds since 1970 on the database's clock.
     pub created_ms: u64,
-    /// When it was read, on that clock.
+    /// When the row was read, in milliseconds since 1970 on the database's clock.
     pub read_ms: u64,
-    /// When it was read, on this machine.
+    /// When the row was read, on this machine's monotonic clock.
     pub read: Monotonic,
     /// Why it was refused or ignored.
     pub error: Option<String>,
@@ -75,12 +75,12 @@ pub struct Row {
     pub is_waiting: bool,
     /// Whether it has been marked as sent before.
     pub was_sent: bool,
-    /// What became of it then, if the table says.
+    /// The result of that earlier send, if the table has recorded one.
     pub result: Option<RowResult>,
 }
 
 impl Row {
-    /// Its name in a store.
+    /// The id by which a store recognizes the row.
     pub fn id(&self) -> RowId {
         RowId {
             seq: self.seq,
@@ -97,10 +97,10 @@ impl Row {
         }
     }
 
-    /// The time since its insert. Never too long, although both times are cut to milliseconds.
+    /// The time since the insert. Never too long, although both timestamps are cut to milliseconds.
     pub fn age(&self) -> Duration {
-        Duration::from_millis(self.read_ms.saturating_sub(self.inserted_ms() + 1))
-            + self.read.elapsed()
+        let age_when_read_ms = self.read_ms.saturating_sub(self.inserted_ms() + 1);
+        Duration::from_millis(age_when_read_ms) + self.read.elapsed()
     }
 }
 
@@ -136,21 +136,22 @@ impl Table {
     }
 
     async fn disconnect(&self) {
-        let mut seat = self.database.seat(0).await;
-        seat.reuse().await;
-        seat.disconnect().await;
+        let mut slot = self.database.seat(0).await;
+        slot.reuse().await;
+        slot.disconnect().await;
     }
 
     async fn connect(&self) -> Result<Session, Error> {
-        let mut seat = self.database.seat(0).await;
+        let mut slot = self.database.seat(0).await;
         self.database
-            .connect(&mut seat)
+            .connect(&mut slot)
             .await
             .map_err(Error::Unavailable)?;
-        let text = Text(self.database.dialect().map_err(Error::Unavailable)?);
+
+        let dialect = self.database.dialect().map_err(Error::Unavailable)?;
         Ok(Session {
-            seat,
-            text,
+            seat: slot,
+            text: Text { dialect },
             has_result: self.has_result.load(Relaxed),
             used: None,
         })
@@ -164,6 +165,7 @@ impl Table {
         let mut session = self.connect().await?;
         let checked = session.check().await;
         session.roll_back().await;
+
         if let Ok(has_result) = checked {
             self.has_result.store(has_result, Relaxed);
         }
@@ -177,7 +179,7 @@ impl Table {
         })
     }
 
-    /// What slows the runner or the application down, and what to do. The table works all the same.
+    /// Warnings about a table that works, but slows the runner or the application down.
     pub async fn brakes(&self) -> Result<Vec<&'static str>, Error> {
         self.connect().await?.brakes().await
     }
@@ -185,7 +187,7 @@ impl Table {
     /// The age of the first waiting row.
     ///
     /// # Errors
-    /// Those of a driver, as for all that follow.
+    /// The driver's errors, as for all methods that follow.
     pub async fn oldest(&self) -> Result<Option<Duration>, Error> {
         let ms = self.poll(Text::oldest).await?;
         if ms == Some(READ_ONLY) {
@@ -195,6 +197,7 @@ impl Table {
                 "the server is read-only: name a server that takes writes",
             )));
         }
+
         Ok(ms.map(|ms| Duration::from_millis(u64::try_from(ms).unwrap_or(0))))
     }
 
@@ -210,20 +213,16 @@ impl Table {
 
     /// The number of rows in a state, up to [`COUNT_MAX`].
     pub async fn count(&self, state: State) -> Result<u64, Error> {
-        Ok(self
-            .poll(|_| text::count(state))
-            .await?
-            .map_or(0, i64::unsigned_abs))
+        let count = self.poll(|_| text::count(state)).await?;
+        Ok(count.map_or(0, i64::unsigned_abs))
     }
 
-    async fn poll(&self, text: impl Fn(Text) -> String) -> Result<Option<i64>, Error> {
+    /// Runs a statement that selects one number.
+    async fn poll(&self, build_select: impl Fn(Text) -> String) -> Result<Option<i64>, Error> {
         let mut session = self.connect().await?;
-        let query = Query {
-            text: &text(session.text),
-            parameters: &[],
-            bounds: own_bounds(),
-        };
-        in_time(session.seat.poll(query)).await
+        let select = build_select(session.text);
+
+        in_time(session.seat.poll(internal_query(&select, &[]))).await
     }
 
     /// Up to `limit` rows in a state, in order, after the row `after`.
@@ -233,32 +232,31 @@ impl Table {
         after: Option<i64>,
         limit: usize,
     ) -> Result<Vec<Row>, Error> {
-        self.connect()
-            .await?
-            .rows(&text::in_state(state, after), limit)
-            .await
+        let mut session = self.connect().await?;
+        session.rows(&text::in_state(state, after), limit).await
     }
 
-    /// The same for the sent rows that had no effect.
+    /// Like [`Self::list`], for the sent rows that had no effect.
     pub async fn list_ignored(&self, after: Option<i64>, limit: usize) -> Result<Vec<Row>, Error> {
-        let which = text::after(
+        let condition = text::after(
             after.unwrap_or(-i64::MAX),
             "state in (1, 3) and error like '%:%'",
         );
-        self.connect().await?.rows(&which, limit).await
+        self.connect().await?.rows(&condition, limit).await
     }
 
     /// Lets these refused rows wait again. Returns how many of them were refused.
     pub async fn retry(&self, rows: &[i64]) -> Result<u64, Error> {
-        self.change_refused(rows, |text| text.update("state = 0, error = null", rows))
+        self.change_refused(rows, |sql| sql.update("state = 0, error = null", rows))
             .await
     }
 
     /// Deletes these refused rows. Returns how many of them were refused.
     pub async fn delete(&self, rows: &[i64]) -> Result<u64, Error> {
-        self.change_refused(rows, |text| text.delete(rows)).await
+        self.change_refused(rows, |sql| sql.delete(rows)).await
     }
 
+    /// Runs and commits an update or a delete, limited to refused rows. Returns how many it changed.
     async fn change_refused(
         &self,
         rows: &[i64],
@@ -267,15 +265,15 @@ impl Table {
         if rows.is_empty() {
             return Ok(0);
         }
+
         let mut session = self.connect().await?;
-        let changed = session
-            .write(&format!("{} and state = 2", change(session.text)), &[])
-            .await?
-            .changed;
-        session.commit().await.map(|()| changed)
+        let statement = format!("{} and state = 2", change(session.text));
+        let changed = session.write(&statement, &[]).await?.changed;
+        session.commit().await?;
+        Ok(changed)
     }
 
-    /// Takes the right to send rows, which one runner has at a time. `None` if another has it.
+    /// Takes the lock for sending rows. `None` if another runner holds it.
     pub async fn drain(&self) -> Result<Option<Drain>, Error> {
         Drain::begin(self.connect().await?, self.settings()).await
     }
@@ -286,7 +284,7 @@ struct Session {
     seat: Seat,
     text: Text,
     has_result: bool,
-    /// When the last statement of the open transaction was sent.
+    /// When the last statement of the open transaction was sent. `None` if no transaction is open.
     used: Option<Monotonic>,
 }
 
@@ -295,8 +293,13 @@ impl Session {
     async fn read(&mut self, text: &str) -> Result<Rows, Error> {
         match self.used {
             Some(_) => self.write(text, &[]).await,
-            None => own(&mut self.seat, text, &[], true).await,
+            None => read_internal(&mut self.seat, text, &[]).await,
         }
+    }
+
+    /// Like [`Self::read`], and returns all values as integers.
+    async fn read_integers(&mut self, text: &str) -> Result<Vec<i64>, Error> {
+        Ok(numbers(&self.read(text).await?))
     }
 
     /// Runs a statement in the transaction, which the first one begins.
@@ -310,9 +313,12 @@ impl Session {
                 ..own_bounds()
             },
         };
-        match self.used.replace(monotonic()) {
-            Some(_) => in_time(self.seat.run(query)).await,
-            None => in_time(self.seat.begin(None, query)).await,
+
+        let is_in_transaction = self.used.replace(monotonic()).is_some();
+        if is_in_transaction {
+            in_time(self.seat.run(query)).await
+        } else {
+            in_time(self.seat.begin(None, query)).await
         }
     }
 
@@ -329,19 +335,19 @@ impl Session {
         }
     }
 
-    async fn rows(&mut self, which: &str, limit: usize) -> Result<Vec<Row>, Error> {
+    async fn rows(&mut self, condition: &str, limit: usize) -> Result<Vec<Row>, Error> {
         let select = self
             .text
-            .rows(which, START_BYTES + 1, self.has_result, limit);
+            .rows(condition, START_BYTES + 1, self.has_result, limit);
         let mut values = self.read(&select).await?.values.into_iter();
 
-        let read = monotonic();
-        Ok(std::iter::from_fn(|| next_row(&mut values, read)).collect())
+        let read_at = monotonic();
+        Ok(std::iter::from_fn(|| next_row(&mut values, read_at)).collect())
     }
 }
 
-/// Takes the columns of [`Text::rows`].
-fn next_row(values: &mut impl Iterator<Item = Value>, read: Monotonic) -> Option<Row> {
+/// Builds a row from the next values, which are in the column order of [`Text::rows`].
+fn next_row(values: &mut impl Iterator<Item = Value>, read_at: Monotonic) -> Option<Row> {
     let text = |value| String::from_utf8_lossy(&bytes(value)).into_owned();
     let time = |value| u64::try_from(number(&value)).unwrap_or(0);
 
@@ -368,7 +374,7 @@ fn next_row(values: &mut impl Iterator<Item = Value>, read: Monotonic) -> Option
         job,
         created_ms,
         read_ms,
-        read,
+        read: read_at,
         error,
         is_waiting,
         was_sent,

@@ -1,5 +1,5 @@
-//! The connections to one database. The attempt that began first gets the next free one, so that attempts with several
-//! statements end, however many others wait.
+//! The connection pool of one database. The oldest attempt gets the next free connection, so that
+//! attempts with several statements finish, however many others wait.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -32,11 +32,13 @@ pub struct Usage {
     pub waiting: usize,
     /// The most connections at this time.
     pub max: usize,
-    /// How often a connection has come back in the last 20 ms.
+    /// How many connections were returned to the pool in the last 20 ms.
     pub pace: usize,
 }
 
-pub(crate) struct Pool(Mutex<State>);
+pub(crate) struct Pool {
+    state: Mutex<State>,
+}
 
 struct State {
     max: usize,
@@ -49,69 +51,104 @@ struct State {
     busy: usize,
     /// Unused connections, and since when. The last one is used first, so that surplus ones grow old.
     idle: Vec<(Box<dyn Connection>, Monotonic)>,
-    /// By rank, and by a number that makes the key unique.
-    waiting: BTreeMap<(u64, u64), oneshot::Sender<Seat>>,
+    waiting: BTreeMap<WaitQueueKey, oneshot::Sender<Seat>>,
     waits: u64,
     /// When connections have come back, the earliest first.
     returns: VecDeque<Monotonic>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct WaitQueueKey {
+    rank: u64,
+    /// Makes the key unique.
+    sequence: u64,
+}
+
+/// Removes a waiter from the queue when its future is dropped.
+struct WaitQueueGuard<'a> {
+    pool: &'a Pool,
+    key: WaitQueueKey,
+}
+
+impl Drop for WaitQueueGuard<'_> {
+    fn drop(&mut self) {
+        self.pool.state.lock().waiting.remove(&self.key);
+    }
+}
+
 impl State {
-    fn pace(&mut self, now: Monotonic) -> usize {
-        while self
-            .returns
-            .pop_front_if(|at| now.saturating_duration_since(*at) > PACE_TIME)
-            .is_some()
-        {}
-        self.returns.len()
+    fn forget_old_returns(&mut self, now: Monotonic) {
+        while let Some(&returned_at) = self.returns.front()
+            && now.saturating_duration_since(returned_at) > PACE_TIME
+        {
+            self.returns.pop_front();
+        }
     }
 
-    /// Notes that a connection in use is closed.
+    fn return_connection(&mut self, connection: Box<dyn Connection>) {
+        let now = monotonic();
+        self.refused = None;
+        self.forget_old_returns(now);
+        self.returns.push_back(now);
+        self.idle.push((connection, now));
+    }
+
+    /// Records that a connection in use is closed.
     fn forget_one(&mut self) {
-        (self.open, self.refused) = (self.open - 1, None);
+        self.open -= 1;
+        self.refused = None;
+    }
+
+    fn close_oldest_idle(&mut self, count: usize) {
+        self.open -= count;
+        for (connection, _) in self.idle.drain(..count) {
+            tokio::spawn(close(connection));
+        }
     }
 
     fn max(&self) -> usize {
-        self.shrunk
-            .filter(|(_, until)| monotonic() < *until)
-            .map_or(self.max, |(max, _)| max)
+        match self.shrunk {
+            Some((lower_max, until)) if monotonic() < until => lower_max,
+            _ => self.max,
+        }
     }
 }
 
 impl Pool {
     pub(crate) fn new(max: usize) -> Arc<Self> {
-        let (idle, waiting) = (Vec::new(), BTreeMap::new());
-        Arc::new(Self(Mutex::new(State {
+        let state = Mutex::new(State {
             max,
             shrunk: None,
             refused: None,
             open: 0,
             busy: 0,
-            idle,
-            waiting,
+            idle: Vec::new(),
+            waiting: BTreeMap::new(),
             waits: 0,
             returns: VecDeque::new(),
-        })))
+        });
+        Arc::new(Self { state })
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        let mut state = self.0.lock();
-        let pace = state.pace(monotonic());
+        let mut state = self.state.lock();
+        state.forget_old_returns(monotonic());
+
         Usage {
             open: state.open,
             busy: state.busy,
             waiting: state.waiting.len(),
             max: state.max(),
-            pace,
+            pace: state.returns.len(),
         }
     }
 
     /// Limits the pool to the connections that it has, for a while. Returns their number; 0 changes nothing.
-    pub(crate) fn shrink(&self, why: &Trouble) -> usize {
-        let mut state = self.0.lock();
+    pub(crate) fn shrink(&self, outage: &Trouble) -> usize {
+        let mut state = self.state.lock();
         state.shrunk = (state.open > 0).then(|| (state.open, monotonic() + SHRUNK_FOR));
         if state.open > 0 && state.refused.is_none() {
-            state.refused = Some((why.clone(), monotonic()));
+            state.refused = Some((outage.clone(), monotonic()));
         }
         state.open
     }
@@ -119,62 +156,65 @@ impl Pool {
     /// Why no connection can be made, if none of those in use has come back for a while. They may all hang, as behind a
     /// pooler whose server is down.
     pub(crate) fn stuck(&self) -> Option<Trouble> {
-        let state = self.0.lock();
-        let (why, since) = state
-            .refused
-            .as_ref()
-            .filter(|_| state.open > state.idle.len())?;
-        (since.elapsed() > CONNECT_TIME_MAX).then(|| why.clone())
+        let state = self.state.lock();
+        let (outage, since) = state.refused.as_ref()?;
+
+        let has_connections_in_use = state.open > state.idle.len();
+        let is_stuck = has_connections_in_use && since.elapsed() > CONNECT_TIME_MAX;
+        is_stuck.then(|| outage.clone())
     }
 
     /// Waits for the right to use one connection. The lowest rank is served first.
     pub(crate) async fn seat(self: &Arc<Self>, rank: u64) -> Seat {
-        /// Leaves the queue when the future is dropped.
-        struct Waiting<'a>(&'a Pool, (u64, u64));
-        impl Drop for Waiting<'_> {
-            fn drop(&mut self) {
-                self.0.0.lock().waiting.remove(&self.1);
-            }
-        }
         let (sender, receiver) = oneshot::channel();
         let _waiting = {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             state.waits += 1;
-            let key = (rank, state.waits);
+            let key = WaitQueueKey {
+                rank,
+                sequence: state.waits,
+            };
             state.waiting.insert(key, sender);
-            Waiting(self, key)
+            WaitQueueGuard { pool: self, key }
         };
+
         self.serve();
         receiver
             .await
             .expect("a sender leaves the queue with a seat, or with its receiver")
     }
 
-    /// Gives free seats to those who wait.
+    /// Gives free slots to the waiters, in the order of their ranks.
     fn serve(self: &Arc<Self>) {
         loop {
-            let mut state = self.0.lock();
-            let is_free = state.busy < state.max();
-            let Some((_, sender)) = is_free.then(|| state.waiting.pop_first()).flatten() else {
+            let mut state = self.state.lock();
+            if state.busy >= state.max() {
+                return;
+            }
+            let Some((_, sender)) = state.waiting.pop_first() else {
                 return;
             };
+
             state.busy += 1;
             drop(state);
-            // If the receiver is gone, the dropped seat goes to the next one.
+            // If the receiver is gone, the dropped slot goes to the next waiter.
             drop(sender.send(Seat::empty(Arc::clone(self))));
         }
     }
 
-    /// Disconnects the connections that have been unused for too long, or `all` unused ones.
-    pub(crate) fn close_idle(&self, all: bool) {
-        let mut state = self.0.lock();
+    /// Closes the connections that have been unused for too long.
+    pub(crate) fn close_expired(&self) {
+        let mut state = self.state.lock();
         let count = state
             .idle
-            .partition_point(|(_, since)| all || since.elapsed() > IDLE_MAX);
-        state.open -= count;
-        for (connection, _) in state.idle.drain(..count) {
-            tokio::spawn(close(connection));
-        }
+            .partition_point(|(_, since)| since.elapsed() > IDLE_MAX);
+        state.close_oldest_idle(count);
+    }
+
+    pub(crate) fn close_all_idle(&self) {
+        let mut state = self.state.lock();
+        let count = state.idle.len();
+        state.close_oldest_idle(count);
     }
 }
 
@@ -208,11 +248,11 @@ impl Seat {
             .is_some_and(|connection| connection.has_sent())
     }
 
-    /// Makes sure that it has a clean connection, if it or the pool has one.
+    /// Keeps a clean connection, or takes an idle one from the pool. False if there is none.
     pub(crate) async fn reuse(&mut self) -> bool {
         while !(self.is_clean && self.is_usable()) {
             self.disconnect().await;
-            let Some((connection, _)) = self.pool.0.lock().idle.pop() else {
+            let Some((connection, _)) = self.pool.state.lock().idle.pop() else {
                 return false;
             };
             self.connection = Some(connection);
@@ -222,7 +262,7 @@ impl Seat {
 
     /// Takes a new connection, after [`Self::reuse`] has found none.
     pub(crate) fn put(&mut self, connection: Box<dyn Connection>) {
-        self.pool.0.lock().open += 1;
+        self.pool.state.lock().open += 1;
         self.connection = Some(connection);
     }
 
@@ -232,18 +272,18 @@ impl Seat {
             .is_some_and(|connection| connection.is_usable())
     }
 
-    /// The connection, for a call after which it is not clean.
+    /// Marks the slot as dirty, and returns its connection with the slot's options applied.
     fn connection(&mut self) -> Result<&mut Box<dyn Connection>, Error> {
         self.is_clean = false;
         let is_usable = self.is_usable();
-        let closed = || Error::Broken("the connection was closed".to_owned());
-        let connection = self
-            .connection
-            .as_mut()
-            .filter(|_| is_usable)
-            .ok_or_else(closed)?;
-        connection.serve(&self.caller);
-        Ok(connection)
+
+        match &mut self.connection {
+            Some(connection) if is_usable => {
+                connection.serve(&self.caller);
+                Ok(connection)
+            }
+            _ => Err(Error::Broken("the connection was closed".to_owned())),
+        }
     }
 
     pub(crate) async fn in_session(
@@ -312,7 +352,7 @@ impl Seat {
     /// If a connection is found broken when its use begins, the unused ones are probably broken too, as after a restart.
     fn note<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
         if let Err(Error::Broken(_)) = answer {
-            self.pool.close_idle(true);
+            self.pool.close_all_idle();
         }
         answer
     }
@@ -328,7 +368,7 @@ impl Seat {
     pub(crate) async fn disconnect(&mut self) {
         self.is_clean = true;
         if let Some(connection) = self.connection.take() {
-            self.pool.0.lock().forget_one();
+            self.pool.state.lock().forget_one();
             close(connection).await;
         }
     }
@@ -336,26 +376,28 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        let is_kept = self.is_clean && self.is_usable();
-        let (pool, mut state) = (Arc::clone(&self.pool), self.pool.0.lock());
+        let is_reusable = self.is_clean && self.is_usable();
+        let pool = Arc::clone(&self.pool);
+        let mut state = self.pool.state.lock();
+
         if let Some(connection) = self.connection.take() {
-            if is_kept {
-                state.refused = None;
-                let now = monotonic();
-                state.pace(now);
-                state.returns.push_back(now);
-                state.idle.push((connection, now));
+            if is_reusable {
+                state.return_connection(connection);
             } else {
                 state.forget_one();
                 if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                     drop(state);
-                    // The seat stays taken until the server has ended the statement.
-                    let seat = Self::empty(pool);
-                    runtime.spawn(async move { (close(connection).await, seat).0 });
+                    // The slot stays taken until the server has ended the statement.
+                    let slot = Self::empty(pool);
+                    runtime.spawn(async move {
+                        close(connection).await;
+                        drop(slot);
+                    });
                     return;
                 }
             }
         }
+
         state.busy -= 1;
         drop(state);
         pool.serve();
@@ -371,18 +413,19 @@ mod tests {
 
     #[test]
     fn the_lowest_rank_gets_the_next_seat_and_a_dropped_wait_loses_none() {
-        let (pool, mut cx) = (Pool::new(1), Context::from_waker(Waker::noop()));
+        let pool = Pool::new(1);
+        let mut cx = Context::from_waker(Waker::noop());
         let Poll::Ready(first) = pin!(pool.seat(5)).poll(&mut cx) else {
             panic!("a seat is free")
         };
-        let (mut late, mut gone, mut early) = (
-            pin!(pool.seat(9)),
-            Box::pin(pool.seat(1)),
-            pin!(pool.seat(2)),
-        );
+
+        let mut late = pin!(pool.seat(9));
+        let mut gone = Box::pin(pool.seat(1));
+        let mut early = pin!(pool.seat(2));
         for wait in [late.as_mut(), gone.as_mut(), early.as_mut()] {
             assert!(wait.poll(&mut cx).is_pending());
         }
+
         assert_eq!(
             pool.usage(),
             Usage {
@@ -393,6 +436,7 @@ mod tests {
                 pace: 0
             }
         );
+
         drop(first);
         drop(gone);
         assert!(late.as_mut().poll(&mut cx).is_pending());

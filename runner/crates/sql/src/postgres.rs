@@ -1,7 +1,8 @@
 //! The driver for PostgreSQL, directly or through a pooler in transaction mode.
 //!
-//! A transaction with one statement takes two flights: one begins it, inserts the receipt and runs the statement; the
-//! other writes the outcome, commits and resets the session.
+//! A transaction with one statement takes two pipelines, each one round trip. The first begins the
+//! transaction, inserts the receipt and runs the statement. The second writes the outcome, commits
+//! and resets the session.
 
 mod errors;
 mod flight;
@@ -22,7 +23,7 @@ use postgres_protocol::message::frontend;
 use self::flight::{Reply, Role, Session, Status, Step};
 use self::literals::{KnownTypes, is_type_error};
 use self::login::Backend;
-use self::steps::{PROBE, Scope};
+use self::steps::{PROBE, Scope, ServerProbeResult, TransactionAccessMode};
 use self::types::Types;
 use crate::address::Server;
 use crate::driver::{CONNECT_TIME_MAX, Caller, Connection, Query};
@@ -49,10 +50,10 @@ struct Postgres {
     is_one_statement: bool,
     isolation: Isolation,
     idle_timeout: Duration,
-    /// `Null` for that of the login.
+    /// `Null` keeps the search path of the login.
     search_path: Value,
     application_name: Value,
-    /// `Null` for that of the login.
+    /// `Null` keeps the time zone of the login.
     time_zone: Value,
     /// Whether the reset waits for the rollback, also between transactions.
     is_in_session: bool,
@@ -64,71 +65,81 @@ struct Postgres {
     is_retired: bool,
 }
 
+/// Whether the pipeline that begins a transaction may also commit it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CommitTiming {
+    /// The transaction has only one statement.
+    AsSoonAsPossible,
+    Later,
+}
+
 pub(crate) async fn connect(
     server: &Server,
     settings: &Settings,
 ) -> Result<Box<dyn Connection>, Trouble> {
-    let down = |why: String| Trouble::down(format!("cannot connect to {server}: {why}"));
-    let (wire, backend) = login::log_in(server).await.map_err(down)?;
+    let connect_error =
+        |reason: String| Trouble::down(format!("cannot connect to {server}: {reason}"));
+    let (wire, backend) = login::log_in(server).await.map_err(connect_error)?;
     let mut session = Session::new(wire);
+
     // This also shows whether a pooler can reach its server.
     let step = Step::unnamed(Role::Statement, PROBE, &[]);
     let reply = session
         .fly(&[step], Some(own_bounds()))
         .await
-        .map_err(|error| down(error.to_string()))?;
+        .map_err(|error| connect_error(error.to_string()))?;
     if let Some(failure) = reply.failure {
-        return Err(down(failure.error.to_string()));
+        return Err(connect_error(failure.error.to_string()));
     }
-    // Every proxy invents the process id, also one that keeps sessions. So the URL has the last word.
-    let is_direct = reply
-        .rows
-        .values
-        .contains(&Value::Integer(backend.process.into()));
-    let is_pooled = server.postgres.is_pooled.unwrap_or(!is_direct);
+    let probe = ServerProbeResult::parse(&reply.rows.values, backend.process);
+
+    // Every proxy invents the process id, also one that keeps sessions. So the URL overrides this.
+    let is_pooled = server
+        .postgres
+        .is_pooled
+        .unwrap_or(!probe.has_login_process_id);
     session.prepared.is_allowed = !is_pooled;
-    let is = |index: usize| reply.rows.values.get(index) == Some(&Value::Boolean(true));
-    if let Some(why) = server.postgres.target.refusal(is(3), is(4)) {
+
+    let target = server.postgres.target;
+    if let Some(reason) = target.refusal(probe.is_standby, probe.is_read_only) {
         frontend::terminate(&mut session.wire.output);
         drop(session.wire.flush().await);
-        return Err(down(why.to_owned()));
+        return Err(connect_error(reason.to_owned()));
     }
-    let time_zone = match &settings.time_zone {
-        None | Some(TimeZone::Server) => Value::Null,
-        Some(TimeZone::Named(name)) => Value::Text(name.clone()),
-        // As in POSIX, the sign after the name counts to the west.
-        Some(TimeZone::Offset(offset)) => Value::Text(format!(
-            "<{offset}>{}{}",
-            if offset.starts_with('+') { '-' } else { '+' },
-            &offset[1..]
-        )),
-    };
+
+    let search_path = server.postgres.search_path.clone();
     Ok(Box::new(Postgres {
         session,
         backend,
         types: Types::default(),
         known_types: KnownTypes::default(),
         is_pooled,
-        can_watch_client: is(2),
-        is_read_committed: reply
-            .rows
-            .values
-            .contains(&Value::Text("read committed".to_owned())),
+        can_watch_client: probe.can_watch_client,
+        is_read_committed: probe.is_read_committed,
         is_one_statement: false,
         isolation: Isolation::default(),
         idle_timeout: settings.idle_timeout,
-        search_path: server
-            .postgres
-            .search_path
-            .clone()
-            .map_or(Value::Null, Value::Text),
-        time_zone,
+        search_path: search_path.map_or(Value::Null, Value::Text),
+        time_zone: time_zone_parameter(settings),
         is_in_session: false,
         application_name: Value::Text(login::application_name(server).to_owned()),
         needs_reset: false,
         asks_to_write: false,
         is_retired: false,
     }))
+}
+
+/// The value for the server's setting `timezone`, or `Null` to keep that of the login.
+fn time_zone_parameter(settings: &Settings) -> Value {
+    match &settings.time_zone {
+        None | Some(TimeZone::Server) => Value::Null,
+        Some(TimeZone::Named(name)) => Value::Text(name.clone()),
+        Some(TimeZone::Offset(offset)) => {
+            // As in POSIX, the offset after the name is positive to the west.
+            let posix_sign = if offset.starts_with('+') { '-' } else { '+' };
+            Value::Text(format!("<{offset}>{posix_sign}{}", &offset[1..]))
+        }
+    }
 }
 
 fn own_bounds() -> Bounds {
@@ -145,15 +156,15 @@ fn starts_with(text: &str, words: &str) -> bool {
 
 /// Whether a statement surely returns no rows. Then no limit can fail it, so the commit need not wait for its answer.
 fn returns_nothing(text: &str) -> bool {
+    const RETURNING: &[u8] = b"returning";
+    let mut windows = text.as_bytes().windows(RETURNING.len());
+
     starts_with(text, "insert update delete merge")
-        && !text
-            .as_bytes()
-            .windows(9)
-            .any(|word| word.eq_ignore_ascii_case(b"returning"))
+        && !windows.any(|word| word.eq_ignore_ascii_case(RETURNING))
 }
 
 fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
-    let why = if text.contains('\0') {
+    let reason = if text.contains('\0') {
         "expected a statement without zero bytes".to_owned()
     } else if parameters.len() > u16::MAX.into() {
         format!(
@@ -169,30 +180,31 @@ fn refuse_unsendable(text: &str, parameters: &[Value]) -> Result<(), Error> {
     } else {
         return Ok(());
     };
-    Err(Error::Invalid(why))
+    Err(Error::Invalid(reason))
 }
 
 impl Postgres {
-    /// Fails with the error of a flight.
+    /// Turns the failure in a reply into an error.
     fn accept(&mut self, mut reply: Reply) -> Result<Reply, Error> {
-        if matches!(
-            reply.command.split(' ').next(),
-            Some("DEALLOCATE" | "DO" | "CALL")
-        ) {
+        let command = reply.command.split(' ').next();
+        let may_have_deallocated = matches!(command, Some("DEALLOCATE" | "DO" | "CALL"));
+        if may_have_deallocated {
             self.session.prepared.forget();
         }
-        reply
-            .failure
-            .take()
-            .map_or(Ok(reply), |failure| Err(self.classify(failure)))
+
+        match reply.failure.take() {
+            Some(failure) => Err(self.classify(failure)),
+            None => Ok(reply),
+        }
     }
 
-    /// Call it after a flight that ends with the reset. A failure of the reset only costs the connection.
+    /// Call it after a pipeline that ends with the reset. A failed reset retires the connection, and
+    /// is removed from the reply.
     fn note_reset(&mut self, reply: &mut Reply) {
-        self.is_retired |= reply
-            .failure
-            .take_if(|failure| failure.role == Role::Reset)
-            .is_some();
+        let reset_failure = reply.failure.take_if(|failure| failure.role == Role::Reset);
+        self.is_retired |= reset_failure.is_some();
+
+        // After an earlier failure, the server has skipped the reset.
         self.needs_reset = reply.failure.is_some();
     }
 
@@ -209,11 +221,7 @@ impl Postgres {
         let resolved = self.accept_statement(reply, query)?.parameter_types;
         let adapted = self
             .types
-            .adapt(
-                &mut self.session,
-                (query.parameters, &resolved),
-                query.bounds,
-            )
+            .adapt(&mut self.session, query.parameters, &resolved, query.bounds)
             .await?;
         refuse_unsendable(query.text, &adapted)?;
 
@@ -234,33 +242,38 @@ impl Postgres {
     /// Begins a transaction without a statement of a handler.
     async fn open(
         &mut self,
-        is_read_only: bool,
+        mode: TransactionAccessMode,
         receipt: Option<Receipt<'_>>,
-        bounds: Bounds,
+        limits: Bounds,
     ) -> Result<(), Error> {
-        let mut steps = self.opening(is_read_only, Scope::Transaction, bounds.deadline);
-        steps.extend(receipt.map(|receipt| self.receipt(receipt, bounds.deadline)));
+        let mut steps = self.opening(mode, Scope::Transaction, limits.deadline);
+        steps.extend(receipt.map(|receipt| self.receipt(receipt, limits.deadline)));
         let reply = self.session.fly(&steps, None).await?;
         self.accept(reply).map(drop)
     }
 
-    /// Begins a transaction with its first statement. With `may_commit`, the same flight may also end it.
+    /// Begins a transaction, inserts the receipt and runs the first statement, if possible in one
+    /// round trip.
     async fn first(
         &mut self,
-        (is_read_only, may_commit): (bool, bool),
+        mode: TransactionAccessMode,
+        commit_timing: CommitTiming,
         receipt: Option<Receipt<'_>>,
         query: Query<'_>,
     ) -> Result<Rows, Error> {
         if query.parameters.iter().any(values::is_list) {
-            self.open(is_read_only, receipt, query.bounds).await?;
+            self.open(mode, receipt, query.bounds).await?;
             return self.run(query).await;
         }
+
         refuse_unsendable(query.text, query.parameters)?;
-        let commits = may_commit && (is_read_only || returns_nothing(query.text));
+        let commits = commit_timing == CommitTiming::AsSoonAsPossible
+            && (mode == TransactionAccessMode::ReadOnly || returns_nothing(query.text));
+
         let mut reply = loop {
-            let mut steps = self.opening(is_read_only, Scope::Transaction, query.bounds.deadline);
+            let mut steps = self.opening(mode, Scope::Transaction, query.bounds.deadline);
             steps.extend(receipt.map(|receipt| self.receipt(receipt, query.bounds.deadline)));
-            // Only here is a handler's statement named, because nothing is lost if the flight must be repeated.
+            // Only here is a handler's statement named, because nothing is lost if the pipeline must be repeated.
             steps.push(
                 Step::unnamed(Role::Statement, query.text, query.parameters)
                     .typed(self.known_types.assume(query))
@@ -269,38 +282,45 @@ impl Postgres {
             if commits {
                 steps.extend(self.closing(None));
             }
+
             let reply = self.session.fly(&steps, Some(query.bounds)).await?;
-            if !reply
+            let has_stale_statement = reply
                 .failure
                 .as_ref()
-                .is_some_and(|failure| failure.may_be_stale && failure.role != Role::Reset)
-            {
+                .is_some_and(|failure| failure.may_be_stale && failure.role != Role::Reset);
+            if !has_stale_statement {
                 break reply;
             }
             // This forgets all named statements, so there is no third round.
             self.rollback().await?;
         };
+
         if reply.failure.as_ref().is_some_and(is_type_error) {
             self.known_types.forget(query);
             self.rollback().await?;
-            self.open(is_read_only, receipt, query.bounds).await?;
+            self.open(mode, receipt, query.bounds).await?;
             return self.run(query).await;
         }
+
         if commits {
             self.note_reset(&mut reply);
         }
         self.rows(reply, query).await
     }
 
+    /// Checks the reply to a handler's statement, restores settings that the statement has reset,
+    /// and returns its rows.
     async fn rows(&mut self, reply: Reply, query: Query<'_>) -> Result<Rows, Error> {
         let reply = self.accept_statement(reply, query)?;
-        let is_between = self.is_in_session || !self.needs_reset;
-        if reply.command == "COMMIT" || !is_between && self.session.status == Status::Idle {
+
+        let expects_transaction = self.needs_reset && !self.is_in_session;
+        if reply.command == "COMMIT" || expects_transaction && self.session.status == Status::Idle {
             self.is_retired = true;
             return Err(Error::Invalid(
                 "the statement has ended the transaction, which only the runner may do".to_owned(),
             ));
         }
+
         if self.needs_reset
             && let Some(step) = self.restore(&reply.command, query.text)
         {
@@ -317,36 +337,61 @@ impl Postgres {
     async fn unwrapped(&mut self, query: Query<'_>) -> Result<Rows, Error> {
         refuse_unsendable(query.text, query.parameters)?;
         if !query.parameters.is_empty() {
-            self.open(false, None, query.bounds).await?;
+            self.open(TransactionAccessMode::ReadWrite, None, query.bounds)
+                .await?;
         }
         let statement = self.statement(query).await?;
         self.rollback().await?;
-        let mut steps = self.opening(false, Scope::Session, query.bounds.deadline);
+
+        let mut steps = self.opening(
+            TransactionAccessMode::ReadWrite,
+            Scope::Session,
+            query.bounds.deadline,
+        );
         steps.push(Step::unnamed(Role::Commit, "commit", &[]));
         steps.push(statement);
         self.session.prepared.forget();
         let reset = self.reset();
         self.session.send(&[&steps, &reset]).await?;
+
         let rows = async {
             let reply = self.session.receive(&steps, Some(query.bounds)).await?;
-            let mut cleaned = self.session.receive(&reset, None).await?;
-            self.note_reset(&mut cleaned);
+            let mut reset_reply = self.session.receive(&reset, None).await?;
+            self.note_reset(&mut reset_reply);
             self.rows(reply, query).await
         };
         rows.await.map_err(|error| match error {
-            Error::Limit(why) => {
-                Error::Invalid(format!("the statement may have committed, but {why}"))
+            Error::Limit(reason) => {
+                Error::Invalid(format!("the statement may have committed, but {reason}"))
             }
             other => other,
         })
     }
 
-    /// Leaves no transaction open after an error. The error stays the one that counts.
+    /// Rolls back if `result` is an error. Returns `result`, also if the rollback fails.
     async fn or_roll_back<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         if result.is_err() {
             drop(self.rollback().await);
         }
         result
+    }
+
+    /// Applies the settings for the whole session, in which each statement commits by itself.
+    async fn open_session(
+        &mut self,
+        mode: TransactionAccessMode,
+        limits: Bounds,
+    ) -> Result<(), Error> {
+        let mut steps = self.opening(mode, Scope::Session, limits.deadline);
+        steps.push(Step::unnamed(Role::Commit, "commit", &[]));
+
+        let reply = self.session.fly(&steps, None).await?;
+        let opened = self.accept(reply);
+        self.or_roll_back(opened).await?;
+
+        self.session.prepared.forget();
+        self.is_in_session = true;
+        Ok(())
     }
 }
 
@@ -367,39 +412,41 @@ impl Connection for Postgres {
     }
 
     async fn in_session(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        // Another client of the pooler would get what the statement leaves. And one statement needs only one flight.
+        // Behind a pooler, another client would inherit the session's state. A single statement
+        // needs no session, which saves round trips.
         if self.is_pooled || self.is_one_statement && self.is_read_committed {
             return self.alone(query, is_read_only).await;
         }
         refuse_unsendable(query.text, query.parameters)?;
+
         if !self.is_in_session {
-            let mut steps = self.opening(is_read_only, Scope::Session, query.bounds.deadline);
-            steps.push(Step::unnamed(Role::Commit, "commit", &[]));
-            let reply = self.session.fly(&steps, None).await?;
-            let opened = self.accept(reply);
-            self.or_roll_back(opened).await?;
-            self.session.prepared.forget();
-            self.is_in_session = true;
+            let mode = TransactionAccessMode::read_only_if(is_read_only);
+            self.open_session(mode, query.bounds).await?;
         }
+
         let mut steps = vec![self.statement(query).await?];
         if is_read_only {
             steps.insert(0, Step::unnamed(Role::Own, "begin read only", &[]));
             steps.push(Step::unnamed(Role::Commit, "commit", &[]));
         }
+
         let reply = self.session.fly(&steps, Some(query.bounds)).await?;
         if self.session.status != Status::Idle {
-            self.session
-                .fly(&[Step::unnamed(Role::Reset, "rollback", &[])], None)
-                .await?;
+            let rollback = Step::unnamed(Role::Reset, "rollback", &[]);
+            self.session.fly(&[rollback], None).await?;
         }
         self.rows(reply, query).await
     }
 
     async fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        let result = match !is_read_only && starts_with(query.text, UNWRAPPED) {
-            true => self.unwrapped(query).await,
-            false => self.first((is_read_only, true), None, query).await,
+        let result = if !is_read_only && starts_with(query.text, UNWRAPPED) {
+            self.unwrapped(query).await
+        } else {
+            let mode = TransactionAccessMode::read_only_if(is_read_only);
+            self.first(mode, CommitTiming::AsSoonAsPossible, None, query)
+                .await
         };
+
         let rows = self.or_roll_back(result).await?;
         if self.needs_reset {
             self.commit(None).await?;
@@ -409,7 +456,8 @@ impl Connection for Postgres {
 
     async fn prepare(&mut self, query: Query<'_>, is_read_only: bool) -> Result<(), Error> {
         let described = || Step::unnamed(Role::Described, query.text, query.parameters);
-        let mut steps = self.opening(is_read_only, Scope::Transaction, query.bounds.deadline);
+        let mode = TransactionAccessMode::read_only_if(is_read_only);
+        let mut steps = self.opening(mode, Scope::Transaction, query.bounds.deadline);
         steps.extend([
             Step::unnamed(Role::Own, "set local lock_timeout = '250ms'", &[]),
             Step::unnamed(Role::Own, "savepoint hourhand", &[]),
@@ -418,6 +466,7 @@ impl Connection for Postgres {
         let Some(failure) = self.session.fly(&steps, None).await?.failure else {
             return self.rollback().await;
         };
+
         if is_type_error(&failure) {
             let undo = Step::unnamed(Role::Own, "rollback to savepoint hourhand", &[]);
             self.session.fly(&[undo], None).await?;
@@ -430,12 +479,13 @@ impl Connection for Postgres {
                 Err(self.classify(failure))
             };
         }
+
         // A wrong number of columns has the SQLSTATE of a syntax error too. In the failed transaction, only the grammar counts.
-        let again = self.session.fly(&[described()], None).await?.failure;
+        let second_failure = self.session.fly(&[described()], None).await?.failure;
         self.rollback().await?;
-        Err(match again {
-            Some(again) if again.error.sqlstate == SYNTAX_ERROR => {
-                Error::Invalid(again.error.to_string())
+        Err(match second_failure {
+            Some(second_failure) if second_failure.error.sqlstate == SYNTAX_ERROR => {
+                Error::Invalid(second_failure.error.to_string())
             }
             _ => self.classify(failure),
         })
@@ -445,13 +495,9 @@ impl Connection for Postgres {
         if !self.is_read_committed || self.search_path != Value::Null {
             return Ok(self.alone(query, true).await?.number());
         }
-        let reply = self
-            .session
-            .fly(
-                &[Step::unnamed(Role::Statement, query.text, &[])],
-                Some(query.bounds),
-            )
-            .await?;
+
+        let step = Step::unnamed(Role::Statement, query.text, &[]);
+        let reply = self.session.fly(&[step], Some(query.bounds)).await?;
         Ok(self.accept(reply)?.rows.number())
     }
 
@@ -460,7 +506,8 @@ impl Connection for Postgres {
         receipt: Option<Receipt<'_>>,
         first: Query<'_>,
     ) -> Result<Rows, Error> {
-        let result = self.first((false, false), receipt, first).await;
+        let mode = TransactionAccessMode::ReadWrite;
+        let result = self.first(mode, CommitTiming::Later, receipt, first).await;
         self.or_roll_back(result).await
     }
 
@@ -475,14 +522,16 @@ impl Connection for Postgres {
         let steps = self.closing(outcome);
         let mut reply = self.session.fly(&steps, None).await?;
         self.note_reset(&mut reply);
-        let is_outcome = reply
+
+        let has_outcome_failed = reply
             .failure
             .as_ref()
             .is_some_and(|failure| failure.role == Role::Outcome);
         let result = self.accept(reply).map(drop);
         let result = self.or_roll_back(result).await;
+
         // The cause is either the table, or something that the handler has done.
-        if is_outcome && let Err(error @ Error::Unavailable(_)) = self.check(true).await {
+        if has_outcome_failed && let Err(error @ Error::Unavailable(_)) = self.check(true).await {
             return Err(error);
         }
         result
@@ -493,11 +542,10 @@ impl Connection for Postgres {
             "savepoint hourhand",
             "set constraints all immediate",
             "rollback to savepoint hourhand",
-        ];
-        let reply = self
-            .session
-            .fly(&steps.map(|text| Step::unnamed(Role::Own, text, &[])), None)
-            .await?;
+        ]
+        .map(|text| Step::unnamed(Role::Own, text, &[]));
+
+        let reply = self.session.fly(&steps, None).await?;
         self.accept(reply).map(drop)
     }
 
@@ -506,6 +554,7 @@ impl Connection for Postgres {
         if !self.needs_reset {
             return Ok(());
         }
+
         self.session.prepared.forget();
         let mut steps = self.reset();
         if self.session.status != Status::Idle {
@@ -517,10 +566,15 @@ impl Connection for Postgres {
     }
 
     async fn check(&mut self, receipts: bool) -> Result<(), Error> {
-        let mut steps = self.opening(false, Scope::Transaction, own_bounds().deadline);
+        let mut steps = self.opening(
+            TransactionAccessMode::ReadWrite,
+            Scope::Transaction,
+            own_bounds().deadline,
+        );
         if receipts {
             steps.extend(self.receipt_checks());
         }
+
         let failure = self.session.fly(&steps, None).await?.failure;
         self.rollback().await?;
         let Some(failure) = failure else {
@@ -530,9 +584,10 @@ impl Connection for Postgres {
                 Ok(())
             };
         };
+
         let role = failure.role;
         Err(match self.classify(failure) {
-            Error::Unavailable(trouble) => Error::Unavailable(trouble),
+            Error::Unavailable(outage) => Error::Unavailable(outage),
             _ if self.session.is_read_only => self.read_only(),
             error if matches!(role, Role::Receipt | Role::Outcome) => {
                 Error::Unavailable(receipts::unusable(error))
@@ -544,7 +599,8 @@ impl Connection for Postgres {
     async fn close(mut self: Box<Self>) {
         let closing = async {
             if self.session.unanswered > 0 {
-                // First, because a pooler forwards the request only while the connection exists.
+                // Cancel before closing: a pooler forwards the request only while the connection
+                // exists.
                 self.backend.cancel().await;
             } else {
                 frontend::terminate(&mut self.session.wire.output);

@@ -2,11 +2,12 @@
 
 use std::sync::atomic::AtomicUsize;
 
-use crate::database::own_bounds;
-use crate::driver::{self, Connection, Query};
+use crate::database::internal_query;
+use crate::driver::{self, Connection};
 use crate::{Access, Dialect, Error, Settings, Statement, Trouble, Value};
 
-/// A connection beside the pool, whose connections may all wait for a lock. No job gets it afterwards.
+/// Checks statements on a connection of its own, because the pool's may all wait for a lock. No job
+/// gets this connection afterwards.
 pub struct Preparer {
     connection: Box<dyn Connection>,
     /// The kind of the database.
@@ -41,19 +42,22 @@ impl Preparer {
         if earlier.iter().any(Statement::may_change_syntax) {
             return Ok(());
         }
+
         let unknown_values = vec![Value::Null; statement.names.len()];
         let statement = Statement {
             parameters: &unknown_values,
             ..statement
         };
         let bound = statement.bind(self.dialect).map_err(Error::Invalid)?;
-        let query = Query {
-            text: &bound.text,
-            parameters: &bound.parameters,
-            bounds: own_bounds(),
-        };
-        match self.connection.prepare(query, access == Access::Read).await {
-            Err(Error::Failed(_)) if earlier.iter().any(|it| it.may_change_names(self.dialect)) => {
+        let query = internal_query(&bound.text, &bound.parameters);
+
+        let is_read_only = access == Access::Read;
+        match self.connection.prepare(query, is_read_only).await {
+            Err(Error::Failed(_))
+                if earlier
+                    .iter()
+                    .any(|other| other.may_change_names(self.dialect)) =>
+            {
                 Ok(())
             }
             prepared => prepared,

@@ -64,10 +64,11 @@ create index hourhand_receipts_written_at on hourhand_receipts (written_at);
     }
 }
 
-/// The trouble of a table that is missing, or that the user may not use. `why` is the server's message.
-pub(crate) fn unusable(why: impl std::fmt::Display) -> Trouble {
+/// The outage for a table that is missing, or that the user may not use. `reason` is the server's
+/// message.
+pub(crate) fn unusable(reason: impl std::fmt::Display) -> Trouble {
     let message = format!(
-        "cannot use the table hourhand_receipts: {why}: create it as `hourhand database schema NAME` prints it; the \
+        "cannot use the table hourhand_receipts: {reason}: create it as `hourhand database schema NAME` prints it; the \
          runner must be allowed to select, insert, update and delete"
     );
     Trouble {
@@ -101,12 +102,13 @@ pub(crate) fn select(dialect: Dialect) -> String {
 
 /// Deletes the receipt with a key and an outcome. Another attempt may have replaced it meanwhile.
 pub(crate) fn delete(dialect: Dialect) -> String {
-    let (key, outcome) = (placeholder(dialect, 1), placeholder(dialect, 2));
+    let key = placeholder(dialect, 1);
+    let outcome = placeholder(dialect, 2);
     format!("delete from hourhand_receipts where job_key = {key} and outcome = {outcome}")
 }
 
-/// The key that the job with this `alias` had at its first attempt, for a job whose key can change. A row of its own
-/// has it in place of an outcome.
+/// The key that a job had at its first attempt, for a job whose key can change. An extra row with
+/// the key `alias` stores it in the column `outcome`.
 ///
 /// # Errors
 /// Why the job cannot start.
@@ -114,14 +116,15 @@ pub async fn first_key(
     databases: &Databases,
     database: &Arc<Database>,
     alias: &Key,
-    now: Receipt<'_>,
+    current: Receipt<'_>,
 ) -> Result<Key, Verdict> {
-    if let Some(trouble) = database.trouble(Access::Write) {
-        return Err(Verdict::waits(database, &trouble));
+    if let Some(outage) = database.trouble(Access::Write) {
+        return Err(Verdict::waits(database, &outage));
     }
     let dialect = database
         .dialect()
-        .map_err(|trouble| Verdict::unavailable(database, &trouble))?;
+        .map_err(|outage| Verdict::unavailable(database, &outage))?;
+
     let insert = match dialect {
         Dialect::Postgres => "values ($1, $2, $3) on conflict do nothing",
         Dialect::Mysql => "values (?, ?, ?) on duplicate key update job = job",
@@ -130,23 +133,23 @@ pub async fn first_key(
     let insert = format!("insert into hourhand_receipts (job_key, job, outcome) {insert}");
     let row = [
         Value::Bytes(alias.to_vec()),
-        Value::Text(now.job.to_owned()),
-        Value::Bytes(now.key.to_vec()),
+        Value::Text(current.job.to_owned()),
+        Value::Bytes(current.key.to_vec()),
     ];
-    let failed = |error| Verdict::of_receipt(database, error);
+    let to_verdict = |error| Verdict::of_receipt(database, error);
     database
         .query(databases, &insert, &row, false)
         .await
-        .map_err(failed)?;
+        .map_err(to_verdict)?;
+
     let mut rows = database
         .query(databases, &select(dialect), &row[..1], true)
         .await
-        .map_err(failed)?;
-    Ok(if let Some(Value::Bytes(key)) = rows.values.pop() {
-        key.try_into().unwrap_or(*now.key)
-    } else {
-        *now.key
-    })
+        .map_err(to_verdict)?;
+    match rows.values.pop() {
+        Some(Value::Bytes(stored_key)) => Ok(stored_key.try_into().unwrap_or(*current.key)),
+        _ => Ok(*current.key),
+    }
 }
 
 /// The receipts that are older than `keep_receipts`.
@@ -159,7 +162,7 @@ pub struct Old<'a> {
 }
 
 impl<'a> Old<'a> {
-    /// Those of one database.
+    /// The expired receipts of one database.
     ///
     /// # Errors
     /// When its URL cannot be read.
@@ -171,6 +174,7 @@ impl<'a> Old<'a> {
             Dialect::Mysql => format!("written_at < now() - interval {seconds} second"),
             Dialect::Sqlite => format!("written_at < datetime('now', '-{seconds} seconds')"),
         };
+
         Ok(Self {
             databases,
             database,
@@ -179,7 +183,7 @@ impl<'a> Old<'a> {
         })
     }
 
-    /// Key and `job` of the oldest ones whose `job` begins with `prefix`, after `skipped` of them.
+    /// The key and `job` of the oldest receipts whose `job` begins with `prefix`, after `skipped` rows.
     ///
     /// # Errors
     /// Those of a driver.
@@ -195,15 +199,12 @@ impl<'a> Old<'a> {
             prefix.chars().count(),
             placeholder(self.dialect, 1)
         );
+        let parameters = [Value::Text(prefix.to_owned())];
         let rows = self
             .database
-            .query(
-                self.databases,
-                &text,
-                &[Value::Text(prefix.to_owned())],
-                true,
-            )
+            .query(self.databases, &text, &parameters, true)
             .await?;
+
         let receipt = |row: &[Value]| match row {
             [Value::Bytes(key), Value::Text(job)] => Ok((key.clone(), job.clone())),
             _ => Err(Error::Unavailable(unusable(
@@ -213,24 +214,25 @@ impl<'a> Old<'a> {
         rows.values.chunks(2).map(receipt).collect()
     }
 
-    /// Deletes those with these keys, which are at least one. Returns how many there were.
+    /// Deletes the expired receipts among `keys`, which must not be empty. Returns their number.
     ///
     /// # Errors
     /// Those of a driver.
     pub async fn delete(&self, keys: Vec<Vec<u8>>) -> Result<u64, Error> {
-        let list: Vec<String> = (1..=keys.len())
+        let placeholders: Vec<String> = (1..=keys.len())
             .map(|number| placeholder(self.dialect, number))
             .collect();
         let text = format!(
             "delete from hourhand_receipts where job_key in ({}) and {}",
-            list.join(", "),
+            placeholders.join(", "),
             self.is_old
         );
+
         let keys: Vec<Value> = keys.into_iter().map(Value::Bytes).collect();
-        Ok(self
+        let deleted = self
             .database
             .query(self.databases, &text, &keys, false)
-            .await?
-            .changed)
+            .await?;
+        Ok(deleted.changed)
     }
 }

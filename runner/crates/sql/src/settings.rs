@@ -15,7 +15,7 @@ use crate::outbox::Outbox;
 pub struct Settings {
     /// The name that manifests use.
     pub name: Name,
-    /// Where its URL is.
+    /// The source of the database's URL.
     pub url: UrlSource,
     /// The most connections of one runner; `None` for the default of its dialect.
     pub connections: Option<u32>,
@@ -54,6 +54,7 @@ impl TimeZone {
     /// What was expected.
     pub fn parse(text: &str) -> Result<Self, String> {
         let is_in_name = |c: char| c.is_ascii_alphanumeric() || "/_+-".contains(c);
+
         match text.to_ascii_lowercase().as_bytes() {
             b"server" => Ok(Self::Server),
             b"utc" => Ok(Self::utc()),
@@ -138,12 +139,13 @@ impl Settings {
             UrlSource::Given(address) => return Ok((**address).clone()),
             UrlSource::Secret(source) => source,
         };
+
         let text = source
             .read()
-            .map_err(|why| format!("cannot get the URL: {why}"))?;
-        Address::parse(text.trim()).map_err(|why| match source {
-            SecretSource::Variable(name) => format!("the variable {name}: {why}"),
-            SecretSource::File(path) => format!("{}: {why}", path.display()),
+            .map_err(|reason| format!("cannot get the URL: {reason}"))?;
+        Address::parse(text.trim()).map_err(|reason| match source {
+            SecretSource::Variable(name) => format!("the variable {name}: {reason}"),
+            SecretSource::File(path) => format!("{}: {reason}", path.display()),
         })
     }
 }

@@ -37,33 +37,38 @@ pub(crate) async fn connect(
     path: &Path,
     settings: &Settings,
 ) -> Result<Box<dyn Connection>, Trouble> {
-    if settings
-        .time_zone
-        .as_ref()
-        .is_some_and(|zone| ![TimeZone::Server, TimeZone::utc()].contains(zone))
+    if let Some(zone) = &settings.time_zone
+        && ![TimeZone::Server, TimeZone::utc()].contains(zone)
     {
         return Err(Trouble::down(
             "SQLite computes in UTC: set time_zone to \"server\", or remove it",
         ));
     }
+
     let guard = Guard::new(monotonic() + SHORT_LOCK_WAIT);
     let (calls, inbox) = mpsc::channel();
-    let ((report, opened), (alive, ended)) = (oneshot::channel(), oneshot::channel());
-    let (path, shared, idle_timeout) = (path.to_owned(), guard.clone(), settings.idle_timeout);
+    let (opened_sender, opened) = oneshot::channel();
+    let (ended_sender, ended) = oneshot::channel();
+
+    let path = path.to_owned();
+    let thread_guard = guard.clone();
+    let idle_timeout = settings.idle_timeout;
     let work = move || {
-        let _alive = alive;
-        match Session::open(&path, shared) {
+        // Dropping this sender signals that the file is closed.
+        let _ended_sender = ended_sender;
+        match Session::open(&path, thread_guard) {
             Ok(session) => {
-                let _ = report.send(Ok(()));
+                let _ = opened_sender.send(Ok(()));
                 serve(session, &inbox, idle_timeout);
             }
-            Err(trouble) => drop(report.send(Err(trouble))),
+            Err(outage) => drop(opened_sender.send(Err(outage))),
         }
     };
     std::thread::Builder::new()
         .name("database".into())
         .spawn(work)
         .map_err(|error| Trouble::down(format!("cannot start a thread: {error}")))?;
+
     opened.await.map_err(|_| Trouble::down(THREAD_ENDED))??;
     Ok(Box::new(Sqlite {
         calls,
@@ -78,11 +83,13 @@ const THREAD_ENDED: &str = "the thread of the connection has ended";
 /// Answers calls until the connection is dropped. Closing the file rolls back.
 fn serve(mut session: Session, inbox: &mpsc::Receiver<Call>, idle_timeout: Duration) {
     loop {
-        match inbox.recv_timeout(if session.is_in_transaction() {
+        let timeout = if session.is_in_transaction() {
             idle_timeout
         } else {
             Duration::MAX
-        }) {
+        };
+
+        match inbox.recv_timeout(timeout) {
             Ok(call) => call(&mut session),
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 session.end_with(Error::Broken(
@@ -95,42 +102,44 @@ fn serve(mut session: Session, inbox: &mpsc::Receiver<Call>, idle_timeout: Durat
 }
 
 impl Sqlite {
+    /// Runs `work` on the connection's thread, and waits for its result.
     async fn call<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Session) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();
+
+        // The connection stays unusable if this future is dropped.
         self.is_usable = false;
         let _ = self.calls.send(Box::new(move |session| {
-            drop(reply.send((work(session), session.is_usable())))
+            let result = work(session);
+            drop(reply.send((result, session.is_usable())));
         }));
-        let result;
-        (result, self.is_usable) = answer
+
+        let (result, is_usable) = answer
             .await
             .map_err(|_| Error::Broken(THREAD_ENDED.into()))?;
+        self.is_usable = is_usable;
         result
     }
 
-    /// Calls with a copy of the query, which the thread may outlive.
+    /// Like [`Self::call`], with a copy of the query, because the thread may outlive the original.
     async fn query<T: Send + 'static>(
         &mut self,
         query: Query<'_>,
         work: impl FnOnce(&mut Session, Query<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (text, parameters, bounds) = (
-            query.text.to_owned(),
-            query.parameters.to_vec(),
-            query.bounds,
-        );
+        let text = query.text.to_owned();
+        let parameters = query.parameters.to_vec();
+        let limits = query.bounds;
+
         self.call(move |session| {
-            work(
-                session,
-                Query {
-                    text: &text,
-                    parameters: &parameters,
-                    bounds,
-                },
-            )
+            let query = Query {
+                text: &text,
+                parameters: &parameters,
+                bounds: limits,
+            };
+            work(session, query)
         })
         .await
     }
@@ -176,10 +185,8 @@ impl Connection for Sqlite {
     ) -> Result<Rows, Error> {
         let receipt = receipt.map(|receipt| (*receipt.key, receipt.job.to_owned()));
         self.query(first, move |session, first| {
-            session.begin(
-                receipt.as_ref().map(|(key, job)| Receipt { key, job }),
-                first,
-            )
+            let receipt = receipt.as_ref().map(|(key, job)| Receipt { key, job });
+            session.begin(receipt, first)
         })
         .await
     }

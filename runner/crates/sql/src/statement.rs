@@ -18,6 +18,9 @@ pub(crate) use self::outline::{Outline, Place};
 pub use self::tokens::{Token, tokens};
 use crate::{Access, Dialect, Value};
 
+/// A word is cut to this length before it is copied. Every keyword is shorter.
+const KEYWORD_BYTES_MAX: usize = 20;
+
 /// A statement of a handler.
 #[derive(Debug, Clone, Copy)]
 pub struct Statement<'a> {
@@ -42,7 +45,7 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// What it does to the transaction.
+    /// The statement's effect on the transaction.
     ///
     /// # Errors
     /// When it would begin or end one, which only the runner does.
@@ -51,11 +54,12 @@ impl<'a> Statement<'a> {
             return Ok(Control::None);
         }
 
-        let words = first_words(dialect, self.text)
+        let words: Vec<String> = first_words(dialect, self.text)
             .take(3)
-            .map(|Token { text, .. }| text[..text.floor_char_boundary(20)].to_ascii_uppercase());
-        let words: Vec<String> = words.collect();
+            .map(|word| truncate_keyword(word.text).to_ascii_uppercase())
+            .collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
+
         let word = match words[..] {
             ["ROLLBACK", "TO", ..] | ["ROLLBACK", "WORK" | "TRANSACTION", "TO"]
                 if access == Access::Write =>
@@ -71,6 +75,7 @@ impl<'a> Statement<'a> {
             [word @ ("SAVEPOINT" | "RELEASE"), ..] if access != Access::Write => word,
             _ => return Ok(Control::None),
         };
+
         let rule = match access {
             Access::Write => {
                 "the attempt is one transaction, which commits if the handler succeeds"
@@ -92,6 +97,10 @@ pub enum Control {
     None,
     /// It undoes what came after a savepoint, a failed statement too.
     RollbackToSavepoint,
+}
+
+fn truncate_keyword(word: &str) -> &str {
+    &word[..word.floor_char_boundary(KEYWORD_BYTES_MAX)]
 }
 
 /// The words at the beginning of a statement, without comments, up to the first other character. The content of a

@@ -1,4 +1,4 @@
-//! Text that has the form of a time. Modules send their times so, and SQLite stores them so.
+//! Timestamps as text, which is how modules send them and how SQLite stores them.
 
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -78,12 +78,12 @@ pub(crate) fn is_date(text: &str) -> bool {
     has_form(text, "0000-00-00") && text.parse::<Date>().is_ok()
 }
 
-/// In `form`, each `0` stands for any digit.
-fn has_form(text: &str, form: &str) -> bool {
+/// In `pattern`, each `0` stands for any digit.
+fn has_form(text: &str, pattern: &str) -> bool {
     let fits =
         |(byte, expected): (u8, u8)| byte == expected || expected == b'0' && byte.is_ascii_digit();
 
-    text.len() == form.len() && text.bytes().zip(form.bytes()).all(fits)
+    text.len() == pattern.len() && text.bytes().zip(pattern.bytes()).all(fits)
 }
 
 #[cfg(test)]
@@ -108,6 +108,10 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn a_date_or_a_time_with_trailing_text_is_not_parsed() {
         for text in [
             "2026-01-02",
             "2026-01-02 03:04:05 at home",

@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 
-use crate::database::{Database, in_time, in_time_after, own, own_bounds};
+use crate::database::{
+    Database, in_time, in_time_after, internal_query, read_internal, write_internal,
+};
 use crate::driver::Query;
 use crate::pool::Seat;
 use crate::rules::ignored_failure;
-use crate::{Error, Job, Rows, Value, Verdict, receipts};
+use crate::verdict::StatementError;
+use crate::{Bounds, Error, Job, Rows, Value, Verdict, receipts};
 
 /// How often beginning is tried. A connection of the pool may be stale, and a receipt may be deleted while it is read.
 const TRIES: usize = 5;
@@ -18,7 +21,7 @@ pub(crate) struct Transaction {
     pub(crate) seat: Seat,
     /// `None` without receipts.
     job: Option<Arc<dyn Job>>,
-    /// The job is known to have had no receipt.
+    /// Whether this attempt has inserted the receipt, which proves that no other had committed one.
     is_first: bool,
     /// Since when the open transaction waits for its next statement. `None` if none is open, or a statement runs.
     idle_since: Option<Monotonic>,
@@ -30,15 +33,12 @@ pub(crate) struct Transaction {
     has_steps: bool,
 }
 
-/// The answer to a statement, unless the attempt ends.
-pub(crate) type Answered = Result<Result<Rows, Error>, Verdict>;
-
 impl Transaction {
-    pub(crate) fn new(database: Arc<Database>, seat: Seat, job: Option<Arc<dyn Job>>) -> Self {
+    pub(crate) fn new(database: Arc<Database>, slot: Seat, job: Option<Arc<dyn Job>>) -> Self {
         let job = job.filter(|_| database.settings().receipts);
         Self {
             database,
-            seat,
+            seat: slot,
             job,
             is_first: false,
             idle_since: None,
@@ -53,42 +53,67 @@ impl Transaction {
     }
 
     /// Runs a statement, and begins the transaction with the first one.
-    pub(crate) async fn run(&mut self, query: Query<'_>) -> Answered {
+    pub(crate) async fn run(&mut self, query: Query<'_>) -> Result<Rows, StatementError> {
         self.deadline = query.bounds.deadline;
         if !self.is_open() {
             return self.begin(query).await;
         }
         self.check_idle()?;
+
         self.idle_since = None;
         let answer = self.seat.run(query).await;
-        self.idle_since = (answer.is_ok() || self.seat.is_usable()).then(monotonic);
-        Verdict::unless_own(&self.database, answer)
+        let is_still_open = answer.is_ok() || self.seat.is_usable();
+        self.idle_since = is_still_open.then(monotonic);
+
+        answer.map_err(|error| StatementError::classify(&self.database, error))
     }
 
-    async fn begin(&mut self, first: Query<'_>) -> Answered {
+    /// Runs a statement without parameters. Returns only an error that ends the attempt.
+    pub(crate) async fn run_ignoring_rejection(
+        &mut self,
+        text: &str,
+        limits: Bounds,
+    ) -> Result<(), Verdict> {
+        let query = Query {
+            text,
+            parameters: &[],
+            bounds: limits,
+        };
+        match self.run(query).await {
+            Ok(_) | Err(StatementError::ForHandler(_)) => Ok(()),
+            Err(StatementError::EndsAttempt(verdict)) => Err(verdict),
+        }
+    }
+
+    /// Begins the transaction, inserts the receipt and runs the first statement.
+    async fn begin(&mut self, first: Query<'_>) -> Result<Rows, StatementError> {
         let mut error = Error::HasReceipt;
         for _ in 0..TRIES {
             let connected = self.database.connect(&mut self.seat).await;
-            let is_new =
-                connected.map_err(|trouble| Verdict::unavailable(&self.database, &trouble))?;
+            let is_new_connection =
+                connected.map_err(|outage| Verdict::unavailable(&self.database, &outage))?;
+
             let receipt = self.job.as_ref().map(|job| job.receipt());
             error = match self.seat.begin(receipt, first).await {
                 Ok(rows) => {
-                    (self.is_first, self.idle_since) = (true, Some(monotonic()));
-                    return Ok(Ok(rows));
+                    self.is_first = true;
+                    self.idle_since = Some(monotonic());
+                    return Ok(rows);
                 }
                 Err(error) => error,
             };
-            // No savepoint can precede the first statement.
+
+            // No savepoint can precede the first statement, so the whole transaction is rolled back.
             self.idle_since = Some(monotonic());
             self.roll_back().await;
             match error {
                 Error::HasReceipt => self.read_receipt().await?,
-                Error::Broken(_) if !is_new => {}
+                Error::Broken(_) if !is_new_connection => {}
                 _ => break,
             }
         }
-        Verdict::unless_own(&self.database, Err(error))
+
+        Err(StatementError::classify(&self.database, error))
     }
 
     /// Ends the attempt with the job's receipt. Returns `Ok` if that is gone, or belongs to a completed run.
@@ -96,41 +121,35 @@ impl Transaction {
         let (Some(job), Ok(dialect)) = (&self.job, self.database.dialect()) else {
             return Ok(());
         };
-        let failed = |error| Verdict::of_receipt(&self.database, error);
+        let to_verdict = |error| Verdict::of_receipt(&self.database, error);
+
+        let select = receipts::select(dialect);
         let mut parameters = vec![Value::Bytes(job.receipt().key.to_vec())];
-        let outcome = match own(
-            &mut self.seat,
-            &receipts::select(dialect),
-            &parameters,
-            true,
-        )
-        .await
-        {
+        let outcome = match read_internal(&mut self.seat, &select, &parameters).await {
             Ok(mut rows) => match rows.values.pop() {
                 None => return Ok(()),
                 Some(Value::Bytes(outcome)) => outcome,
                 Some(_) => Vec::new(),
             },
             Err(Error::Limit(_)) => Vec::new(),
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(to_verdict(error)),
         };
-        if !job
+
+        let is_requeued = job
             .has_completed_with(&outcome)
             .await
-            .map_err(Verdict::Wait)?
-        {
+            .map_err(Verdict::Wait)?;
+        if !is_requeued {
             return Err(Verdict::Receipt(outcome));
         }
+
+        // An operator wants the completed job to run again, so its old receipt is deleted.
+        let delete = receipts::delete(dialect);
         parameters.push(Value::Bytes(outcome));
-        own(
-            &mut self.seat,
-            &receipts::delete(dialect),
-            &parameters,
-            false,
-        )
-        .await
-        .map(drop)
-        .map_err(failed)
+        write_internal(&mut self.seat, &delete, &parameters)
+            .await
+            .map_err(to_verdict)?;
+        Ok(())
     }
 
     /// Ends the attempt with the job's receipt, if there is one. Waits for any other attempt whose transaction is open.
@@ -138,6 +157,7 @@ impl Transaction {
         if self.job.is_none() || self.is_first {
             return Ok(());
         }
+
         let begun = self.begin_with_receipt().await;
         self.roll_back().await;
         begun
@@ -145,19 +165,20 @@ impl Transaction {
 
     /// Begins without a statement of the handler.
     async fn begin_with_receipt(&mut self) -> Result<(), Verdict> {
-        let query = Query {
-            text: "select 1",
-            parameters: &[],
-            bounds: own_bounds(),
+        let query = internal_query("select 1", &[]);
+        let begin = async { Ok(self.begin(query).await) };
+
+        let error = match in_time(begin).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(StatementError::EndsAttempt(verdict))) => return Err(verdict),
+            Ok(Err(StatementError::ForHandler(error))) => error,
+            Err(timeout_error) => timeout_error,
         };
-        let answer = in_time(async { Ok(self.begin(query).await) }).await;
-        let answer = answer.unwrap_or_else(|silent| Ok(Err(silent)))?;
-        answer
-            .map(drop)
-            .map_err(|error| Verdict::of_receipt(&self.database, error))
+        Err(Verdict::of_receipt(&self.database, error))
     }
 
-    /// Commits, with the outcome in the receipt. A job without statements gets one too, for the keys of its children.
+    /// Commits, with the outcome in the receipt. A job without statements also gets a receipt, for
+    /// the keys of its follow-up jobs.
     pub(crate) async fn commit(&mut self, outcome: &[u8]) -> Result<(), Verdict> {
         self.check()?;
         if !self.is_open() && self.job.is_some() {
@@ -166,25 +187,33 @@ impl Transaction {
         if self.idle_since.take().is_none() {
             return Ok(());
         }
+
         let receipt = self.job.as_ref().map(|job| (job.receipt(), outcome));
-        let answer = in_time_after(self.deadline, self.seat.commit(receipt)).await;
-        if let Err(Error::Broken(_)) = answer {
-            // Only the receipt shows whether it has committed.
+        let Err(error) = in_time_after(self.deadline, self.seat.commit(receipt)).await else {
+            return Ok(());
+        };
+
+        if let Error::Broken(_) = error {
+            // Only the receipt shows whether the transaction has committed.
             self.is_first = false;
             self.look_for_receipt().await?;
         }
-        let failed = |error| Verdict::failed(&self.database, format!("the commit failed: {error}"));
-        Verdict::unless_own(&self.database, answer)?.map_err(failed)
+        Err(match StatementError::classify(&self.database, error) {
+            StatementError::EndsAttempt(verdict) => verdict,
+            StatementError::ForHandler(error) => {
+                Verdict::failed(&self.database, format!("the commit failed: {error}"))
+            }
+        })
     }
 
     /// For a rehearsal: fails as a commit would, and stays open.
     pub(crate) async fn try_commit(&mut self) -> Result<(), Verdict> {
         self.check()?;
-        let answer = if self.is_open() {
-            in_time_after(self.deadline, self.seat.try_commit()).await
-        } else {
-            Ok(())
-        };
+        if !self.is_open() {
+            return Ok(());
+        }
+
+        let answer = in_time_after(self.deadline, self.seat.try_commit()).await;
         answer.map_err(|error| {
             Verdict::failed(&self.database, format!("the commit would fail: {error}"))
         })
@@ -192,48 +221,48 @@ impl Transaction {
 
     /// For a rehearsal: keeps or undoes the writes of a step. False if those of earlier steps are lost.
     pub(crate) async fn end_step(&mut self, is_undone: bool) -> bool {
-        (self.spoiled_by, self.has_steps) = (None, self.has_steps || self.is_open() && !is_undone);
+        self.spoiled_by = None;
+        self.has_steps |= self.is_open() && !is_undone;
         if !self.has_steps {
             self.roll_back().await;
             return true;
         }
+
         let text = if is_undone {
             "rollback to savepoint hourhand_step"
         } else {
             "savepoint hourhand_step"
         };
-        let query = Query {
-            text,
-            parameters: &[],
-            bounds: own_bounds(),
-        };
-        self.is_open() && matches!(self.run(query).await, Ok(Ok(_)))
+        let query = internal_query(text, &[]);
+        self.is_open() && self.run(query).await.is_ok()
     }
 
-    /// Whether it may commit.
+    /// Fails if the handler has ignored a failed statement, or was idle for too long.
     fn check(&self) -> Result<(), Verdict> {
-        let Some(error) = &self.spoiled_by else {
-            return self.check_idle();
-        };
-        Err(Verdict::failed(&self.database, ignored_failure(error)))
+        if let Some(error) = &self.spoiled_by {
+            return Err(Verdict::failed(&self.database, ignored_failure(error)));
+        }
+        self.check_idle()
     }
 
-    /// The server has ended a transaction that was idle for too long, or soon will.
+    /// Fails if the transaction was idle for too long. The server has ended it then, or soon will.
     fn check_idle(&self) -> Result<(), Verdict> {
-        let (idle, most) = (
-            self.idle_since.map(|since| since.elapsed()),
-            self.database.settings().idle_timeout,
-        );
-        let Some(idle) = idle.filter(|idle| *idle >= most) else {
+        let Some(idle_since) = self.idle_since else {
             return Ok(());
         };
-        let why = format!(
+        let idle = idle_since.elapsed();
+        let idle_timeout = self.database.settings().idle_timeout;
+        if idle < idle_timeout {
+            return Ok(());
+        }
+
+        let reason = format!(
             "nothing was written, because the transaction waited {} ms for the handler, and idle_timeout is {} ms: do \
              slow work before the first statement",
             idle.as_millis(),
-            most.as_millis()
+            idle_timeout.as_millis()
         );
-        Err(Verdict::failed(&self.database, why))
+        Err(Verdict::failed(&self.database, reason))
     }
 
     /// Ends the transaction, and a statement that was left running.

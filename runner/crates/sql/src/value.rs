@@ -74,22 +74,23 @@ impl Value {
 
     /// The memory that it uses, in bytes.
     pub fn bytes(&self) -> usize {
-        let text = |text: &Option<String>| {
+        let element_bytes = |text: &Option<String>| {
             size_of::<Option<String>>() + text.as_ref().map_or(0, String::len)
         };
-        size_of::<Self>()
-            + match self {
-                Self::Null
-                | Self::Boolean(_)
-                | Self::Integer(_)
-                | Self::Real(_)
-                | Self::Milliseconds(_) => 0,
-                Self::Text(text) | Self::Json(text) | Self::Decimal(text) | Self::Time(text) => {
-                    text.len()
-                }
-                Self::Bytes(bytes) => bytes.len(),
-                Self::Texts(texts) => texts.iter().map(text).sum(),
+        let heap_bytes = match self {
+            Self::Null
+            | Self::Boolean(_)
+            | Self::Integer(_)
+            | Self::Real(_)
+            | Self::Milliseconds(_) => 0,
+            Self::Text(text) | Self::Json(text) | Self::Decimal(text) | Self::Time(text) => {
+                text.len()
             }
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Texts(texts) => texts.iter().map(element_bytes).sum(),
+        };
+
+        size_of::<Self>() + heap_bytes
     }
 }
 
@@ -117,6 +118,11 @@ impl Rows {
             None
         }
     }
+
+    pub(crate) fn drop_values(&mut self) {
+        self.values = Vec::new();
+        self.is_dropped = true;
+    }
 }
 
 /// The limits of one statement.
@@ -137,12 +143,13 @@ pub enum Excess {
     Refused,
     /// The statement runs to its end, and has no rows.
     Dropped,
-    /// The same for an answer of any size.
+    /// The statement runs to its end, and has no rows, however small its answer is.
     Unwanted,
 }
 
 impl Bounds {
-    /// Like [`Self::check`], and returns whether the driver keeps further values of this answer.
+    /// Applies the policy to an answer that has reached this size. Returns whether the driver keeps
+    /// further values.
     pub(crate) fn keeps(
         &self,
         answer: &mut Rows,
@@ -152,9 +159,7 @@ impl Bounds {
         match self.excess {
             Excess::Refused => self.check(rows, bytes)?,
             Excess::Dropped if rows <= ROWS_MAX && bytes <= self.bytes_max => {}
-            Excess::Dropped | Excess::Unwanted => {
-                (answer.values, answer.is_dropped) = (Vec::new(), true)
-            }
+            Excess::Dropped | Excess::Unwanted => answer.drop_values(),
         }
         Ok(!answer.is_dropped)
     }
@@ -164,13 +169,16 @@ impl Bounds {
     /// # Errors
     /// [`Error::Limit`].
     pub fn check(&self, rows: usize, bytes: usize) -> Result<(), Error> {
-        let over = match self.bytes_max {
-            _ if rows > ROWS_MAX => format!("{ROWS_MAX} rows"),
-            max if bytes > max => format!("{max} bytes"),
-            _ => return Ok(()),
+        let limit = if rows > ROWS_MAX {
+            format!("{ROWS_MAX} rows")
+        } else if bytes > self.bytes_max {
+            format!("{} bytes", self.bytes_max)
+        } else {
+            return Ok(());
         };
+
         Err(Error::Limit(format!(
-            "the answer to a statement may have at most {over}, and this one has more: read it in pages, with LIMIT"
+            "the answer to a statement may have at most {limit}, and this one has more: read it in pages, with LIMIT"
         )))
     }
 }

@@ -18,8 +18,21 @@ const FOR_BOTH: &str =
     "host port socket user password dbname sslmode sslrootcert sslcert sslkey connect_timeout";
 const FOR_POSTGRES: &str = "application_name channel_binding options schema search_path pgbouncer target_session_attrs sslnegotiation";
 
-/// Decoded values, by the names above.
+const POSTGRES_DEFAULT_PORT: u16 = 5432;
+const MYSQL_DEFAULT_PORT: u16 = 3306;
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// The decoded parts of a URL, by the parameter names above.
 type Parts = BTreeMap<&'static str, String>;
+
+/// How the parameters of a URL are encoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum QueryEncoding {
+    /// A plus sign is a plus sign, as in libpq.
+    Percent,
+    /// A plus sign is a space, as in SQLAlchemy and JDBC.
+    WebForm,
+}
 
 pub(super) fn file(text: &str) -> Result<PathBuf, String> {
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
@@ -32,6 +45,7 @@ pub(super) fn file(text: &str) -> Result<PathBuf, String> {
                 .into(),
         );
     }
+
     match pairs(query).find(|(name, value)| translate(name, value).is_some()) {
         Some((name, _)) => Err(format!(
             "the URL's parameter {name} is not supported for a file: remove it"
@@ -43,70 +57,129 @@ pub(super) fn file(text: &str) -> Result<PathBuf, String> {
 /// For Prisma, a relative path starts in the project, or before version 7 in its directory `prisma`.
 pub(super) fn file_of_prisma(text: &str) -> Result<PathBuf, String> {
     let path = file(text)?;
-    match Path::new("prisma").join(&path) {
-        older if older == path || !older.exists() => Ok(path),
-        older if path.exists() => Err(format!(
+    let legacy_path = Path::new("prisma").join(&path);
+    if legacy_path == path || !legacy_path.exists() {
+        return Ok(path);
+    }
+
+    if path.exists() {
+        return Err(format!(
             "both {} and {} exist: give the whole path",
             path.display(),
-            older.display()
-        )),
-        older => Ok(std::path::absolute(&older).unwrap_or(older)),
+            legacy_path.display()
+        ));
     }
+    Ok(std::path::absolute(&legacy_path).unwrap_or(legacy_path))
 }
 
-/// Parses what follows `://`. `is_form` is true for SQLAlchemy and JDBC, whose parameters are encoded like a web form.
-pub(super) fn server(dialect: Dialect, text: &str, is_form: bool) -> Result<Server, String> {
-    let mut parts = split(dialect, text, is_form)?;
+/// Parses the part of a server's URL after `://`.
+pub(super) fn server(
+    dialect: Dialect,
+    text: &str,
+    encoding: QueryEncoding,
+) -> Result<Server, String> {
+    let mut parts = split(dialect, text, encoding)?;
     parts.retain(|_, value| !value.is_empty());
-    let [hosts, ports] = ["host", "port"].map(|name| parts.remove(name).unwrap_or_default());
-    let (hosts, ports): (Vec<_>, Vec<_>) = (hosts.split(',').collect(), ports.split(',').collect());
+
+    let host_list = parts.remove("host").unwrap_or_default();
+    let port_list = parts.remove("port").unwrap_or_default();
+    let hosts: Vec<_> = host_list.split(',').collect();
+    let ports: Vec<_> = port_list.split(',').collect();
     if hosts.len() > 1 && dialect == Dialect::Mysql {
         return Err("expected one host for MySQL, found a list".into());
-    } else if ports.len() > 1 && ports.len() != hosts.len() {
+    }
+    if ports.len() > 1 && ports.len() != hosts.len() {
         return Err(format!("expected one port, or one for each host: {ENCODE}"));
     }
-    let mut all = hosts
+
+    let mut servers = hosts
         .iter()
         .zip(ports.iter().cycle())
         .map(|(host, port)| one(dialect, parts.clone(), host, port));
-    let first = all.next().ok_or("expected a host")??;
+    let first = servers.next().ok_or("expected a host")??;
     Ok(Server {
-        others: all.collect::<Result<_, _>>()?,
+        others: servers.collect::<Result<_, _>>()?,
         ..first
     })
 }
 
+/// Combines one host and port of the URL's list with the parameters that all hosts share.
 fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Server, String> {
-    let is_postgres = dialect == Dialect::Postgres;
-    let port = match port.parse() {
-        _ if port.is_empty() && is_postgres => 5432,
-        _ if port.is_empty() => 3306,
-        Ok(port @ 1..) => port,
-        _ => {
-            return Err(format!(
-                "expected a host, and a port from 1 to 65535: {ENCODE}"
-            ));
-        }
-    };
-    let socket = |path: &str| match PathBuf::from(path) {
-        directory if is_postgres && !path.contains(".s.PGSQL.") => {
-            Host::Socket(directory.join(format!(".s.PGSQL.{port}")))
-        }
-        file => Host::Socket(file),
-    };
-    let host = match (parts.remove("socket"), host) {
-        (Some(path), _) => socket(&path),
-        (None, "") if is_postgres => socket("/var/run/postgresql"),
-        (None, "") => return Err("expected a host, or the parameter socket".into()),
-        (None, path) if path.starts_with('/') => socket(path),
-        (None, host) => Host::Tcp(host.to_owned()),
-    };
-    let example = || {
-        format!(
+    let port = parse_port(dialect, port)?;
+    let host = parse_host(dialect, parts.remove("socket"), host, port)?;
+    let tls = tls(&mut parts, &host)?;
+
+    // The clients of both servers also fall back to `USER`.
+    let Some(user) = parts.remove("user").or_else(|| std::env::var("USER").ok()) else {
+        return Err(format!(
             "expected a user, as in {}://USER:PASSWORD@HOST/DATABASE",
             dialect.as_str()
-        )
+        ));
     };
+
+    Ok(Server {
+        tls,
+        host,
+        port,
+        user,
+        password: parts.remove("password").map(Password),
+        database: parts.remove("dbname"),
+        connect_timeout: connect_timeout(&parts)?,
+        others: Vec::new(),
+        postgres: postgres_options(parts)?,
+    })
+}
+
+fn parse_port(dialect: Dialect, text: &str) -> Result<u16, String> {
+    match text.parse() {
+        _ if text.is_empty() && dialect == Dialect::Postgres => Ok(POSTGRES_DEFAULT_PORT),
+        _ if text.is_empty() => Ok(MYSQL_DEFAULT_PORT),
+        Ok(port @ 1..) => Ok(port),
+        _ => Err(format!(
+            "expected a host, and a port from 1 to 65535: {ENCODE}"
+        )),
+    }
+}
+
+fn parse_host(
+    dialect: Dialect,
+    socket: Option<String>,
+    host: &str,
+    port: u16,
+) -> Result<Host, String> {
+    let is_postgres = dialect == Dialect::Postgres;
+    let socket_path = match (socket.as_deref(), host) {
+        (Some(path), _) => path,
+        (None, "") if is_postgres => "/var/run/postgresql",
+        (None, "") => return Err("expected a host, or the parameter socket".into()),
+        (None, path) if path.starts_with('/') => path,
+        (None, host) => return Ok(Host::Tcp(host.to_owned())),
+    };
+
+    let is_directory = is_postgres && !socket_path.contains(".s.PGSQL.");
+    let mut socket_file = PathBuf::from(socket_path);
+    if is_directory {
+        socket_file.push(format!(".s.PGSQL.{port}"));
+    }
+    Ok(Host::Socket(socket_file))
+}
+
+fn connect_timeout(parts: &Parts) -> Result<Option<Duration>, String> {
+    let Some(text) = parts.get("connect_timeout") else {
+        return Ok(None);
+    };
+
+    match text.parse::<u16>() {
+        // 0 would wait forever, and hold up the checks of the database.
+        Ok(0) => Ok(Some(CONNECT_TIMEOUT_MAX)),
+        Ok(seconds) => Ok(Some(
+            Duration::from_secs(seconds.into()).min(CONNECT_TIMEOUT_MAX),
+        )),
+        Err(_) => Err("expected whole seconds for connect_timeout".into()),
+    }
+}
+
+fn postgres_options(mut parts: Parts) -> Result<PostgresOptions, String> {
     let bindings = [
         ("disable", ChannelBinding::Disable),
         ("prefer", ChannelBinding::Prefer),
@@ -120,39 +193,17 @@ fn one(dialect: Dialect, mut parts: Parts, host: &str, port: &str) -> Result<Ser
         ("standby", Target::Standby),
         ("prefer-standby", Target::PreferStandby),
     ];
-    let seconds = parts
-        .get("connect_timeout")
-        .map(|seconds| seconds.parse::<u16>())
-        .transpose();
     let schema = parts
         .remove("schema")
         .map(|schema| format!("\"{}\"", schema.replace('"', "\"\"")));
-    Ok(Server {
-        tls: tls(&mut parts, &host)?,
-        host,
-        port,
-        // As in the clients of both servers.
-        user: parts
-            .remove("user")
-            .or_else(|| std::env::var("USER").ok())
-            .ok_or_else(example)?,
-        password: parts.remove("password").map(Password),
-        database: parts.remove("dbname"),
-        // 0 would wait forever, and hold up the checks of the database.
-        connect_timeout: match seconds.map_err(|_| "expected whole seconds for connect_timeout")? {
-            None => None,
-            Some(0 | 61..) => Some(Duration::from_secs(60)),
-            Some(seconds) => Some(Duration::from_secs(seconds.into())),
-        },
-        others: Vec::new(),
-        postgres: PostgresOptions {
-            application_name: parts.remove("application_name"),
-            channel_binding: choice(&parts, "channel_binding", &bindings)?.unwrap_or_default(),
-            options: parts.remove("options"),
-            search_path: schema.or(parts.remove("search_path")),
-            target: choice(&parts, "target_session_attrs", &targets)?.unwrap_or_default(),
-            is_pooled: choice(&parts, "pgbouncer", &[("true", true), ("false", false)])?,
-        },
+
+    Ok(PostgresOptions {
+        application_name: parts.remove("application_name"),
+        channel_binding: choice(&parts, "channel_binding", &bindings)?.unwrap_or_default(),
+        options: parts.remove("options"),
+        search_path: schema.or(parts.remove("search_path")),
+        target: choice(&parts, "target_session_attrs", &targets)?.unwrap_or_default(),
+        is_pooled: choice(&parts, "pgbouncer", &[("true", true), ("false", false)])?,
     })
 }
 
@@ -164,32 +215,32 @@ fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// The hosts and the ports of `a:1,[b]:2`, each as a list with commas.
-fn hosts_and_ports(places: &str) -> [String; 2] {
-    let (hosts, ports): (Vec<_>, Vec<_>) = places
-        .split(',')
-        .map(|place| {
-            match place
-                .strip_prefix('[')
-                .and_then(|rest| rest.split_once(']'))
-            {
-                Some((host, rest)) => (host, rest.strip_prefix(':').unwrap_or(rest)),
-                None => place.split_once(':').unwrap_or((place, "")),
-            }
-        })
-        .unzip();
+fn hosts_and_ports(list: &str) -> [String; 2] {
+    let (hosts, ports): (Vec<_>, Vec<_>) = list.split(',').map(split_host_and_port).unzip();
     [hosts.join(","), ports.join(",")]
 }
 
-fn split(dialect: Dialect, text: &str, is_form: bool) -> Result<Parts, String> {
+fn split_host_and_port(text: &str) -> (&str, &str) {
+    let bracketed = text.strip_prefix('[').and_then(|rest| rest.split_once(']'));
+    match bracketed {
+        Some((host, rest)) => (host, rest.strip_prefix(':').unwrap_or(rest)),
+        None => text.split_once(':').unwrap_or((text, "")),
+    }
+}
+
+/// Decodes `user:password@hosts/database?query`. The query overrides the other parts.
+fn split(dialect: Dialect, text: &str, encoding: QueryEncoding) -> Result<Parts, String> {
     let (text, query) = text.split_once('?').unwrap_or((text, ""));
     let (authority, database) = text.split_once('/').unwrap_or((text, ""));
     // Otherwise a password with a slash would become a host and a database, which are shown.
     if database.contains('@') || query.contains('@') {
         return Err(format!("expected @ only before the host: {ENCODE}"));
     }
-    let (login, places) = authority.rsplit_once('@').unwrap_or(("", authority));
+
+    let (login, host_list) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let [host, port] = hosts_and_ports(places);
+    let [host, port] = hosts_and_ports(host_list);
+
     let mut parts = Parts::new();
     for (name, value) in [
         ("user", user),
@@ -200,18 +251,31 @@ fn split(dialect: Dialect, text: &str, is_form: bool) -> Result<Parts, String> {
     ] {
         parts.insert(name, decode(value)?);
     }
-    let known = FOR_BOTH.split(' ').chain(
-        FOR_POSTGRES
-            .split(' ')
-            .filter(|_| dialect == Dialect::Postgres),
-    );
-    let (mut follows_password, mut listed, mut modes) = (false, Vec::new(), Vec::new());
+
+    add_query_parameters(&mut parts, dialect, query, encoding)?;
+    Ok(parts)
+}
+
+fn add_query_parameters(
+    parts: &mut Parts,
+    dialect: Dialect,
+    query: &str,
+    encoding: QueryEncoding,
+) -> Result<(), String> {
+    let mut supported: Vec<_> = FOR_BOTH.split(' ').collect();
+    if dialect == Dialect::Postgres {
+        supported.extend(FOR_POSTGRES.split(' '));
+    }
+
+    let mut follows_password = false;
+    let mut listed_hosts = Vec::new();
+    let mut tls_modes = Vec::new();
+
     for (given, value) in pairs(query) {
-        let value = decode(&if is_form {
-            value.replace('+', " ")
-        } else {
-            value.to_owned()
-        })?;
+        let value = match encoding {
+            QueryEncoding::WebForm => decode(&value.replace('+', " "))?,
+            QueryEncoding::Percent => decode(value)?,
+        };
         // Prisma's template has it for every database.
         if dialect == Dialect::Mysql && (given, &*value) == ("schema", "public") {
             continue;
@@ -219,45 +283,65 @@ fn split(dialect: Dialect, text: &str, is_form: bool) -> Result<Parts, String> {
         let Some((name, value)) = translate(given, &value) else {
             continue;
         };
-        let Some(name) = known.clone().find(|known| *known == name) else {
-            let which = if follows_password {
-                "after the password"
-            } else {
-                given
-            };
-            let remedy = match given.to_ascii_lowercase().contains("zone") {
-                true => ", and set time_zone in hourhand.toml".to_owned(),
-                false => format!(" (supported: {})", known.collect::<Vec<_>>().join(", ")),
-            };
-            return Err(format!(
-                "the URL's parameter {which} is not supported: if jobs can do without it, remove it{remedy}"
-            ));
+        let Some(&name) = supported.iter().find(|known| **known == name) else {
+            return Err(unsupported_parameter(given, follows_password, &supported));
         };
+
         follows_password |= name == "password";
-        modes.extend((name == "sslmode").then(|| (given, value.to_owned())));
-        // SQLAlchemy repeats the parameter for a list. In libpq, the last one counts, and has no port.
+        if name == "sslmode" {
+            tls_modes.push((given, value.to_owned()));
+        }
+
+        // SQLAlchemy repeats `host` for a list. In libpq, the last one applies, and has no port.
         let has_port = value.matches(':').count() == 1 && !value.starts_with('/');
-        if name == "host" && (has_port || is_form && !value.contains(':')) {
-            listed.push(value.to_owned());
+        let is_list_entry = has_port || encoding == QueryEncoding::WebForm && !value.contains(':');
+        if name == "host" && is_list_entry {
+            listed_hosts.push(value.to_owned());
         } else {
             parts.insert(name, value.into());
         }
     }
-    // In libpq's spellings the last one counts. Other clients have other rules.
-    if let Some((switch, _)) = modes
-        .iter()
-        .find(|(given, mode)| is_switch_of_tls(given) && modes.iter().any(|other| other.1 != *mode))
-    {
-        return Err(format!(
-            "expected one mode of TLS, got {switch} and another one: keep only sslmode"
-        ));
-    }
-    if !listed.is_empty() {
-        let [hosts, ports] = hosts_and_ports(&listed.join(","));
+    check_tls_modes_agree(&tls_modes)?;
+
+    if !listed_hosts.is_empty() {
+        let [hosts, ports] = hosts_and_ports(&listed_hosts.join(","));
         parts.insert("host", hosts);
-        parts.extend(ports.contains(|c| c != ',').then_some(("port", ports)));
+        if ports.contains(|c| c != ',') {
+            parts.insert("port", ports);
+        }
     }
-    Ok(parts)
+    Ok(())
+}
+
+/// The error message. A name that follows the password is hidden, because it may be a part of it.
+fn unsupported_parameter(name: &str, follows_password: bool, supported: &[&str]) -> String {
+    let shown_name = if follows_password {
+        "after the password"
+    } else {
+        name
+    };
+    let remedy = if name.to_ascii_lowercase().contains("zone") {
+        ", and set time_zone in hourhand.toml".to_owned()
+    } else {
+        format!(" (supported: {})", supported.join(", "))
+    };
+
+    format!(
+        "the URL's parameter {shown_name} is not supported: if jobs can do without it, remove it{remedy}"
+    )
+}
+
+/// `modes` has each parameter that sets the TLS mode, with that mode. Among libpq's spellings the
+/// last one applies. Other clients have other rules, so their switches must not conflict.
+fn check_tls_modes_agree(modes: &[(&str, String)]) -> Result<(), String> {
+    for (name, mode) in modes {
+        if is_switch_of_tls(name) && modes.iter().any(|(_, other)| other != mode) {
+            return Err(format!(
+                "expected one mode of TLS, got {name} and another one: keep only sslmode"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
@@ -271,14 +355,17 @@ fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
         }
         .into();
     }
-    // Prisma's sslcert is the authority's.
-    let is_of_prisma = !parts.contains_key("sslkey") && !parts.contains_key("sslrootcert");
-    let root = parts.remove(if is_of_prisma {
+
+    // In Prisma's URLs, `sslcert` is the certificate of the authority.
+    let is_prisma_style = !parts.contains_key("sslkey") && !parts.contains_key("sslrootcert");
+    let root_parameter = if is_prisma_style {
         "sslcert"
     } else {
         "sslrootcert"
-    });
+    };
+    let root = parts.remove(root_parameter);
     let is_system = root.as_deref() == Some("system");
+
     let mode = match (host, choice(parts, "sslmode", &SslMode::NAMES)?) {
         (Host::Socket(_), _) => SslMode::Disable,
         (_, None) if root.is_none() && is_loopback(host) => SslMode::Prefer,
@@ -293,6 +380,7 @@ fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
         (_, Some(SslMode::Require)) if root.is_some() => SslMode::VerifyCa,
         (_, Some(mode)) => mode,
     };
+
     let identity = match (parts.remove("sslcert"), parts.remove("sslkey")) {
         (Some(certificate), Some(key)) => Some((certificate.into(), key.into())),
         (None, None) => None,
@@ -304,15 +392,13 @@ fn tls(parts: &mut Parts, host: &Host) -> Result<Tls, String> {
             );
         }
     };
-    let is_direct = choice(
-        parts,
-        "sslnegotiation",
-        &[("postgres", false), ("direct", true)],
-    )?
-    .unwrap_or_default();
+
+    let negotiations = [("postgres", false), ("direct", true)];
+    let is_direct = choice(parts, "sslnegotiation", &negotiations)?.unwrap_or_default();
     if is_direct && mode < SslMode::Require && matches!(host, Host::Tcp(_)) {
         return Err("sslnegotiation=direct needs sslmode=require, or a stronger one".into());
     }
+
     let is_default = mode == SslMode::VerifyFull && !parts.contains_key("sslmode");
     Ok(Tls {
         mode,
@@ -328,32 +414,30 @@ fn is_loopback(host: &Host) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
+/// Looks up the value of the parameter `name` in `choices`. `None` if the URL lacks the parameter.
 fn choice<T: Copy>(parts: &Parts, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
     let Some(value) = parts.get(name) else {
         return Ok(None);
     };
-    let found = choices
-        .iter()
-        .find(|(word, _)| word == value)
-        .map(|(_, choice)| Some(*choice));
-    let words = || {
-        choices
-            .iter()
-            .map(|(word, _)| *word)
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-    found.ok_or_else(|| format!("expected one of these for {name}: {}", words()))
+    if let Some((_, chosen)) = choices.iter().find(|(word, _)| word == value) {
+        return Ok(Some(*chosen));
+    }
+
+    let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
+    Err(format!(
+        "expected one of these for {name}: {}",
+        words.join(", ")
+    ))
 }
 
 /// Undoes percent-encoding. A plus sign stays, as in libpq.
 fn decode(text: &str) -> Result<String, String> {
     // The decoder would keep a stray percent sign.
     let has_digits = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let has_valid_escapes = text.split('%').skip(1).all(has_digits);
+
     match percent_decode_str(text).decode_utf8() {
-        Ok(decoded) if text.split('%').skip(1).all(has_digits) && !decoded.contains('\0') => {
-            Ok(decoded.into_owned())
-        }
+        Ok(decoded) if has_valid_escapes && !decoded.contains('\0') => Ok(decoded.into_owned()),
         _ => Err(format!(
             "expected two hexadecimal digits after each %, for UTF-8 without zero bytes: {ENCODE}"
         )),

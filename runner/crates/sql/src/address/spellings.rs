@@ -11,9 +11,12 @@ const OF_THE_CLIENT: &str = "connection_limit pool_timeout socket_timeout statem
 
 /// The name and value that a parameter has here. `None` if it changes nothing, or asks for what the drivers always do.
 pub(super) fn translate<'a>(name: &'a str, value: &'a str) -> Option<(&'a str, &'a str)> {
-    let plain = value.to_ascii_lowercase().replace([' ', '"'], "");
-    Some(match (name, plain.as_str()) {
-        _ if OF_THE_CLIENT.split(' ').any(|known| known == name) => return None,
+    if OF_THE_CLIENT.split(' ').any(|ignored| ignored == name) {
+        return None;
+    }
+
+    let normalized_value = value.to_ascii_lowercase().replace([' ', '"'], "");
+    Some(match (name, normalized_value.as_str()) {
         (
             "encoding" | "charset" | "client_encoding" | "characterEncoding",
             "utf8" | "utf-8" | "utf8mb3" | "utf8mb4" | "unicode",

@@ -77,6 +77,10 @@ fn urls_of_providers_and_frameworks_are_read() {
         assert_eq!(address.has_password(), url.contains("secret"), "{url}");
         assert!(!format!("{address:?}").contains("secret"), "{url}");
     }
+}
+
+#[test]
+fn a_password_is_percent_decoded_and_an_empty_one_is_absent() {
     assert_eq!(
         server("mysql://u:a%2F%c3%a9+:@#b@h").password.unwrap().0,
         "a/é+:@#b"

@@ -14,6 +14,29 @@ pub(super) const NO_SAVEPOINT: u32 = 1305;
 pub(crate) const NO_LOCAL_FILES: &str =
     "a statement may not read the runner's files, and this one has LOCAL INFILE";
 
+pub(super) const TABLE_FULL: u16 = 1114;
+const DISK_FULL: [u16; 4] = [3, 1021, TABLE_FULL, 3675];
+/// Its message has the error number of the operating system, which is 28 for a full disk.
+const STORAGE_ENGINE_ERROR: u16 = 1030;
+/// Its message names the server's option, which may be `read-only`.
+const PREVENTED_BY_OPTION: u16 = 1290;
+const READ_ONLY: [u16; 4] = [1036, PREVENTED_BY_OPTION, 1836, 1874];
+const WRONG_BINLOG_FORMAT: u16 = 1665;
+pub(super) const CONNECTION_LIMITS: [u16; 3] = [1040, 1203, 1226];
+const TOO_MANY_PREPARED_STATEMENTS: u16 = 1461;
+const UNKNOWN_COMMAND: u16 = 1047;
+const PASSWORD_EXPIRED: u16 = 1820;
+const PACKET_TOO_LARGE: u16 = 1153;
+const UNIQUE_VIOLATIONS: [u16; 2] = [1062, 1586];
+const ROW_IS_REFERENCED: u16 = 1451;
+const NO_REFERENCED_ROW: u16 = 1452;
+const MARIADB_CHECK_VIOLATION: u16 = 4025;
+const MYSQL_CHECK_VIOLATION: u16 = 3819;
+/// A row that has changed since it was read, a deadlock, and a rollback by group replication.
+const CONFLICTS: [u16; 3] = [1020, 1213, 3101];
+const INTERRUPTED: u32 = 1317;
+const INTERRUPTED_SQLSTATE: &str = "70100";
+
 /// The text of an error, without the library's prefixes.
 pub(super) fn text(error: &mysql_async::Error) -> String {
     match error {
@@ -42,14 +65,14 @@ pub(super) fn ended() -> Error {
 pub(super) fn past_deadline() -> Error {
     let message = "the statement ran past the job's timeout".into();
     Error::Failed(DbError {
-        sqlstate: "70100".into(),
-        code: 1317,
+        sqlstate: INTERRUPTED_SQLSTATE.into(),
+        code: INTERRUPTED,
         message,
         constraint: None,
     })
 }
 
-/// For the statements that set the session up.
+/// Turns a failure to set the session up into an outage.
 pub(super) fn of_setup(error: Error) -> Error {
     match error {
         Error::Failed(error) if error.code == UNKNOWN_ZONE => {
@@ -62,11 +85,13 @@ pub(super) fn of_setup(error: Error) -> Error {
     }
 }
 
-/// For a statement on the table of receipts.
+/// Turns a failure on the receipts table into a conflict or an outage.
 pub(super) fn of_receipts(error: Error) -> Error {
     match error {
         // The wait for another attempt has taken too long, or was interrupted.
-        Error::Failed(error) if error.code == LOCK_WAIT_TIMEOUT || error.sqlstate == "70100" => {
+        Error::Failed(error)
+            if error.code == LOCK_WAIT_TIMEOUT || error.sqlstate == INTERRUPTED_SQLSTATE =>
+        {
             Error::Conflict(error)
         }
         Error::Failed(error) if error.code == UNKNOWN_ZONE => of_setup(Error::Failed(error)),
@@ -81,7 +106,8 @@ pub(super) fn of_receipts(error: Error) -> Error {
     }
 }
 
-/// For the update of a receipt. Its insert has worked, so any error but a missing right is the handler's doing.
+/// Classifies a failed update of a receipt. The insert has worked, so the handler has caused any
+/// error except a missing right.
 pub(super) fn of_outcome(error: Error) -> Error {
     match &error {
         Error::Failed(failed) if DENIED.contains(&failed.code) => of_receipts(error),
@@ -99,7 +125,8 @@ impl From<mysql_async::Error> for Error {
             mysql_async::Error::Driver(DriverError::LocalInfile(_)) => {
                 Self::Invalid(NO_LOCAL_FILES.into())
             }
-            // The library does not export the type of this error.
+            // The library does not export the type of this error. After an upgrade, compare this
+            // text with that of `PacketCodecError::PacketTooLarge` in mysql_common.
             other if text(&other).contains("larger than max_allowed_packet") => Self::Limit(
                 format!("a row may have at most {ANSWER_BYTES_MAX} bytes, and this one has more"),
             ),
@@ -108,69 +135,92 @@ impl From<mysql_async::Error> for Error {
     }
 }
 
-fn of_server(
-    ServerError {
+fn of_server(error: ServerError) -> Error {
+    let ServerError {
         code,
         mut message,
         state,
-    }: ServerError,
-) -> Error {
-    let trouble = |from, advice| {
-        Error::Unavailable(Trouble {
-            from,
-            message: format!("{message} (code {code}): {advice}"),
-        })
-    };
-    match code {
-        // A handler's own SIGNAL has a SQLSTATE of this class.
-        _ if state.starts_with("45") => {}
-        3 | 1021 | 1114 | 3675 => return trouble(Access::Autocommit, "free space on the server"),
-        1030 if message.contains("error 28 ") => {
-            return trouble(Access::Autocommit, "free space on the server");
+    } = error;
+
+    // A handler's own SIGNAL has a SQLSTATE of this class, and can have any code.
+    let is_signal = state.starts_with("45");
+    if !is_signal {
+        if let Some((from, advice)) = outage_advice(code, &message) {
+            let message = format!("{message} (code {code}): {advice}");
+            return Error::Unavailable(Trouble { from, message });
         }
-        1290 if !message.contains("read-only") && !message.contains("read_only") => {}
-        1036 | 1290 | 1836 | 1874 => {
-            return trouble(Access::Autocommit, "name a server that takes writes");
-        }
-        _ if u32::from(code) == UNKNOWN_ZONE => {
-            message += ": load the server's tables of time zones, or name an offset"
-        }
-        1665 => return trouble(Access::Autocommit, "set binlog_format to ROW or MIXED"),
-        1040 | 1203 | 1226 | 1461 => return trouble(Access::Read, "raise the server's limit"),
-        1047 | 1820 => return trouble(Access::Read, "check the server and the user's password"),
-        // The statement is too large, which the next connection would not change.
-        1153 => {}
-        1053 | 1152..=1161 | 1184 | 1927 | 3169 | 4031 => {
+        if is_connection_lost(code) {
             return Error::Broken(format!("the connection was lost: {message} (code {code})"));
         }
-        _ => {}
-    }
-    let between = |before: &str, after: char| {
-        let (_, rest) = message.rsplit_once(before)?;
-        rest.split(after).next().map(str::to_owned)
-    };
-    let constraint = match code {
-        // MySQL puts the table before the name, and MariaDB does not.
-        1062 | 1586 => {
-            between(" for key '", '\'').and_then(|key| key.rsplit('.').next().map(str::to_owned))
+        if u32::from(code) == UNKNOWN_ZONE {
+            message += ": load the server's tables of time zones, or name an offset";
         }
-        1451 | 1452 | 4025 => between("CONSTRAINT `", '`'),
-        3819 => between("constraint '", '\''),
-        _ => None,
-    };
-    // The entry is a row's value.
-    if let (1062 | 1586, Some((_, key))) = (code, message.rsplit_once(" for key ")) {
+    }
+
+    let constraint = violated_constraint(code, &message).map(str::to_owned);
+    // The duplicate entry is a row's value, which must not be logged.
+    if UNIQUE_VIOLATIONS.contains(&code)
+        && let Some((_, key)) = message.rsplit_once(" for key ")
+    {
         message = format!("Duplicate entry for key {key}");
     }
+
     let error = DbError {
         sqlstate: state,
         code: code.into(),
         message,
         constraint,
     };
-    if matches!(code, 1020 | 1213 | 3101) {
+    if CONFLICTS.contains(&code) {
         Error::Conflict(error)
     } else {
         Error::Failed(error)
+    }
+}
+
+/// For an error that the job has not caused: the lowest access that fails, and what to do.
+fn outage_advice(code: u16, message: &str) -> Option<(Access, &'static str)> {
+    let is_disk_full =
+        DISK_FULL.contains(&code) || code == STORAGE_ENGINE_ERROR && message.contains("error 28 ");
+    let is_at_limit = CONNECTION_LIMITS.contains(&code) || code == TOO_MANY_PREPARED_STATEMENTS;
+
+    match code {
+        _ if is_disk_full => Some((Access::Autocommit, "free space on the server")),
+        PREVENTED_BY_OPTION if !message.contains("read-only") && !message.contains("read_only") => {
+            None
+        }
+        _ if READ_ONLY.contains(&code) => {
+            Some((Access::Autocommit, "name a server that takes writes"))
+        }
+        WRONG_BINLOG_FORMAT => Some((Access::Autocommit, "set binlog_format to ROW or MIXED")),
+        _ if is_at_limit => Some((Access::Read, "raise the server's limit")),
+        UNKNOWN_COMMAND | PASSWORD_EXPIRED => {
+            Some((Access::Read, "check the server and the user's password"))
+        }
+        _ => None,
+    }
+}
+
+/// Whether the code means a shutdown, a network error, or a killed or expired session.
+fn is_connection_lost(code: u16) -> bool {
+    // A statement that is too large would fail on the next connection too.
+    code != PACKET_TOO_LARGE && matches!(code, 1053 | 1152..=1161 | 1184 | 1927 | 3169 | 4031)
+}
+
+/// Extracts the name of the constraint from the server's message.
+fn violated_constraint(code: u16, message: &str) -> Option<&str> {
+    let between = |before: &str, after: char| {
+        let (_, rest) = message.rsplit_once(before)?;
+        rest.split(after).next()
+    };
+
+    match code {
+        // MySQL puts the table before the name, and MariaDB does not.
+        _ if UNIQUE_VIOLATIONS.contains(&code) => between(" for key '", '\'')?.rsplit('.').next(),
+        ROW_IS_REFERENCED | NO_REFERENCED_ROW | MARIADB_CHECK_VIOLATION => {
+            between("CONSTRAINT `", '`')
+        }
+        MYSQL_CHECK_VIOLATION => between("constraint '", '\''),
+        _ => None,
     }
 }

@@ -19,7 +19,8 @@ const VOLATILE: [&str; 7] = [
     "warning_count",
 ];
 
-/// The assignments that repeat its effect, each followed by a comma. Resets a connection that has just logged in.
+/// The assignments that repeat the effect of `init_connect`, each followed by a comma. `conn` must
+/// have just logged in, and is reset.
 pub(super) async fn assignments(conn: &mut Conn) -> Result<String, Error> {
     // A compatible server may lack this variable.
     let init_connect = strings(conn, "select @@init_connect")
@@ -40,13 +41,10 @@ pub(super) async fn assignments(conn: &mut Conn) -> Result<String, Error> {
         }
 
         let assignment = format!("{name} = {}", literal(value));
-        match conn
-            .query_drop(format!("set {assignment}"))
-            .await
-            .map_err(Error::from)
-        {
+        let result = conn.query_drop(format!("set {assignment}")).await;
+        match result.map_err(Error::from) {
             Ok(()) => assignments += &format!("{assignment}, "),
-            // The variable only reports something.
+            // The variable is read-only.
             Err(Error::Failed(_)) => {}
             Err(error) => return Err(error),
         }
@@ -66,7 +64,7 @@ async fn variables(conn: &mut Conn) -> Result<BTreeMap<String, String>, Error> {
         .collect())
 }
 
-/// Jobs always use utf8mb4.
+/// Whether a variable is set again after each reset. Character sets are not: jobs use utf8mb4.
 fn is_repeated(name: &str, value: &str) -> bool {
     match name {
         "collation_connection" => value.starts_with("utf8mb4"),

@@ -10,28 +10,31 @@ use hourhand_util::happy_eyeballs;
 use mysql_async::{ClientIdentity, Conn, DriverError, OptsBuilder, SslOpts};
 use rustls::RootCertStore;
 
+use super::state::RowCountMode;
 use super::{PACKET_BYTES_MAX, errors};
 use crate::Trouble;
 use crate::address::{Host, Server, SslMode, Tls};
 
-/// The silence after which TCP asks whether the server is still there.
+/// The idle time before TCP sends keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(15);
-/// Longer than a usual login, because the server logs each aborted one.
+/// The delay before the next address is tried. It is longer than a usual login, because the server
+/// logs each aborted one.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// The codes for a login that the server rejects, which it may take with TLS.
 const REJECTED: [u16; 2] = [1045, 3159];
 
-/// With `counts_as_client`, an update counts only the rows whose values change.
-pub(super) async fn login(server: &Server, counts_as_client: bool) -> Result<Conn, Trouble> {
-    // The library panics at a way to log in that it was built without, such as ed25519.
-    let mut login = pin!(try_modes(server, counts_as_client));
-    let unknown = |_| {
+pub(super) async fn login(server: &Server, row_count_mode: RowCountMode) -> Result<Conn, Trouble> {
+    // The library panics at an authentication plugin that it was built without, such as ed25519.
+    let mut login = pin!(try_modes(server, row_count_mode));
+    let unknown_plugin = |_| {
         Poll::Ready(Err(Trouble::down(format!(
             "cannot log in to {server}: expected a user with caching_sha2_password or mysql_native_password"
         ))))
     };
+
     poll_fn(|context| {
-        catch_unwind(AssertUnwindSafe(|| login.as_mut().poll(context))).unwrap_or_else(unknown)
+        catch_unwind(AssertUnwindSafe(|| login.as_mut().poll(context)))
+            .unwrap_or_else(unknown_plugin)
     })
     .await
 }
@@ -41,12 +44,12 @@ async fn open(server: &Server, options: OptsBuilder) -> mysql_async::Result<Conn
     let Host::Tcp(name) = &server.host else {
         return Conn::new(options).await;
     };
-    let (addresses, options) = (
-        tokio::net::lookup_host((&**name, server.port))
-            .await?
-            .collect(),
-        &options,
-    );
+    let addresses = tokio::net::lookup_host((&**name, server.port))
+        .await?
+        .collect();
+    let options = &options;
+
+    // Only a network error lets the next address win. A rejected login is final.
     let answer = happy_eyeballs::first(addresses, HEAD_START, |address| async move {
         match Conn::new(options.clone().resolved_ips(Some(vec![address.ip()]))).await {
             Err(error @ mysql_async::Error::Io(_)) if !is_of_tls(&error) => Err(error),
@@ -58,23 +61,29 @@ async fn open(server: &Server, options: OptsBuilder) -> mysql_async::Result<Conn
         .map_err(|last| last.unwrap_or_else(|| std::io::Error::other("no address").into()))?
 }
 
-async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trouble> {
-    let plain = OptsBuilder::default()
+fn options_without_tls(server: &Server, row_count_mode: RowCountMode) -> OptsBuilder {
+    let options = OptsBuilder::default()
         .user(Some(&server.user))
         .pass(server.password.as_ref().map(|password| &password.0))
         .db_name(server.database.as_ref())
         // Otherwise the server could name a socket of this machine.
         .prefer_socket(false)
-        .client_found_rows(!counts_as_client)
+        .client_found_rows(row_count_mode == RowCountMode::Matched)
         .max_allowed_packet(Some(PACKET_BYTES_MAX))
-        // Only the library's pool reads it. Given, it saves a question to the server.
+        // Only the library's pool reads this. Setting it saves a query to the server.
         .wait_timeout(Some(0))
         .tcp_keepalive(Some(KEEPALIVE));
-    let plain = match &server.host {
-        Host::Tcp(name) => plain.ip_or_hostname(name).tcp_port(server.port),
-        Host::Socket(file) => plain.socket(Some(file.to_string_lossy())),
-    };
-    let secure = || async {
+
+    match &server.host {
+        Host::Tcp(name) => options.ip_or_hostname(name).tcp_port(server.port),
+        Host::Socket(file) => options.socket(Some(file.to_string_lossy())),
+    }
+}
+
+/// Logs in with TLS, without it, or with one after the other, as `sslmode` requires.
+async fn try_modes(server: &Server, row_count_mode: RowCountMode) -> Result<Conn, Trouble> {
+    let plain = options_without_tls(server, row_count_mode);
+    let connect_with_tls = || async {
         // Logins with IAM tokens send the password itself, so only a verified server may ask for that.
         let options = plain
             .clone()
@@ -82,11 +91,12 @@ async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trou
             .enable_cleartext_plugin(server.tls.mode >= SslMode::VerifyCa);
         Ok::<_, Trouble>(open(server, options).await)
     };
+
     let result = match server.tls.mode {
         SslMode::Disable => open(server, plain).await,
         SslMode::Allow => match open(server, plain.clone()).await {
             Err(mysql_async::Error::Server(error)) if REJECTED.contains(&error.code) => {
-                match secure().await? {
+                match connect_with_tls().await? {
                     Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer)) => {
                         Err(error.into())
                     }
@@ -95,34 +105,40 @@ async fn try_modes(server: &Server, counts_as_client: bool) -> Result<Conn, Trou
             }
             result => result,
         },
-        SslMode::Prefer => match secure().await? {
+        SslMode::Prefer => match connect_with_tls().await? {
             Err(error) if is_of_tls(&error) => open(server, plain).await,
             result => result,
         },
-        SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => secure().await?,
+        SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => connect_with_tls().await?,
     };
+
     result.map_err(|error| {
-        let advice = match &error {
-            mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer) => {
-                "turn on TLS in the server, or add sslmode=disable to the URL"
-            }
-            mysql_async::Error::Driver(DriverError::CleartextPluginDisabled) => {
-                "the server asks for the password itself, which needs sslmode=verify-full or verify-ca"
-            }
-            error if errors::text(error).contains("UnsupportedCertVersion") => {
-                "a certificate is of X.509 version 1: issue it with an extension, which makes it version 3"
-            }
-            error if is_of_tls(error) => {
-                "check sslmode and sslrootcert in the URL, and the server's certificate"
-            }
-            mysql_async::Error::Server(error) if matches!(error.code, 1040 | 1203 | 1226) => {
-                "lower `connections`, or raise the server's limit"
-            }
-            mysql_async::Error::Io(_) => "start the server, or correct the URL",
-            _ => "check the URL and the user",
-        };
-        Trouble::down(format!("cannot connect to {server}: {}: {advice}", errors::text(&error)))
+        let message = errors::text(&error);
+        let advice = login_advice(&error);
+        Trouble::down(format!("cannot connect to {server}: {message}: {advice}"))
     })
+}
+
+fn login_advice(error: &mysql_async::Error) -> &'static str {
+    match error {
+        mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer) => {
+            "turn on TLS in the server, or add sslmode=disable to the URL"
+        }
+        mysql_async::Error::Driver(DriverError::CleartextPluginDisabled) => {
+            "the server asks for the password itself, which needs sslmode=verify-full or verify-ca"
+        }
+        error if errors::text(error).contains("UnsupportedCertVersion") => {
+            "a certificate is of X.509 version 1: issue it with an extension, which makes it version 3"
+        }
+        error if is_of_tls(error) => {
+            "check sslmode and sslrootcert in the URL, and the server's certificate"
+        }
+        mysql_async::Error::Server(error) if errors::CONNECTION_LIMITS.contains(&error.code) => {
+            "lower `connections`, or raise the server's limit"
+        }
+        mysql_async::Error::Io(_) => "start the server, or correct the URL",
+        _ => "check the URL and the user",
+    }
 }
 
 fn is_of_tls(error: &mysql_async::Error) -> bool {
@@ -146,35 +162,40 @@ async fn tls(tls: &Tls) -> Result<SslOpts, Trouble> {
         // The built-in authorities stay, because the library fails without any.
         return Ok(options.with_danger_accept_invalid_certs(true));
     }
+
     let authorities = match &tls.authorities {
         Some(file) => {
-            let cannot = |error| {
+            let read_error = |error| {
                 Trouble::down(format!(
                     "cannot read sslrootcert {}: {error}",
                     file.display()
                 ))
             };
-            vec![tokio::fs::read(file).await.map_err(cannot)?.into()]
+            vec![tokio::fs::read(file).await.map_err(read_error)?.into()]
         }
         None => {
             let listed = hourhand_core::tls::authorities()
                 .await
                 .map_err(Trouble::down)?;
-            // The library fails at the first one that it cannot use.
+            // The library fails at the first certificate that it cannot use.
             let usable = listed
                 .iter()
                 .filter(|listed| RootCertStore::empty().add((*listed).clone()).is_ok());
             usable.map(|listed| listed.to_vec().into()).collect()
         }
     };
+
     let options = options
         .with_disable_built_in_roots(true)
         .with_root_certs(authorities);
     if tls.mode == SslMode::VerifyFull {
         return Ok(options);
     }
-    // The library skips the name only if the error's text has this word. Today's rustls has only the expected name
-    // there, and checks that name last.
+
+    // mysql_async ignores a wrong host name only if the text of rustls's error contains
+    // `NotValidForName`. That text has the expected name, and rustls checks the name last. After
+    // an upgrade of either, reread `verify_server_cert` in mysql_async. The `verify-ca` cases in
+    // tests/e2e/databases/mysql.rs fail if this no longer works.
     Ok(options
         .with_danger_skip_domain_validation(true)
         .with_danger_tls_hostname_override(Some("NotValidForName")))

@@ -1,9 +1,10 @@
-//! What a server is like, whether jobs can use it, and the statement that sets a session up on it.
+//! Reads a server's properties, checks that jobs can use it, and sets sessions up.
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use mysql_async::Conn;
 
 use super::errors::{DUPLICATE, of_receipts, of_setup};
+use super::state::RowCountMode;
 use super::{Mysql, PACKET_BYTES_MAX, init_connect, insert, login, strings};
 use crate::driver::CONNECT_TIME_MAX;
 use crate::receipts::{self, Receipt};
@@ -42,20 +43,28 @@ pub(super) struct Facts {
 impl Facts {
     pub(super) async fn read(conn: &mut Conn, settings: &Settings) -> Result<Self, Error> {
         let mut facts = strings(conn, FACTS).await?.into_iter();
-        let [packet_max, version, zone, system_zone, now, later] =
-            [(); 6].map(|()| facts.next().unwrap_or_default());
-        let is_in_utc = now == "0" && later == "0";
+        let [
+            packet_max,
+            version,
+            zone,
+            system_zone,
+            offset_now,
+            offset_later,
+        ] = [(); 6].map(|()| facts.next().unwrap_or_default());
+        let is_in_utc = offset_now == "0" && offset_later == "0";
+
+        let zone_name = if zone == "SYSTEM" {
+            &system_zone
+        } else {
+            &zone
+        };
         let caveat = format!(
             "its time zone is {}, and jobs use UTC: now() in a job is hours away from DATETIME values that the application \
              wrote with now(), so jobs can change the wrong rows. In [databases.{}], set time_zone = \"server\"; if the \
              application writes UTC, set time_zone = \"UTC\"",
-            if zone == "SYSTEM" {
-                &system_zone
-            } else {
-                &zone
-            },
-            settings.name
+            zone_name, settings.name
         );
+
         Ok(Self {
             is_mariadb: version.contains("MariaDB"),
             packet_max: packet_max
@@ -75,7 +84,7 @@ impl Facts {
 }
 
 impl Mysql {
-    /// Sets the session up, and then sends `more`, which is empty or begins with a semicolon.
+    /// Sets the session up. `suffix` is appended to that `SET` statement, and may add statements.
     ///
     /// The driver ends a statement at its deadline. The server's own limits come a second later, for a runner that has
     /// died: at its limit, MySQL ends some selects without an error.
@@ -83,64 +92,82 @@ impl Mysql {
         &mut self,
         deadline: Monotonic,
         commits: Commits,
-        more: &str,
+        suffix: &str,
     ) -> Result<(), Error> {
-        if self.counts_as_client != self.caller.counts_as_client {
-            self.log_in_again().await?;
-        }
-        let left = (deadline.saturating_duration_since(monotonic()).as_secs() + 2).min(SECONDS_MAX);
-        let idle = u64::try_from(self.idle_timeout.as_millis().div_ceil(1000))
+        self.apply_row_count_mode().await?;
+
+        let seconds_left =
+            (deadline.saturating_duration_since(monotonic()).as_secs() + 2).min(SECONDS_MAX);
+        let idle_seconds = u64::try_from(self.idle_timeout.as_millis().div_ceil(1000))
             .unwrap_or(0)
             .clamp(1, SECONDS_MAX);
-        let wait = if commits == Commits::Each { left } else { idle };
-        // Where the server has no read-only session, only the missing commit protects the data.
-        let autocommit = u8::from(
-            commits == Commits::Each && !(self.is_read_only && self.facts.lacks_read_only),
-        );
-        let (is_mariadb, zone) = (self.facts.is_mariadb, self.facts.zone.clone());
-        let limit = if is_mariadb {
-            format!("max_statement_time = {left}")
+        let wait_seconds = if commits == Commits::Each {
+            seconds_left
         } else {
-            format!("max_execution_time = {left}000")
+            idle_seconds
+        };
+
+        // Where the server has no read-only session, only the missing commit protects the data.
+        let must_not_commit = self.session.is_read_only && self.facts.lacks_read_only;
+        let autocommit = u8::from(commits == Commits::Each && !must_not_commit);
+
+        let is_mariadb = self.facts.is_mariadb;
+        let time_limit = if is_mariadb {
+            format!("max_statement_time = {seconds_left}")
+        } else {
+            format!("max_execution_time = {seconds_left}000")
         };
         let prefix = if is_mariadb && self.conn()?.server_version() < (11, 1, 0) {
             "tx"
         } else {
             "transaction"
         };
-        let asks_read_only = self.is_read_only && !self.facts.lacks_read_only;
+        let asks_read_only = self.session.is_read_only && !self.facts.lacks_read_only;
         let read_only = if asks_read_only {
             format!(", {prefix}_read_only = 1")
         } else {
             String::new()
         };
-        self.is_in_utc = zone == "+00:00";
+
+        let zone = &self.facts.zone;
+        self.session.is_in_utc = zone == "+00:00";
         let initial = &self.facts.initial_settings;
-        // One statement, because ProxySQL follows no other.
+        // This is a single statement, because ProxySQL tracks the settings of no further one.
         let text = format!(
-            "set names utf8mb4, {initial}autocommit = {autocommit}, time_zone = '{zone}', wait_timeout = {wait}, \
-             net_write_timeout = {idle}, innodb_lock_wait_timeout = {left}, lock_wait_timeout = {left}, {limit}, \
-             {prefix}_isolation = 'READ-COMMITTED'{read_only}{more}"
+            "set names utf8mb4, {initial}autocommit = {autocommit}, time_zone = '{zone}', wait_timeout = {wait_seconds}, \
+             net_write_timeout = {idle_seconds}, innodb_lock_wait_timeout = {seconds_left}, lock_wait_timeout = {seconds_left}, {time_limit}, \
+             {prefix}_isolation = 'READ-COMMITTED'{read_only}{suffix}"
         );
+
         match self.send(&text).await {
             Err(Error::Failed(error)) if error.code == NOT_SUPPORTED && asks_read_only => {
                 self.facts.lacks_read_only = true;
-                Box::pin(self.set_up(deadline, commits, more)).await
+                Box::pin(self.set_up(deadline, commits, suffix)).await
             }
-            result if more.is_empty() => result.map_err(of_setup),
+            result if suffix.is_empty() => result.map_err(of_setup),
             result => result,
         }
     }
 
-    /// Only a login chooses how rows are counted.
-    async fn log_in_again(&mut self) -> Result<(), Error> {
+    /// Logs in again if the caller needs rows counted differently, which only a login can choose.
+    async fn apply_row_count_mode(&mut self) -> Result<(), Error> {
+        let wanted = if self.caller.counts_as_client {
+            RowCountMode::Changed
+        } else {
+            RowCountMode::Matched
+        };
+        if self.row_count_mode == wanted {
+            return Ok(());
+        }
+
         self.disconnect().await;
-        let mut conn = login::login(&self.server, self.caller.counts_as_client)
+        let mut conn = login::login(&self.server, wanted)
             .await
             .map_err(Error::Unavailable)?;
         let id = conn.id();
         self.mark = super::mark(&mut conn, id).await;
-        (self.conn, self.counts_as_client) = (Some(conn), self.caller.counts_as_client);
+        self.conn = Some(conn);
+        self.row_count_mode = wanted;
         Ok(())
     }
 
@@ -148,6 +175,7 @@ impl Mysql {
     pub(super) async fn probe(&mut self, receipts: bool) -> Result<(), Error> {
         self.set_up(monotonic() + CONNECT_TIME_MAX, Commits::Together, "")
             .await?;
+
         let flags = strings(self.conn()?, "select @@read_only, @@innodb_read_only")
             .await
             .map_err(of_setup)?;
@@ -158,12 +186,19 @@ impl Mysql {
                 message,
             }));
         }
-        if !receipts {
-            return Ok(());
+
+        if receipts {
+            self.check_receipts_table().await?;
         }
+        Ok(())
+    }
+
+    /// Checks the user's rights, the table's engine and its primary key. The caller rolls back.
+    async fn check_receipts_table(&mut self) -> Result<(), Error> {
         let rights = "select job_key, job, outcome, written_at from hourhand_receipts where false; \
                       update hourhand_receipts set outcome = null where false; delete from hourhand_receipts where false";
         self.send(rights).await.map_err(of_receipts)?;
+
         let text = "select engine from information_schema.tables \
                     where table_schema = database() and table_name = 'hourhand_receipts'";
         let engine = strings(self.conn()?, text)
@@ -172,10 +207,12 @@ impl Mysql {
             .pop()
             .unwrap_or_default();
         if !engine.eq_ignore_ascii_case("InnoDB") {
-            let why =
+            let reason =
                 format!("expected the engine InnoDB, which has transactions, and got {engine:?}");
-            return Err(Error::Unavailable(receipts::unusable(why)));
+            return Err(Error::Unavailable(receipts::unusable(reason)));
         }
+
+        // A second insert of the same key must fail.
         let insert = insert(Receipt {
             key: &receipts::key_of_a_check(),
             job: "",

@@ -1,4 +1,5 @@
-//! Which statements may run in a transaction. Many end it in MySQL without a word, so only known ones may.
+//! Classifies statements by their first words. In MySQL, many statements commit implicitly, so only
+//! known ones may run in a transaction.
 
 use crate::Dialect;
 use crate::statement::{first_words, tokens};
@@ -39,7 +40,9 @@ pub(super) fn verb(text: &str) -> Verb {
         .take(3)
         .map(|word| word.text)
         .collect();
-    let (verb, deciding) = match words[..] {
+
+    // The number is how many leading words decide the kind.
+    let (kind, deciding_words) = match words[..] {
         ["insert" | "replace" | "update" | "delete", ..] => (Verb::Change, 1),
         ["with", ..] => (Verb::With, 1),
         [
@@ -57,17 +60,23 @@ pub(super) fn verb(text: &str) -> Verb {
         ["create" | "drop", "temporary", "table"] => (Verb::Plain, 3),
         _ => return Verb::Other,
     };
-    // Whether a word in such a comment counts depends on the server's version.
-    let end = words.get(deciding - 1).map_or(text.len(), |word| {
-        word.as_ptr().addr() - text.as_ptr().addr()
-    });
-    if text[..end].contains("/*!") || text[..end].contains("/*m!") {
+
+    // Whether a word in an executable comment counts depends on the server's version.
+    let last_word_offset = match words.get(deciding_words - 1) {
+        Some(word) => word.as_ptr().addr() - text.as_ptr().addr(),
+        None => text.len(),
+    };
+    let prefix = &text[..last_word_offset];
+    let has_executable_comment = prefix.contains("/*!") || prefix.contains("/*m!");
+
+    if has_executable_comment {
         Verb::Other
     } else {
-        verb
+        kind
     }
 }
 
+/// Whether a `SET` statement assigns to a global or persistent variable.
 fn sets_global(text: &str) -> bool {
     let mut pairs = tokens(Dialect::Mysql, text).zip(tokens(Dialect::Mysql, text).skip(1));
     let mut depth = 0;

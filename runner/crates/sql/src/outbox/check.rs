@@ -1,12 +1,15 @@
-//! What can be wrong with a table that has the right columns. Migrations of an ORM often make such tables.
+//! Finds flaws of an outbox table that has the right columns. An ORM's migrations often cause them.
 
 use super::drain::ERROR_BYTES_MAX;
-use super::{Session, bytes, numbers};
-use crate::database::own;
+use super::{Session, bytes};
+use crate::database::write_internal;
 use crate::{Dialect, Error};
 
-/// A condition in SQL, and the message if it is true.
-type Flaw = (String, &'static str);
+struct SchemaFlaw {
+    /// An SQL expression that is true if the table has the flaw.
+    condition: String,
+    message: &'static str,
+}
 
 /// Other types keep the local time of the application's session, so delays would be off by hours. Without milliseconds,
 /// `sent_at` is rounded past the store's mark.
@@ -18,95 +21,88 @@ const POLICY: &str = "row security may hide rows from the runner: give its role 
 const INDEXES: &str = "hourhand_outbox lacks the index on (state, seq) or on (sent_at), so each batch reads all rows: `hourhand database schema NAME` prints them";
 const JOURNAL: &str = "it is not in WAL mode, so the application's reads can wait for the runner: run `pragma journal_mode = wal`";
 
-/// Whether the table has such a column.
-fn has_column(dialect: Dialect, which: &str) -> String {
+/// An SQL expression for whether a column of the table meets the condition.
+fn has_column(dialect: Dialect, condition: &str) -> String {
     match dialect {
         Dialect::Postgres => {
             format!(
-                "exists (select from pg_attribute where attrelid = 'hourhand_outbox'::regclass and {which})"
+                "exists (select from pg_attribute where attrelid = 'hourhand_outbox'::regclass and {condition})"
             )
         }
-        Dialect::Mysql => of_mysql("columns", which),
+        Dialect::Mysql => of_mysql("columns", condition),
         Dialect::Sqlite => {
-            format!("exists (select 1 from pragma_table_info('hourhand_outbox') where {which})")
+            format!("exists (select 1 from pragma_table_info('hourhand_outbox') where {condition})")
         }
     }
 }
 
-/// The flaws with which rows are lost, or wait without a trace.
-fn faults(dialect: Dialect) -> Vec<Flaw> {
-    let column = |which: &str| has_column(dialect, which);
-    // For how many of select, update and delete the user has such a policy.
-    let verbs = |sort: &str, is: &str| {
+/// The flaws that lose rows, or let them wait unnoticed.
+fn faults(dialect: Dialect) -> Vec<SchemaFlaw> {
+    let column_flaw = |message, condition: &str| SchemaFlaw {
+        condition: has_column(dialect, condition),
+        message,
+    };
+    // Counts for how many of select, update and delete the user has such a policy.
+    let count_commands = |policy_filter: &str, operator: &str| {
         format!(
             "(select count(distinct verb) from pg_policy, unnest(array['r', 'w', 'd']) verb \
-             where polrelid = 'hourhand_outbox'::regclass and {sort} polcmd::text in (verb, '*') \
-             and pg_get_expr(polqual, polrelid) {is} 'true' \
+             where polrelid = 'hourhand_outbox'::regclass and {policy_filter} polcmd::text in (verb, '*') \
+             and pg_get_expr(polqual, polrelid) {operator} 'true' \
              and exists (select from unnest(polroles) who where case who when 0 then true else pg_has_role(who, 'usage') end))"
         )
     };
+
     match dialect {
         Dialect::Postgres => vec![
-            (
-                column(
-                    "attname in ('created_at', 'sent_at') and (atttypid <> 'timestamptz'::regtype or atttypmod in (0, 1, 2))",
-                ),
+            column_flaw(
                 TIMES,
+                "attname in ('created_at', 'sent_at') and (atttypid <> 'timestamptz'::regtype or atttypmod in (0, 1, 2))",
             ),
-            (
-                column(&format!(
-                    "attname = 'error' and atttypmod >= 0 and atttypmod - 4 < {ERROR_BYTES_MAX}"
-                )),
+            column_flaw(
                 ERROR,
-            ),
-            (
-                column(
-                    "attname = 'state' and not attnotnull and (select relkind <> 'v' from pg_class where oid = attrelid)",
+                &format!(
+                    "attname = 'error' and atttypmod >= 0 and atttypmod - 4 < {ERROR_BYTES_MAX}"
                 ),
+            ),
+            column_flaw(
                 STATE,
+                "attname = 'state' and not attnotnull and (select relkind <> 'v' from pg_class where oid = attrelid)",
             ),
-            (
-                format!(
+            SchemaFlaw {
+                condition: format!(
                     "row_security_active('hourhand_outbox') and ({} < 3 or {} > 0)",
-                    verbs("polpermissive and", "="),
-                    verbs("not polpermissive and", "<>")
+                    count_commands("polpermissive and", "="),
+                    count_commands("not polpermissive and", "<>")
                 ),
-                POLICY,
-            ),
+                message: POLICY,
+            },
         ],
         Dialect::Mysql => vec![
-            (
-                column(
-                    "column_name in ('created_at', 'sent_at') and (data_type <> 'timestamp' or datetime_precision < 3)",
-                ),
+            column_flaw(
                 TIMES,
+                "column_name in ('created_at', 'sent_at') and (data_type <> 'timestamp' or datetime_precision < 3)",
             ),
-            (
-                column(&format!(
-                    "column_name = 'error' and character_maximum_length < {ERROR_BYTES_MAX}"
-                )),
+            column_flaw(
                 ERROR,
+                &format!("column_name = 'error' and character_maximum_length < {ERROR_BYTES_MAX}"),
             ),
-            (
-                column("column_name = 'state' and is_nullable = 'YES'"),
-                STATE,
-            ),
-            (
-                of_mysql("tables", "engine <> 'InnoDB'"),
-                "expected the engine InnoDB, which can roll back",
-            ),
+            column_flaw(STATE, "column_name = 'state' and is_nullable = 'YES'"),
+            SchemaFlaw {
+                condition: of_mysql("tables", "engine <> 'InnoDB'"),
+                message: "expected the engine InnoDB, which can roll back",
+            },
         ],
         Dialect::Sqlite => vec![
-            (column("name = 'state' and not \"notnull\""), STATE),
-            (
-                column("name = 'seq' and (pk = 0 or lower(type) <> 'integer')"),
+            column_flaw(STATE, "name = 'state' and not \"notnull\""),
+            column_flaw(
                 "expected integer primary key for the column seq",
+                "name = 'seq' and (pk = 0 or lower(type) <> 'integer')",
             ),
         ],
     }
 }
 
-fn indexes(dialect: Dialect) -> Flaw {
+fn indexes(dialect: Dialect) -> SchemaFlaw {
     let lacks = |column: &str| match dialect {
         Dialect::Postgres => format!(
             "not exists (select from pg_index join pg_attribute on attrelid = indrelid and attnum = indkey[0] \
@@ -123,48 +119,59 @@ fn indexes(dialect: Dialect) -> Flaw {
             "not exists (select 1 from sqlite_schema where tbl_name = 'hourhand_outbox' and type = 'index' and sql like '%(%{column}%')"
         ),
     };
-    (
-        format!("({}) or ({})", lacks("state"), lacks("sent_at")),
-        INDEXES,
-    )
+
+    SchemaFlaw {
+        condition: format!("({}) or ({})", lacks("state"), lacks("sent_at")),
+        message: INDEXES,
+    }
 }
 
-fn of_mysql(view: &str, which: &str) -> String {
+fn of_mysql(view: &str, condition: &str) -> String {
     format!(
         "exists (select 1 from information_schema.{view} where table_schema = database() and table_name = 'hourhand_outbox' \
-         and {which})"
+         and {condition})"
     )
 }
 
 impl Session {
+    /// Checks the table and the user's rights. Returns whether the table has the column `result`.
     pub(super) async fn check(&mut self) -> Result<bool, Error> {
         self.rows("sent_at is null and state = 0 and false", 1)
             .await?;
-        if let Some(fault) = self.first_of(faults(self.text.0)).await? {
-            return Err(Error::Invalid(fault.to_owned()));
+        if let Some(flaw) = self.first_of(&faults(self.text.dialect)).await? {
+            return Err(Error::Invalid(flaw.to_owned()));
         }
-        let result = match self.text.0 {
+
+        let has_result = self.detect_result_column().await?;
+        // In SQLite, a write would lock the whole file.
+        if self.text.dialect != Dialect::Sqlite {
+            self.check_write_rights(has_result).await?;
+        }
+        Ok(has_result)
+    }
+
+    async fn detect_result_column(&mut self) -> Result<bool, Error> {
+        let condition = match self.text.dialect {
             Dialect::Postgres => {
                 "attname = 'result' and atttypid in ('text'::regtype, 'varchar'::regtype) and atttypmod not between 0 and 19"
             }
             Dialect::Mysql => "column_name = 'result' and character_maximum_length >= 16",
             Dialect::Sqlite => "name = 'result'",
         };
-        let has_result = numbers(
-            &self
-                .read(&format!("select {}", has_column(self.text.0, result)))
-                .await?,
-        ) == [1];
-        if self.text.0 == Dialect::Sqlite {
-            // A write would take the lock of the whole file.
-            return Ok(has_result);
-        }
+
+        let select = format!("select {}", has_column(self.text.dialect, condition));
+        Ok(self.read_integers(&select).await? == [1])
+    }
+
+    /// Runs updates and a delete that match no row.
+    async fn check_write_rights(&mut self, has_result: bool) -> Result<(), Error> {
         let update = self
             .text
             .update("state = 0, sent_at = null, error = null", &[0]);
         for statement in [update, self.text.delete(&[0])] {
             self.write(&format!("{statement} and false"), &[]).await?;
         }
+
         if has_result {
             let probe = format!("{} and false", self.text.update("result = null", &[0]));
             self.write(&probe, &[]).await.map_err(|error| match error {
@@ -172,36 +179,31 @@ impl Session {
                 other => other,
             })?;
         }
-        Ok(has_result)
+        Ok(())
     }
 
     pub(super) async fn brakes(&mut self) -> Result<Vec<&'static str>, Error> {
-        let mut found = Vec::from_iter(self.first_of(vec![indexes(self.text.0)]).await?);
-        if self.text.0 == Dialect::Sqlite {
+        let mut warnings = Vec::new();
+        warnings.extend(self.first_of(&[indexes(self.text.dialect)]).await?);
+
+        if self.text.dialect == Dialect::Sqlite {
             // SQLite counts this pragma as a write, although it takes no lock.
-            let mode = own(&mut self.seat, "pragma journal_mode", &[], false)
-                .await?
-                .values
-                .pop()
-                .map(bytes);
-            found.extend((mode.as_deref() != Some(b"wal")).then_some(JOURNAL));
+            let mut answer = write_internal(&mut self.seat, "pragma journal_mode", &[]).await?;
+            let journal_mode = answer.values.pop().map(bytes);
+            if journal_mode.as_deref() != Some(b"wal") {
+                warnings.push(JOURNAL);
+            }
         }
-        Ok(found)
+        Ok(warnings)
     }
 
-    async fn first_of(&mut self, flaws: Vec<Flaw>) -> Result<Option<&'static str>, Error> {
-        let conditions: Vec<&str> = flaws
-            .iter()
-            .map(|(condition, _)| condition.as_str())
-            .collect();
-        let answers = numbers(
-            &self
-                .read(&format!("select {}", conditions.join(", ")))
-                .await?,
-        );
-        Ok(flaws
-            .iter()
-            .zip(answers)
-            .find_map(|((_, message), answer)| (answer == 1).then_some(*message)))
+    /// The message of the first of these flaws that the table has.
+    async fn first_of(&mut self, flaws: &[SchemaFlaw]) -> Result<Option<&'static str>, Error> {
+        let conditions: Vec<&str> = flaws.iter().map(|flaw| flaw.condition.as_str()).collect();
+        let select = format!("select {}", conditions.join(", "));
+        let answers = self.read_integers(&select).await?;
+
+        let present = flaws.iter().zip(answers).find(|(_, answer)| *answer == 1);
+        Ok(present.map(|(flaw, _)| flaw.message))
     }
 }

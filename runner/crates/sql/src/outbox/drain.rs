@@ -1,7 +1,8 @@
-//! One turn of a runner at the outbox table.
+//! Reads and changes the outbox table under a lock that one runner holds at a time.
 //!
-//! On a server, the turn is one transaction, which has a lock of the server. A transaction of SQLite would stop the
-//! application's writes while the store is called. So there the lock is on a file, and only the last writes have one.
+//! On a server, one transaction holds an advisory lock. A SQLite transaction would block the
+//! application's writes during calls to the store. So there the lock is on a file, and only the
+//! final writes have a transaction.
 
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -18,32 +19,36 @@ const PAGE: usize = 1_000;
 /// The longest reason of a refusal, in bytes.
 pub(super) const ERROR_BYTES_MAX: usize = 1_000;
 
-/// The right to send rows. Its changes count once it [ends](Self::end).
+/// The outbox table while this runner holds its lock. Changes take effect at [`Self::end`].
 pub struct Drain {
     session: Session,
     _file: Option<File>,
     idle_timeout: Duration,
-    /// When it began, in milliseconds since 1970 on the database's clock.
+    /// When the lock was taken, in milliseconds since 1970 on the database's clock.
     pub began_ms: u64,
 }
 
 impl Drain {
+    /// Takes the lock. `None` if another runner holds it.
     pub(super) async fn begin(
         mut session: Session,
         settings: &Settings,
     ) -> Result<Option<Self>, Error> {
-        let down = |why| Error::Unavailable(Trouble::down(why));
-        let (file, answer) = match settings.address().map_err(down)? {
+        let unavailable = |reason| Error::Unavailable(Trouble::down(reason));
+        let (file, answer) = match settings.address().map_err(unavailable)? {
             Address::Sqlite(path) => {
-                let Some(file) = lock_beside(&path).map_err(down)? else {
+                let Some(file) = lock_beside(&path).map_err(unavailable)? else {
                     return Ok(None);
                 };
                 (Some(file), session.read(&session.text.lock()).await?)
             }
             _ => (None, session.write(&session.text.lock(), &[]).await?),
         };
+
+        // The first column is 1 if this session has got the lock.
         let [1, now_ms] = numbers(&answer)[..] else {
-            return session.commit().await.map(|()| None);
+            session.commit().await?;
+            return Ok(None);
         };
         Ok(Some(Self {
             session,
@@ -56,10 +61,8 @@ impl Drain {
     /// Call it before each write to the store. It fails if the server has ended the transaction for being idle, as after
     /// this runner was frozen: another may have sent later rows by now.
     pub async fn hold(&mut self) -> Result<(), Error> {
-        if self
-            .session
-            .used
-            .is_some_and(|used| used.elapsed() > self.idle_timeout / 4)
+        if let Some(last_statement_at) = self.session.used
+            && last_statement_at.elapsed() > self.idle_timeout / 4
         {
             self.session.read("select 1").await?;
         }
@@ -75,45 +78,39 @@ impl Drain {
 
     /// A page of the rows after `seq`, in order: the sent cancels and reschedules, and the waiting rows after `waiting_seq`.
     pub async fn later(&mut self, seq: i64, waiting_seq: i64) -> Result<Vec<Row>, Error> {
-        let which = format!(
+        let condition = format!(
             "case state when 0 then seq > {waiting_seq} else state <> 2 and action <> 'enqueue' end"
         );
-        self.session.rows(&after(seq, &which), PAGE).await
+        self.session.rows(&after(seq, &condition), PAGE).await
     }
 
     /// The rows with these numbers.
     pub async fn numbered(&mut self, numbers: &[i64]) -> Result<Vec<Row>, Error> {
         let mut rows = Vec::new();
         for page in numbers.chunks(PAGE) {
-            rows.extend(
-                self.session
-                    .rows(&self.session.text.among(page), PAGE)
-                    .await?,
-            );
+            let condition = self.session.text.among(page);
+            rows.extend(self.session.rows(&condition, PAGE).await?);
         }
         Ok(rows)
     }
 
     /// The highest number of a row.
     pub async fn last_row(&mut self) -> Result<i64, Error> {
-        Ok(self
-            .session
-            .read("select max(seq) from hourhand_outbox")
-            .await?
-            .number()
-            .unwrap_or(0))
+        let select = "select max(seq) from hourhand_outbox";
+        let answer = self.session.read(select).await?;
+        Ok(answer.number().unwrap_or(0))
     }
 
     /// Reads all of a row's job, or more than `bytes_max` of it.
     pub async fn complete(&mut self, row: &mut Row, bytes_max: usize) -> Result<(), Error> {
-        if row.is_cut {
-            let mut answer = self
-                .session
-                .read(&self.session.text.job(row.seq, bytes_max + 1))
-                .await?;
-            row.job = answer.values.pop().map(bytes).unwrap_or_default();
-            row.is_cut = row.job.len() > bytes_max;
+        if !row.is_cut {
+            return Ok(());
         }
+
+        let select = self.session.text.job(row.seq, bytes_max + 1);
+        let mut answer = self.session.read(&select).await?;
+        row.job = answer.values.pop().map(bytes).unwrap_or_default();
+        row.is_cut = row.job.len() > bytes_max;
         Ok(())
     }
 
@@ -131,11 +128,9 @@ impl Drain {
         if let Some(result) = result {
             let word = result.as_str();
             let has_column = self.session.has_result;
+            let result_as_error = (needs_result && !has_column).then_some(word);
 
-            match result
-                .why_ignored()
-                .or((needs_result && !has_column).then_some(word))
-            {
+            match result.why_ignored().or(result_as_error) {
                 Some(text) => set += &format!(", error = '{text}'"),
                 None => set += ", error = null",
             }
@@ -147,17 +142,22 @@ impl Drain {
     }
 
     /// Marks a row as refused.
-    pub async fn refuse(&mut self, row: i64, why: &str) -> Result<(), Error> {
+    pub async fn refuse(&mut self, row: i64, reason: &str) -> Result<(), Error> {
         // Every encoding of a database has ASCII, and PostgreSQL takes no zero byte.
-        let plain = |c: char| {
+        let escape_to_ascii = |c: char| {
             if matches!(c, ' '..='~') {
                 c.to_string()
             } else {
                 c.escape_unicode().to_string()
             }
         };
-        let mut text: String = why.chars().take(ERROR_BYTES_MAX).map(plain).collect();
+        let mut text: String = reason
+            .chars()
+            .take(ERROR_BYTES_MAX)
+            .map(escape_to_ascii)
+            .collect();
         text.truncate(ERROR_BYTES_MAX);
+
         let set = format!(
             "state = 2, sent_at = null, error = {}",
             self.session.text.placeholder()
@@ -167,16 +167,12 @@ impl Drain {
 
     /// Whether a row was sent after this time.
     pub async fn has_sent_after(&mut self, ms: u64) -> Result<bool, Error> {
-        let which = format!(
+        let condition = format!(
             "sent_at > {} and state + 0 = 1 order by sent_at",
             self.session.text.time(ms)
         );
-        Ok(self
-            .session
-            .read(&seqs(&which, 1))
-            .await?
-            .number()
-            .is_some())
+        let answer = self.session.read(&seqs(&condition, 1)).await?;
+        Ok(answer.number().is_some())
     }
 
     /// Lets the rows that were sent after this time wait again. They keep `sent_at`. Returns their number.
@@ -185,22 +181,20 @@ impl Drain {
             "sent_at > {} and state + 0 = 1",
             self.session.text.time(after_ms)
         );
-        // The sums leave the server only the index of times.
+        // The arithmetic on `state` and `seq` forces the planner to use the index on `sent_at`.
         let first = format!("select min(seq - 1) from hourhand_outbox where {lost}");
         let Some(mut cursor) = self.session.read(&first).await?.number() else {
             return Ok(0);
         };
+
         let mut count = 0;
         loop {
-            let rows = numbers(
-                &self
-                    .session
-                    .read(&seqs(&after(cursor, &lost), PAGE))
-                    .await?,
-            );
+            let select = seqs(&after(cursor, &lost), PAGE);
+            let rows = self.session.read_integers(&select).await?;
             let Some(last) = rows.last() else {
                 return Ok(count);
             };
+
             cursor = *last;
             self.update("state = 0", &rows, &[]).await?;
             count += rows.len() as u64;
@@ -209,50 +203,55 @@ impl Drain {
 
     /// Deletes a page of the rows that were sent more than `keep` ago. Returns whether there may be more.
     pub async fn delete_old(&mut self, keep: Duration) -> Result<bool, Error> {
-        let mut first_open = i64::MAX;
-        for state in [State::Refused, State::Waiting] {
-            let first = numbers(&self.session.read(&seqs(&in_state(state, None), 1)).await?);
-            first_open = first.into_iter().fold(first_open, i64::min);
-        }
-        let old = self
-            .session
-            .text
-            .sent_before(self.began_ms.saturating_sub(keep.as_millis() as u64));
+        let first_unsent = self.first_unsent_seq().await?;
+        let cutoff_ms = self.began_ms.saturating_sub(keep.as_millis() as u64);
+        let old = self.session.text.sent_before(cutoff_ms);
         let select = format!(
             "select seq, action <> 'enqueue' from hourhand_outbox where {old} limit {PAGE}"
         );
-        let (mut held, mut gone) = (Vec::new(), Vec::new());
-        for row in numbers(&self.session.read(&select).await?).chunks_exact(2) {
-            (if row[1] == 1 && row[0] > first_open {
-                &mut held
+
+        // A cancel or a reschedule is held while it may apply to an earlier, unsent row.
+        let mut to_hold = Vec::new();
+        let mut to_delete = Vec::new();
+        for row in self.session.read_integers(&select).await?.chunks_exact(2) {
+            let seq = row[0];
+            let changes_a_job = row[1] == 1;
+            if changes_a_job && seq > first_unsent {
+                to_hold.push(seq);
             } else {
-                &mut gone
-            })
-            .push(row[0]);
+                to_delete.push(seq);
+            }
         }
-        gone.extend(numbers(
-            &self
-                .session
-                .read(&seqs(&format!("state = 3 and seq < {first_open}"), PAGE))
-                .await?,
-        ));
-        self.update(
-            &format!("state = {}, sent_at = null", State::Held as u8),
-            &held,
-            &[],
-        )
-        .await?;
-        self.change(&self.session.text.delete(&gone), &gone, &[])
-            .await?;
-        Ok(held.len() + gone.len() >= PAGE)
+
+        let no_longer_held = seqs(&format!("state = 3 and seq < {first_unsent}"), PAGE);
+        to_delete.extend(self.session.read_integers(&no_longer_held).await?);
+
+        let set_held = format!("state = {}, sent_at = null", State::Held as u8);
+        self.update(&set_held, &to_hold, &[]).await?;
+        let delete = self.session.text.delete(&to_delete);
+        self.change(&delete, &to_delete, &[]).await?;
+
+        Ok(to_hold.len() + to_delete.len() >= PAGE)
     }
 
-    /// Commits, and lets another runner have a turn.
+    /// The lowest number of a refused or waiting row, or `i64::MAX`.
+    async fn first_unsent_seq(&mut self) -> Result<i64, Error> {
+        let mut lowest = i64::MAX;
+        for state in [State::Refused, State::Waiting] {
+            let select = seqs(&in_state(state, None), 1);
+            for seq in self.session.read_integers(&select).await? {
+                lowest = lowest.min(seq);
+            }
+        }
+        Ok(lowest)
+    }
+
+    /// Commits, and releases the lock.
     pub async fn end(mut self) -> Result<(), Error> {
         self.session.commit().await
     }
 
-    /// Ends the turn without its changes, and keeps the connection.
+    /// Rolls back and releases the lock, but keeps the connection.
     pub async fn give_up(mut self) {
         self.session.roll_back().await;
     }
@@ -271,7 +270,8 @@ impl Drain {
         if rows.is_empty() {
             return Ok(());
         }
-        // Rows that stay as they are would be read without end.
+
+        // Rows that stay unchanged would be read again forever.
         match self.session.write(statement, parameters).await?.changed {
             0 => Err(Error::Invalid(
                 "an update or a delete has changed no row: remove triggers and policies from the table"
@@ -289,14 +289,16 @@ fn lock_beside(database: &Path) -> Result<Option<File>, String> {
         .unwrap_or_else(|_| database.to_owned())
         .into_os_string();
     path.push("-outbox-lock");
-    let cannot = |error| format!("cannot lock {}: {error}", path.display());
-    // Another user may have made it.
+    let lock_error = |error| format!("cannot lock {}: {error}", path.display());
+
+    // Opening for reading comes first, because another user may own the file.
     let file = File::open(&path)
         .or_else(|_| File::options().append(true).create(true).open(&path))
-        .map_err(cannot)?;
+        .map_err(lock_error)?;
+
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(cannot(error)),
+        Err(TryLockError::Error(error)) => Err(lock_error(error)),
     }
 }

@@ -5,6 +5,9 @@ use crate::Dialect;
 
 /// What [`Text::oldest`] selects on a server that takes no writes, and so gets no new rows.
 pub(super) const READ_ONLY: i64 = -1;
+/// How much of the columns `action` and `result` is read.
+const ACTION_LENGTH_MAX: usize = 40;
+const RESULT_LENGTH_MAX: usize = 16;
 
 /// The statements that create the table.
 pub fn schema(dialect: Dialect) -> &'static str {
@@ -57,17 +60,16 @@ create index hourhand_outbox_sent_at on hourhand_outbox (sent_at);
     }
 }
 
-/// The rows in a state, in order. PostgreSQL takes `state = 0 order by seq` for a reason to read all sent rows by the
-/// primary key, once its statistics have seen a backlog.
+/// The condition and order for the rows in a state. With `state = 0 order by seq`, PostgreSQL scans
+/// all sent rows by the primary key, once its statistics have seen a backlog.
 pub(super) fn in_state(state: State, after: Option<i64>) -> String {
-    let (state, after) = (
-        state as u8,
-        after.map_or(String::new(), |seq| format!(" and seq > {seq}")),
-    );
+    let state = state as u8;
+    let after = after.map_or(String::new(), |seq| format!(" and seq > {seq}"));
     format!("state between {state} and {state}{after} order by state, seq")
 }
 
-/// Some rows after this one, in order. `case` hides the condition from the planner, which would sort all rows for each page.
+/// The condition and order for matching rows after `seq`. `case` hides `condition` from the planner,
+/// which would sort all rows for each page.
 pub(super) fn after(seq: i64, condition: &str) -> String {
     format!("seq > {seq} and case when {condition} then true else false end order by seq")
 }
@@ -79,17 +81,19 @@ pub(super) fn count(state: State) -> String {
     )
 }
 
-pub(super) fn seqs(which: &str, limit: impl std::fmt::Display) -> String {
-    format!("select seq from hourhand_outbox where {which} limit {limit}")
+pub(super) fn seqs(condition: &str, limit: impl std::fmt::Display) -> String {
+    format!("select seq from hourhand_outbox where {condition} limit {limit}")
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Text(pub(super) Dialect);
+pub(super) struct Text {
+    pub(super) dialect: Dialect,
+}
 
 impl Text {
-    /// Answers with whether this session now has the lock, and with the time. The lock ends with the transaction.
+    /// Selects whether this session has got the lock, and the time. The lock ends with the transaction.
     pub(super) fn lock(self) -> String {
-        let lock = match self.0 {
+        let lock = match self.dialect {
             // A plan for the empty table must not be used for the full one.
             Dialect::Postgres => {
                 "set_config('enable_seqscan', 'off', true) is not null \
@@ -103,9 +107,11 @@ impl Text {
         format!("select {lock}, {}", self.now_ms())
     }
 
+    /// Selects the age of the first waiting row in milliseconds, or [`READ_ONLY`].
     pub(super) fn oldest(self) -> String {
-        let (now, created) = (self.now_ms(), self.ms("created_at"));
-        let (greatest, is_read_only) = match self.0 {
+        let now = self.now_ms();
+        let created = self.ms("created_at");
+        let (greatest, is_read_only) = match self.dialect {
             Dialect::Postgres => (
                 "greatest",
                 "pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool",
@@ -113,6 +119,7 @@ impl Text {
             Dialect::Mysql => ("greatest", "@@read_only not in ('0', 'OFF')"),
             Dialect::Sqlite => ("max", "false"),
         };
+
         format!(
             "select case when {is_read_only} then {READ_ONLY} else \
              (select {greatest}(coalesce({now} - {created}, 0), 0) from hourhand_outbox where {} limit 1) end",
@@ -122,24 +129,24 @@ impl Text {
 
     pub(super) fn rows(
         self,
-        which: &str,
+        condition: &str,
         job_length: usize,
         has_result: bool,
         limit: usize,
     ) -> String {
-        let (action, job) = (
-            self.start_of("action", 40),
-            self.start_of("job", job_length),
-        );
-        let (created, now) = (self.ms("created_at"), self.now_ms());
+        let action = self.start_of("action", ACTION_LENGTH_MAX);
+        let job = self.start_of("job", job_length);
+        let created = self.ms("created_at");
+        let now = self.now_ms();
         let result = if has_result {
-            self.start_of("result", 16)
+            self.start_of("result", RESULT_LENGTH_MAX)
         } else {
             "''".to_owned()
         };
+
         format!(
             "select seq, {action}, {job}, {created}, {now}, error, state = 0, sent_at is not null or state = 3, {result} \
-             from hourhand_outbox where {which} limit {limit}"
+             from hourhand_outbox where {condition} limit {limit}"
         )
     }
 
@@ -150,7 +157,7 @@ impl Text {
         )
     }
 
-    /// The sent rows before a time. The sum keeps the server from using the index of states.
+    /// The condition for rows sent before a time. `+ 0` keeps the planner from the index on `state`.
     pub(super) fn sent_before(self, ms: u64) -> String {
         format!(
             "sent_at < {} and state + 0 = 1 order by sent_at",
@@ -168,7 +175,7 @@ impl Text {
 
     pub(super) fn delete(self, rows: &[i64]) -> String {
         // Only this form of MySQL's statement takes a hint.
-        let target = if self.0 == Dialect::Mysql {
+        let target = if self.dialect == Dialect::Mysql {
             "hourhand_outbox "
         } else {
             ""
@@ -181,7 +188,7 @@ impl Text {
     }
 
     pub(super) fn placeholder(self) -> &'static str {
-        if self.0 == Dialect::Postgres {
+        if self.dialect == Dialect::Postgres {
             "$1"
         } else {
             "?"
@@ -190,7 +197,7 @@ impl Text {
 
     pub(super) fn time(self, ms: u64) -> String {
         let seconds = format!("{}.{:03}", ms / 1_000, ms % 1_000);
-        match self.0 {
+        match self.dialect {
             Dialect::Postgres => format!("to_timestamp({seconds})"),
             Dialect::Mysql => format!("from_unixtime({seconds})"),
             Dialect::Sqlite => format!("strftime('%Y-%m-%d %H:%M:%f', {seconds}, 'unixepoch')"),
@@ -199,7 +206,7 @@ impl Text {
 
     /// MySQL would scan a small table, and wait there for the rows of open transactions.
     fn table(self) -> &'static str {
-        if self.0 == Dialect::Mysql {
+        if self.dialect == Dialect::Mysql {
             "hourhand_outbox force index (primary)"
         } else {
             "hourhand_outbox"
@@ -212,7 +219,7 @@ impl Text {
             .map(i64::to_string)
             .collect::<Vec<_>>()
             .join(",");
-        match self.0 {
+        match self.dialect {
             Dialect::Postgres => format!("seq = any('{{{list}}}')"),
             Dialect::Mysql | Dialect::Sqlite => format!("seq in ({list})"),
         }
@@ -220,7 +227,7 @@ impl Text {
 
     /// The first `length` bytes of a column, which need not be UTF-8. In MySQL, the first `length` characters.
     fn start_of(self, column: &str, length: usize) -> String {
-        match self.0 {
+        match self.dialect {
             Dialect::Postgres => format!(
                 "substr(convert_to({column}::text, case current_setting('server_encoding') when 'SQL_ASCII' then 'SQL_ASCII' \
                  else 'UTF8' end), 1, {length})"
@@ -234,16 +241,16 @@ impl Text {
     }
 
     fn now_ms(self) -> String {
-        self.ms(match self.0 {
+        self.ms(match self.dialect {
             Dialect::Postgres => "clock_timestamp()",
             Dialect::Mysql => "now(3)",
             Dialect::Sqlite => "'now'",
         })
     }
 
-    /// A time in milliseconds since 1970.
+    /// Converts an SQL expression for a timestamp to milliseconds since 1970.
     fn ms(self, time: &str) -> String {
-        match self.0 {
+        match self.dialect {
             Dialect::Postgres => {
                 format!(
                     "case when isfinite({time}) then floor(extract(epoch from {time}) * 1000)::int8 end"

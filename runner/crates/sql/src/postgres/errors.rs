@@ -2,61 +2,66 @@
 
 use super::Postgres;
 use super::flight::{Failure, Role};
-use crate::{Access, Error, Trouble, receipts};
+use crate::{Access, DbError, Error, Trouble, receipts};
+
+const SERIALIZATION_FAILURE: &str = "40001";
+const DEADLOCK: &str = "40P01";
+const QUERY_CANCELED: &str = "57014";
+const LOCK_NOT_AVAILABLE: &str = "55P03";
+const UNKNOWN_PREPARED_STATEMENT: &str = "26000";
+const INVALID_PARAMETER_VALUE: &str = "22023";
+const DISK_FULL: &str = "53100";
+const TOO_MANY_CONNECTIONS: &str = "53300";
+const CANNOT_CONNECT_NOW: &str = "57P03";
+const READ_ONLY_TRANSACTION: &str = "25006";
+const UNIQUE_VIOLATION: &str = "23505";
+const DIVISION_BY_ZERO: &str = "22012";
+const INVALID_TEXT_REPRESENTATION: &str = "22P02";
+const PROTOCOL_VIOLATION: &str = "08P01";
 
 /// The SQLSTATEs of a parameter whose type the server cannot infer, and of one for which it may have inferred another.
 const UNTYPED: [&str; 2] = ["42P18", "42P08"];
 const MISTYPED: [&str; 5] = ["42725", "42883", "42804", "22007", "22008"];
 
 impl Postgres {
-    /// The meaning of an error of the server.
-    pub(super) fn classify(
-        &mut self,
-        Failure {
-            role,
-            mut error,
-            may_be_stale,
-            has_parameters,
-            ..
-        }: Failure,
-    ) -> Error {
+    /// Converts a server's error to the driver's, by its SQLSTATE and the step that has failed.
+    pub(super) fn classify(&mut self, failure: Failure) -> Error {
+        let mut error = failure.error;
         let unavailable = |from, message| Error::Unavailable(Trouble { from, message });
-        match (error.sqlstate.as_str(), role) {
-            ("40001" | "40P01", _) | ("57014" | "55P03", Role::Receipt) => Error::Conflict(error),
+
+        match (error.sqlstate.as_str(), failure.role) {
+            (SERIALIZATION_FAILURE | DEADLOCK, _)
+            | (QUERY_CANCELED | LOCK_NOT_AVAILABLE, Role::Receipt) => Error::Conflict(error),
             // A function has dropped the named statements, and may do so in the next attempt too.
-            ("26000", _) if may_be_stale => {
+            (UNKNOWN_PREPARED_STATEMENT, _) if failure.may_be_stale => {
                 self.session.prepared.is_allowed = false;
                 self.session.prepared.forget();
                 Error::Conflict(error)
             }
-            ("22023", Role::Setup) => unavailable(Access::Read, format!("time_zone: {error}")),
-            ("53100", _) => unavailable(
+
+            (INVALID_PARAMETER_VALUE, Role::Setup) => {
+                unavailable(Access::Read, format!("time_zone: {error}"))
+            }
+            (DISK_FULL, _) => unavailable(
                 Access::Autocommit,
                 format!("the server's disk is full: {error}"),
             ),
-            ("53300" | "57P03", _) => unavailable(Access::Read, error.to_string()),
-            ("25006", _) if self.asks_to_write && self.session.is_read_only => self.read_only(),
-            ("23505", Role::Receipt) => Error::HasReceipt,
+            (TOO_MANY_CONNECTIONS | CANNOT_CONNECT_NOW, _) => {
+                unavailable(Access::Read, error.to_string())
+            }
+            (READ_ONLY_TRANSACTION, _) if self.asks_to_write && self.session.is_read_only => {
+                self.read_only()
+            }
+
+            (UNIQUE_VIOLATION, Role::Receipt) => Error::HasReceipt,
             (_, Role::Receipt) => Error::Unavailable(receipts::unusable(error)),
-            ("22012", Role::Outcome) => {
+            // The statement that writes the outcome divides by the number of updated receipts.
+            (DIVISION_BY_ZERO, Role::Outcome) => {
                 Error::Invalid("a statement has deleted the job's receipt".to_owned())
             }
-            (sqlstate, _) => {
-                error.message += match sqlstate {
-                    _ if UNTYPED.contains(&sqlstate) => {
-                        ": give the placeholder a type, as in $n::text"
-                    }
-                    _ if has_parameters && MISTYPED.contains(&sqlstate) => {
-                        ": cast the parameter to the type that is needed, as in $n::int, $n::text or $n::timestamptz"
-                    }
-                    "22P02" if has_parameters && error.message.contains("json") => {
-                        ": for a JSON string, write to_jsonb($n::text)"
-                    }
-                    "08P01" if has_parameters && error.message.ends_with("requires 0") => {
-                        ": this statement takes no parameters"
-                    }
-                    _ => "",
-                };
+
+            _ => {
+                error.message += parameter_advice(&error, failure.has_parameters);
                 Error::Failed(error)
             }
         }
@@ -70,5 +75,23 @@ impl Postgres {
             from: Access::Autocommit,
             message: message.to_owned(),
         })
+    }
+}
+
+/// The advice to append to an error that a parameter may have caused. Empty for other errors.
+fn parameter_advice(error: &DbError, has_parameters: bool) -> &'static str {
+    match error.sqlstate.as_str() {
+        sqlstate if UNTYPED.contains(&sqlstate) => ": give the placeholder a type, as in $n::text",
+        _ if !has_parameters => "",
+        sqlstate if MISTYPED.contains(&sqlstate) => {
+            ": cast the parameter to the type that is needed, as in $n::int, $n::text or $n::timestamptz"
+        }
+        INVALID_TEXT_REPRESENTATION if error.message.contains("json") => {
+            ": for a JSON string, write to_jsonb($n::text)"
+        }
+        PROTOCOL_VIOLATION if error.message.ends_with("requires 0") => {
+            ": this statement takes no parameters"
+        }
+        _ => "",
     }
 }

@@ -1,4 +1,5 @@
-//! A flight: several statements that are sent at once, and end with one `Sync`. After an error, the server skips the rest.
+//! A pipeline: several statements that are sent at once, and end with one `Sync`. After an error, the
+//! server skips the rest.
 
 use std::borrow::Cow;
 use std::io;
@@ -9,11 +10,13 @@ use postgres_protocol::{IsNull, Oid};
 
 use super::prepared::{Naming, Prepared};
 use super::values::{self, BYTEA, INFERRED};
-use super::wire::{Fields, KEPT_BYTES_MAX, TOO_LONG, Wire, malformed};
+use super::wire::{Fields, KEPT_BYTES_MAX, TOO_LONG, Wire, malformed, tags};
 use crate::{Bounds, DbError, Error, Level, Listener, Rows, Value};
 
 /// The longest text of a number or a time. Their values take less memory.
 const SHORT_TEXT_BYTES: usize = 32;
+/// The first two characters of the SQLSTATE of a connection error.
+const CONNECTION_ERROR_CLASS: &str = "08";
 
 /// What a statement is for, which decides what its answer and its errors mean.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +26,7 @@ pub(super) enum Role {
     /// Returns whether the transaction is read-only.
     Setup,
     Receipt,
-    /// Its rows are the answer of the flight.
+    /// Its rows are the answer of the pipeline.
     Statement,
     /// Is described, and not run.
     Described,
@@ -76,41 +79,46 @@ impl<'a> Step<'a> {
         }
     }
 
+    /// Writes the messages `Parse`, `Describe`, `Bind` and `Execute`, as far as the step needs them.
     fn write(&self, output: &mut BytesMut) -> io::Result<()> {
         let name = match &self.naming {
             Naming::Unnamed => "",
             Naming::New(name) | Naming::Known(name) => name,
         };
-        let is_binary = self
-            .parameters
-            .iter()
-            .map(|value| matches!(value, Value::Bytes(_)));
+
         if !matches!(self.naming, Naming::Known(_)) {
             // Only the types that are needed, so that the server's error for too many parameters names both numbers.
             let last_typed = self.types.iter().rposition(|oid| *oid != INFERRED);
             let needed = &self.types[..last_typed.map_or(0, |last| last + 1)];
             frontend::parse(name, self.text, needed.iter().copied(), output)?;
         }
-        if matches!(self.role, Role::Statement | Role::Described)
-            || matches!(self.naming, Naming::New(_))
-        {
+
+        let needs_description = matches!(self.role, Role::Statement | Role::Described)
+            || matches!(self.naming, Naming::New(_));
+        if needs_description {
             frontend::describe(b'S', name, output)?;
         }
         if self.role == Role::Described {
             return Ok(());
         }
-        let write = |value, output: &mut BytesMut| {
-            Ok(values::encode(value).map_or(IsNull::Yes, |bytes| {
+
+        let is_binary = self
+            .parameters
+            .iter()
+            .map(|value| matches!(value, Value::Bytes(_)));
+        let write_value = |value, output: &mut BytesMut| match values::encode(value) {
+            Some(bytes) => {
                 output.extend_from_slice(&bytes);
-                IsNull::No
-            }))
+                Ok(IsNull::No)
+            }
+            None => Ok(IsNull::Yes),
         };
         frontend::bind(
             "",
             name,
             is_binary.map(i16::from),
             self.parameters.iter(),
-            write,
+            write_value,
             [],
             output,
         )
@@ -119,7 +127,7 @@ impl<'a> Step<'a> {
     }
 }
 
-/// The answer to a flight.
+/// The answer to a pipeline.
 #[derive(Default)]
 pub(super) struct Reply {
     /// Its arrays are still text, and its types have no names.
@@ -138,12 +146,43 @@ pub(super) struct Reply {
 pub(super) struct Failure {
     pub(super) role: Role,
     pub(super) error: DbError,
-    /// A named statement of an earlier flight did not start, perhaps because it is outdated or gone.
+    /// A named statement of an earlier pipeline did not start, perhaps because it is outdated or gone.
     pub(super) may_be_stale: bool,
     /// Whether it is a statement of a handler with parameters.
     pub(super) has_parameters: bool,
     /// Whether the server had parsed the statement before the error.
     pub(super) is_parsed: bool,
+}
+
+/// How far the server has got in a pipeline.
+#[derive(Default)]
+struct PipelineProgress {
+    step_index: usize,
+    is_parsed: bool,
+    is_bound: bool,
+}
+
+impl PipelineProgress {
+    fn next_step(&mut self) {
+        self.step_index += 1;
+        self.is_parsed = false;
+        self.is_bound = false;
+    }
+
+    /// Describes an error that has arrived at this point, for `step`.
+    fn failure(&self, error: DbError, step: &Step<'_>, step_count: usize) -> Failure {
+        let is_after_last_step = self.step_index >= step_count;
+        let is_reused = matches!(step.naming, Naming::Known(_));
+        let is_from_handler = matches!(step.role, Role::Statement | Role::Described);
+
+        Failure {
+            role: step.role,
+            error,
+            may_be_stale: is_reused && !self.is_bound && !is_after_last_step,
+            has_parameters: is_from_handler && !step.parameters.is_empty(),
+            is_parsed: self.is_parsed || is_after_last_step || is_reused,
+        }
+    }
 }
 
 /// The state of the server's transaction.
@@ -159,7 +198,7 @@ pub(super) struct Session {
     pub(super) prepared: Prepared,
     pub(super) listener: Listener,
     pub(super) status: Status,
-    /// The flights whose answers have not been read to their ends.
+    /// The pipelines whose answers have not been read to their ends.
     pub(super) unanswered: usize,
     /// Whether the transaction was read-only at the last [`Role::Setup`].
     pub(super) is_read_only: bool,
@@ -180,21 +219,22 @@ impl Session {
     pub(super) async fn fly(
         &mut self,
         steps: &[Step<'_>],
-        bounds: Option<Bounds>,
+        limits: Option<Bounds>,
     ) -> Result<Reply, Error> {
         self.send(&[steps]).await?;
-        self.receive(steps, bounds).await
+        self.receive(steps, limits).await
     }
 
-    /// Sends flights in one write.
-    pub(super) async fn send(&mut self, flights: &[&[Step<'_>]]) -> Result<(), Error> {
+    /// Sends pipelines in one write.
+    pub(super) async fn send(&mut self, pipelines: &[&[Step<'_>]]) -> Result<(), Error> {
         if self.unanswered > 0 {
             return Err(Error::Broken(
                 "the connection was left in the middle of an answer".to_owned(),
             ));
         }
-        self.unanswered = flights.len();
-        for steps in flights {
+
+        self.unanswered = pipelines.len();
+        for steps in pipelines {
             let written = steps
                 .iter()
                 .try_for_each(|step| step.write(&mut self.wire.output));
@@ -206,100 +246,75 @@ impl Session {
         self.wire.flush().await
     }
 
-    /// Reads the answer to a flight. `bounds` limit the rows of its statement. After `Err`, the session is not usable.
+    /// Reads the answer to a pipeline. `limits` apply to the rows of its statement. After `Err`, the session is not usable.
     pub(super) async fn receive(
         &mut self,
         steps: &[Step<'_>],
-        bounds: Option<Bounds>,
+        limits: Option<Bounds>,
     ) -> Result<Reply, Error> {
-        let (mut reply, mut index, mut is_bound) = (Reply::default(), 0, false);
-        let mut is_parsed = false;
+        let mut reply = Reply::default();
+        let mut progress = PipelineProgress::default();
+
         loop {
             // An error can also come after the last step, when its transaction commits.
-            let step = steps.get(index).or(steps.last()).ok_or_else(malformed)?;
+            let step = steps
+                .get(progress.step_index)
+                .or(steps.last())
+                .ok_or_else(malformed)?;
             let (tag, length) = match (self.wire.header().await, &reply.failure) {
-                (Err(_), Some(last)) if last.error.sqlstate.starts_with("08") => {
+                (Err(_), Some(last)) if last.error.sqlstate.starts_with(CONNECTION_ERROR_CLASS) => {
                     return Err(ended(&last.error));
                 }
                 (header, _) => header?,
             };
-            if let (b'D', Role::Statement, Some(bounds)) = (tag, step.role, bounds) {
-                match reply.keeps_next_row(length, bounds)? {
-                    true => {
-                        reply.push_row(Fields(&self.wire.body(length, length).await?), bounds)?
-                    }
-                    false => drop(self.wire.body(length, 0).await?),
+
+            if let (tags::DATA_ROW, Role::Statement, Some(limits)) = (tag, step.role, limits) {
+                if reply.keeps_next_row(length, limits)? {
+                    let row = self.wire.body(length, length).await?;
+                    reply.push_row(Fields(&row), limits)?;
+                } else {
+                    self.wire.body(length, 0).await?;
                 }
                 continue;
             }
+
             let body = self.wire.body(length, KEPT_BYTES_MAX).await?;
             let mut fields = Fields(&body);
             match (tag, step.role) {
-                (b'1', _) => is_parsed = true,
-                (b'2', _) => is_bound = true,
-                (b'N', Role::Reset) => {}
-                (b'N', _) => {
-                    let (level, message) = fields.notice();
-                    let own = steps.iter().find(|step| step.role == Role::Statement);
-                    self.listener
-                        .log(level, &message, own.map_or(&[], |step| &step.parameters));
+                (tags::PARSE_COMPLETE, _) => progress.is_parsed = true,
+                (tags::BIND_COMPLETE, _) => progress.is_bound = true,
+                (tags::NOTICE, Role::Reset) => {}
+                (tags::NOTICE, _) => self.log_notice(fields, steps),
+                (tags::PARAMETER_DESCRIPTION, _) => {
+                    self.record_parameter_types(fields, step, &mut reply)?
                 }
-                (b't', _) => {
-                    let types = (0..fields.u16()?)
-                        .map(|_| fields.u32())
-                        .collect::<Result<Vec<_>, _>>()?;
-                    if let Naming::New(name) = &step.naming {
-                        self.prepared.insert(step.text, name, &step.types, &types);
-                    }
-                    if step.role == Role::Statement
-                        && values::has_misread_string(&step.parameters, &types)
-                    {
-                        self.listener
-                            .log(Level::Warning, values::MISREAD_STRING, &[]);
-                    }
-                    if step.role == Role::Described {
-                        reply.parameter_types = types;
-                    }
-                }
-                (b'T', Role::Statement) => reply.set_columns(fields)?,
-                (b'D', Role::Setup) => self.is_read_only = first_value(fields)? == b"on",
-                (b'D', Role::Reset) if first_value(Fields(&body))? == b"t" => {
+                (tags::ROW_DESCRIPTION, Role::Statement) => reply.set_columns(fields)?,
+                (tags::DATA_ROW, Role::Setup) => self.is_read_only = first_value(fields)? == b"on",
+                // A handler has left a prepared statement.
+                (tags::DATA_ROW, Role::Reset) if first_value(Fields(&body))? == b"t" => {
                     self.prepared.forget()
                 }
-                (b'C' | b'I', role) => {
-                    match role {
-                        Role::Statement => reply.set_command(fields.text()),
-                        Role::Commit if !body.starts_with(b"COMMIT") => {
-                            reply.failure = Some(rolled_back())
-                        }
-                        _ => {}
+                (tags::COMMAND_COMPLETE | tags::EMPTY_QUERY, role) => {
+                    if role == Role::Statement {
+                        reply.set_command(fields.text());
+                    } else if role == Role::Commit && !body.starts_with(b"COMMIT") {
+                        reply.failure = Some(rolled_back());
                     }
-                    (index, is_bound) = (index + 1, false);
-                    is_parsed = false;
+                    progress.next_step();
                 }
-                (b'E', role) => match fields.error() {
-                    (error, true) if error.sqlstate == TOO_LONG => {
+                (tags::ERROR, _) => {
+                    let (error, is_fatal) = fields.error();
+                    if is_fatal && error.sqlstate == TOO_LONG {
                         return Err(Error::Failed(error));
                     }
-                    (error, true) => return Err(ended(&error)),
-                    (error, false) => {
-                        let may_be_stale = !is_bound
-                            && index < steps.len()
-                            && matches!(step.naming, Naming::Known(_));
-                        let has_parameters = matches!(role, Role::Statement | Role::Described)
-                            && !step.parameters.is_empty();
-                        reply.failure.get_or_insert(Failure {
-                            role,
-                            error,
-                            may_be_stale,
-                            has_parameters,
-                            is_parsed: is_parsed
-                                || index >= steps.len()
-                                || matches!(step.naming, Naming::Known(_)),
-                        });
+                    if is_fatal {
+                        return Err(ended(&error));
                     }
-                },
-                (b'Z', _) => {
+
+                    let failure = progress.failure(error, step, steps.len());
+                    reply.failure.get_or_insert(failure);
+                }
+                (tags::READY_FOR_QUERY, _) => {
                     self.status = match &*body {
                         b"I" => Status::Idle,
                         b"T" => Status::Open,
@@ -308,15 +323,49 @@ impl Session {
                     self.unanswered -= 1;
                     return Ok(reply);
                 }
-                (b'n' | b'T' | b'D', _) => {}
+                (tags::NO_DATA | tags::ROW_DESCRIPTION | tags::DATA_ROW, _) => {}
                 _ => return Err(malformed()),
             }
         }
     }
+
+    /// Logs a notice, with the parameters of the handler's statement masked.
+    fn log_notice(&self, notice: Fields<'_>, steps: &[Step<'_>]) {
+        let (level, message) = notice.notice();
+        let statement = steps.iter().find(|step| step.role == Role::Statement);
+        let parameters: &[Value] = statement.map_or(&[], |step| &step.parameters);
+
+        self.listener.log(level, &message, parameters);
+    }
+
+    /// Reads the types that the server has resolved for the parameters of a step.
+    fn record_parameter_types(
+        &mut self,
+        mut description: Fields<'_>,
+        step: &Step<'_>,
+        reply: &mut Reply,
+    ) -> Result<(), Error> {
+        let count = description.u16()?;
+        let types = (0..count)
+            .map(|_| description.u32())
+            .collect::<Result<Vec<_>, _>>()?;
+
+        if let Naming::New(name) = &step.naming {
+            self.prepared.insert(step.text, name, &step.types, &types);
+        }
+        if step.role == Role::Statement && values::has_misread_string(&step.parameters, &types) {
+            self.listener
+                .log(Level::Warning, values::MISREAD_STRING, &[]);
+        }
+        if step.role == Role::Described {
+            reply.parameter_types = types;
+        }
+        Ok(())
+    }
 }
 
 fn first_value(mut row: Fields<'_>) -> Result<&[u8], Error> {
-    row.u16()?;
+    let _column_count = row.u16()?;
     Ok(row.value()?.unwrap_or_default())
 }
 
@@ -354,35 +403,41 @@ impl Reply {
         Ok(())
     }
 
-    /// Checks the least size that a row of this length has, before it is buffered.
-    fn keeps_next_row(&mut self, length: usize, bounds: Bounds) -> Result<bool, Error> {
+    /// Whether a row of this length is kept. Checks its minimum size before the row is buffered.
+    fn keeps_next_row(&mut self, length: usize, limits: Bounds) -> Result<bool, Error> {
+        // A row has a count of 2 bytes, and a length of 4 bytes for each column.
         let columns = self.column_types.len();
-        let text = length.saturating_sub(2 + columns * (4 + SHORT_TEXT_BYTES));
-        let least = if self.column_types.contains(&BYTEA) {
-            text / 2
+        let text_bytes = length.saturating_sub(2 + columns * (4 + SHORT_TEXT_BYTES));
+
+        // Binary data arrives in hexadecimal.
+        let min_bytes = if self.column_types.contains(&BYTEA) {
+            text_bytes / 2
         } else {
-            text
+            text_bytes
         };
-        bounds.keeps(&mut self.rows, self.count + 1, self.bytes + least)
+        limits.keeps(&mut self.rows, self.count + 1, self.bytes + min_bytes)
     }
 
-    fn push_row(&mut self, mut fields: Fields<'_>, bounds: Bounds) -> Result<(), Error> {
+    fn push_row(&mut self, mut fields: Fields<'_>, limits: Bounds) -> Result<(), Error> {
         if usize::from(fields.u16()?) != self.column_types.len() {
             return Err(malformed());
         }
+
         for oid in &self.column_types {
-            let value = fields
-                .value()?
-                .map_or(Value::Null, |text| values::decode(*oid, text));
+            let value = match fields.value()? {
+                Some(text) => values::decode(*oid, text),
+                None => Value::Null,
+            };
             self.bytes += value.bytes();
             self.rows.values.push(value);
         }
+
         self.count += 1;
-        bounds
-            .keeps(&mut self.rows, self.count, self.bytes)
-            .map(drop)
+        limits.keeps(&mut self.rows, self.count, self.bytes)?;
+        Ok(())
     }
 
+    /// Records a command tag such as `UPDATE 3`, and its number of changed rows.
     fn set_command(&mut self, tag: String) {
         let mut words = tag.split(' ');
         if matches!(words.next(), Some("INSERT" | "UPDATE" | "DELETE" | "MERGE")) {

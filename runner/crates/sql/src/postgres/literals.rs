@@ -19,6 +19,12 @@ use crate::{Dialect, Error, Statement, Value};
 /// The most parameters or lists whose types are tried one by one. Each try is a round trip, once for each connection.
 const GROUPS_MAX: usize = 64;
 const KNOWN_MAX: usize = 1_024;
+/// The SQLSTATEs of an unknown or ambiguous function, a mismatch or failed cast, a wrong kind of
+/// object, an ambiguous or indeterminate parameter, and an unsupported feature.
+const TYPE_ERRORS: [&str; 8] = [
+    "42883", "42725", "42804", "42846", "42809", "42P08", "42P18", "0A000",
+];
+const DATA_EXCEPTION_CLASS: &str = "22";
 
 /// The types for each statement, by a hash of its text and the types of its values.
 #[derive(Default)]
@@ -131,13 +137,10 @@ fn with_types_of(types: &[Oid], indexes: &[usize], other: &[Oid]) -> Vec<Oid> {
 /// Whether the server has failed to parse a statement, and other types of its parameters may help.
 pub(super) fn is_type_error(failure: &Failure) -> bool {
     let sqlstate = failure.error.sqlstate.as_str();
-    let has_state_of_types = [
-        "42883", "42804", "42846", "42725", "42809", "42P08", "42P18", "0A000",
-    ]
-    .contains(&sqlstate)
-        || sqlstate.starts_with("22");
+    let concerns_types =
+        TYPE_ERRORS.contains(&sqlstate) || sqlstate.starts_with(DATA_EXCEPTION_CLASS);
 
-    failure.has_parameters && !failure.is_parsed && has_state_of_types
+    failure.has_parameters && !failure.is_parsed && concerns_types
 }
 
 impl Postgres {
@@ -217,14 +220,14 @@ impl Postgres {
     /// # Errors
     /// Those that don't depend on the types.
     async fn parses(&mut self, query: Query<'_>, types: &[Oid]) -> Result<bool, Error> {
-        let own = |text| Step::unnamed(Role::Own, text, &[]);
-        let release = || own("release savepoint hourhand_types");
+        let internal = |text| Step::unnamed(Role::Own, text, &[]);
+        let release = || internal("release savepoint hourhand_types");
         let described =
             Step::unnamed(Role::Described, query.text, query.parameters).typed(types.to_vec());
 
         let is_in_transaction = self.session.status == Status::Open;
         let steps = if is_in_transaction {
-            vec![own("savepoint hourhand_types"), described, release()]
+            vec![internal("savepoint hourhand_types"), described, release()]
         } else {
             vec![described]
         };
@@ -236,7 +239,7 @@ impl Postgres {
         }
 
         if is_in_transaction {
-            let undo = [own("rollback to savepoint hourhand_types"), release()];
+            let undo = [internal("rollback to savepoint hourhand_types"), release()];
             let reply = self.session.fly(&undo, None).await?;
             self.accept(reply)?;
         }

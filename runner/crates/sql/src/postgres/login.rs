@@ -16,7 +16,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 
-use super::wire::{Fields, Wire, malformed};
+use super::wire::{Fields, Wire, malformed, tags};
 use crate::address::{ChannelBinding, Host, Server, SslMode};
 use crate::tls::{Connector, end_point};
 
@@ -29,7 +29,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 /// How to reach the server process of a connection.
 pub(super) struct Backend {
     route: Route,
-    /// A pooler makes up its own.
+    /// A pooler invents its own process ids.
     pub(super) process: i32,
     secret: i32,
 }
@@ -37,6 +37,14 @@ pub(super) struct Backend {
 enum Route {
     Socket(PathBuf),
     Tcp(SocketAddr, Option<Connector>),
+}
+
+/// An open stream to the server, before the login.
+struct ConnectedTransport {
+    wire: Wire,
+    endpoint: Route,
+    /// The hash of the server's certificate, for channel binding.
+    certificate_hash: Option<Vec<u8>>,
 }
 
 /// Why a login failed.
@@ -47,9 +55,9 @@ struct Failure {
 }
 
 impl<T: ToString> From<T> for Failure {
-    fn from(why: T) -> Self {
+    fn from(reason: T) -> Self {
         Self {
-            message: why.to_string(),
+            message: reason.to_string(),
             may_depend_on_tls: false,
         }
     }
@@ -63,7 +71,8 @@ pub(super) fn application_name(server: &Server) -> &str {
         .unwrap_or("hourhand")
 }
 
-/// Returns a connection that is ready for statements.
+/// Returns a connection that is ready for statements. With `sslmode=allow` or `prefer`, a failed
+/// login may be repeated with the opposite use of TLS.
 pub(super) async fn log_in(server: &Server) -> Result<(Wire, Backend), String> {
     let mode = server.tls.mode;
     let first = match log_in_once(server, mode >= SslMode::Prefer).await {
@@ -74,6 +83,7 @@ pub(super) async fn log_in(server: &Server) -> Result<(Wire, Backend), String> {
         }
         result => return result.map_err(|failure| failure.message),
     };
+
     log_in_once(server, mode == SslMode::Allow)
         .await
         .map_err(|second| match second.message {
@@ -84,7 +94,12 @@ pub(super) async fn log_in(server: &Server) -> Result<(Wire, Backend), String> {
 }
 
 async fn log_in_once(server: &Server, wants_tls: bool) -> Result<(Wire, Backend), Failure> {
-    let (mut wire, route, binding) = open(server, wants_tls).await?;
+    let ConnectedTransport {
+        mut wire,
+        endpoint,
+        certificate_hash,
+    } = open(server, wants_tls).await?;
+
     let parameters = [
         ("user", Some(server.user.as_str())),
         ("database", server.database.as_deref()),
@@ -96,37 +111,40 @@ async fn log_in_once(server: &Server, wants_tls: bool) -> Result<(Wire, Backend)
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)));
     frontend::startup_message(given, &mut wire.output)?;
-    authenticate(&mut wire, server, binding).await?;
+    authenticate(&mut wire, server, certificate_hash).await?;
+
     let mut backend = Backend {
-        route,
+        route: endpoint,
         process: 0,
         secret: 0,
     };
     loop {
         match next(&mut wire).await? {
-            (b'K', key) => {
+            (tags::BACKEND_KEY, key) => {
                 let mut key = Fields(&key);
-                (backend.process, backend.secret) =
-                    (key.u32()?.cast_signed(), key.u32()?.cast_signed());
+                backend.process = key.u32()?.cast_signed();
+                backend.secret = key.u32()?.cast_signed();
             }
-            (b'Z', _) => return Ok((wire, backend)),
+            (tags::READY_FOR_QUERY, _) => return Ok((wire, backend)),
             _ => return Err(malformed().into()),
         }
     }
 }
 
-/// Also returns the data for channel binding.
-async fn open(server: &Server, wants_tls: bool) -> Result<(Wire, Route, Option<Vec<u8>>), Failure> {
+/// Connects to the server's socket or port, and negotiates TLS.
+async fn open(server: &Server, wants_tls: bool) -> Result<ConnectedTransport, Failure> {
     let host = match &server.host {
         Host::Tcp(host) => host.as_str(),
         Host::Socket(path) => {
-            return Ok((
-                Wire::new(Box::new(UnixStream::connect(path).await?)),
-                Route::Socket(path.clone()),
-                None,
-            ));
+            let stream = UnixStream::connect(path).await?;
+            return Ok(ConnectedTransport {
+                wire: Wire::new(Box::new(stream)),
+                endpoint: Route::Socket(path.clone()),
+                certificate_hash: None,
+            });
         }
     };
+
     let addresses = lookup_host((host, server.port)).await?.collect();
     let stream = happy_eyeballs::first(addresses, HEAD_START, TcpStream::connect).await;
     let mut stream =
@@ -134,28 +152,34 @@ async fn open(server: &Server, wants_tls: bool) -> Result<(Wire, Route, Option<V
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     let peer = stream.peer_addr()?;
+
     if wants_tls && (server.tls.is_direct || ask_for_tls(&mut stream).await?) {
         let connector = Connector::new(&server.tls, host).await?;
         let stream = connector.connect(stream).await.map_err(|message| Failure {
             message,
             may_depend_on_tls: true,
         })?;
-        let binding = end_point(&stream);
-        return Ok((
-            Wire::new(Box::new(stream)),
-            Route::Tcp(peer, Some(connector)),
-            binding,
-        ));
+        return Ok(ConnectedTransport {
+            certificate_hash: end_point(&stream),
+            wire: Wire::new(Box::new(stream)),
+            endpoint: Route::Tcp(peer, Some(connector)),
+        });
     }
+
     if server.tls.mode >= SslMode::Require {
         return Err(
             "the server has no TLS: turn it on there, or add sslmode=disable to the URL".into(),
         );
     }
-    Ok((Wire::new(Box::new(stream)), Route::Tcp(peer, None), None))
+    Ok(ConnectedTransport {
+        wire: Wire::new(Box::new(stream)),
+        endpoint: Route::Tcp(peer, None),
+        certificate_hash: None,
+    })
 }
 
-/// Reads exactly one byte, so that nothing unencrypted can pass for a part of the encrypted stream.
+/// Asks whether the server supports TLS. Reads exactly one byte, so that nothing unencrypted can pass
+/// for a part of the encrypted stream.
 async fn ask_for_tls(stream: &mut TcpStream) -> Result<bool, Failure> {
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
@@ -171,9 +195,10 @@ async fn ask_for_tls(stream: &mut TcpStream) -> Result<bool, Failure> {
 /// The next message, unless it is an error.
 async fn next(wire: &mut Wire) -> Result<(u8, BytesMut), Failure> {
     let (tag, body) = wire.message().await?;
-    if tag != b'E' {
+    if tag != tags::ERROR {
         return Ok((tag, body));
     }
+
     let (error, _) = Fields(&body).error();
     // 28000 comes from pg_hba.conf, and 08P01 from PgBouncer.
     Err(Failure {
@@ -185,10 +210,13 @@ async fn next(wire: &mut Wire) -> Result<(u8, BytesMut), Failure> {
 /// Sends the output. Returns the number of the server's next request, and its data.
 async fn request(wire: &mut Wire) -> Result<(u32, BytesMut), Failure> {
     wire.flush().await?;
-    let (b'R', mut body) = next(wire).await? else {
+    let (tags::AUTHENTICATION, mut body) = next(wire).await? else {
         return Err(malformed().into());
     };
-    Ok((Fields(&body).u32()?, body.split_off(4)))
+
+    let code = Fields(&body).u32()?;
+    let data = body.split_off(size_of::<u32>());
+    Ok((code, data))
 }
 
 async fn authenticate(
@@ -200,11 +228,12 @@ async fn authenticate(
     const CLEARTEXT: u32 = 3;
     const MD5: u32 = 5;
     const SASL: u32 = 10;
+
     let (method, data) = request(wire).await?;
     let offers_binding = method == SASL
         && data[..]
             .split(|byte| *byte == 0)
-            .any(|it| it == SCRAM_SHA_256_PLUS.as_bytes());
+            .any(|offered| offered == SCRAM_SHA_256_PLUS.as_bytes());
     let (mechanism, binding) = match (server.postgres.channel_binding, binding) {
         (ChannelBinding::Disable, _) | (ChannelBinding::Prefer, None) => {
             (SCRAM_SHA_256, sasl::ChannelBinding::unsupported())
@@ -222,6 +251,7 @@ async fn authenticate(
             );
         }
     };
+
     let password = server
         .password
         .as_ref()
@@ -231,11 +261,9 @@ async fn authenticate(
         DONE => return Ok(()),
         CLEARTEXT => frontend::password_message(password?, &mut wire.output)?,
         MD5 => {
-            let hash = md5_hash(
-                server.user.as_bytes(),
-                password?,
-                Fields(&data).u32()?.to_be_bytes(),
-            );
+            let password = password?;
+            let salt = Fields(&data).u32()?.to_be_bytes();
+            let hash = md5_hash(server.user.as_bytes(), password, salt);
             frontend::password_message(hash.as_bytes(), &mut wire.output)?;
         }
         SASL => scram(wire, mechanism, ScramSha256::new(password?, binding)).await?,
@@ -245,6 +273,7 @@ async fn authenticate(
             );
         }
     }
+
     match request(wire).await? {
         (DONE, _) => Ok(()),
         _ => Err(malformed().into()),
@@ -258,6 +287,7 @@ async fn scram(wire: &mut Wire, mechanism: &str, mut scram: ScramSha256) -> Resu
     let (CONTINUE, challenge) = request(wire).await? else {
         return Err(malformed().into());
     };
+
     // Hashing the password takes milliseconds.
     let mut scram =
         tokio::task::spawn_blocking(move || scram.update(&challenge).map(|()| scram)).await??;
@@ -282,6 +312,7 @@ impl Backend {
                 Box::new(connector.connect(stream).await.ok()?)
             }
         });
+
         frontend::cancel_request(self.process, self.secret, &mut wire.output);
         wire.flush().await.ok()?;
         // The server answers by closing. PgBouncer drops a request whose connection ends earlier.

@@ -29,7 +29,7 @@ struct Named {
     name: String,
     /// The types of its parameters, as they were sent.
     declared: Vec<Oid>,
-    /// The same, as the server has completed them.
+    /// The types of its parameters, as the server has resolved them.
     resolved: Vec<Oid>,
 }
 
@@ -60,9 +60,14 @@ impl Prepared {
         is_due
     }
 
-    /// `checked` are the parameters of a handler. A statement is used again only if outdated types cannot change their
-    /// values, as `date` would cut a time.
-    pub(super) fn naming(&mut self, text: &str, checked: &[Value], declared: &[Oid]) -> Naming {
+    /// Decides whether a statement reuses a name, gets a new one, or has none. A name is reused only
+    /// if outdated types cannot change the handler's values, as `date` would cut a time.
+    pub(super) fn naming(
+        &mut self,
+        text: &str,
+        handler_values: &[Value],
+        declared: &[Oid],
+    ) -> Naming {
         let is_plain = |value: &Value| {
             matches!(
                 value,
@@ -75,13 +80,16 @@ impl Prepared {
             Value::Integer(_) if INTEGERS.contains(oid) => true,
             _ => TEXTS.contains(oid),
         };
-        if !self.is_in_use() || text.len() > TEXT_BYTES_MAX || !checked.iter().all(is_plain) {
+
+        if !self.is_in_use() || text.len() > TEXT_BYTES_MAX || !handler_values.iter().all(is_plain)
+        {
             return Naming::Unnamed;
         }
+
         match self.known.iter().find(|known| known.text == text) {
             Some(known)
                 if known.declared == declared
-                    && checked.iter().zip(&known.resolved).all(is_lossless) =>
+                    && handler_values.iter().zip(&known.resolved).all(is_lossless) =>
             {
                 Naming::Known(known.name.clone())
             }

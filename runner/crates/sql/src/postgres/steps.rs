@@ -10,8 +10,7 @@ use crate::driver::CONNECT_TIME_MAX;
 use crate::receipts::{self, Receipt};
 use crate::{Dialect, Isolation, Statement, Value, tokens};
 
-/// The server's process, its isolation level, whether it can notice during a statement that the runner has crashed, whether it
-/// is a standby, and whether it is read-only.
+/// Selects the values for [`ServerProbeResult`].
 pub(super) const PROBE: &str = "select pg_backend_pid(), current_setting('transaction_isolation'), \
     current_setting('client_connection_check_interval', true) is not null and version() like '%linux%', \
     pg_is_in_recovery(), current_setting('transaction_read_only')::bool";
@@ -57,7 +56,7 @@ const RECEIPT_CHECKS: [&str; 2] = [
     "delete from hourhand_receipts where job_key = $1 returning job, outcome, written_at",
 ];
 
-/// With [`UNLOCK`] and `deallocate all`, this is `DISCARD ALL`, which cannot share a flight with the commit.
+/// With [`UNLOCK`] and `deallocate all`, this is `DISCARD ALL`, which cannot share a pipeline with the commit.
 const RESETS: [&str; 6] = [
     "reset all",
     "reset session authorization",
@@ -70,20 +69,59 @@ const UNLOCK: &str = "select pg_advisory_unlock_all()";
 const UNLOCK_AND_LOOK: &str =
     "select exists (select from pg_prepared_statement() where from_sql), pg_advisory_unlock_all()";
 
-/// Where settings end.
+/// What [`PROBE`] shows about a new connection.
+pub(super) struct ServerProbeResult {
+    /// Whether the server's process has the id that the login reported. Behind a proxy, it has not.
+    pub(super) has_login_process_id: bool,
+    pub(super) is_read_committed: bool,
+    /// Whether the server can notice during a statement that the runner has crashed.
+    pub(super) can_watch_client: bool,
+    pub(super) is_standby: bool,
+    pub(super) is_read_only: bool,
+}
+
+impl ServerProbeResult {
+    pub(super) fn parse(row: &[Value], login_process_id: i32) -> Self {
+        let is_true = |column: usize| row.get(column) == Some(&Value::Boolean(true));
+
+        Self {
+            has_login_process_id: row.contains(&Value::Integer(login_process_id.into())),
+            is_read_committed: row.contains(&Value::Text("read committed".to_owned())),
+            can_watch_client: is_true(2),
+            is_standby: is_true(3),
+            is_read_only: is_true(4),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TransactionAccessMode {
+    ReadOnly,
+    ReadWrite,
+}
+
+impl TransactionAccessMode {
+    pub(super) fn read_only_if(is_read_only: bool) -> Self {
+        if is_read_only {
+            Self::ReadOnly
+        } else {
+            Self::ReadWrite
+        }
+    }
+}
+
+/// How long the driver's settings last.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     Transaction,
     Session,
 }
 
-/// Rounds up, so that the runner's timeout comes before the server's. 0 would mean no timeout.
+/// A timeout in milliseconds. It is rounded up, so that the runner's timeout comes before the
+/// server's, and because 0 would mean no timeout.
 fn milliseconds(duration: Duration) -> Value {
-    Value::Integer(
-        i32::try_from(duration.as_millis() + 1)
-            .unwrap_or(i32::MAX)
-            .into(),
-    )
+    let ms = i32::try_from(duration.as_millis() + 1).unwrap_or(i32::MAX);
+    Value::Integer(ms.into())
 }
 
 fn time_left(deadline: Monotonic) -> Value {
@@ -97,72 +135,69 @@ impl Postgres {
 
     fn setup(&mut self, scope: Scope, deadline: Monotonic) -> Step<'static> {
         let is_local = Value::Boolean(scope == Scope::Transaction);
-        let (idle, watches) = (
+        let parameters = vec![
+            is_local,
+            time_left(deadline),
             milliseconds(self.idle_timeout),
             Value::Boolean(self.can_watch_client),
-        );
-        self.own(
-            Role::Setup,
-            SETUP,
-            vec![
-                is_local,
-                time_left(deadline),
-                idle,
-                watches,
-                self.time_zone.clone(),
-            ],
-        )
+            self.time_zone.clone(),
+        ];
+
+        self.own(Role::Setup, SETUP, parameters)
     }
 
+    /// The step that sets the role, the search path and the application name.
     fn identity(&mut self, scope: Scope) -> Step<'static> {
         let is_local = Value::Boolean(scope == Scope::Transaction);
-        self.own(
-            Role::Own,
-            IDENTITY,
-            vec![
-                is_local,
-                self.search_path.clone(),
-                self.application_name.clone(),
-            ],
-        )
+        let parameters = vec![
+            is_local,
+            self.search_path.clone(),
+            self.application_name.clone(),
+        ];
+
+        self.own(Role::Own, IDENTITY, parameters)
     }
 
-    /// The step that must follow a handler's statement with this command tag, if that has asked for a default.
+    /// The step that sets the configured search path or time zone again, if a handler's statement
+    /// has reset it to the server's default. `command` is the statement's command tag.
     pub(super) fn restore(&self, command: &str, text: &str) -> Option<Step<'static>> {
-        let has = |words| Statement::of(text).has(Dialect::Postgres, words);
-        let resets = matches!(command, "RESET" | "DISCARD ALL")
-            || command == "SET"
-                && tokens(Dialect::Postgres, text)
-                    .last()
-                    .is_some_and(|last| last.is("default local"));
-        let own = |value: &Value, words| {
-            if resets && has(words) {
+        let is_reset = match command {
+            "RESET" | "DISCARD ALL" => true,
+            "SET" => tokens(Dialect::Postgres, text)
+                .last()
+                .is_some_and(|last| last.is("default local")),
+            _ => false,
+        };
+        if !is_reset {
+            return None;
+        }
+
+        let if_mentioned = |value: &Value, words| {
+            if Statement::of(text).has(Dialect::Postgres, words) {
                 value.clone()
             } else {
                 Value::Null
             }
         };
-        let values = [
-            own(&self.search_path, "all search_path"),
-            own(&self.time_zone, "all timezone zone"),
-        ];
-        let is_needed = values.iter().any(|value| *value != Value::Null);
-        is_needed.then(|| {
-            Step::unnamed(
-                Role::Own,
-                RESTORE,
-                [&[Value::Boolean(!self.is_in_session)][..], &values].concat(),
-            )
-        })
+        let search_path = if_mentioned(&self.search_path, "all search_path");
+        let time_zone = if_mentioned(&self.time_zone, "all timezone zone");
+        if search_path == Value::Null && time_zone == Value::Null {
+            return None;
+        }
+
+        let is_local = Value::Boolean(!self.is_in_session);
+        let parameters = vec![is_local, search_path, time_zone];
+        Some(Step::unnamed(Role::Own, RESTORE, parameters))
     }
 
     /// Begins a transaction. While that is open, also after an error, a pooler keeps to one server connection.
     pub(super) fn opening(
         &mut self,
-        is_read_only: bool,
+        mode: TransactionAccessMode,
         scope: Scope,
         deadline: Monotonic,
     ) -> Vec<Step<'static>> {
+        let is_read_only = mode == TransactionAccessMode::ReadOnly;
         let begin = match self.isolation {
             _ if is_read_only => "begin isolation level read committed read only",
             Isolation::ReadUncommitted => "begin isolation level read uncommitted",
@@ -172,11 +207,14 @@ impl Postgres {
         };
         self.needs_reset = true;
         self.asks_to_write = !is_read_only;
-        let mut steps = match self.session.prepared.renew() {
-            true => {
-                Vec::from([begin, "deallocate all"].map(|text| Step::unnamed(Role::Own, text, &[])))
-            }
-            false => vec![self.own(Role::Own, begin, vec![])],
+
+        let mut steps = if self.session.prepared.renew() {
+            vec![
+                Step::unnamed(Role::Own, begin, &[]),
+                Step::unnamed(Role::Own, "deallocate all", &[]),
+            ]
+        } else {
+            vec![self.own(Role::Own, begin, vec![])]
         };
         steps.push(self.setup(scope, deadline));
         if self.is_pooled || self.search_path != Value::Null {
@@ -186,10 +224,8 @@ impl Postgres {
     }
 
     pub(super) fn receipt(&mut self, receipt: Receipt<'_>, deadline: Monotonic) -> Step<'static> {
-        let (key, job) = (
-            Value::Bytes(receipt.key.to_vec()),
-            Value::Text(receipt.job.replace('\0', "")),
-        );
+        let key = Value::Bytes(receipt.key.to_vec());
+        let job = Value::Text(receipt.job.replace('\0', ""));
         self.own(Role::Receipt, RECEIPT, vec![key, job, time_left(deadline)])
     }
 
@@ -202,6 +238,7 @@ impl Postgres {
             Isolation::Serializable => OUTCOME_WITHOUT_READ,
             _ => OUTCOME,
         };
+
         [
             self.identity(Scope::Transaction),
             self.own(Role::Outcome, text, parameters),
@@ -212,42 +249,43 @@ impl Postgres {
     pub(super) fn receipt_checks(&mut self) -> Vec<Step<'static>> {
         let key = receipts::key_of_a_check();
         let receipt = Receipt { key: &key, job: "" };
+
         let mut steps = vec![self.receipt(receipt, monotonic() + CONNECT_TIME_MAX)];
         steps.extend(self.outcome(receipt, &[]));
-        steps.extend(
-            RECEIPT_CHECKS
-                .map(|text| Step::unnamed(Role::Outcome, text, vec![Value::Bytes(key.to_vec())])),
-        );
+        for text in RECEIPT_CHECKS {
+            let parameters = vec![Value::Bytes(key.to_vec())];
+            steps.push(Step::unnamed(Role::Outcome, text, parameters));
+        }
         steps
     }
 
     /// Commits, and resets the session.
     pub(super) fn closing(&mut self, outcome: Option<(Receipt<'_>, &[u8])>) -> Vec<Step<'static>> {
         let mut steps = Vec::new();
+
         // A pooler must not see the commit itself fail: it would pass the server connection on before the reset.
         if self.is_pooled {
-            steps.extend(
-                ["set constraints all immediate", "close all"]
-                    .map(|text| self.own(Role::Own, text, vec![])),
-            );
+            steps.push(self.own(Role::Own, "set constraints all immediate", vec![]));
+            steps.push(self.own(Role::Own, "close all", vec![]));
         }
-        steps.extend(
-            outcome
-                .into_iter()
-                .flat_map(|(receipt, outcome)| self.outcome(receipt, outcome)),
-        );
+        if let Some((receipt, outcome)) = outcome {
+            steps.extend(self.outcome(receipt, outcome));
+        }
+
         steps.push(self.own(Role::Commit, "commit", vec![]));
         steps.extend(self.reset());
         steps
     }
 
-    /// Named statements stay. If a handler has added one, the next transaction begins by dropping them all.
+    /// Clears the session, except for named statements. If a handler has added one, the next
+    /// transaction begins by dropping them all.
     pub(super) fn reset(&mut self) -> Vec<Step<'static>> {
         let last: &[_] = if self.session.prepared.is_in_use() {
             &[UNLOCK_AND_LOOK]
         } else {
             &[UNLOCK, "deallocate all"]
         };
+
         RESETS
             .iter()
             .chain(last)

@@ -8,7 +8,7 @@ use super::flight::{Reply, Role, Session, Step};
 use super::values::{self, Type};
 use crate::{ANSWER_BYTES_MAX, Bounds, Error, Excess, Rows, Value};
 
-/// Types come and go with temporary tables.
+/// The cache is cleared above this size, because each temporary table has a new type.
 const KNOWN_MAX: usize = 4_096;
 
 /// For each type: its number, its name, its base, and the base of its element if it is an array with commas.
@@ -35,58 +35,52 @@ fn look_up() -> String {
 pub(super) struct Types(HashMap<Oid, Type>);
 
 impl Types {
-    /// Looks up those that are new. A type that is gone stays unknown.
+    /// Looks up the types that are not cached. A type that was dropped stays unknown.
     async fn learn(
         &mut self,
         session: &mut Session,
         oids: &[Oid],
-        bounds: Bounds,
+        limits: Bounds,
     ) -> Result<(), Error> {
         if self.0.len() > KNOWN_MAX {
             self.0.clear();
         }
-        let new: Vec<_> = oids
+        let missing: Vec<_> = oids
             .iter()
             .filter(|oid| !self.0.contains_key(oid))
             .map(|oid| Some(oid.to_string()))
             .collect();
-        if new.is_empty() {
+        if missing.is_empty() {
             return Ok(());
         }
+
         let text = look_up();
-        let step = Step::unnamed(Role::Statement, &text, vec![Value::Texts(new)]);
-        let reply = session
-            .fly(
-                &[step],
-                Some(Bounds {
-                    bytes_max: ANSWER_BYTES_MAX,
-                    excess: Excess::Refused,
-                    ..bounds
-                }),
-            )
-            .await?;
+        let step = Step::unnamed(Role::Statement, &text, vec![Value::Texts(missing)]);
+        let limits = Bounds {
+            bytes_max: ANSWER_BYTES_MAX,
+            excess: Excess::Refused,
+            ..limits
+        };
+        let reply = session.fly(&[step], Some(limits)).await?;
         if let Some(failure) = reply.failure {
             return Err(Error::Failed(failure.error));
         }
-        let oid = |value: &Value| {
-            if let Value::Integer(number) = value {
-                Oid::try_from(*number).ok()
-            } else {
-                None
-            }
+
+        let to_oid = |value: &Value| match value {
+            Value::Integer(number) => Oid::try_from(*number).ok(),
+            _ => None,
         };
         for row in reply.rows.values.chunks(4) {
-            if let [own, Value::Text(name), base, element] = row
-                && let (Some(own), Some(base)) = (oid(own), oid(base))
+            if let [oid, Value::Text(name), base, element] = row
+                && let Some(oid) = to_oid(oid)
+                && let Some(base) = to_oid(base)
             {
-                self.0.insert(
-                    own,
-                    Type {
-                        name: name.clone(),
-                        base,
-                        element: oid(element),
-                    },
-                );
+                let entry = Type {
+                    name: name.clone(),
+                    base,
+                    element: to_oid(element),
+                };
+                self.0.insert(oid, entry);
             }
         }
         Ok(())
@@ -96,25 +90,27 @@ impl Types {
     pub(super) async fn adapt(
         &mut self,
         session: &mut Session,
-        (parameters, oids): (&[Value], &[Oid]),
-        bounds: Bounds,
+        parameters: &[Value],
+        oids: &[Oid],
+        limits: Bounds,
     ) -> Result<Vec<Value>, Error> {
-        let lists = parameters
+        let list_oids: Vec<_> = parameters
             .iter()
             .zip(oids)
-            .filter(|(value, _)| values::is_list(value));
-        self.learn(
-            session,
-            &lists.map(|(_, oid)| *oid).collect::<Vec<_>>(),
-            bounds,
-        )
-        .await?;
-        let adapted = |index, value| values::adapt(value, self.0.get(oids.get(index)?)?);
-        parameters
-            .iter()
-            .enumerate()
-            .map(|(index, it)| adapted(index, it).unwrap_or_else(|| Ok(it.clone())))
-            .collect()
+            .filter(|(value, _)| values::is_list(value))
+            .map(|(_, oid)| *oid)
+            .collect();
+        self.learn(session, &list_oids, limits).await?;
+
+        let mut adapted = Vec::with_capacity(parameters.len());
+        for (index, value) in parameters.iter().enumerate() {
+            let wanted = oids.get(index).and_then(|oid| self.0.get(oid));
+            match wanted.and_then(|wanted| values::adapt(value, wanted)) {
+                Some(converted) => adapted.push(converted?),
+                None => adapted.push(value.clone()),
+            }
+        }
+        Ok(adapted)
     }
 
     /// Names the types of the columns, and converts arrays.
@@ -122,7 +118,7 @@ impl Types {
         &mut self,
         session: &mut Session,
         reply: Reply,
-        bounds: Bounds,
+        limits: Bounds,
     ) -> Result<Rows, Error> {
         let Reply {
             mut rows,
@@ -130,15 +126,18 @@ impl Types {
             column_types,
             ..
         } = reply;
-        self.learn(session, &column_types, bounds).await?;
+        self.learn(session, &column_types, limits).await?;
+
         for (column, oid) in column_types.iter().enumerate() {
             let Some(known) = self.0.get(oid) else {
                 continue;
             };
-            rows.columns[column].1.clone_from(&known.name);
+            let (_, type_name) = &mut rows.columns[column];
+            type_name.clone_from(&known.name);
             let Some(element) = known.element else {
                 continue;
             };
+
             for value in rows
                 .values
                 .iter_mut()
@@ -146,21 +145,20 @@ impl Types {
                 .step_by(column_types.len())
             {
                 let Value::Text(text) = &*value else { continue };
-                let others = bytes - text.len();
-                let array =
-                    match values::elements(text, element, |more| bounds.check(0, others + more)) {
-                        Err(_) if bounds.excess == Excess::Dropped => {
-                            return Ok(Rows {
-                                values: Vec::new(),
-                                is_dropped: true,
-                                ..rows
-                            });
-                        }
-                        array => array?,
-                    };
-                if let Some(array) = array {
-                    bytes = bytes - value.bytes() + array.bytes();
-                    *value = array;
+                let other_bytes = bytes - text.len();
+                let check_size = |array_bytes| limits.check(0, other_bytes + array_bytes);
+
+                match values::elements(text, element, check_size) {
+                    Ok(Some(array)) => {
+                        bytes = bytes - value.bytes() + array.bytes();
+                        *value = array;
+                    }
+                    Ok(None) => {}
+                    Err(_) if limits.excess == Excess::Dropped => {
+                        rows.drop_values();
+                        return Ok(rows);
+                    }
+                    Err(error) => return Err(error),
                 }
             }
         }

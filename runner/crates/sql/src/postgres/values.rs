@@ -24,6 +24,8 @@ const FLOATS: [Oid; 2] = [700, 701];
 const JSONS: [Oid; 2] = [114, 3802];
 const TIMESTAMPTZ: Oid = 1184;
 
+const SECONDS_PER_DAY: i32 = 86_400;
+
 /// A type, from the server's catalog.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Type {
@@ -59,6 +61,7 @@ pub(super) fn encode(value: &Value) -> Option<Cow<'_, [u8]>> {
         Value::Time(text) => format!("{text}{}", if text.contains(' ') { "+00" } else { "" }),
         Value::Boolean(boolean) => boolean.to_string(),
         Value::Integer(number) | Value::Milliseconds(number) => number.to_string(),
+        // Rust prints `inf`, and the server needs `infinity`.
         Value::Real(number) if number.is_infinite() => number.to_string() + "inity",
         Value::Real(number) => number.to_string(),
         Value::Texts(texts) => {
@@ -108,24 +111,21 @@ pub(super) fn adapt(value: &Value, wanted: &Type) -> Option<Result<Value, Error>
         }
         (Value::Json(text), Some(element)) => {
             let items: Vec<Option<&RawValue>> = serde_json::from_str(text).ok()?;
-            if !JSONS.contains(&element)
-                && items
-                    .iter()
-                    .flatten()
-                    .any(|item| item.get().starts_with('['))
-            {
+            let has_json_elements = JSONS.contains(&element);
+            let is_nested = |item: &&RawValue| item.get().starts_with('[');
+            if !has_json_elements && items.iter().flatten().any(is_nested) {
                 return Some(Err(Error::Invalid(
                     "expected a flat list for an array, and got a list of lists: pass text such as {{1,2},{3,4}}".into(),
                 )));
             }
+
             // Numbers keep their digits.
             let text = |item: &RawValue| match serde_json::from_str(item.get()) {
-                Ok(string) if !JSONS.contains(&element) => string,
+                Ok(string) if !has_json_elements => string,
                 _ => item.get().to_owned(),
             };
-            Some(Ok(Value::Texts(
-                items.into_iter().map(|item| item.map(text)).collect(),
-            )))
+            let texts = items.into_iter().map(|item| item.map(text)).collect();
+            Some(Ok(Value::Texts(texts)))
         }
         _ => None,
     }
@@ -151,6 +151,7 @@ fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
     let (pairs, []) = text.strip_prefix(b"\\x")?.as_chunks() else {
         return None;
     };
+
     pairs
         .iter()
         .map(|[high, low]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok())
@@ -161,53 +162,66 @@ fn from_hex(text: &[u8]) -> Option<Vec<u8>> {
 ///
 /// The session keeps its time zone, because that decides what `current_date` and times without a zone mean.
 fn in_utc(text: &str) -> Option<String> {
-    let numbers = |text: &str, separator| -> Option<Vec<i32>> {
-        text.split(separator)
-            .map(|part| part.parse::<u16>().ok().map(i32::from))
-            .collect()
-    };
-    let seconds = |text| {
-        Some(
-            numbers(text, ':')?
-                .iter()
-                .zip([3600, 60, 1])
-                .map(|(n, unit)| n * unit)
-                .sum::<i32>(),
-        )
-    };
     let (date, rest) = text.split_once(' ')?;
     let (time, offset) = rest.split_once(['+', '-'])?;
     let (time, fraction) = time.split_at(time.find('.').unwrap_or(time.len()));
-    let second = seconds(time)? + seconds(offset)? * if rest.contains('+') { -1 } else { 1 };
-    let [mut year, mut month, mut day] = numbers(date, '-')?[..] else {
+    let [mut year, mut month, mut day] = parse_numbers(date, '-')?[..] else {
         return None;
     };
-    let days_in = |year: i32, month| match month {
-        2 => 28 + i32::from(year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)),
+
+    let offset_sign = if rest.contains('+') { 1 } else { -1 };
+    let utc_seconds = parse_seconds(time)? - offset_sign * parse_seconds(offset)?;
+
+    // The offset may move the date into the previous or the next month.
+    day += utc_seconds.div_euclid(SECONDS_PER_DAY);
+    if day < 1 {
+        month -= 1;
+        if month == 0 {
+            year -= 1;
+            month = 12;
+        }
+        day += days_in_month(year, month);
+    } else if day > days_in_month(year, month) {
+        day -= days_in_month(year, month);
+        month += 1;
+        if month == 13 {
+            year += 1;
+            month = 1;
+        }
+    }
+    if !(1..=9999).contains(&year) {
+        return None;
+    }
+
+    let second_of_day = utc_seconds.rem_euclid(SECONDS_PER_DAY);
+    let hour = second_of_day / 3600;
+    let minute = second_of_day / 60 % 60;
+    let second = second_of_day % 60;
+    Some(format!(
+        "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z"
+    ))
+}
+
+fn parse_numbers(text: &str, separator: char) -> Option<Vec<i32>> {
+    text.split(separator)
+        .map(|part| part.parse::<u16>().ok().map(i32::from))
+        .collect()
+}
+
+/// Converts `HH`, `HH:MM` or `HH:MM:SS` to seconds.
+fn parse_seconds(text: &str) -> Option<i32> {
+    let parts = parse_numbers(text, ':')?;
+    let with_units = parts.iter().zip([3600, 60, 1]);
+    Some(with_units.map(|(count, unit)| count * unit).sum())
+}
+
+fn days_in_month(year: i32, month: i32) -> i32 {
+    let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
+    match month {
+        2 => 28 + i32::from(is_leap_year),
         4 | 6 | 9 | 11 => 30,
         _ => 31,
-    };
-    day += second.div_euclid(86_400);
-    if day < 1 {
-        (year, month) = if month == 1 {
-            (year - 1, 12)
-        } else {
-            (year, month - 1)
-        };
-        day += days_in(year, month);
-    } else if day > days_in(year, month) {
-        day -= days_in(year, month);
-        (year, month) = if month == 12 {
-            (year + 1, 1)
-        } else {
-            (year, month + 1)
-        };
     }
-    let second = second.rem_euclid(86_400);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    (1..=9999).contains(&year).then(|| {
-        format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
-    })
 }
 
 /// The elements of an array; `None` unless it has one dimension that starts at 1. `check` gets their size so far.
@@ -222,25 +236,37 @@ pub(super) fn elements(
     let Some(inner) = inner.filter(|inner| !inner.starts_with('{')) else {
         return Ok(None);
     };
-    let (mut rest, mut elements, mut bytes) = (inner.chars(), Vec::new(), 0);
+
+    let mut rest = inner.chars();
+    let mut elements = Vec::new();
+    let mut bytes = 0;
     while !rest.as_str().is_empty() {
-        let (mut item, mut is_in_quotes, has_quotes) =
-            (String::new(), false, rest.as_str().starts_with('"'));
-        while let Some(c) = rest.next() {
-            match c {
-                '"' => is_in_quotes = !is_in_quotes,
-                '\\' => item.extend(rest.next()),
-                ',' if !is_in_quotes => break,
-                _ => item.push(c),
-            }
-        }
+        let has_quotes = rest.as_str().starts_with('"');
+        let mut item = take_array_element(&mut rest);
         if element == TIMESTAMPTZ {
             item = in_utc(&item).unwrap_or(item);
         }
         let item = (has_quotes || item != "NULL").then_some(item);
+
         bytes += size_of::<Option<String>>() + item.as_ref().map_or(0, String::len);
         check(bytes)?;
         elements.push(item);
     }
     Ok(Some(Value::Texts(elements)))
+}
+
+/// Consumes one element and its comma. Returns the element without quotes and escapes.
+fn take_array_element(rest: &mut std::str::Chars<'_>) -> String {
+    let mut element = String::new();
+    let mut is_in_quotes = false;
+
+    while let Some(c) = rest.next() {
+        match c {
+            '"' => is_in_quotes = !is_in_quotes,
+            '\\' => element.extend(rest.next()),
+            ',' if !is_in_quotes => break,
+            _ => element.push(c),
+        }
+    }
+    element
 }

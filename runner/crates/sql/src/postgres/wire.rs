@@ -17,6 +17,29 @@ pub(super) const KEPT_BYTES_MAX: usize = 512 << 10;
 /// The SQLSTATE of `transaction_timeout`. The server then closes the connection, but the cause is the job's.
 pub(super) const TOO_LONG: &str = "25P04";
 
+/// A header has a tag and a length. The length counts its own bytes too.
+const LENGTH_BYTES: usize = 4;
+const HEADER_BYTES: usize = 1 + LENGTH_BYTES;
+
+/// The first byte of each message of the server.
+pub(super) mod tags {
+    pub(crate) const AUTHENTICATION: u8 = b'R';
+    pub(crate) const BACKEND_KEY: u8 = b'K';
+    pub(crate) const BIND_COMPLETE: u8 = b'2';
+    pub(crate) const COMMAND_COMPLETE: u8 = b'C';
+    pub(crate) const DATA_ROW: u8 = b'D';
+    pub(crate) const EMPTY_QUERY: u8 = b'I';
+    pub(crate) const ERROR: u8 = b'E';
+    pub(crate) const NO_DATA: u8 = b'n';
+    pub(crate) const NOTICE: u8 = b'N';
+    pub(crate) const NOTIFICATION: u8 = b'A';
+    pub(crate) const PARAMETER_DESCRIPTION: u8 = b't';
+    pub(crate) const PARAMETER_STATUS: u8 = b'S';
+    pub(crate) const PARSE_COMPLETE: u8 = b'1';
+    pub(crate) const READY_FOR_QUERY: u8 = b'Z';
+    pub(crate) const ROW_DESCRIPTION: u8 = b'T';
+}
+
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
@@ -48,14 +71,15 @@ impl Wire {
     /// The type of the next message, and the length of its body. Skips notifications and changed settings.
     pub(super) async fn header(&mut self) -> Result<(u8, usize), Error> {
         loop {
-            while self.input.len() < 5 {
+            while self.input.len() < HEADER_BYTES {
                 self.fill().await?;
             }
             let tag = self.input.get_u8();
             let length = (self.input.get_u32() as usize)
-                .checked_sub(4)
+                .checked_sub(LENGTH_BYTES)
                 .ok_or_else(malformed)?;
-            if !matches!(tag, b'A' | b'S') {
+
+            if !matches!(tag, tags::NOTIFICATION | tags::PARAMETER_STATUS) {
                 return Ok((tag, length));
             }
             self.body(length, 0).await?;
@@ -69,17 +93,20 @@ impl Wire {
         while self.input.len() < kept {
             self.fill().await?;
         }
-        let (body, mut skipped) = (self.input.split_to(kept), length - kept);
+
+        let body = self.input.split_to(kept);
         if kept > BUFFER_BYTES {
             // Lets the large allocation go with the body.
             self.input = BytesMut::from(&self.input[..]);
         }
-        while skipped > self.input.len() {
-            skipped -= self.input.len();
+
+        let mut to_skip = length - kept;
+        while to_skip > self.input.len() {
+            to_skip -= self.input.len();
             self.input.clear();
             self.fill().await?;
         }
-        self.input.advance(skipped);
+        self.input.advance(to_skip);
         Ok(body)
     }
 
@@ -88,21 +115,24 @@ impl Wire {
         loop {
             let (tag, length) = self.header().await?;
             let body = self.body(length, KEPT_BYTES_MAX).await?;
-            if tag != b'N' {
+            if tag != tags::NOTICE {
                 return Ok((tag, body));
             }
         }
     }
 
     /// Whether the server has ended an idle connection, with or without a last error. The error of a transaction that
-    /// took too long is left for the next flight to read.
+    /// took too long is left for the next pipeline to read.
     pub(super) fn has_ended(&mut self) -> bool {
         let polled = pin!(self.fill()).poll(&mut Context::from_waker(Waker::noop()));
-        (matches!(polled, Poll::Ready(Err(_))) || self.input.first() == Some(&b'E'))
-            && !self
-                .input
-                .windows(TOO_LONG.len())
-                .any(|code| code == TOO_LONG.as_bytes())
+        let is_closed = matches!(polled, Poll::Ready(Err(_)));
+        let has_error = self.input.first() == Some(&tags::ERROR);
+        if !is_closed && !has_error {
+            return false;
+        }
+
+        let mut windows = self.input.windows(TOO_LONG.len());
+        !windows.any(|code| code == TOO_LONG.as_bytes())
     }
 
     async fn fill(&mut self) -> Result<(), Error> {
@@ -162,7 +192,10 @@ impl<'a> Fields<'a> {
 
     /// The level of a `NoticeResponse`, and its message with detail and hint.
     pub(super) fn notice(mut self) -> (Level, String) {
-        let (mut level, mut parts) = (Level::Notice, Vec::new());
+        let mut level = Level::Notice;
+        let mut parts = Vec::new();
+
+        // Each field begins with its type, and a zero byte ends the list.
         while let Ok(&[field @ 1..=u8::MAX]) = self.bytes(1) {
             match (field, self.text()) {
                 (b'S' | b'V', severity) if severity == "WARNING" => level = Level::Warning,
@@ -182,6 +215,7 @@ impl<'a> Fields<'a> {
             constraint: None,
         };
         let mut is_fatal = false;
+
         while let Ok(&[field @ 1..=u8::MAX]) = self.bytes(1) {
             match (field, self.text()) {
                 (b'S' | b'V', severity) => is_fatal |= severity == "FATAL" || severity == "PANIC",

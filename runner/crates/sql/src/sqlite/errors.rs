@@ -22,10 +22,9 @@ const STATES: [(&str, &str); 10] = [
 ];
 
 pub(super) fn failed(sqlstate: &str, code: i32, message: impl Into<String>) -> Error {
-    let (sqlstate, code) = (sqlstate.into(), code.unsigned_abs());
     Error::Failed(DbError {
-        sqlstate,
-        code,
+        sqlstate: sqlstate.into(),
+        code: code.unsigned_abs(),
         message: message.into(),
         constraint: None,
     })
@@ -37,7 +36,8 @@ pub(super) fn over_memory() -> Error {
     ))
 }
 
-/// `access` is that of the statement: a lock that stops a writer need not stop readers.
+/// Converts SQLite's error to an outage, a limit or a failed statement. `access` is the statement's,
+/// because a lock that blocks a writer need not block readers.
 pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Error {
     let (code, message) = match error {
         rusqlite::Error::SqliteFailure(error, message) => (
@@ -47,27 +47,29 @@ pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Er
         rusqlite::Error::SqlInputError { error, msg, .. } => (error.extended_code, msg),
         other => return Error::Invalid(other.to_string()),
     };
-    let trouble = |from, advice| {
+    let outage = |from, advice| {
         Error::Unavailable(Trouble {
             from,
             message: format!("{}: {message}: {advice}", path.display()),
         })
     };
-    let sqlstate = match code & 0xff {
+
+    let primary_code = code & 0xff;
+    let sqlstate = match primary_code {
         ffi::SQLITE_BUSY | ffi::SQLITE_PROTOCOL => {
-            return trouble(access, "end the long transaction that holds the lock");
+            return outage(access, "end the long transaction that holds the lock");
         }
-        ffi::SQLITE_FULL => return trouble(access, "free space on its disk"),
+        ffi::SQLITE_FULL => return outage(access, "free space on its disk"),
         ffi::SQLITE_READONLY | ffi::SQLITE_PERM | ffi::SQLITE_CANTOPEN => {
             let advice = "let the runner's user write the file, its -wal and -shm, and its directory; two users need a \
                           shared group and a setgid directory (chmod g+ws)";
-            return trouble(access, advice);
+            return outage(access, advice);
         }
-        ffi::SQLITE_IOERR => return trouble(access, "check its disk, and the space on it"),
+        ffi::SQLITE_IOERR => return outage(access, "check its disk, and the space on it"),
         // A statement can cause this in an intact file, as by deleting from a full-text index what is not in it.
         ffi::SQLITE_CORRUPT if code == ffi::SQLITE_CORRUPT_VTAB => "XX002",
         ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB => {
-            return trouble(Access::Read, "name an intact SQLite file");
+            return outage(Access::Read, "name an intact SQLite file");
         }
         ffi::SQLITE_NOMEM => return over_memory(),
         ffi::SQLITE_TOOBIG => {
@@ -95,6 +97,7 @@ pub(super) fn convert(error: rusqlite::Error, path: &Path, access: Access) -> Er
             .map_or("42000", |(_, state)| state),
         _ => "HY000",
     };
+
     let constraint = message
         .split_once(" constraint failed: ")
         .map(|(_, name)| name.to_owned());

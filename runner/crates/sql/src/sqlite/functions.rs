@@ -133,8 +133,10 @@ fn regexp(call: &Context<'_>) -> rusqlite::Result<Option<bool>> {
     })?;
     let subject = text(call.get_raw(1));
 
-    let both = Option::as_ref(&pattern).zip(subject);
-    Ok(both.map(|(pattern, subject)| pattern.is_match(&subject)))
+    match (Option::as_ref(&pattern), subject) {
+        (Some(pattern), Some(subject)) => Ok(Some(pattern.is_match(&subject))),
+        _ => Ok(None),
+    }
 }
 
 /// In `sqlite3`, classes such as `\w` have only ASCII, and `.` matches a line break.

@@ -38,9 +38,13 @@ const NO_OTHER_FILE: &str =
 
 /// The name of a pragma, and its value, which may be empty.
 fn pragma(text: &str) -> Option<(Token<'_>, Token<'_>)> {
-    let mut all = tokens(Dialect::Sqlite, text).filter(|token| !token.is("; = ( )"));
-    all.next().filter(|first| first.is("pragma"))?;
-    let [first, second, third, fourth] = [(); 4].map(|()| all.next().unwrap_or_default());
+    let mut words = tokens(Dialect::Sqlite, text).filter(|token| !token.is("; = ( )"));
+    if !words.next()?.is("pragma") {
+        return None;
+    }
+
+    // The name may follow a schema, as in `main.foreign_keys`.
+    let [first, second, third, fourth] = [(); 4].map(|()| words.next().unwrap_or_default());
     Some(if second.text == "." {
         (third, fourth)
     } else {
@@ -49,21 +53,19 @@ fn pragma(text: &str) -> Option<(Token<'_>, Token<'_>)> {
 }
 
 fn check_pragma(name: Token<'_>, value: Token<'_>) -> Result<(), String> {
-    let is_wal = name.is("journal_mode") && value.is("wal");
-    match name.is(REPORTS)
-        || name.is(TIDYING)
-        || name.is(SETTINGS) && value.text.is_empty()
-        || is_wal
-    {
-        true => Ok(()),
-        false => Err(format!(
-            "PRAGMA {} is not supported: run it in the application",
-            name.text
-        )),
+    let enables_wal = name.is("journal_mode") && value.is("wal");
+    let only_reads = name.is(REPORTS) || name.is(SETTINGS) && value.text.is_empty();
+    if only_reads || name.is(TIDYING) || enables_wal {
+        return Ok(());
     }
+
+    Err(format!(
+        "PRAGMA {} is not supported: run it in the application",
+        name.text
+    ))
 }
 
-/// Refuses by its words what the connection would refuse.
+/// Rejects a statement by its keywords if the connection's authorizer would reject it.
 pub(crate) fn check_support(text: &str) -> Result<(), String> {
     let statement = Statement::of(text);
     let is_copy =
@@ -71,17 +73,23 @@ pub(crate) fn check_support(text: &str) -> Result<(), String> {
     if is_copy || statement.starts_with(Dialect::Sqlite, "attach detach") {
         return Err(NO_OTHER_FILE.to_owned());
     }
-    pragma(text).map_or(Ok(()), |(name, value)| check_pragma(name, value))
+
+    match pragma(text) {
+        Some((name, value)) => check_pragma(name, value),
+        None => Ok(()),
+    }
 }
 
 /// False for a statement that fails in a transaction, or does nothing there.
 pub(crate) fn fits_in_transaction(text: &str) -> bool {
     let (name, value) = pragma(text).unwrap_or_default();
-    let is_change = name.is("synchronous journal_mode")
+    let is_fixed_in_transaction = name.is("synchronous journal_mode")
         || name.is("foreign_keys") && !value.is("on 1 true yes");
-    !(is_change && !value.text.is_empty()
-        || name.is("wal_checkpoint")
-        || Statement::of(text).starts_with(Dialect::Sqlite, "vacuum"))
+    if is_fixed_in_transaction && !value.text.is_empty() {
+        return false;
+    }
+
+    !name.is("wal_checkpoint") && !Statement::of(text).starts_with(Dialect::Sqlite, "vacuum")
 }
 
 pub(crate) fn sets_pragma(text: &str) -> bool {
@@ -109,23 +117,17 @@ pub(super) struct Watched {
     pub(super) table: Option<String>,
     /// The last row that it has inserted there.
     pub(super) last_id: Option<i64>,
-    /// What it may not do.
+    /// Why the authorizer has rejected the statement.
     pub(super) refusal: Option<String>,
     pub(super) is_over_memory: bool,
 }
 
 impl Watched {
-    pub(super) fn new(
-        Bounds {
-            deadline,
-            bytes_max,
-            ..
-        }: Bounds,
-        is_vacuum: bool,
-    ) -> Self {
-        let memory_max = memory_used() + GROWTH_BYTES_MAX.max(bytes_max as i64);
+    pub(super) fn new(limits: Bounds, is_vacuum: bool) -> Self {
+        let memory_max = memory_used() + GROWTH_BYTES_MAX.max(limits.bytes_max as i64);
+
         Self {
-            deadline,
+            deadline: limits.deadline,
             memory_max,
             is_vacuum,
             table: None,
@@ -162,12 +164,15 @@ impl Guard {
         connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
+
         let guard = shared.clone();
         connection.authorizer(Some(move |context: AuthContext<'_>| {
             guard.lock().authorize(context)
         }))?;
+
         let guard = shared.clone();
         connection.progress_handler(INSTRUCTIONS, Some(move || guard.lock().must_stop()))?;
+
         let guard = shared.clone();
         connection.update_hook(Some(move |action, _: &str, table: &str, id| {
             if action == Action::SQLITE_INSERT
@@ -177,6 +182,7 @@ impl Guard {
                 statement.last_id = Some(id);
             }
         }))?;
+
         let guard = shared.clone();
         connection.busy_handler(Some(move |_| {
             std::thread::sleep(NAP);
@@ -189,10 +195,12 @@ impl Guard {
         let Some(statement) = &mut self.statement else {
             return false;
         };
+
         statement.is_over_memory |= memory_used() > statement.memory_max;
         self.is_closed || statement.is_over_memory || monotonic() >= statement.deadline
     }
 
+    /// SQLite's authorizer: allows or denies one action of a handler's statement.
     fn authorize(&mut self, context: AuthContext<'_>) -> Authorization {
         let Some(statement) = &mut self.statement else {
             return Authorization::Allow;
@@ -202,7 +210,8 @@ impl Guard {
             text,
             ..Token::default()
         };
-        statement.refusal = Some(match context.action {
+
+        let refusal = match context.action {
             AuthAction::Attach { filename: "" } | AuthAction::Transaction { .. }
                 if statement.is_vacuum =>
             {
@@ -221,7 +230,7 @@ impl Guard {
             } if word(name).is("load_extension fts3_tokenizer") => {
                 format!("a statement may not load code, and this one calls {name}")
             }
-            // It would replace the wait that a timeout can end.
+            // This pragma would replace the busy handler, whose wait a timeout can end.
             AuthAction::Pragma {
                 pragma_name: name, ..
             } if word(name).is("busy_timeout") => {
@@ -232,17 +241,19 @@ impl Guard {
                 pragma_value: value,
             } => {
                 self.has_traces |= value.is_some() && !word(name).is(REPORTS);
-                let Err(why) = check_pragma(word(name), word(value.unwrap_or_default())) else {
-                    return Authorization::Allow;
-                };
-                why
+                match check_pragma(word(name), word(value.unwrap_or_default())) {
+                    Ok(()) => return Authorization::Allow,
+                    Err(reason) => reason,
+                }
             }
             AuthAction::Insert { table_name } if context.accessor.is_none() => {
                 statement.table.get_or_insert_with(|| table_name.into());
                 return Authorization::Allow;
             }
             _ => return Authorization::Allow,
-        });
+        };
+
+        statement.refusal = Some(refusal);
         Authorization::Deny
     }
 }

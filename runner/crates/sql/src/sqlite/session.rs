@@ -31,75 +31,107 @@ pub(super) struct Session {
     guard: Arc<Mutex<Guard>>,
     path: PathBuf,
     /// The file and its write-ahead log, if it has one, as they were opened.
-    files: Vec<(PathBuf, Option<(u64, u64)>)>,
-    /// Whether what statements have left stays until the rollback.
+    files: Vec<(PathBuf, Option<FileId>)>,
+    /// Whether temporary tables and pragmas may stay until the rollback.
     is_in_session: bool,
     /// Why no call may follow.
     end: Option<Error>,
 }
 
-/// Device and inode. This must not open the file: closing it would release the locks of the whole process.
-fn identity(path: &Path) -> Option<(u64, u64)> {
-    path.metadata().ok().map(|file| (file.dev(), file.ino()))
+#[derive(PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
+}
+
+/// This must not open the file: closing it would release the locks of the whole process.
+fn identity(path: &Path) -> Option<FileId> {
+    let metadata = path.metadata().ok()?;
+    Some(FileId {
+        device: metadata.dev(),
+        inode: metadata.ino(),
+    })
 }
 
 /// Explains where a path starts, because frameworks differ.
 fn base(path: &Path) -> &'static str {
-    match path.is_absolute() {
-        true => {
-            " (sqlite:///a.db is /a.db here, unlike in SQLAlchemy: for a relative path, write sqlite:a.db)"
-        }
-        false => " (a relative path starts in the working directory)",
+    if path.is_absolute() {
+        " (sqlite:///a.db is /a.db here, unlike in SQLAlchemy: for a relative path, write sqlite:a.db)"
+    } else {
+        " (a relative path starts in the working directory)"
+    }
+}
+
+/// Opens the file with the driver's hooks and functions. Also returns its application id.
+fn open_connection(file: &Path, guard: &Arc<Mutex<Guard>>) -> rusqlite::Result<(Connection, i32)> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let mut connection = Connection::open_with_flags(file, flags)?;
+
+    Guard::install(guard, &mut connection)?;
+    functions::install(&connection)?;
+    times::install(&connection)?;
+
+    let application_id = connection.pragma_query_value(None, "application_id", |row| row.get(0))?;
+    Ok((connection, application_id))
+}
+
+/// Gives a `-wal` or `-shm` file the group of its database. SQLite creates both with this user's
+/// group, which locks out the application. Where this fails, as under the systemd unit, only a setgid
+/// directory helps, which the doctor checks.
+fn copy_group(database: &Path, companion: &Path) {
+    let group_of = |path: &Path| path.metadata().ok().map(|file| file.gid());
+
+    if companion.exists() && group_of(companion) != group_of(database) {
+        let _ = lchown(companion, None, group_of(database));
+    }
+}
+
+fn statement_access(is_read_only: bool) -> Access {
+    if is_read_only {
+        Access::Read
+    } else {
+        Access::Autocommit
     }
 }
 
 impl Session {
     pub(super) fn open(path: &Path, guard: Arc<Mutex<Guard>>) -> Result<Self, Trouble> {
-        let cannot = |why: &dyn std::fmt::Display| {
-            Trouble::down(format!("cannot open {}: {why}", path.display()))
+        let open_error = |reason: &dyn std::fmt::Display| {
+            Trouble::down(format!("cannot open {}: {reason}", path.display()))
         };
+
         // SQLite gives some relative names a special meaning.
         let file = path.canonicalize().map_err(|error| {
-            cannot(&format!(
+            open_error(&format!(
                 "{error}: create the database, or correct its URL{}",
                 base(path)
             ))
         })?;
         if !file.is_file() {
-            return Err(cannot(&"it is not a file: correct the URL"));
+            return Err(open_error(&"it is not a file: correct the URL"));
         }
+
         let mut files = vec![(path.to_owned(), identity(&file))];
-        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-        let opened = Connection::open_with_flags(&file, flags).and_then(|mut connection| {
-            Guard::install(&guard, &mut connection)?;
-            functions::install(&connection)?;
-            times::install(&connection)?;
-            let id: i32 =
-                connection.pragma_query_value(None, "application_id", |row| row.get(0))?;
-            Ok((connection, id))
-        });
-        let (connection, id) =
+        let opened = open_connection(&file, &guard);
+        let (connection, application_id) =
             opened.map_err(|error| match convert(error, path, Access::Read) {
-                Error::Unavailable(trouble) => trouble,
-                other => cannot(&other),
+                Error::Unavailable(outage) => outage,
+                other => open_error(&other),
             })?;
-        if OWN_FILES.contains(&&id.to_be_bytes()) {
-            return Err(cannot(
+        if OWN_FILES.contains(&&application_id.to_be_bytes()) {
+            return Err(open_error(
                 &"it is a store or a spool of Hourhand: name the application's database",
             ));
         }
+
         let name = file.file_name().unwrap_or_default().display();
-        let [log, index] = ["wal", "shm"].map(|end| file.with_file_name(format!("{name}-{end}")));
-        // SQLite creates both with this user's group, which locks out the application. Where this fails, as under the
-        // systemd unit, only a setgid directory helps, which the doctor checks.
-        let group_of = |path: &Path| path.metadata().ok().map(|file| file.gid());
-        for companion in [&log, &index]
-            .into_iter()
-            .filter(|it| it.exists() && group_of(it) != group_of(&file))
-        {
-            let _ = lchown(companion, None, group_of(&file));
+        let [wal, shm] = ["wal", "shm"].map(|end| file.with_file_name(format!("{name}-{end}")));
+        copy_group(&file, &wal);
+        copy_group(&file, &shm);
+        if let Some(wal_id) = identity(&wal) {
+            files.push((wal, Some(wal_id)));
         }
-        files.extend(identity(&log).map(|id| (log, Some(id))));
+
         Ok(Self {
             connection,
             guard,
@@ -134,6 +166,7 @@ impl Session {
         }
     }
 
+    /// Runs a statement that commits by itself, and keeps the session for further ones.
     pub(super) fn in_session(
         &mut self,
         query: Query<'_>,
@@ -145,17 +178,19 @@ impl Session {
             self.is_in_session = true;
         }
         self.wait_for_locks(Some(query.bounds.deadline));
-        // Without a transaction, a statement that is left after too many rows would commit.
-        let may_be_left = query.bounds.excess == Excess::Refused
+
+        // Without a transaction, a statement that is abandoned after too many rows would commit.
+        let needs_transaction = query.bounds.excess == Excess::Refused
             && Statement::of(query.text).has(Dialect::Sqlite, "returning");
-        if may_be_left {
+        if needs_transaction {
             self.own("begin", [])?;
         }
+
         let result = self
             .statement(query, is_read_only)
             .and_then(|rows| match self.moved() {
-                _ if may_be_left => self.commit_now().map(|()| rows),
-                Some(why) => Err(Error::Unavailable(Trouble::down(why))),
+                _ if needs_transaction => self.commit_now().map(|()| rows),
+                Some(reason) => Err(Error::Unavailable(Trouble::down(reason))),
                 None => Ok(rows),
             });
         let result = self.finish(result);
@@ -163,30 +198,29 @@ impl Session {
         result
     }
 
+    /// Fails if a deferred foreign key is violated.
     pub(super) fn try_commit(&self) -> Result<(), Error> {
-        let (mut violations, mut most) = (0, 0);
+        let mut violations = 0;
+        let mut high_water_mark = 0;
         // SAFETY: the connection is open, only this thread uses it, and both pointers are valid.
         unsafe {
             ffi::sqlite3_db_status(
                 self.connection.handle(),
                 ffi::SQLITE_DBSTATUS_DEFERRED_FKS,
                 &raw mut violations,
-                &raw mut most,
+                &raw mut high_water_mark,
                 0,
             )
         };
-        let violated = || {
-            failed(
-                "23503",
-                ffi::SQLITE_CONSTRAINT_FOREIGNKEY,
-                "FOREIGN KEY constraint failed",
-            )
-        };
+
         if violations == 0 {
-            Ok(())
-        } else {
-            Err(violated())
+            return Ok(());
         }
+        Err(failed(
+            "23503",
+            ffi::SQLITE_CONSTRAINT_FOREIGNKEY,
+            "FOREIGN KEY constraint failed",
+        ))
     }
 
     pub(super) fn alone(&mut self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
@@ -194,13 +228,13 @@ impl Session {
             let result = self.in_session(query, is_read_only);
             return self.finish(result);
         }
+
         self.start("begin", Some(query.bounds.deadline))?;
         let result = self.statement(query, is_read_only).and_then(|rows| {
-            if is_read_only {
-                Ok(rows)
-            } else {
-                self.commit_now().map(|()| rows)
+            if !is_read_only {
+                self.commit_now()?;
             }
+            Ok(rows)
         });
         self.finish(result)
     }
@@ -210,15 +244,9 @@ impl Session {
         if Statement::of(query.text).has(Dialect::Sqlite, "pragma") {
             return Ok(());
         }
+
         self.wait_for_locks(None);
-        match self.compiled(
-            query,
-            if is_read_only {
-                Access::Read
-            } else {
-                Access::Autocommit
-            },
-        ) {
+        match self.compiled(query, statement_access(is_read_only)) {
             Err(Error::Failed(error)) if error.sqlstate == SYNTAX_ERROR => {
                 Err(Error::Invalid(error.to_string()))
             }
@@ -232,9 +260,12 @@ impl Session {
         first: Query<'_>,
     ) -> Result<Rows, Error> {
         self.start("begin immediate", Some(first.bounds.deadline))?;
-        if let Some(Err(error)) = receipt.map(|receipt| self.insert(receipt)) {
+        if let Some(receipt) = receipt
+            && let Err(error) = self.insert(receipt)
+        {
             return self.finish(Err(error));
         }
+
         self.forget_last_id();
         self.run(first)
     }
@@ -253,7 +284,11 @@ impl Session {
     pub(super) fn commit(&mut self, outcome: Option<(&Key, &[u8])>) -> Result<(), Error> {
         self.expect_transaction()?;
         self.wait_for_locks(None);
-        let written = outcome.map_or(Ok(()), |(key, outcome)| self.write_outcome(key, outcome));
+
+        let written = match outcome {
+            Some((key, outcome)) => self.write_outcome(key, outcome),
+            None => Ok(()),
+        };
         let result = written.and_then(|()| self.commit_now());
         self.finish(result)
     }
@@ -264,11 +299,13 @@ impl Session {
         self.finish(result)
     }
 
+    /// Checks that the file can be read and locked, and that a receipt fits. The caller rolls back.
     fn probe(&self, receipts: bool) -> Result<(), Error> {
         let read = self
             .connection
             .query_row("select count(*) from sqlite_schema", [], |_| Ok(()));
         read.map_err(|error| convert(error, &self.path, Access::Read))?;
+
         // SQLite does not wait for the lock of a writer while it has that of a reader.
         self.own("rollback", [])?;
         if self.connection.is_readonly(MAIN_DB).unwrap_or(true) {
@@ -276,6 +313,7 @@ impl Session {
             let error = rusqlite::Error::SqliteFailure(error, Some("the file is read-only".into()));
             return Err(convert(error, &self.path, Access::Autocommit));
         }
+
         self.own("begin immediate", [])?;
         if receipts {
             let key = &Key::default();
@@ -293,28 +331,35 @@ impl Session {
         Ok(())
     }
 
-    /// A wait takes at most half of the time that is left, so that it is not mistaken for a slow handler.
+    /// Limits the wait for locks to half of the time that is left, so that the wait is not mistaken
+    /// for a slow handler.
     fn wait_for_locks(&self, deadline: Option<Monotonic>) {
         let now = monotonic();
-        let wait = deadline.map_or(LOCK_WAIT, |end| {
-            LOCK_WAIT.min(end.saturating_duration_since(now) / 2)
-        });
+        let wait = match deadline {
+            Some(deadline) => LOCK_WAIT.min(deadline.saturating_duration_since(now) / 2),
+            None => LOCK_WAIT,
+        };
         self.guard.lock().locks_until = now + wait;
     }
 
     fn start(&mut self, begin: &str, deadline: Option<Monotonic>) -> Result<(), Error> {
-        self.end.clone().map_or(Ok(()), Err)?;
-        if let Some(why) = self.moved() {
-            return Err(self.end_with(Error::Broken(why)));
+        if let Some(error) = &self.end {
+            return Err(error.clone());
         }
+        if let Some(reason) = self.moved() {
+            return Err(self.end_with(Error::Broken(reason)));
+        }
+
         self.wait_for_locks(deadline);
         self.forget_last_id();
-        self.own(begin, [])
-            .map(drop)
-            .or_else(|error| self.finish(Err(error)))
+        match self.own(begin, []) {
+            Ok(_) => Ok(()),
+            Err(error) => self.finish(Err(error)),
+        }
     }
 
-    /// Leaves no transaction open. Trouble ends the connection: a file that was opened read-only stays so.
+    /// Rolls back what is not committed, and returns `result`. An outage also ends the connection,
+    /// because a file that was opened read-only stays so.
     fn finish<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         self.rollback();
         result.map_err(|error| match error {
@@ -342,15 +387,13 @@ impl Session {
     }
 
     fn commit_now(&self) -> Result<(), Error> {
-        if let Some(why) = self.moved() {
-            return Err(Error::Unavailable(Trouble::down(why)));
+        if let Some(reason) = self.moved() {
+            return Err(Error::Unavailable(Trouble::down(reason)));
         }
+
         self.wait_for_locks(None);
-        match self
-            .connection
-            .prepare_cached("commit")
-            .and_then(|mut commit| commit.execute([]))
-        {
+        let commit = self.connection.prepare_cached("commit");
+        match commit.and_then(|mut commit| commit.execute([])) {
             Ok(_) => Ok(()),
             // The commit may be in the file although the last write or sync has failed.
             Err(error) if error.sqlite_error_code() == Some(ffi::ErrorCode::SystemIoFailure) => {
@@ -370,7 +413,7 @@ impl Session {
         let changed = self
             .connection
             .prepare_cached(text)
-            .and_then(|mut own| own.execute(parameters));
+            .and_then(|mut statement| statement.execute(parameters));
         changed.map_err(|error| convert(error, &self.path, Access::Autocommit))
     }
 
@@ -391,11 +434,9 @@ impl Session {
     }
 
     fn write_outcome(&self, key: &Key, outcome: &[u8]) -> Result<(), Error> {
-        // Not `on_receipts`: the insert has worked, so an error is the handler's doing.
-        match self.own(
-            "update main.hourhand_receipts set outcome = ? where job_key = ?",
-            (outcome, key),
-        )? {
+        // Unlike the insert, a failure here is no outage: the handler has caused it.
+        let text = "update main.hourhand_receipts set outcome = ? where job_key = ?";
+        match self.own(text, (outcome, key))? {
             1 => Ok(()),
             _ => Err(Error::Invalid(
                 "the job's receipt is gone: do not change hourhand_receipts".into(),
@@ -403,61 +444,52 @@ impl Session {
         }
     }
 
-    /// Runs a handler's statement under the guard.
+    /// Runs a handler's statement, under the hooks that limit its time, memory and actions.
     fn statement(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        // It attaches a temporary database, and has a transaction of its own.
+        let set_limit = |limit, value| drop(self.connection.set_limit(limit, value));
+
+        // VACUUM attaches a temporary database, and has a transaction of its own.
         let is_vacuum = Statement::of(query.text).starts_with(Dialect::Sqlite, "vacuum");
-        let attach = |most| {
-            drop(
-                self.connection
-                    .set_limit(Limit::SQLITE_LIMIT_ATTACHED, most),
-            )
-        };
-        attach(is_vacuum.into());
+        set_limit(Limit::SQLITE_LIMIT_ATTACHED, is_vacuum.into());
         let value_max = VALUE_BYTES_MAX.max(query.bounds.bytes_max.try_into().unwrap_or(0));
-        drop(
-            self.connection
-                .set_limit(Limit::SQLITE_LIMIT_LENGTH, value_max),
-        );
+        set_limit(Limit::SQLITE_LIMIT_LENGTH, value_max);
+
         self.guard.lock().statement = Some(Watched::new(query.bounds, is_vacuum));
         let result = self.answer(query, is_read_only);
-        attach(0);
-        let watched = self.guard.lock().statement.take();
-        match (result, watched) {
-            (
-                Err(_),
-                Some(Watched {
-                    refusal: Some(why), ..
-                }),
-            ) => Err(Error::Invalid(why)),
-            // SQLite reports this as a full disk.
-            (
-                Err(Error::Unavailable(_)),
-                Some(Watched {
-                    table: Some(table), ..
-                }),
-            ) if self.has_no_ids(&table) => Err(failed(
-                "2200H",
-                ffi::SQLITE_FULL,
-                format!("the AUTOINCREMENT of {table} has no ids left"),
-            )),
-            (
-                Err(_),
-                Some(Watched {
-                    is_over_memory: true,
-                    ..
-                }),
-            ) => Err(over_memory()),
-            (
-                Ok(rows),
-                Some(Watched {
-                    last_id: Some(id), ..
-                }),
-            ) if rows.changed > 0 => Ok(Rows {
-                last_id: id.try_into().ok(),
-                ..rows
-            }),
-            (result, _) => result,
+        set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0);
+        let Some(observed) = self.guard.lock().statement.take() else {
+            return result;
+        };
+
+        let last_id = observed.last_id;
+        let mut rows = result.map_err(|error| self.explain_error(error, observed))?;
+        if let Some(id) = last_id
+            && rows.changed > 0
+        {
+            rows.last_id = id.try_into().ok();
+        }
+        Ok(rows)
+    }
+
+    /// Replaces SQLite's error with its real cause, if the hooks have recorded one.
+    fn explain_error(&self, error: Error, statement: Watched) -> Error {
+        if let Some(reason) = statement.refusal {
+            return Error::Invalid(reason);
+        }
+
+        // SQLite reports exhausted ids as a full disk.
+        if let Error::Unavailable(_) = error
+            && let Some(table) = &statement.table
+            && self.has_no_ids(table)
+        {
+            let message = format!("the AUTOINCREMENT of {table} has no ids left");
+            return failed("2200H", ffi::SQLITE_FULL, message);
+        }
+
+        if statement.is_over_memory {
+            over_memory()
+        } else {
+            error
         }
     }
 
@@ -466,8 +498,9 @@ impl Session {
         self.connection.query_row(text, [table], |_| Ok(())).is_ok()
     }
 
+    /// Prepares exactly one statement, and rejects a write if the access is `read`.
     fn compiled(&self, query: Query<'_>, access: Access) -> Result<rusqlite::Statement<'_>, Error> {
-        let fail = |error| convert(error, &self.path, access);
+        let classify = |error| convert(error, &self.path, access);
         let invalid = |what| {
             Err(Error::Invalid(format!(
                 "expected one statement, and got {what}"
@@ -476,15 +509,17 @@ impl Session {
         if query.text.contains('\0') {
             return invalid("a text with a zero byte");
         }
+
         // Not `prepare`, which calls itself for each further statement until the stack is full. Never cached, because
         // SQLite authorizes a statement only while it prepares it.
         let mut batch = Batch::new(&self.connection, query.text);
-        let Some(statement) = batch.next().map_err(fail)? else {
+        let Some(statement) = batch.next().map_err(classify)? else {
             return invalid("none");
         };
         if !matches!(batch.next(), Ok(None)) {
             return invalid("several: send each one alone");
         }
+
         if !statement.readonly() && access == Access::Read {
             let message = "cannot write in a read-only transaction";
             return Err(failed("25006", ffi::SQLITE_READONLY, message));
@@ -493,49 +528,49 @@ impl Session {
     }
 
     fn answer(&self, query: Query<'_>, is_read_only: bool) -> Result<Rows, Error> {
-        let access = if is_read_only {
-            Access::Read
-        } else {
-            Access::Autocommit
-        };
-        let fail = |error| convert(error, &self.path, access);
+        let access = statement_access(is_read_only);
+        let classify = |error| convert(error, &self.path, access);
+
         let text = times::comparable(&self.connection, query)?;
-        let mut statement = self.compiled(
-            Query {
-                text: &text,
-                ..query
-            },
-            access,
-        )?;
-        values::bind(&mut statement, query.parameters, fail)?;
+        let rewritten = Query {
+            text: &text,
+            ..query
+        };
+        let mut statement = self.compiled(rewritten, access)?;
+        values::bind(&mut statement, query.parameters, classify)?;
 
         let mut answer = Rows::default();
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         let mut rows = statement.raw_query();
-        while let Some(row) = rows.next().map_err(fail)? {
-            // Only now: the first step prepares the statement again if the schema has changed.
+        while let Some(row) = rows.next().map_err(classify)? {
+            // The columns are read after the first step, which prepares the statement again if the
+            // schema has changed.
             if count == 0 {
                 answer.columns = columns(row.as_ref());
             }
             count += 1;
+
             for index in 0..answer.columns.len() {
-                let value = row.get_ref(index).map_err(fail)?;
-                if !query
-                    .bounds
-                    .keeps(&mut answer, count, bytes + values::length(value))?
-                {
+                let value = row.get_ref(index).map_err(classify)?;
+                let bytes_with_value = bytes + values::length(value);
+                if !query.bounds.keeps(&mut answer, count, bytes_with_value)? {
                     break;
                 }
-                let value = values::read(value, &answer.columns[index].1);
+
+                let (_, declared_type) = &answer.columns[index];
+                let value = values::read(value, declared_type);
                 bytes += value.bytes();
                 answer.values.push(value);
             }
         }
         drop(rows);
+
         query.bounds.keeps(&mut answer, count, bytes)?;
         if count == 0 {
             answer.columns = columns(&statement);
         }
+
         // After other statements, `changes` is still that of an earlier one.
         if !statement.readonly()
             && Statement::of(query.text)
@@ -548,11 +583,9 @@ impl Session {
 }
 
 fn columns(statement: &rusqlite::Statement<'_>) -> Vec<(String, String)> {
-    let named = |column: rusqlite::Column<'_>| {
-        (
-            column.name().into(),
-            column.decl_type().unwrap_or_default().to_ascii_lowercase(),
-        )
+    let name_and_type = |column: rusqlite::Column<'_>| {
+        let declared_type = column.decl_type().unwrap_or_default();
+        (column.name().into(), declared_type.to_ascii_lowercase())
     };
-    statement.columns().map(named).collect()
+    statement.columns().map(name_and_type).collect()
 }

@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
 use rusqlite::Connection;
-use rusqlite::types::Value as Stored;
+use rusqlite::types::Value as SqliteValue;
 
 use self::comparison::{Column, OPERATORS, Operator};
 use crate::driver::Query;
@@ -73,11 +73,8 @@ pub(super) fn comparable<'a>(
     connection: &Connection,
     query: Query<'a>,
 ) -> Result<Cow<'a, str>, Error> {
-    if !query
-        .parameters
-        .iter()
-        .any(|value| form_of(value).is_some())
-    {
+    let is_time = |value| form_of(value).is_some();
+    if !query.parameters.iter().any(is_time) {
         return Ok(query.text.into());
     }
 
@@ -89,10 +86,8 @@ pub(super) fn comparable<'a>(
     let mut samples = HashMap::new();
     let mut collated_ends = BTreeSet::new();
 
-    for placeholder in statement
-        .matching_placeholders(Dialect::Sqlite)
-        .unwrap_or_default()
-    {
+    let placeholders = statement.matching_placeholders(Dialect::Sqlite);
+    for placeholder in placeholders.unwrap_or_default() {
         let value = &query.parameters[placeholder.index];
         let Some(form) = form_of(value) else {
             continue;
@@ -102,7 +97,10 @@ pub(super) fn comparable<'a>(
 
         // Arithmetic may turn milliseconds into seconds.
         let is_scaled = place.after.first().is_some_and(|next| next.is("/ *"));
-        let Some((column, operator)) = comparison::find(place).filter(|_| !is_scaled) else {
+        if is_scaled {
+            continue;
+        }
+        let Some((column, operator)) = comparison::find(place) else {
             continue;
         };
         // Any column may store a module's text.
@@ -122,9 +120,11 @@ pub(super) fn comparable<'a>(
 
         match (decision, operator) {
             (Decision::Refuse(advice), _) => return Err(refusal(column, advice)),
-            (Decision::Collate, Operator::Comparison) => _ = collated_ends.insert(range.end),
+            (Decision::Collate, Operator::Comparison) => {
+                collated_ends.insert(range.end);
+            }
             (Decision::Collate, Operator::In { column_end }) => {
-                _ = collated_ends.insert(column_end)
+                collated_ends.insert(column_end);
             }
             (Decision::Collate, Operator::Assignment) | (Decision::Keep, _) => {}
         }
@@ -179,13 +179,15 @@ fn operand<'a>(
         depth += i32::from(token.is("(")) - i32::from(token.is(")"));
         depth == 0
     });
-    closing.map_or((form, placeholder), |closing| {
-        (wider_form, start..closing.end())
-    })
+    match closing {
+        Some(closing) => (wider_form, start..closing.end()),
+        None => (form, placeholder),
+    }
 }
 
-/// `sample` has values of the column, without `NULL`.
-fn decide(form: Form<'_>, sample: &[Stored], is_time_of_job: bool) -> Decision {
+/// Decides how a parameter of this form is compared with a column. `sample` has values of the column,
+/// without `NULL`.
+fn decide(form: Form<'_>, sample: &[SqliteValue], is_time_of_job: bool) -> Decision {
     let numbers: Vec<f64> = sample.iter().filter_map(number).collect();
     let has_only_numbers = !numbers.is_empty() && numbers.len() == sample.len();
     let has_only_time_text = !sample.is_empty() && sample.iter().all(is_time_text);
@@ -216,31 +218,33 @@ fn decide(form: Form<'_>, sample: &[Stored], is_time_of_job: bool) -> Decision {
     }
 }
 
-fn sorts_with(stored: &Stored, parameter: &TimeText<'_>) -> bool {
+fn sorts_with(stored: &SqliteValue, parameter: &TimeText<'_>) -> bool {
     match stored {
-        Stored::Text(text) => TimeText::parse(text).is_none_or(|time| time.sorts_with(parameter)),
+        SqliteValue::Text(text) => {
+            TimeText::parse(text).is_none_or(|time| time.sorts_with(parameter))
+        }
         _ => true,
     }
 }
 
-fn number(stored: &Stored) -> Option<f64> {
+fn number(stored: &SqliteValue) -> Option<f64> {
     match stored {
-        Stored::Integer(integer) => Some(*integer as f64),
-        Stored::Real(real) => Some(*real),
-        Stored::Text(_) | Stored::Null | Stored::Blob(_) => None,
+        SqliteValue::Integer(integer) => Some(*integer as f64),
+        SqliteValue::Real(real) => Some(*real),
+        SqliteValue::Text(_) | SqliteValue::Null | SqliteValue::Blob(_) => None,
     }
 }
 
-fn is_in_seconds(stored: &Stored) -> bool {
+fn is_in_seconds(stored: &SqliteValue) -> bool {
     let number = match stored {
-        Stored::Text(text) => text.parse().ok(),
+        SqliteValue::Text(text) => text.parse().ok(),
         other => number(other),
     };
     number.is_some_and(|number| SECONDS.contains(&number))
 }
 
-fn is_time_text(stored: &Stored) -> bool {
-    matches!(stored, Stored::Text(text) if time_text::is_date(text) || TimeText::parse(text).is_some())
+fn is_time_text(stored: &SqliteValue) -> bool {
+    matches!(stored, SqliteValue::Text(text) if time_text::is_date(text) || TimeText::parse(text).is_some())
 }
 
 fn refusal(column: Column<'_>, advice: &str) -> Error {

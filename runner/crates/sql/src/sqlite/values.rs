@@ -16,19 +16,12 @@ pub(super) fn bind(
     for index in 1..=count {
         let number = match statement.parameter_name(index) {
             None => index,
-            Some(name) => name
-                .strip_prefix(['$', '?'])
-                .and_then(|digits| digits.parse().ok())
-                .filter(|number| (1..=count).contains(number))
-                .ok_or_else(|| {
-                    Error::Invalid(format!(
-                        "expected placeholders ?, ?1 or $1, numbered from 1 without gaps, and got {name}"
-                    ))
-                })?,
+            Some(name) => placeholder_number(name, count)?,
         };
         let Some(value) = parameters.get(number - 1) else {
             break;
         };
+
         match value {
             Value::Null => statement.raw_bind_parameter(index, Null),
             Value::Boolean(value) => statement.raw_bind_parameter(index, value),
@@ -51,10 +44,21 @@ pub(super) fn bind(
         }
         .map_err(&convert)?;
     }
+
     match parameters.len() {
         given if given == count => Ok(()),
         given => Err(Error::Invalid(format!(
             "the statement takes {count} parameters, and got {given}"
+        ))),
+    }
+}
+
+/// The number in `?1` or `$1`, which must be from 1 to `count`.
+fn placeholder_number(name: &str, count: usize) -> Result<usize, Error> {
+    match name.strip_prefix(['$', '?']).map(str::parse) {
+        Some(Ok(number)) if (1..=count).contains(&number) => Ok(number),
+        _ => Err(Error::Invalid(format!(
+            "expected placeholders ?, ?1 or $1, numbered from 1 without gaps, and got {name}"
         ))),
     }
 }
@@ -67,10 +71,12 @@ pub(super) fn length(value: ValueRef<'_>) -> usize {
     }
 }
 
-/// `declared` is the column's type in lower case. Any column can hold any value: one that does not fit the type keeps
-/// its own.
+/// Converts a stored value by the column's `declared` type, which is in lower case. Any column can
+/// hold any value, so a value that does not fit keeps its own type.
 pub(super) fn read(value: ValueRef<'_>, declared: &str) -> Value {
-    match (value, declared.split(['(', ' ']).next().unwrap_or_default()) {
+    let base_type = declared.split(['(', ' ']).next().unwrap_or_default();
+
+    match (value, base_type) {
         (ValueRef::Null, _) => Value::Null,
         (ValueRef::Integer(number @ (0 | 1)), "boolean" | "bool") => Value::Boolean(number == 1),
         (ValueRef::Integer(number), "decimal" | "numeric") => Value::Text(number.to_string()),

@@ -48,6 +48,8 @@ impl<'a> Statement<'a> {
         Ok(())
     }
 
+    /// Rewrites the placeholders for the dialect, and expands the lists in `IN (...)`.
+    ///
     /// # Errors
     /// As [`Self::check_lists`].
     pub(crate) fn bind(&self, dialect: Dialect) -> Result<Bound<'a>, String> {
@@ -56,6 +58,7 @@ impl<'a> Statement<'a> {
             parameters: self.parameters.into(),
             compares_decimal_as_text: false,
         };
+
         // The database knows neither `:name` nor, for MySQL, `$1`.
         let needs_new_placeholders =
             !self.names.is_empty() || dialect == Dialect::Mysql && self.text.contains("$1");
@@ -302,10 +305,10 @@ impl<'a> Writer<'a> {
         self.copied.push(value.clone());
 
         Ok(match self.dialect {
-            Dialect::Postgres => numbered(
-                expression,
-                self.statement.parameters.len() + self.copied.len(),
-            ),
+            Dialect::Postgres => {
+                let number = self.statement.parameters.len() + self.copied.len();
+                numbered(expression, number)
+            }
             Dialect::Mysql | Dialect::Sqlite => expression.to_owned(),
         })
     }
@@ -345,6 +348,7 @@ impl<'a> Writer<'a> {
     }
 }
 
+/// Replaces the `?` in the expression with `$number`.
 fn numbered(expression: &str, number: usize) -> String {
     let (before, after) = expression.split_once('?').unwrap_or_default();
     format!("{before}${number}{after}")

@@ -7,12 +7,19 @@ use super::{Place, Token};
 use crate::Dialect;
 
 const OPERATORS: &str = "+ - * / % < > = ! between";
+/// The most digits of MySQL's `DECIMAL`, in all and after the point.
+const MYSQL_PRECISION_MAX: usize = 65;
+const MYSQL_SCALE_MAX: usize = 30;
+/// The longest decimal, with its point, whose digits a float keeps.
+const FLOAT_TEXT_BYTES_MAX: usize = 16;
 
+/// The SQL for a decimal at this place: a plain `?` for its text, or a conversion to a number.
 pub(super) fn placeholder(dialect: Dialect, place: Place<'_, '_>, digits: &str) -> String {
     let Place { before, after, .. } = place;
     let parenthesis = place.parenthesis();
-    let outer = parenthesis.map_or(&[][..], |parenthesis| parenthesis.before);
-    let is_in = |words| outer.last().is_some_and(|word| word.is(words));
+    let before_parenthesis = parenthesis.map_or(&[][..], |parenthesis| parenthesis.before);
+    let is_inside = |words| before_parenthesis.last().is_some_and(|word| word.is(words));
+
     let left = before
         .iter()
         .rev()
@@ -25,42 +32,51 @@ pub(super) fn placeholder(dialect: Dialect, place: Place<'_, '_>, digits: &str) 
         .copied()
         .unwrap_or_default();
     let is_operand = left.is(OPERATORS) || right.is(OPERATORS);
+
     // A result has decimals as strings.
     let is_result = place.is_in_result_clause() && left.is("select returning ,");
     if is_result && parenthesis.is_none() && !is_operand && !right.is("into") {
         return "?".to_owned();
     }
+
     let is_stored = !is_operand && place.is_in_stored_value();
-    let is_of_column = equals_a_column(before.iter().rev()) && !right.is(OPERATORS);
+    let follows_column_equals = equals_a_column(before.iter().rev()) && !right.is(OPERATORS);
 
     if dialect == Dialect::Mysql {
-        let is_text = is_of_column || is_stored && (outer.is_empty() || is_in("values ,"));
+        let is_text = follows_column_equals
+            || is_stored && (before_parenthesis.is_empty() || is_inside("values ,"));
         return if is_text {
             "?".into()
         } else {
             as_number(dialect, digits)
         };
     }
-    let is_text = is_of_column
-        || is_stored && !is_in("max min")
+
+    let is_text = follows_column_equals
+        || is_stored && !is_inside("max min")
         || equals_a_column(after.iter()) && !left.is(OPERATORS)
-        || !is_operand && (is_in("cast in") || left.text == "|" || right.text == "|");
-    // These come back from a float as they are.
-    let is_plain = !digits.contains(['e', 'E']);
-    let is_exact =
-        is_plain && digits.len() <= 16 && !digits.ends_with('0') && !digits.contains("0.0000");
-    if is_text && !is_exact {
+        || !is_operand && (is_inside("cast in") || left.text == "|" || right.text == "|");
+    if is_text && !survives_float(digits) {
         "?".into()
     } else {
         as_number(dialect, digits)
     }
 }
 
+/// Whether the decimal has the same text after a conversion to a float and back.
+fn survives_float(digits: &str) -> bool {
+    !digits.contains(['e', 'E'])
+        && digits.len() <= FLOAT_TEXT_BYTES_MAX
+        && !digits.ends_with('0')
+        && !digits.contains("0.0000")
+}
+
 /// The SQL that turns the text of a decimal into the value of its literal.
 pub(super) fn as_number(dialect: Dialect, digits: &str) -> String {
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let fits_mysql =
-        !digits.contains(['e', 'E']) && whole.len() + fraction.len() <= 65 && fraction.len() <= 30;
+    let fits_mysql = !digits.contains(['e', 'E'])
+        && whole.len() + fraction.len() <= MYSQL_PRECISION_MAX
+        && fraction.len() <= MYSQL_SCALE_MAX;
 
     match dialect {
         Dialect::Mysql if fits_mysql => format!("cast(? as decimal(65, {}))", fraction.len()),
@@ -85,11 +101,14 @@ fn equals_a_column<'a>(nearest_first: impl Iterator<Item = &'a Token<'a>>) -> bo
         .take_while(|token| token.is("= ! < >"))
         .count();
     let operator: String = tokens[..length].iter().map(|token| token.text).collect();
-    ["=", "==", "!=", "=!", "<>", "><"].contains(&&*operator)
-        && tokens.get(length).is_some_and(|token| token.is_name())
-        && tokens
-            .get(length + 1)
-            .is_none_or(|next| !next.is("+ - * / % >"))
+
+    // Tokens to the left come in reverse, which gives `=!` and `><`.
+    let is_equality = ["=", "==", "!=", "=!", "<>", "><"].contains(&&*operator);
+    match tokens[length..] {
+        [name] => is_equality && name.is_name(),
+        [name, next, ..] => is_equality && name.is_name() && !next.is("+ - * / % >"),
+        [] => false,
+    }
 }
 
 #[cfg(test)]
@@ -118,15 +137,14 @@ mod tests {
             ("select a, :x as b from t", false, false),
         ] {
             let at = text.find(':').unwrap();
-            let (names, parameters) = (
-                std::slice::from_ref(&(at..at + 2)).to_vec(),
-                [Value::Decimal("12.50".into())],
-            );
+            let name = at..at + 2;
+            let parameters = [Value::Decimal("12.50".into())];
             let statement = Statement {
-                names: &names,
+                names: std::slice::from_ref(&name),
                 parameters: &parameters,
                 ..Statement::of(text)
             };
+
             let sent = [Dialect::Mysql, Dialect::Sqlite]
                 .map(|dialect| statement.bind(dialect).unwrap().text);
             assert_eq!(

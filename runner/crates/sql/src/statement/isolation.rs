@@ -35,7 +35,7 @@ impl Isolation {
     pub fn chosen_by(statements: &[Statement<'_>], dialect: Dialect) -> Option<Self> {
         let mut leading = statements
             .iter()
-            .take_while(|it| it.starts_with(dialect, "set"));
+            .take_while(|statement| statement.starts_with(dialect, "set"));
 
         leading.find_map(|statement| Self::named(&statement.isolation_words(dialect)?))
     }
@@ -57,7 +57,7 @@ impl Isolation {
 }
 
 impl Statement<'_> {
-    /// The words after the place where it sets the level, in lower case and without quotes.
+    /// The words that name the isolation level that the statement sets, in lower case without quotes.
     fn isolation_words(&self, dialect: Dialect) -> Option<String> {
         if dialect == Dialect::Sqlite
             || !self.starts_with(dialect, "set")
@@ -81,7 +81,8 @@ impl Statement<'_> {
         Some(words.join(" ").replace('-', " ").to_ascii_lowercase())
     }
 
-    /// Checks that its choice of a level takes effect, if it has one. With `write`, the transaction has the level `actual`.
+    /// Checks that an isolation level that the statement sets takes effect. With the grant `write`,
+    /// the transaction has the level `actual`.
     ///
     /// # Errors
     /// Why the choice would be ignored, and what to write instead.

@@ -8,10 +8,10 @@ use crate::Value;
 /// The most elements of all lists in one statement. SQLite takes 32,766 parameters.
 pub(super) const ELEMENTS_MAX: usize = 30_000;
 
-/// Where a placeholder stands.
+/// The position of a placeholder relative to an `IN (...)` list.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Position {
-    /// It is all that `IN (...)` has.
+    /// The placeholder is the only content of `IN (...)`.
     WholeList,
     /// It is one of several elements, or has parentheses of its own.
     Element,
@@ -51,13 +51,13 @@ fn begins_element(mut place: Place<'_, '_>) -> bool {
     false
 }
 
-/// The elements of a list, if there are at most `room` of them.
+/// The elements of a list, if there are at most `max_length` of them.
 ///
 /// # Errors
 /// What came in place of such a list.
-pub(super) fn elements(list: &Value, room: usize) -> Result<Vec<Value>, String> {
+pub(super) fn elements(list: &Value, max_length: usize) -> Result<Vec<Value>, String> {
     let check_length = |length: usize| {
-        if length <= room {
+        if length <= max_length {
             return Ok(());
         }
         Err(format!(

@@ -1,6 +1,6 @@
 //! What a statement needs of its connection, by its words: a session, or no transaction around it.
 
-use super::{Control, Statement, Token, first_words, tokens};
+use super::{Control, Statement, Token, first_words, tokens, truncate_keyword};
 use crate::{Access, Dialect, mysql, sqlite};
 
 /// Functions that leave something in a session, and the schema of temporary tables.
@@ -32,10 +32,11 @@ impl<'a> Statement<'a> {
     /// Why it cannot, and what to do.
     pub fn check(&self, dialect: Dialect, access: Access) -> Result<Control, String> {
         let control = self.control(dialect, access)?;
-        // These need no further look. MySQL decides by comments too.
+        // These statements need no further check, except in MySQL, which executes some comments.
         if dialect != Dialect::Mysql && self.starts_with(dialect, "update select insert delete") {
             return Ok(control);
         }
+
         match dialect {
             Dialect::Postgres if self.starts_with(dialect, "copy") => {
                 return Err("COPY is not supported: use INSERT or SELECT".to_owned());
@@ -46,6 +47,7 @@ impl<'a> Statement<'a> {
             Dialect::Sqlite => sqlite::check_support(self.text)?,
             _ => {}
         }
+
         let ends_read_only = dialect == Dialect::Mysql
             && self.starts_with(dialect, "set")
             && self.has(dialect, READ_WRITE);
@@ -54,6 +56,7 @@ impl<'a> Statement<'a> {
                 "the grant \"read\" keeps the session read-only: grant \"write\"".to_owned(),
             );
         }
+
         if access == Access::Autocommit
             || self.fits_in_transaction(dialect)
             || self.isolation_for_session(dialect).is_some()
@@ -71,24 +74,14 @@ impl<'a> Statement<'a> {
         let first = first_words(dialect, self.text)
             .next()
             .map_or("statement", |word| word.text);
-        first[..first.floor_char_boundary(20)].to_uppercase()
+        truncate_keyword(first).to_uppercase()
     }
 
     fn fits_in_transaction(&self, dialect: Dialect) -> bool {
-        let mut words = first_words(dialect, self.text);
-        let [first, second, third] = [(); 3].map(|()| words.next().unwrap_or_default());
         match dialect {
             Dialect::Mysql => mysql::fits_in_transaction(self.text),
             Dialect::Sqlite => sqlite::fits_in_transaction(self.text),
-            Dialect::Postgres => {
-                !(first.is("vacuum")
-                    || first.is("create drop") && second.is("database tablespace")
-                    || first.is("alter reindex") && second.is("system")
-                    || first.is("reindex") && second.is("database schema")
-                    || first.is("create drop reindex") && third.is("concurrently")
-                    || first.is("create")
-                        && words.next().is_some_and(|fourth| fourth.is("concurrently")))
-            }
+            Dialect::Postgres => fits_in_postgres_transaction(self.text),
         }
     }
 
@@ -104,44 +97,52 @@ impl<'a> Statement<'a> {
             Dialect::Mysql => false,
             Dialect::Sqlite => self.has(dialect, "defer_foreign_keys"),
         };
+
         self.fits_in_transaction(dialect) && !ends_with_transaction
     }
 
-    /// The word with which it leaves something for the later statements of its session.
+    /// The keyword or function with which the statement changes its session for later statements.
     pub(crate) fn leaves(&self, dialect: Dialect) -> Option<&'a str> {
         let all = words(dialect, self.text);
         let at = |index: usize| all.get(index).copied().unwrap_or_default();
-        let is_lasting = |(index, token): &(usize, &Token<'a>)| match dialect {
+
+        let changes_session = |index: usize, token: &Token<'a>| match dialect {
             _ if token.is(LASTING) => true,
-            Dialect::Postgres if *index == 0 && token.is("reset prepare declare listen load") => {
-                true
+            Dialect::Postgres => {
+                index == 0 && token.is("reset prepare declare listen load")
+                    || scope(&all, index) == Some(Scope::Session)
             }
-            Dialect::Postgres => scope(&all, *index) == Some(Scope::Session),
-            _ if token.is("temp temporary") => *index == 1,
+            _ if token.is("temp temporary") => index == 1,
             Dialect::Mysql => {
-                *index == 0 && token.is("set use prepare lock handler")
-                    || token.text.starts_with('@') && at(index.wrapping_sub(1)).is("into")
+                let assigns_variable =
+                    token.text.starts_with('@') && at(index.wrapping_sub(1)).is("into");
+                assigns_variable || index == 0 && token.is("set use prepare lock handler")
             }
-            Dialect::Sqlite => *index == 0 && sqlite::sets_pragma(self.text),
+            Dialect::Sqlite => index == 0 && sqlite::sets_pragma(self.text),
         };
-        all.iter()
-            .enumerate()
-            .find(is_lasting)
-            .map(|(_, token)| token.text)
+
+        for (index, token) in all.iter().enumerate() {
+            if changes_session(index, token) {
+                return Some(token.text);
+            }
+        }
+        None
     }
 
-    /// The function with which it reads what an earlier statement of its session has left.
+    /// The function, such as `last_insert_id`, with which the statement reads its session's state.
     pub(crate) fn recalls(&self, dialect: Dialect) -> Option<&'a str> {
         let all: Vec<Token<'a>> = tokens(dialect, self.text).collect();
-        let recalls = |call: &&[Token<'a>]| {
+        let call = all.windows(3).find(|call| {
             call[0].is(RECALLING)
                 && call[1].text == "("
                 && (call[2].text == ")" || call[0].is("currval"))
-        };
-        all.windows(3)
-            .find(recalls)
-            .map(|call| call[0].text)
-            .filter(|_| !self.has(dialect, "create nextval setval"))
+        })?;
+
+        // Such a statement only defines the call, or sets the state itself.
+        if self.has(dialect, "create nextval setval") {
+            return None;
+        }
+        Some(call[0].text)
     }
 
     /// Whether later statements may find other tables, columns or functions after it.
@@ -149,15 +150,18 @@ impl<'a> Statement<'a> {
         if self.starts_with(dialect, "set") {
             return self.has(dialect, "search_path schema role authorization");
         }
+
         let is_select_into = dialect == Dialect::Postgres
             && self.has(dialect, "into")
             && !self.has(dialect, "insert merge");
-        is_select_into
-            || self.has(dialect, "'search_path' 'role'") && self.has(dialect, "set_config")
-            || !self.starts_with(
-                dialect,
-                "select with insert replace update delete merge pragma savepoint lock",
-            )
+        let sets_path_or_role =
+            self.has(dialect, "'search_path' 'role'") && self.has(dialect, "set_config");
+        let may_be_ddl = !self.starts_with(
+            dialect,
+            "select with insert replace update delete merge pragma savepoint lock",
+        );
+
+        is_select_into || sets_path_or_role || may_be_ddl
     }
 
     /// Whether the server may parse later statements differently after it.
@@ -178,58 +182,88 @@ impl<'a> Statement<'a> {
     }
 }
 
+fn fits_in_postgres_transaction(text: &str) -> bool {
+    let mut keywords = first_words(Dialect::Postgres, text);
+    let [first, second, third] = [(); 3].map(|()| keywords.next().unwrap_or_default());
+
+    let is_administration = first.is("vacuum")
+        || first.is("create drop") && second.is("database tablespace")
+        || first.is("alter reindex") && second.is("system")
+        || first.is("reindex") && second.is("database schema");
+    let is_concurrent = first.is("create drop reindex") && third.is("concurrently")
+        || first.is("create")
+            && keywords
+                .next()
+                .is_some_and(|fourth| fourth.is("concurrently"));
+
+    !is_administration && !is_concurrent
+}
+
 /// The tokens of a statement. For `DO`, those of its block too, and of the texts that the block executes.
 fn words(dialect: Dialect, text: &str) -> Vec<Token<'_>> {
-    let mut all: Vec<Token<'_>> = tokens(dialect, text)
+    let all: Vec<Token<'_>> = tokens(dialect, text)
         .filter(|token| !token.is_mark())
         .collect();
     let is_block = dialect == Dialect::Postgres && all.first().is_some_and(|first| first.is("do"));
-    let end = Token {
+    if !is_block {
+        return all;
+    }
+
+    // The first pass opens the block, and the second one the texts that the block executes.
+    let with_block = expand_quoted_code(dialect, &all);
+    expand_quoted_code(dialect, &with_block)
+}
+
+/// Replaces each string shortly after `DO` or `EXECUTE` with a semicolon and the string's tokens.
+fn expand_quoted_code<'a>(dialect: Dialect, outer: &[Token<'a>]) -> Vec<Token<'a>> {
+    let semicolon = Token {
         text: ";",
         ..Token::default()
     };
-    for _depth in (0..2).filter(|_| is_block) {
-        let is_code = |index: usize| {
-            all[index.saturating_sub(3)..index]
-                .iter()
-                .any(|word| word.is("do execute"))
-        };
-        let mut wider = Vec::new();
-        for (index, token) in all.iter().enumerate() {
-            let quoted = token
-                .text
-                .trim_start_matches(['e', 'E'])
-                .strip_prefix('\'')
-                .and_then(|it| it.strip_suffix('\''));
-            match token.body().or(quoted).filter(|_| is_code(index)) {
-                Some(code) => wider.extend([end].into_iter().chain(tokens(dialect, code))),
-                None => wider.push(*token),
-            }
+    let mut expanded = Vec::new();
+
+    for (index, token) in outer.iter().enumerate() {
+        let preceding = &outer[index.saturating_sub(3)..index];
+        let single_quoted = token
+            .text
+            .trim_start_matches(['e', 'E'])
+            .strip_prefix('\'')
+            .and_then(|rest| rest.strip_suffix('\''));
+
+        if let Some(code) = token.body().or(single_quoted)
+            && preceding.iter().any(|word| word.is("do execute"))
+        {
+            expanded.push(semicolon);
+            expanded.extend(tokens(dialect, code));
+        } else {
+            expanded.push(*token);
         }
-        all = wider;
     }
-    all
+    expanded
 }
 
-/// How long something that a statement of PostgreSQL sets or makes lasts.
+/// How long a setting or a temporary table lasts in PostgreSQL.
 #[derive(PartialEq, Eq)]
 enum Scope {
     Transaction,
     Session,
 }
 
-/// `None` unless the token at `index` begins a setting or a temporary table.
+/// The lifetime of the setting or temporary table that begins at the token `index`, if one does.
 fn scope(all: &[Token<'_>], index: usize) -> Option<Scope> {
     let at = |index: usize| all.get(index).copied().unwrap_or_default();
-    let (before, token) = (at(index.wrapping_sub(1)), at(index));
+    let before = at(index.wrapping_sub(1));
+    let token = at(index);
     let mut rest = all[index..]
         .windows(2)
         .take_while(|pair| pair[0].text != ";");
+
     let is_local = if token.is("set") && (index == 0 || before.is("; begin then else loop")) {
         at(index + 1).is("local transaction constraints")
     } else if token.is("temp temporary") && before.is("create into local global replace") {
         rest.any(|pair| pair[0].is("commit") && pair[1].is("drop delete"))
     } else if token.is("set_config") {
+        // The function's last argument is `is_local`.
         let mut depth = 0;
         let last = rest.find(|pair| {
             depth += i32::from(pair[1].text == "(") - i32::from(pair[1].text == ")");
@@ -239,6 +273,7 @@ fn scope(all: &[Token<'_>], index: usize) -> Option<Scope> {
     } else {
         return None;
     };
+
     Some(if is_local {
         Scope::Transaction
     } else {

@@ -12,7 +12,7 @@ pub(crate) struct Outline<'a> {
     contexts: Vec<Context>,
 }
 
-/// What the earlier tokens have begun.
+/// The parenthesis and the clauses that are open at a token.
 #[derive(Clone, Copy, Default)]
 struct Context {
     /// The index of the innermost open parenthesis.
@@ -53,7 +53,7 @@ impl<'a> Outline<'a> {
         Self { tokens, contexts }
     }
 
-    /// The place of these offsets in the text.
+    /// The tokens before and after this range of the text.
     pub(crate) fn place(&self, range: &Range<usize>) -> Place<'_, 'a> {
         let start = self.tokens.partition_point(|token| token.at < range.start);
         let end = self.tokens.partition_point(|token| token.at < range.end);
@@ -87,7 +87,7 @@ impl<'o, 'a> Place<'o, 'a> {
         self.outline.contexts[self.before.len()]
     }
 
-    /// The place of the innermost parenthesis around it.
+    /// The tokens before and after the innermost `(` that is open here.
     pub(crate) fn parenthesis(&self) -> Option<Self> {
         let opening = self.context().opening?;
 

@@ -28,7 +28,8 @@ impl Statement<'_> {
         self.names.iter().enumerate().map(placeholder).collect()
     }
 
-    /// The same, if they use exactly its parameters. The database rejects any other statement.
+    /// The placeholders, if they use exactly the statement's parameters. The database rejects any
+    /// other statement.
     pub(crate) fn matching_placeholders(&self, dialect: Dialect) -> Option<Vec<Placeholder>> {
         let placeholders = self.placeholders(dialect);
         let mut is_used = vec![false; self.parameters.len()];

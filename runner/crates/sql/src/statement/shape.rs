@@ -9,34 +9,41 @@ const READ_BYTES_MAX: usize = 8 << 10;
 impl Statement<'_> {
     /// The beginning of the text in one line, with `?` for each string and number.
     pub fn shape(&self, dialect: Dialect) -> String {
-        let (mut shape, mut end) = (String::new(), 0);
-        let all = tokens(
-            dialect,
-            &self.text[..self.text.floor_char_boundary(READ_BYTES_MAX)],
-        );
-        for next @ Token { text: token, .. } in
-            all.filter(|token| token.text != ";" && !token.is_mark())
-        {
-            shape.extend((end > 0 && next.at > end).then_some(' '));
-            end = next.end();
-            let is_literal = next.is_open
-                || token.contains('\'')
-                || token.starts_with(char::is_numeric)
-                || token.starts_with('"') && dialect != Dialect::Postgres
-                || token
-                    .strip_prefix('$')
-                    .is_some_and(|after| after.contains('$'));
-            if !is_literal {
-                shape.push_str(token);
-            } else if token.contains('\\') {
+        let text = &self.text[..self.text.floor_char_boundary(READ_BYTES_MAX)];
+        let mut redacted = String::new();
+        let mut previous_end = 0;
+
+        for token in tokens(dialect, text) {
+            if token.text == ";" || token.is_mark() {
+                continue;
+            }
+
+            if previous_end > 0 && token.at > previous_end {
+                redacted.push(' ');
+            }
+            previous_end = token.end();
+
+            if !may_be_literal(dialect, token) {
+                redacted.push_str(token.text);
+            } else if token.text.contains('\\') {
                 // Settings of the server decide where this string ends.
-                return shape + "? ...";
-            } else if !shape.ends_with('?') {
-                shape.push('?');
+                return redacted + "? ...";
+            } else if !redacted.ends_with('?') {
+                redacted.push('?');
             }
         }
-        shape
+        redacted
     }
+}
+
+fn may_be_literal(dialect: Dialect, token: Token<'_>) -> bool {
+    let text = token.text;
+    let is_string = text.contains('\'') || text.starts_with('"') && dialect != Dialect::Postgres;
+    let is_dollar_quoted = text
+        .strip_prefix('$')
+        .is_some_and(|rest| rest.contains('$'));
+
+    token.is_open || is_string || is_dollar_quoted || text.starts_with(char::is_numeric)
 }
 
 #[cfg(test)]

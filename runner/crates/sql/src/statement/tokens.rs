@@ -27,6 +27,7 @@ impl<'a> Token<'a> {
                 None => break None,
             }
         };
+
         let length = rest.len() - after.map_or(0, str::len);
         Some(Self {
             text: &rest[..length],
@@ -61,8 +62,8 @@ impl<'a> Token<'a> {
 
     /// The text between dollar quotes.
     pub fn body(&self) -> Option<&'a str> {
-        let mark = self.text.strip_prefix('$')?.find('$')? + 2;
-        self.text[mark..].strip_suffix(&self.text[..mark])
+        let delimiter_length = self.text.strip_prefix('$')?.find('$')? + 2;
+        self.text[delimiter_length..].strip_suffix(&self.text[..delimiter_length])
     }
 }
 
@@ -76,6 +77,7 @@ pub fn tokens(dialect: Dialect, text: &str) -> impl Iterator<Item = Token<'_>> {
 /// The text after the comment at its start, if it has one. `None` if that doesn't end.
 fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
     let is_mysql = dialect == Dialect::Mysql;
+
     // MySQL reads `a--b` as a subtraction.
     let has_dashes = text
         .strip_prefix("--")
@@ -84,12 +86,13 @@ fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
         let is_end = |c| c == '\n' || c == '\r' && dialect == Dialect::Postgres;
         return Some(text.split_once(is_end).map_or("", |(_, rest)| rest));
     }
-    let Some(mut rest) = text
-        .strip_prefix("/*")
-        .filter(|_| after_mark(dialect, text).is_none())
-    else {
-        return Some(text);
+
+    let mut rest = match text.strip_prefix("/*") {
+        Some(rest) if after_mark(dialect, text).is_none() => rest,
+        _ => return Some(text),
     };
+
+    // Only PostgreSQL nests comments.
     let mut depth = 1;
     while depth > 0 {
         let is_mark = |pair: &[u8]| pair == b"*/" || pair == b"/*" && dialect == Dialect::Postgres;
@@ -100,22 +103,28 @@ fn after_comment(dialect: Dialect, text: &str) -> Option<&str> {
     Some(rest)
 }
 
+/// The text after the start (`/*!50000`) or the end of a comment that MySQL executes.
 fn after_mark(dialect: Dialect, text: &str) -> Option<&str> {
-    let version = ["/*!", "/*M!"]
-        .iter()
-        .find_map(|mark| text.strip_prefix(mark));
-    let after = version.map(|rest| rest.trim_start_matches(|c: char| c.is_ascii_digit()));
-    after
-        .or(text
-            .strip_prefix("*/")
-            .filter(|rest| !rest.starts_with('*')))
-        .filter(|_| dialect == Dialect::Mysql)
+    if dialect != Dialect::Mysql {
+        return None;
+    }
+
+    for opening in ["/*!", "/*M!"] {
+        if let Some(rest) = text.strip_prefix(opening) {
+            return Some(rest.trim_start_matches(|c: char| c.is_ascii_digit()));
+        }
+    }
+    text.strip_prefix("*/")
+        .filter(|rest| !rest.starts_with('*'))
 }
 
 /// The text after the token at its start. `None` if that doesn't end.
 fn after_token(dialect: Dialect, first: char, text: &str) -> Option<&str> {
     let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$');
-    let (rest, is_postgres) = (&text[first.len_utf8()..], dialect == Dialect::Postgres);
+    let rest = &text[first.len_utf8()..];
+    let is_postgres = dialect == Dialect::Postgres;
+
+    // A dollar-quoted string, as in `$tag$ text $tag$`.
     if is_postgres
         && first == '$'
         && !rest.starts_with(|c: char| c.is_ascii_digit())
@@ -123,8 +132,11 @@ fn after_token(dialect: Dialect, first: char, text: &str) -> Option<&str> {
             .trim_start_matches(|c| is_word(c) && c != '$')
             .strip_prefix('$')
     {
-        return Some(inside.split_once(&text[..text.len() - inside.len()])?.1);
+        let delimiter = &text[..text.len() - inside.len()];
+        let (_body, after) = inside.split_once(delimiter)?;
+        return Some(after);
     }
+
     match first {
         '\'' | '"' => after_quote(rest, first, dialect == Dialect::Mysql),
         '`' if !is_postgres => after_quote(rest, first, false),
@@ -138,6 +150,8 @@ fn after_token(dialect: Dialect, first: char, text: &str) -> Option<&str> {
     }
 }
 
+/// The text after the closing quote. A doubled quote does not close, nor does one after a backslash
+/// if the string `has_escapes`.
 fn after_quote(text: &str, quote: char, has_escapes: bool) -> Option<&str> {
     let mut chars = text.chars();
     loop {

@@ -21,6 +21,10 @@ fn times_with_a_zone_become_utc_across_days_months_and_years() {
             Value::Text(expected.to_owned())
         );
     }
+}
+
+#[test]
+fn a_timestamp_that_rfc3339_cannot_express_keeps_its_text() {
     for text in [
         "infinity",
         "0044-03-15 12:00:00+00 BC",
@@ -48,6 +52,7 @@ fn an_array_is_read_as_it_is_written() {
             Some(array)
         );
     }
+
     assert_eq!(
         read("{1,NULL,x}"),
         Some(texts(&[Some("1"), None, Some("x")]))
@@ -71,6 +76,7 @@ fn a_list_takes_the_form_of_its_placeholder() {
     };
     let list = Value::Json(r#"[0.10000000000000000000001, null, "a\"b"]"#.to_owned());
     let long = Some("0.10000000000000000000001");
+
     assert_eq!(
         adapt(&list, &array(25)),
         Some(texts(&[long, None, Some("a\"b")]))

@@ -23,6 +23,7 @@ pub(super) enum Operator {
     Assignment,
 }
 
+/// The column that the operand at this place is compared with or assigned to, and the operator.
 pub(super) fn find<'a>(place: Place<'_, 'a>) -> Option<(Column<'a>, Operator)> {
     let before = without_lower_bound(place.before);
     let after = place.after;
@@ -41,10 +42,8 @@ pub(super) fn find<'a>(place: Place<'_, 'a>) -> Option<(Column<'a>, Operator)> {
 
     let operator_count = after.iter().take_while(|token| token.is(OPERATORS)).count();
     if operator_count > 0 {
-        return Some((
-            first_column(&after[operator_count..])?,
-            Operator::Comparison,
-        ));
+        let right = &after[operator_count..];
+        return Some((first_column(right)?, Operator::Comparison));
     }
 
     if !place.is_argument_of("in") {
@@ -58,8 +57,9 @@ pub(super) fn find<'a>(place: Place<'_, 'a>) -> Option<(Column<'a>, Operator)> {
 
 /// Cuts `low AND` from `column BETWEEN low AND`.
 fn without_lower_bound<'t, 'a>(before: &'t [Token<'a>]) -> &'t [Token<'a>] {
-    let Some((_, rest)) = before.split_last().filter(|(last, _)| last.is("and")) else {
-        return before;
+    let rest = match before {
+        [rest @ .., last] if last.is("and") => rest,
+        _ => return before,
     };
 
     match rest

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rusqlite::Connection;
-use rusqlite::types::Value as Stored;
+use rusqlite::types::Value as SqliteValue;
 
 use super::comparison::Column;
 use crate::Token;
@@ -20,7 +20,7 @@ pub(super) fn of(
     connection: &Connection,
     tokens: &[Token<'_>],
     column: Column<'_>,
-) -> Option<Vec<Stored>> {
+) -> Option<Vec<SqliteValue>> {
     let in_tables = |qualifier| {
         let tables = possible_tables(tokens, qualifier);
         let samples = tables
@@ -34,7 +34,8 @@ pub(super) fn of(
     in_tables(column.qualifier).or_else(|| column.qualifier.and_then(|_| in_tables(None)))
 }
 
-fn in_table(connection: &Connection, table: &str, name: &str) -> Option<Vec<Stored>> {
+/// Samples a column at both ends of a table. If those rows have only `NULL`, uses an index.
+fn in_table(connection: &Connection, table: &str, name: &str) -> Option<Vec<SqliteValue>> {
     let rows = format!("select {table}.{name} as at from {table}");
 
     // Most words name no table with this column.
@@ -59,7 +60,7 @@ fn in_table(connection: &Connection, table: &str, name: &str) -> Option<Vec<Stor
 }
 
 /// The first values of these rows, without `NULL` and without long texts.
-fn select(connection: &Connection, rows: &str) -> Option<Vec<Stored>> {
+fn select(connection: &Connection, rows: &str) -> Option<Vec<SqliteValue>> {
     let text = format!(
         "select iif(length(at) > 100, '', at) from ({rows}) where at is not null limit {VALUES_MAX}"
     );
