@@ -1,8 +1,8 @@
 //! A runner: claims due jobs, runs each in its sandbox, and writes its outcome.
 //!
-//! [`Runner::start`] makes its parts, each of which owns its state, and starts the loops, each of which gets
-//! the parts that it needs. A job's way: [`claimer`] takes it from the store, [`executor`] gives it a slot,
-//! [`run_job`] runs it, [`completer`] writes its outcome.
+//! [`Runner::start`] creates the runner's parts, each of which owns its state, and spawns the
+//! loops. A job passes through four modules: [`claimer`] takes it from the store, [`executor`]
+//! gives it a slot, [`run_job`] runs it, and [`completer`] writes its outcome.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use self::process::starting;
 use self::process::stopping::StopSignals;
 use self::process::systemd::{Reported, ServiceManager};
 use self::releases::release_keeper::ReleaseKeeper;
-use self::wiring::{Core, Loops};
+use self::wiring::{Core, JobObservers, Loops};
 
 mod canaries;
 mod claim;
@@ -47,6 +47,8 @@ pub use process::handle::{Parts, RunnerHandle};
 pub use process::reload::Reread;
 pub use run::events::RunnerEvents;
 pub use run::retry_policy::{Attempt, backoff_fact, outcome_of};
+
+const IO_THREADS_MAX: usize = 4;
 
 /// How a runner ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +101,8 @@ impl Runner {
         }
     }
 
-    /// Whether the runner drains the outbox tables of its databases. A runner with a store for trials must not take their rows.
+    /// Whether the runner drains the outbox tables of its databases. A runner with a throwaway
+    /// store must not take their rows.
     #[must_use]
     pub fn draining_outboxes(self, drains_outboxes: bool) -> Self {
         Self {
@@ -117,7 +120,8 @@ impl Runner {
         }
     }
 
-    /// Makes the runner export traces if the environment names a collector. The jobs of benchmarks and checks get none.
+    /// Makes the runner export traces if the environment names a collector. Benchmarks and checks
+    /// leave this off.
     #[must_use]
     pub fn tracing(self) -> Self {
         Self {
@@ -140,31 +144,36 @@ impl Runner {
         self.status.clone()
     }
 
-    /// Blocks until the runner has ended. `parts` receives its parts once it claims jobs. The runner stops when the sender of
-    /// `stop` is dropped.
+    /// Blocks until the runner has ended. Sends its parts to `parts_sender` once it claims jobs.
+    /// The runner stops when the sender of `stop` is dropped.
     fn run(
         self,
-        parts: oneshot::Sender<Parts>,
+        parts_sender: oneshot::Sender<Parts>,
         stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<RunnerEnd> {
         machine::tune_allocator();
         if let Err(error) = machine::raise_open_files() {
             tracing::warn!(%error, "cannot raise the number of files that may be open");
         }
+
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
-        let io = runtime("io", cores.clamp(1, 4))?;
-        let guests = runtime("guest", hourhand_sandbox::guest_threads())?;
-        let end = io.block_on(self.serve(guests.handle().clone(), parts, stop));
-        // A guest that never ends must not keep the process alive: its job is released or left to recovery.
-        guests.shutdown_background();
-        io.shutdown_background();
-        end
+        let io_runtime = runtime("io", cores.clamp(1, IO_THREADS_MAX))?;
+        let guest_runtime = runtime("guest", hourhand_sandbox::guest_threads())?;
+        let exit =
+            io_runtime.block_on(self.serve(guest_runtime.handle().clone(), parts_sender, stop));
+
+        // A guest that never ends must not keep the process alive: its job is released or left to
+        // recovery.
+        guest_runtime.shutdown_background();
+        io_runtime.shutdown_background();
+        exit
     }
 
+    /// Starts the runner, waits for a reason to stop, and shuts the runner down.
     async fn serve(
         self,
-        guests: Handle,
-        parts: oneshot::Sender<Parts>,
+        guest_runtime: Handle,
+        parts_sender: oneshot::Sender<Parts>,
         stop: oneshot::Receiver<()>,
     ) -> anyhow::Result<RunnerEnd> {
         let Self {
@@ -178,44 +187,56 @@ impl Runner {
             status,
         } = self;
         let mut signals = StopSignals::new()?;
-        let hang_up = hang_up()?;
+        let sighup = hang_up()?;
+
         let operator = Arc::new(setup::operator_for_runner(&settings.operator)?);
-        let missing = settings.store.missing_file();
+        let missing_file = settings.store.missing_file();
         let store = setup::open_store(&settings.store)?;
         status.has_opened(store.clone());
-        if let Some(file) = missing {
+        if let Some(file) = missing_file {
             tracing::info!(file = %file.display(), "there is no store yet: making it");
         }
         log_start(&settings, &*store);
+
         let manager = Arc::new(
             ServiceManager::find().context("cannot start the thread for the service manager")?,
         );
         let loops = LoopMonitor::default();
         let mut stop = std::pin::pin!(async { _ = stop.await });
+
         // Before the first claim there is nothing to settle or release, so a stop returns at once.
+        let startup = starting::start(
+            &settings,
+            operator,
+            &*store,
+            (&manager, &status),
+            &loops,
+            warns,
+        );
         let started = tokio::select! {
-            started = starting::start(&settings, operator, &*store, (&manager, &status), &loops, warns) => started?,
+            started = startup => started?,
             () = signals.first() => return Ok(RunnerEnd::Clean),
             () = &mut stop => return Ok(RunnerEnd::Clean),
         };
-        let (registry, io) = (started.registry.clone(), Handle::current());
-        status.has_handlers(&registry);
-        let given = Parts {
+        status.has_handlers(&started.registry);
+        let parts = Parts {
             store: store.clone(),
-            registry,
-            io,
+            registry: started.registry.clone(),
+            io: Handle::current(),
             loops: loops.clone(),
         };
-        let (tracer, exporting) = traces
-            .then(|| traces::start(&settings, &status.spans))
-            .flatten()
-            .unzip();
+
+        let (tracer, trace_exporter) = if traces {
+            traces::start(&settings, &status.spans).unzip()
+        } else {
+            (None, None)
+        };
         let (core, outcomes) = Core::new(
             &settings,
             started,
             store,
-            guests,
-            (events, tracer),
+            guest_runtime,
+            JobObservers { events, tracer },
             &status,
             &loops,
         )?;
@@ -224,78 +245,86 @@ impl Runner {
                 .losses
                 .open_file(&settings, &*core.link.store);
         }
+
         tokio::select! {
             () = known::read_first(&core.link, &core.executor.served) => {}
             () = signals.first() => return Ok(RunnerEnd::Clean),
             () = &mut stop => return Ok(RunnerEnd::Clean),
         }
-        let (drains, spool_wanted) = watch::channel(reload::drained(&settings.spool));
-        let (served, core) = (core.executor.served.clone(), Arc::new(core));
+
+        let (spool_sender, spool_receiver) = watch::channel(reload::drained(&settings.spool));
+        let served = core.executor.served.clone();
+        let core = Arc::new(core);
         let mut drainers =
             drains_outboxes.then(|| Drainers::new(&settings, &core, &loops, yields_outboxes));
-        let outboxes = drainers
-            .iter_mut()
-            .flat_map(|it| it.follow(&served.registry.operator().databases))
-            .collect();
+        let outboxes = match &mut drainers {
+            Some(drainers) => drainers.follow(&served.registry.operator().databases),
+            None => Vec::new(),
+        };
+
         let Loops {
             mut serving,
             mut completer,
             idle,
-        } = core.start_loops(outcomes, spool_wanted, outboxes, &status, &loops);
-        if let Some(reloads) = core.executor.served.reloads.clone() {
-            let (link, served) = (core.link.clone(), core.executor.served.clone());
-            let keeper = ReleaseKeeper::new(&settings, link, core.heartbeat.clone(), served);
+        } = core.start_loops(outcomes, spool_receiver, outboxes, &status, &loops);
+
+        if let Some(reloads) = served.reloads.clone() {
+            let keeper = ReleaseKeeper::new(
+                &settings,
+                core.link.clone(),
+                core.heartbeat.clone(),
+                served.clone(),
+            );
             serving.spawn(keeper.run(reloads, loops.enter("releases")));
         }
-        let (rotation, spool) = (
-            Rotation::new(&settings, served.clone(), drainers),
-            settings.spool.clone(),
-        );
+
+        let rotation = Rotation::new(&settings, served.clone(), drainers);
         let reloader = Reloader {
             served,
             reread,
             rotation,
-            spool,
-            drains,
+            spool: settings.spool.clone(),
+            drains: spool_sender,
             status: status.clone(),
         };
-        serving.spawn(reloader.run(hang_up, loops.enter("hang-up")));
-        let reported = core.reported(&loops);
+        serving.spawn(reloader.run(sighup, loops.enter("hang-up")));
+
         serving.spawn(report(
-            reported,
+            core.reported(&loops),
             core.heartbeat.clone(),
             manager.clone(),
             status.clone(),
         ));
-        let _ = parts.send(given);
+        let _ = parts_sender.send(parts);
 
-        let ended = tokio::select! {
-            () = signals.first() => Ok(()),
-            () = &mut stop => Ok(()),
-            () = idle.idle(), if settings.until_idle => Ok(()),
-            name = loops.broken() => Err(name),
-            Some(_) = serving.join_next() => Err("serving"),
-            _ = &mut completer => Err("settle"),
+        let failed_loop = tokio::select! {
+            () = signals.first() => None,
+            () = &mut stop => None,
+            () = idle.idle(), if settings.until_idle => None,
+            name = loops.broken() => Some(name),
+            Some(_) = serving.join_next() => Some("serving"),
+            _ = &mut completer => Some("settle"),
         };
-        if let Err(name) = ended {
+        if let Some(name) = failed_loop {
             tracing::error!(
                 name,
                 "a loop of the runner ended, which none should: the runner ends with it"
             );
         }
+
         status.claims.stopping();
         manager.stopping(core.in_flight.counts().running);
-        let end = core
-            .stopping(settings.grace)
-            .stop(completer, &mut signals)
-            .await;
-        if let Some(exporting) = exporting {
-            exporting.flush().await;
+        let stopping = core.stopping(settings.grace);
+        let exit = stopping.stop(completer, &mut signals).await;
+
+        if let Some(exporter) = trace_exporter {
+            exporter.flush().await;
         }
         manager.flush();
-        match ended {
-            Ok(()) => Ok(end),
-            Err(name) => Err(anyhow::anyhow!(
+
+        match failed_loop {
+            None => Ok(exit),
+            Some(name) => Err(anyhow::anyhow!(
                 "a loop of the runner ended ({name}); the log has the reason"
             )),
         }
@@ -304,26 +333,35 @@ impl Runner {
 
 /// Logs the store, the source of handlers and the limits.
 fn log_start(settings: &RunSettings, store: &dyn Store) {
-    let only = |names: &Option<BTreeSet<Name>>| {
+    let comma_list = |names: &Option<BTreeSet<Name>>| {
         let names = names.as_ref()?;
         Some(names.iter().map(Name::as_str).collect::<Vec<_>>().join(","))
     };
-    // The absolute path shows whether a link in the working directory's path was resolved, and so can't be swapped.
+
+    // The absolute path shows whether a symlink in the working directory's path was resolved. A
+    // deployment can't swap a resolved link.
     let handlers = match settings.directory() {
         Some(dir) => std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()),
         None => "store".into(),
     };
     let handlers = handlers.display();
+
     tracing::info!(
-        store = store.describe(), %handlers, concurrency = settings.concurrency,
-        memory_bytes = settings.memory_bytes_total, lease_ms = settings.lease.as_millis() as u64,
-        grace_ms = settings.grace.as_millis() as u64, only_kinds = only(&settings.kinds),
-        only_queues = only(&settings.queues), version = env!("CARGO_PKG_VERSION"), "the runner starts"
+        store = store.describe(),
+        %handlers,
+        concurrency = settings.concurrency,
+        memory_bytes = settings.memory_bytes_total,
+        lease_ms = settings.lease.as_millis() as u64,
+        grace_ms = settings.grace.as_millis() as u64,
+        only_kinds = comma_list(&settings.kinds),
+        only_queues = comma_list(&settings.queues),
+        version = env!("CARGO_PKG_VERSION"),
+        "the runner starts"
     );
 }
 
-/// Reports readiness to the log, `/readyz` and the service manager once every module found at startup has loaded or failed.
-/// Then keeps the service manager up to date.
+/// Reports readiness to the log, `/readyz` and the service manager once every module found at
+/// startup has loaded or failed. Then keeps the service manager up to date.
 async fn report(
     runner: Reported,
     heartbeat: Arc<Heartbeat>,
@@ -334,19 +372,19 @@ async fn report(
         () = runner.served.registry.settled() => {}
         () = manager.watch(&runner, false) => {}
     }
+
     // Heartbeat first, so that a job enqueued after the log line below finds its kind served.
     if let Err(error) = heartbeat.send(None).await {
         runner.link.health.failed("heartbeat", &error);
     }
+
     let served = Arc::clone(&runner.served);
     status.has_loaded(move || served.ready());
-    let kinds: Vec<String> = runner
-        .served
-        .kinds()
-        .iter()
-        .map(ToString::to_string)
-        .collect();
+
+    let kinds = runner.served.kinds();
+    let kinds: Vec<String> = kinds.iter().map(ToString::to_string).collect();
     tracing::info!(kinds = kinds.join(","), session = %heartbeat.session(), "the runner serves");
+
     manager.ready(&runner);
     manager.watch(&runner, true).await;
 }
@@ -360,17 +398,21 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<tokio::runtime::Runtime
         .with_context(|| format!("cannot make the {name} threads"))
 }
 
-/// Listens for SIGHUP, which reloads handlers and settings. `None` if the runner has a terminal: SIGHUP then ends it, like any program.
+/// Listens for SIGHUP, which reloads handlers and settings. `None` if the runner has a terminal:
+/// SIGHUP then ends it, like any program.
 fn hang_up() -> anyhow::Result<Option<Signal>> {
-    if std::fs::File::open("/dev/tty").is_ok() {
+    let has_terminal = std::fs::File::open("/dev/tty").is_ok();
+    if has_terminal {
         return Ok(None);
     }
+
     signal(SignalKind::hangup())
         .map(Some)
         .context("cannot listen to signals")
 }
 
-/// A uniform number in 0.0..1.0, from the system's source; 0.5 should that fail.
+/// A uniform random number in 0.0..1.0. Returns 0.5 if the system's random source fails.
 pub(crate) fn random_unit() -> f64 {
-    getrandom::u64().map_or(0.5, |n| (n >> 11) as f64 / (1u64 << 53) as f64)
+    // The top 53 bits fill the mantissa of an `f64`.
+    getrandom::u64().map_or(0.5, |bits| (bits >> 11) as f64 / (1u64 << 53) as f64)
 }

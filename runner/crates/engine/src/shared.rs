@@ -13,3 +13,8 @@ pub(crate) mod run_counts;
 pub(crate) mod served;
 pub(crate) mod shutdown;
 pub(crate) mod turns;
+
+/// The earlier of two optional times. `None` only if both are missing.
+pub(crate) fn earliest<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
+    a.into_iter().chain(b).min()
+}

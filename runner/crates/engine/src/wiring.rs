@@ -24,7 +24,7 @@ use super::claim::fleet_share::follow_fleet;
 use super::claim::idle::IdleWatch;
 use super::claim::listeners::{follow_handlers, listen_to_store};
 use super::liveness::contact::Contact;
-use super::liveness::heartbeat::Heartbeat;
+use super::liveness::heartbeat::{Heartbeat, HeartbeatDependencies};
 use super::liveness::session::Session;
 use super::liveness::store_link::StoreLink;
 use super::process::starting::{self, Started};
@@ -77,57 +77,74 @@ pub(super) struct Loops {
     pub(super) idle: IdleWatch,
 }
 
+/// The optional listeners to the start and the end of each attempt.
+pub(super) struct JobObservers {
+    pub(super) events: Option<Arc<dyn RunnerEvents>>,
+    pub(super) tracer: Option<Tracer>,
+}
+
 impl Core {
     /// Creates the parts, and the channel on which the completer receives the executor's outcomes.
     pub(super) fn new(
         settings: &RunSettings,
-        Started {
-            sandbox,
-            registry,
-            identity,
-        }: Started,
+        started: Started,
         store: Arc<dyn Store>,
-        guests: Handle,
-        (events, tracer): (Option<Arc<dyn RunnerEvents>>, Option<Tracer>),
+        guest_runtime: Handle,
+        observers: JobObservers,
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) -> anyhow::Result<(Self, OutcomeReceiver)> {
-        let session = Arc::new(Session::new(
-            starting::new_session()?,
-            Contact::new(settings.lease),
-        ));
+        let Started {
+            sandbox,
+            registry,
+            identity,
+        } = started;
+
+        let session_id = starting::new_session()?;
+        let session = Arc::new(Session::new(session_id, Contact::new(settings.lease)));
         let lock = Arc::new(SessionLock::new(&settings.state_dir, &session.id));
         lock.take(&identity);
+
         let link = Arc::new(StoreLink::new(store.clone(), status));
         let served = Arc::new(Served::new(registry, settings));
         let in_flight = Arc::new(InFlight::new(settings.concurrency as usize));
-        let counted = in_flight.clone();
-        status.metrics.watch_slots(move || counted.use_of_slots());
-        let sampled = Arc::downgrade(&served);
-        status.metrics.watch_databases(move || {
-            sampled
-                .upgrade()
-                .map(|served| served.database_samples())
-                .unwrap_or_default()
-        });
+
+        let sampled_jobs = in_flight.clone();
+        status
+            .metrics
+            .watch_slots(move || sampled_jobs.use_of_slots());
+        let weak_served = Arc::downgrade(&served);
+        status
+            .metrics
+            .watch_databases(move || match weak_served.upgrade() {
+                Some(served) => served.database_samples(),
+                None => Vec::new(),
+            });
         status.metrics.watch_sandbox(Arc::downgrade(&sandbox));
+
         let next_due = Arc::new(NextDue::new(served.clone()));
         let shutdown = Arc::new(Shutdown::new());
-        let (of_link, of_next_due) = ((link.clone(), identity), next_due.clone());
-        let heartbeat = Arc::new(Heartbeat::new(
-            settings,
-            of_link,
-            session.clone(),
-            in_flight.clone(),
-            of_next_due,
-            shutdown.clone(),
-            status.reporter.clone(),
-        ));
-        let (outcomes, to_write) = Outcomes::new();
+        let heartbeat_parts = HeartbeatDependencies {
+            link: link.clone(),
+            session: session.clone(),
+            in_flight: in_flight.clone(),
+            next_due: next_due.clone(),
+            shutdown: shutdown.clone(),
+            reporter: status.reporter.clone(),
+        };
+        let heartbeat = Arc::new(Heartbeat::new(settings, identity, heartbeat_parts));
+
+        let (outcomes, outcome_receiver) = Outcomes::new();
         let shadows =
             Shadows::start(sandbox.clone()).context("cannot start the thread for shadows")?;
-        let of_pool = sandbox.clone();
-        let guests_compute = move || of_pool.has_computing_guests();
+        let pool_sandbox = sandbox.clone();
+        let has_computing_guests = move || pool_sandbox.has_computing_guests();
+        let pool = ExecutorPool::new(
+            guest_runtime,
+            hourhand_sandbox::guest_threads(),
+            has_computing_guests,
+        );
+
         let executor = Executor {
             shadows: Arc::new(shadows),
             name: settings.name.clone(),
@@ -137,8 +154,8 @@ impl Core {
             in_flight: in_flight.clone(),
             outcomes,
             policy: RecordPolicy::new(settings),
-            events,
-            tracer,
+            events: observers.events,
+            tracer: observers.tracer,
             state: StateReader {
                 store: store.clone(),
                 io: Handle::current(),
@@ -153,37 +170,33 @@ impl Core {
             store_name: heartbeat.store_names(),
             repeats: Repeats::default(),
             dead_letters: DeadLetterLog::default(),
-            pool: Arc::new(ExecutorPool::new(
-                guests,
-                hourhand_sandbox::guest_threads(),
-                guests_compute,
-            )),
-            recalled: parking_lot::Mutex::default(),
+            pool: Arc::new(pool),
+            recalled: Mutex::new(None),
             timer: Mutex::new(None),
         };
         let executor = executor
             .start(loops.enter("timer"))
             .context("cannot start the timer")?;
+
         let handlers = settings
             .directory()
             .map(|dir| std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()));
-        Ok((
-            Self {
-                link,
-                session,
-                lock,
-                in_flight,
-                next_due,
-                heartbeat,
-                executor,
-                shutdown,
-                handlers,
-            },
-            to_write,
-        ))
+        let components = Self {
+            link,
+            session,
+            lock,
+            in_flight,
+            next_due,
+            heartbeat,
+            executor,
+            shutdown,
+            handlers,
+        };
+        Ok((components, outcome_receiver))
     }
 
-    /// Spawns the loops. `spool` holds the spool that the runner drains, if any.
+    /// Spawns the loops. `spool` holds the spool that the runner drains, if any. `outboxes` has a
+    /// flag for each outbox table, which is set while the table may have jobs.
     pub(super) fn start_loops(
         &self,
         outcomes: OutcomeReceiver,
@@ -192,153 +205,180 @@ impl Core {
         status: &RunnerStatus,
         loops: &LoopMonitor,
     ) -> Loops {
-        let monitored = |name| loops.enter(name);
-        let link = || self.link.clone();
-        let session = || self.session.clone();
-        let in_flight = || self.in_flight.clone();
-        let next_due = || self.next_due.clone();
-        let heartbeat = || self.heartbeat.clone();
-        let executor = || self.executor.clone();
-        let shutdown = || self.shutdown.clone();
-        let spool_waits = Arc::new(AtomicBool::new(true));
+        let mut tasks = JoinSet::new();
+        self.spawn_claim_loops(&mut tasks, status, loops);
+        self.spawn_upkeep_loops(&mut tasks, loops);
+        self.spawn_fleet_loops(&mut tasks, status, loops);
+        tasks.spawn(flush_logs(
+            self.link.clone(),
+            self.in_flight.clone(),
+            self.shutdown.clone(),
+            loops.enter("logs"),
+        ));
 
-        let mut serving = JoinSet::new();
-        let health = status.claims.clone();
-        let claimer = Claimer::new(
-            link(),
-            heartbeat(),
-            next_due(),
-            executor(),
-            shutdown(),
-            (health, monitored("claims")),
-        );
-        serving.spawn(claimer.run());
-        serving.spawn(listen_to_store(
-            link(),
-            next_due(),
-            heartbeat(),
-            monitored("wakes"),
-        ));
-        let metrics = status.metrics.clone();
-        serving.spawn(follow_handlers(
-            executor(),
-            next_due(),
-            heartbeat(),
-            metrics,
-            monitored("handlers"),
-        ));
-        // A release records its own event.
-        if self.handlers.is_some() {
-            serving.spawn(record_reloads(
-                self.executor.served.registry.clone(),
-                self.link.store.clone(),
-                self.executor.name.clone(),
-            ));
-        }
-        serving.spawn(
-            Rescuer::new(
-                link(),
-                heartbeat(),
-                executor(),
-                shutdown(),
-                monitored("heartbeat"),
-            )
-            .run(),
-        );
-        serving.spawn(prune(link(), in_flight(), shutdown(), monitored("prune")));
-        let (served, store) = (self.executor.served.clone(), self.link.store.clone());
-        serving.spawn(super::steps::sweep::sweep(link(), served.clone()));
-        serving.spawn(keep_databases(
-            served,
-            store,
-            shutdown(),
-            monitored("databases"),
-        ));
-        serving.spawn(follow_fleet(
-            link(),
-            self.heartbeat.share.clone(),
-            shutdown(),
-            monitored("share"),
-        ));
-        serving.spawn(report_runs(
-            link(),
-            session(),
-            shutdown(),
-            monitored("counts"),
-        ));
-        let (declared, retention) = (self.declared_schedules(), self.executor.policy.finished);
-        let keeper = ScheduleKeeper::new(
-            link(),
-            heartbeat(),
-            declared,
-            retention,
-            shutdown(),
-            monitored("schedules"),
-        );
-        serving.spawn(keeper.run());
-        let reporter = status.reporter.clone();
-        let keeper = CanaryKeeper::new(
-            &self.executor,
-            &self.heartbeat,
-            shutdown(),
-            reporter,
-            monitored("canaries"),
-        );
-        serving.spawn(keeper.run());
-        serving.spawn(flush_logs(
-            link(),
-            in_flight(),
-            shutdown(),
-            monitored("logs"),
-        ));
+        let spool_has_jobs = Arc::new(AtomicBool::new(true));
         let drainer = SpoolDrainer::new(
-            link(),
-            heartbeat(),
-            shutdown(),
-            spool_waits.clone(),
-            monitored("spool"),
+            self.link.clone(),
+            self.heartbeat.clone(),
+            self.shutdown.clone(),
+            spool_has_jobs.clone(),
+            loops.enter("spool"),
         );
-        serving.spawn(drainer.run(spool));
-        let sources = outboxes.into_iter().chain([spool_waits]).collect();
-        serving.spawn(
-            self.lock
-                .clone()
-                .follow(self.heartbeat.store_names(), monitored("store-name")),
-        );
+        tasks.spawn(drainer.run(spool));
+
+        let session_lock = self.lock.clone();
+        tasks.spawn(session_lock.follow(self.heartbeat.store_names(), loops.enter("store-name")));
+
         let completer = Completer::new(
-            link(),
-            next_due(),
-            heartbeat(),
-            executor(),
-            shutdown(),
-            monitored("settle"),
+            self.link.clone(),
+            self.next_due.clone(),
+            self.heartbeat.clone(),
+            self.executor.clone(),
+            self.shutdown.clone(),
+            loops.enter("settle"),
         );
         Loops {
-            serving,
+            serving: tasks,
             completer: tokio::spawn(completer.run(outcomes)),
             idle: IdleWatch {
-                link: link(),
-                session: session(),
-                in_flight: in_flight(),
-                next_due: next_due(),
-                sources,
+                link: self.link.clone(),
+                session: self.session.clone(),
+                in_flight: self.in_flight.clone(),
+                next_due: self.next_due.clone(),
+                sources: outboxes.into_iter().chain([spool_has_jobs]).collect(),
             },
         }
     }
 
+    /// Spawns the claimer, and the listeners that wake it.
+    fn spawn_claim_loops(
+        &self,
+        tasks: &mut JoinSet<()>,
+        status: &RunnerStatus,
+        loops: &LoopMonitor,
+    ) {
+        let claimer = Claimer::new(
+            self.link.clone(),
+            self.heartbeat.clone(),
+            self.next_due.clone(),
+            self.executor.clone(),
+            self.shutdown.clone(),
+            status.claims.clone(),
+            loops.enter("claims"),
+        );
+        tasks.spawn(claimer.run());
+
+        tasks.spawn(listen_to_store(
+            self.link.clone(),
+            self.next_due.clone(),
+            self.heartbeat.clone(),
+            loops.enter("wakes"),
+        ));
+        tasks.spawn(follow_handlers(
+            self.executor.clone(),
+            self.next_due.clone(),
+            self.heartbeat.clone(),
+            status.metrics.clone(),
+            loops.enter("handlers"),
+        ));
+    }
+
+    /// Spawns the loops that record reloads, send heartbeats, delete old data and check databases.
+    fn spawn_upkeep_loops(&self, tasks: &mut JoinSet<()>, loops: &LoopMonitor) {
+        let served = &self.executor.served;
+
+        // Only for a directory of handlers: a release records its own event.
+        if self.handlers.is_some() {
+            tasks.spawn(record_reloads(
+                served.registry.clone(),
+                self.link.store.clone(),
+                self.executor.name.clone(),
+            ));
+        }
+
+        let rescuer = Rescuer::new(
+            self.link.clone(),
+            self.heartbeat.clone(),
+            self.executor.clone(),
+            self.shutdown.clone(),
+            loops.enter("heartbeat"),
+        );
+        tasks.spawn(rescuer.run());
+
+        tasks.spawn(prune(
+            self.link.clone(),
+            self.in_flight.clone(),
+            self.shutdown.clone(),
+            loops.enter("prune"),
+        ));
+        tasks.spawn(super::steps::sweep::sweep(
+            self.link.clone(),
+            served.clone(),
+        ));
+        tasks.spawn(keep_databases(
+            served.clone(),
+            self.link.store.clone(),
+            self.shutdown.clone(),
+            loops.enter("databases"),
+        ));
+    }
+
+    /// Spawns the loops for state that all runners share: run counts, schedules and canaries.
+    fn spawn_fleet_loops(
+        &self,
+        tasks: &mut JoinSet<()>,
+        status: &RunnerStatus,
+        loops: &LoopMonitor,
+    ) {
+        tasks.spawn(follow_fleet(
+            self.link.clone(),
+            self.heartbeat.share.clone(),
+            self.shutdown.clone(),
+            loops.enter("share"),
+        ));
+        tasks.spawn(report_runs(
+            self.link.clone(),
+            self.session.clone(),
+            self.shutdown.clone(),
+            loops.enter("counts"),
+        ));
+
+        let schedule_keeper = ScheduleKeeper::new(
+            self.link.clone(),
+            self.heartbeat.clone(),
+            self.declared_schedules(),
+            self.executor.policy.finished,
+            self.shutdown.clone(),
+            loops.enter("schedules"),
+        );
+        tasks.spawn(schedule_keeper.run());
+
+        let canary_keeper = CanaryKeeper::new(
+            &self.executor,
+            &self.heartbeat,
+            self.shutdown.clone(),
+            status.reporter.clone(),
+            loops.enter("canaries"),
+        );
+        tasks.spawn(canary_keeper.run());
+    }
+
     fn declared_schedules(&self) -> DeclaredSchedules {
-        let about = &self.heartbeat.about;
-        let home = self.handlers.as_ref().map_or(RELEASES.to_owned(), |dir| {
-            format!("{}:{}", about.host, dir.display())
-        });
+        let runner = &self.heartbeat.about;
+        let source = match &self.handlers {
+            Some(dir) => format!("{}:{}", runner.host, dir.display()),
+            None => RELEASES.to_owned(),
+        };
+
         DeclaredSchedules::new(
             self.executor.served.clone(),
             &self.session.id,
-            &about.name,
-            home,
+            &runner.name,
+            source,
         )
     }
 
+    /// The parts from which the status for the service manager is read.
     pub(super) fn reported(&self, loops: &LoopMonitor) -> Reported {
         Reported {
             link: self.link.clone(),
@@ -350,19 +390,12 @@ impl Core {
     }
 
     pub(super) fn stopping(&self, grace: Duration) -> Stopping {
-        let Self {
-            link,
-            lock,
-            executor,
-            shutdown,
-            ..
-        } = self;
         Stopping {
             heartbeat: self.heartbeat.clone(),
-            link: link.clone(),
-            lock: lock.clone(),
-            executor: executor.clone(),
-            shutdown: shutdown.clone(),
+            link: self.link.clone(),
+            lock: self.lock.clone(),
+            executor: self.executor.clone(),
+            shutdown: self.shutdown.clone(),
             grace,
         }
     }

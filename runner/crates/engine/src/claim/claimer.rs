@@ -1,6 +1,7 @@
-//! Claims due jobs. Sleeps until the next known due time, wakes if an earlier one is signalled, and claims only as many jobs as
-//! there is room for.
+//! Claims due jobs. Sleeps until the next known due time, wakes if an earlier one is signalled, and
+//! claims only as many jobs as there is room for.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,19 +22,21 @@ use crate::liveness::session::Session;
 use crate::liveness::store_health::RetryDelay;
 use crate::liveness::store_link::StoreLink;
 use crate::run::executor::Executor;
+use crate::shared::earliest;
 use crate::shared::gathering::{self, Gathering};
 use crate::shared::in_flight::{InFlight, Room};
-use crate::shared::lanes::Window;
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
 
-/// Minimum and maximum of the prefetch look-ahead, in milliseconds.
-const LOOK_AHEAD_MS: (u64, u64) = (2, 100);
+/// The bounds of how long before its due time a job is prefetched.
+const LOOK_AHEAD_MS_MIN: u64 = 2;
+const LOOK_AHEAD_MS_MAX: u64 = 100;
 /// Longest wait between checks while due jobs cannot start.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often the store's list of lanes is reread: heartbeats report only its length.
 const LIST_EVERY: Duration = Duration::from_secs(60);
-/// Requested reads of the list take at most 1/`LIST_PART` of the time, and periodic reads a hundredth of that.
+/// After a read of the list, a requested read waits for this multiple of its duration. A periodic
+/// read waits a hundred times as long. This bounds the load from a long list.
 const LIST_PART: u32 = 10;
 
 pub(crate) struct Claimer {
@@ -48,10 +51,9 @@ pub(crate) struct Claimer {
     monitored: MonitoredLoop,
     claims: Claims,
     delay: RetryDelay,
-    /// The last claim got all the due jobs that it asked for, so there may be a backlog. Nothing is prefetched during a
+    /// The last claim got all the due jobs that it asked for. Nothing is prefetched during a
     /// backlog, because a job that starts on time would delay one that is late.
     is_behind: bool,
-    /// The last reading of the store's list of lanes.
     listed: Option<Listed>,
     stalled: Stalled,
     damage_logged: Throttled,
@@ -71,7 +73,7 @@ enum Next {
     Now,
     /// The next due time, if there is one. A signal ends the wait early.
     Later(Option<Monotonic>),
-    /// Like `Later`, but due jobs are held back by a limit, so the end of a job also ends the wait.
+    /// Like [`Self::Later`], but a limit holds back due jobs, so the end of a job also ends the wait.
     Slot(Option<Monotonic>),
     /// A backoff after a failure. Signals don't shorten it.
     Pause(Duration),
@@ -84,7 +86,8 @@ impl Claimer {
         next_due: Arc<NextDue>,
         executor: Arc<Executor>,
         shutdown: Arc<Shutdown>,
-        (health, monitored): (Arc<ClaimHealth>, MonitoredLoop),
+        health: Arc<ClaimHealth>,
+        monitored: MonitoredLoop,
     ) -> Self {
         Self {
             claims: Claims::new(
@@ -115,30 +118,34 @@ impl Claimer {
         let shutdown = Arc::clone(&self.shutdown);
         while !shutdown.is_begun() {
             self.monitored.step();
-            let next = self.look().await;
+            let wait = self.look().await;
             tokio::select! {
-                () = self.wait(next) => {}
+                () = self.wait(wait) => {}
                 () = shutdown.begun() => {}
             }
         }
     }
 
-    async fn wait(&self, next: Next) {
-        match next {
+    async fn wait(&self, wait: Next) {
+        match wait {
             Next::Now => {}
-            Next::Later(at) => {
+            Next::Later(due_at) => {
                 let _idle = self.monitored.idle();
-                let claim = monotonic() + self.health.next_claim_in();
+                let probe_at = monotonic() + self.health.next_claim_in();
+                let wake_at = due_at.unwrap_or(probe_at).min(probe_at);
+
                 tokio::select! {
-                    () = until(Some(at.map_or(claim, |at| at.min(claim)))) => {}
+                    () = tokio::time::sleep_until(wake_at.into()) => {}
                     () = self.next_due.changed() => {}
                 }
             }
-            Next::Slot(at) => {
+            Next::Slot(due_at) => {
                 let was_full = self.in_flight.room().due == 0;
-                let last = monotonic() + LOOK_EVERY;
+                let poll_at = monotonic() + LOOK_EVERY;
+                let wake_at = due_at.unwrap_or(poll_at).min(poll_at);
+
                 tokio::select! {
-                    () = until(Some(at.map_or(last, |at| at.min(last)))) => {}
+                    () = tokio::time::sleep_until(wake_at.into()) => {}
                     () = self.next_due.changed() => {}
                     () = self.in_flight.changed.notified() => {}
                 }
@@ -148,8 +155,10 @@ impl Claimer {
             }
             Next::Pause(pause) => tokio::time::sleep(pause).await,
         }
-        let mut batch = Gathering::default();
-        while self.is_behind && batch.goes_on(&self.executor, self.in_flight.room().due) {
+
+        // During a backlog, let more slots come free, so that the next claim is larger.
+        let mut linger = Gathering::default();
+        while self.is_behind && linger.goes_on(&self.executor, self.in_flight.room().due) {
             self.in_flight.some_free(gathering::STEP).await;
         }
     }
@@ -165,145 +174,175 @@ impl Claimer {
         if let Err(error) = self.list_lanes().await {
             return self.failed("lanes", &error);
         }
+
         let heartbeat = Arc::clone(&self.heartbeat);
         let idle = self.monitored.idle();
-        let none_restored = heartbeat.rollback.hold_off().await;
+        let restore_guard = heartbeat.rollback.hold_off().await;
         drop(idle);
-        let mut room = self.in_flight.room();
+
+        let mut capacity = self.in_flight.room();
         // A recalled job must stay in the store until its change is made.
-        let recalled = *self.executor.recalled.lock();
-        if self.is_behind
-            || recalled.is_some_and(|at| monotonic() < at + Duration::from_millis(LOOK_AHEAD_MS.1))
-        {
-            room.ahead = 0;
+        let recalled_at = *self.executor.recalled.lock();
+        let recall_pause = Duration::from_millis(LOOK_AHEAD_MS_MAX);
+        if self.is_behind || recalled_at.is_some_and(|at| monotonic() < at + recall_pause) {
+            capacity.ahead = 0;
         }
-        // Where no prefetched job would have a slot, jobs that are not due yet are left to other runners.
-        let look_ahead_ms = if room.ahead > 0 {
+
+        // If no prefetched job would have a slot, jobs that are not due are left to other runners.
+        let look_ahead_ms = if capacity.ahead > 0 {
             self.look_ahead_ms()
         } else {
             0
         };
-        let horizon_ms = self
-            .link
-            .now_ms()
-            .map_or(0, |now_ms| now_ms + look_ahead_ms);
-        let window = match self.window(&mut room, horizon_ms, look_ahead_ms) {
-            Ok(window) => window,
+        let horizon_ms = match self.link.now_ms() {
+            Some(now_ms) => now_ms + look_ahead_ms,
+            None => 0,
+        };
+
+        let lanes = match self.window(&mut capacity, horizon_ms, look_ahead_ms) {
+            Ok(lanes) => lanes,
             Err(Next::Later(_)) if self.is_behind => {
                 // Nothing is due any more: the next jobs can be prefetched.
                 self.is_behind = false;
                 return Next::Now;
             }
-            Err(_) if room.due > 0 && self.health.next_claim_in().is_zero() => vec![self.no_lane()],
-            Err(next) => return next,
+            Err(_) if capacity.due > 0 && self.health.next_claim_in().is_zero() => {
+                vec![self.no_lane()]
+            }
+            Err(wait) => return wait,
         };
+
         let mut request = ClaimRequest {
             session: self.session.id.clone(),
-            due_max: room.due.min(BATCH_MAX),
-            ahead_max: room.ahead.min(BATCH_MAX),
+            due_max: capacity.due.min(BATCH_MAX),
+            ahead_max: capacity.ahead.min(BATCH_MAX),
             look_ahead_ms,
-            suspect: room.suspect,
+            suspect: capacity.suspect,
             first_token: 0,
             beat: 0,
-            lanes: window,
+            lanes,
         };
+
         // Payloads can take long over a slow link.
         let blocked = self.monitored.blocked_on_os();
-        let claimed = self.claims.claim(&mut request).await;
+        let reply = self.claims.claim(&mut request).await;
         drop(blocked);
-        let (claimed, asked) = match claimed {
-            Ok(claimed) => claimed,
-            Err(no_claim) => {
+
+        let (claimed, sent_at) = match reply {
+            Ok(reply) => reply,
+            Err(claim_error) => {
                 self.next_due.lanes().not_looked(&request.lanes);
-                drop(none_restored);
-                return match no_claim {
+                drop(restore_guard);
+                return match claim_error {
                     NoClaim::NeedsBeat => self.beat_first().await,
                     NoClaim::Failed(error) => self.failed("claim", &error),
                 };
             }
         };
-        let clock = self.link.read_clock(claimed.answered_us, asked);
-        self.health.succeeded(asked);
+
+        let clock = self.link.read_clock(claimed.answered_us, sent_at);
+        self.health.succeeded(sent_at);
         self.take(&request, claimed, clock, horizon_ms);
         Next::Now
     }
 
-    /// The lanes to claim from now, which may lower `room`. If there are none, `Err` has what to wait for.
+    /// The lanes to claim from now. May lower `capacity`. Without any, `Err` has what to wait for.
     fn window(
         &mut self,
-        room: &mut Room,
+        capacity: &mut Room,
         horizon_ms: u64,
         look_ahead_ms: u64,
     ) -> Result<Vec<LaneClaim>, Next> {
         let next_due = Arc::clone(&self.next_due);
-        next_due.lanes().ripen(horizon_ms, room.suspect);
-        if room.due == 0 {
-            let cause = if self.in_flight.is_full() {
-                self.health.full(self.in_flight.slots());
-                next_due.served.obstacles.full(monotonic());
-                Cause::Slots(self.in_flight.slots())
-            } else {
-                self.note_obstacle();
-                Cause::Outcomes
-            };
-            let is_due = next_due.lanes().has_due();
-            self.stalled.check(is_due.then_some(cause));
+        next_due.lanes().ripen(horizon_ms, capacity.suspect);
+
+        if capacity.due == 0 {
+            self.report_no_capacity();
             return Err(Next::Slot(None));
         }
-        // The most jobs that one claim returns. A kind's limit at or above this need not be sent.
-        let all = room.due.min(BATCH_MAX) + room.ahead.min(BATCH_MAX);
-        let is_held = std::cell::Cell::new(false);
-        let most = |kind: &Name| {
+
+        let is_held_by_outbox = Cell::new(false);
+        let kind_limit = |kind: &Name| {
             if self.link.holds.holds(kind, || horizon_ms) {
-                is_held.set(true);
+                is_held_by_outbox.set(true);
                 return Some(0);
             }
-            let most = [
-                self.executor.most_now(kind),
-                self.heartbeat.share.room(kind),
-            ];
-            if most[0] == Some(0) {
-                next_due.served.obstacles.no_room_for(kind, monotonic());
-            }
-            most.into_iter().flatten().min()
+            self.kind_limit(kind)
         };
-        let mut known = next_due.lanes();
-        let shares = next_due
-            .served
-            .shares_of_origins(known.open_kinds(), most, &self.in_flight);
-        let Window {
-            mut lanes,
-            held_back,
-            late,
-        } = known.window(CLAIM_LANES_MAX, |kind| {
-            shares
-                .most
-                .get(kind)
-                .copied()
-                .or_else(|| most(kind))
-                .filter(|most| (*most as usize) < all)
+        // The most jobs that one claim returns. A kind's limit at or above this need not be sent.
+        let claim_max = capacity.due.min(BATCH_MAX) + capacity.ahead.min(BATCH_MAX);
+
+        let mut lanes = next_due.lanes();
+        let webhook_limits =
+            next_due
+                .served
+                .shares_of_origins(lanes.open_kinds(), kind_limit, &self.in_flight);
+        let mut selection = lanes.window(CLAIM_LANES_MAX, |kind| {
+            let limit = match webhook_limits.most.get(kind) {
+                Some(limit) => *limit,
+                None => kind_limit(kind)?,
+            };
+            ((limit as usize) < claim_max).then_some(limit)
         });
-        drop(known);
-        if !lanes.is_empty() {
-            shares.bound(room, &mut lanes);
-            return Ok(lanes);
+        drop(lanes);
+
+        if !selection.lanes.is_empty() {
+            webhook_limits.bound(capacity, &mut selection.lanes);
+            return Ok(selection.lanes);
         }
-        let suspects = next_due.lanes().has_suspects();
+
+        let has_suspects = next_due.lanes().has_suspects();
         // With a limited share, due jobs are left to other runners on purpose.
-        let late = late && !is_held.get() && !self.heartbeat.share.is_limited();
-        self.stalled.check(if late {
+        let is_skip_intended = is_held_by_outbox.get() || self.heartbeat.share.is_limited();
+        let stall_cause = if selection.late && !is_skip_intended {
             Some(Cause::Limits)
         } else {
-            suspects.then_some(Cause::Suspects)
-        });
-        let next = next_due.lanes().next_ms().zip(self.link.clock());
-        let at = next.map(|(due_ms, clock)| clock.instant_of(due_ms.saturating_sub(look_ahead_ms)));
-        let at = at.into_iter().chain(shares.opens_at).min();
-        Err(if held_back || suspects {
-            Next::Slot(at)
+            has_suspects.then_some(Cause::Suspects)
+        };
+        self.stalled.check(stall_cause);
+
+        let wake_at = earliest(self.next_claim_at(look_ahead_ms), webhook_limits.opens_at);
+        if selection.held_back || has_suspects {
+            Err(Next::Slot(wake_at))
         } else {
-            Next::Later(at)
-        })
+            Err(Next::Later(wake_at))
+        }
+    }
+
+    /// Reports to the health check, the heartbeat and the log why no job can be claimed.
+    fn report_no_capacity(&mut self) {
+        let cause = if self.in_flight.is_full() {
+            self.health.full(self.in_flight.slots());
+            self.next_due.served.obstacles.full(monotonic());
+            Cause::Slots(self.in_flight.slots())
+        } else {
+            self.note_obstacle();
+            Cause::Outcomes
+        };
+
+        let has_due_jobs = self.next_due.lanes().has_due();
+        self.stalled.check(has_due_jobs.then_some(cause));
+    }
+
+    /// How many jobs of a kind this runner's limits and its share allow now. `None` if unlimited.
+    fn kind_limit(&self, kind: &Name) -> Option<u32> {
+        let runner_limit = self.executor.most_now(kind);
+        let share_limit = self.heartbeat.share.room(kind);
+
+        if runner_limit == Some(0) {
+            self.next_due
+                .served
+                .obstacles
+                .no_room_for(kind, monotonic());
+        }
+        [runner_limit, share_limit].into_iter().flatten().min()
+    }
+
+    /// When to claim the next job that is not due yet.
+    fn next_claim_at(&self, look_ahead_ms: u64) -> Option<Monotonic> {
+        let check_ms = self.next_due.lanes().next_ms()?;
+        let clock = self.link.clock()?;
+        Some(clock.instant_of(check_ms.saturating_sub(look_ahead_ms)))
     }
 
     /// Handles the reply to a claim: starts the due jobs and prefetches the others.
@@ -322,80 +361,87 @@ impl Claimer {
         if !claimed.jobs.is_empty() {
             self.stalled.over();
         }
-        {
-            let mut lanes = self.next_due.lanes();
-            lanes.served(&request.lanes, &claimed.jobs);
-            let suspect = request.suspect && !claimed.jobs.iter().any(ClaimedJob::is_suspect);
-            lanes.looked(
-                &request.lanes,
-                &claimed.heads,
-                &claimed.jobs,
-                (horizon_ms, suspect),
-            );
-        }
-        let is_due = |job: &ClaimedJob| job.due_ms.saturating_mul(1_000) <= claimed.now_us;
-        let (mut due, mut later) = (Vec::with_capacity(claimed.jobs.len()), Vec::new());
+
+        let mut lanes = self.next_due.lanes();
+        lanes.served(&request.lanes, &claimed.jobs);
+        let allows_suspect = request.suspect && !claimed.jobs.iter().any(ClaimedJob::is_suspect);
+        lanes.looked(
+            &request.lanes,
+            &claimed.heads,
+            &claimed.jobs,
+            horizon_ms,
+            allows_suspect,
+        );
+        drop(lanes);
+
+        let mut due = Vec::with_capacity(claimed.jobs.len());
+        let mut later = Vec::new();
         for job in claimed.jobs {
-            let (starts, job) = (
-                is_due(&job),
-                self.executor.activate(job, clock, claimed.now_us / 1_000),
-            );
+            let is_due = job.due_ms.saturating_mul(1_000) <= claimed.now_us;
+            let job = self.executor.activate(job, clock, claimed.now_us / 1_000);
             if self.shutdown.is_begun() {
                 // Without a timer: it is released below.
                 self.in_flight.prefetch(&job);
-            } else if starts {
+            } else if is_due {
                 due.push(job);
             } else {
                 later.push(job);
             }
         }
         self.is_behind = request.due_max > 0 && due.len() >= request.due_max;
+
         // Jobs that are due take slots first: a timer may fire at once.
         self.executor.start_all(due);
-        later.iter().for_each(|job| self.executor.prefetch(job));
+        for job in &later {
+            self.executor.prefetch(job);
+        }
         if self.shutdown.is_begun() {
             self.executor.release_prefetched(|_| true);
         }
-        // End the claim last: a lease that is neither being claimed nor in flight is treated as one whose claim reply was lost.
+
+        // End the claim last: a lease that is neither being claimed nor in flight is treated as one
+        // whose claim reply was lost.
         self.session.end_claim();
         self.link.health.succeeded("lanes");
         self.link.health.succeeded("claim");
         self.delay.reset();
     }
 
-    /// Rereads the store's list of lanes if handlers have changed, a signal or heartbeat suggests unknown lanes, or the
-    /// periodic read is due.
+    /// Rereads the store's list of lanes if handlers have changed, a signal or heartbeat suggests
+    /// unknown lanes, or the periodic read is due.
     async fn list_lanes(&mut self) -> Result<(), StoreError> {
         let generation = self.next_due.served.registry.snapshot().generation;
-        if let Some(Listed {
-            at,
-            took,
-            generation: known,
-        }) = self.listed
-            && known == generation
+        if let Some(last_read) = &self.listed
+            && last_read.generation == generation
         {
-            let pause = match self.next_due.wanted() {
+            let requested = self.next_due.wanted();
+            let pause = if requested.recheck_all {
                 // Signals may have been lost, so only the list shows new lanes: reread it soon.
-                (_, true) => took,
-                (true, false) => took * LIST_PART,
-                (false, false) => LIST_EVERY.max(took * LIST_PART * 100),
+                last_read.took
+            } else if requested.reread_list {
+                last_read.took * LIST_PART
+            } else {
+                LIST_EVERY.max(last_read.took * LIST_PART * 100)
             };
-            if monotonic().duration_since(at) < pause {
+
+            if monotonic().duration_since(last_read.at) < pause {
                 return Ok(());
             }
         }
-        let began = monotonic();
+
+        let began_at = monotonic();
         self.next_due.read_list(&*self.link.store).await?;
-        let at = monotonic();
+        let ended_at = monotonic();
         self.listed = Some(Listed {
-            at,
-            took: at.duration_since(began),
+            at: ended_at,
+            took: ended_at.duration_since(began_at),
             generation,
         });
         Ok(())
     }
 
-    /// Sends a heartbeat. Nothing is claimed until one has shown that the store knows this session and its jobs.
+    /// Sends a heartbeat. Nothing is claimed until one has shown that the store has this session
+    /// and its jobs.
     async fn beat_first(&mut self) -> Next {
         self.monitored.step();
         match self.heartbeat.send(Some(&self.monitored)).await {
@@ -409,14 +455,15 @@ impl Claimer {
         }
     }
 
-    /// Four times the measured round trip, within bounds. A runner with a limited share uses the maximum: otherwise unlimited
-    /// runners always claim first, and it never gets its share.
+    /// Four times the measured round trip, within bounds. A runner with a limited share uses the
+    /// maximum: otherwise unlimited runners always claim first, and it never gets its share.
     fn look_ahead_ms(&self) -> u64 {
         if self.heartbeat.share.is_limited() {
-            return LOOK_AHEAD_MS.1;
+            return LOOK_AHEAD_MS_MAX;
         }
+
         let ms = (4.0 * self.claims.round_trip_us / 1_000.0).ceil() as u64;
-        ms.clamp(LOOK_AHEAD_MS.0, LOOK_AHEAD_MS.1)
+        ms.clamp(LOOK_AHEAD_MS_MIN, LOOK_AHEAD_MS_MAX)
     }
 
     /// Logs, once in a while, that the store holds foreign or damaged entries.
@@ -433,17 +480,15 @@ impl Claimer {
         }
     }
 
-    /// An empty lane, named after this session's random id. Claiming from it is a health probe while no job is due: the claim
-    /// takes the normal path and returns nothing.
+    /// An empty lane, named after this session's random id. Claiming from it is a health probe
+    /// while no job is due: the claim takes the normal path and returns nothing.
     fn no_lane(&self) -> LaneClaim {
         let name = Name::new(&self.session.id.0).expect("hex digits are a name");
-        LaneClaim::new(
-            Lane {
-                queue: name.clone(),
-                kind: name,
-            },
-            1,
-        )
+        let lane = Lane {
+            queue: name.clone(),
+            kind: name,
+        };
+        LaneClaim::new(lane, 1)
     }
 
     /// Marks claims as failing while they are held up by another store call that fails.
@@ -453,26 +498,22 @@ impl Claimer {
         }
     }
 
+    /// Reports the failed store call `verb`, ends the claim, and returns the backoff.
     fn failed(&mut self, verb: &'static str, error: &StoreError) -> Next {
         self.link.health.failed(verb, error);
         self.next_due.served.obstacles.claim_failed(error);
         self.health.failed(error);
-        let undone = matches!(
+
+        let had_no_effect = matches!(
             error,
             StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
         );
-        if verb == "claim" && !undone {
-            // Record the loss before ending the claim, or a shutdown might see neither a pending nor a lost claim.
+        if verb == "claim" && !had_no_effect {
+            // Record the loss before ending the claim, or a shutdown might see neither a pending
+            // nor a lost claim.
             self.session.lose_claim();
         }
         self.session.end_claim();
         Next::Pause(self.delay.after_failure())
-    }
-}
-
-async fn until(at: Option<Monotonic>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at.into()).await,
-        None => std::future::pending().await,
     }
 }

@@ -1,4 +1,5 @@
-//! Makes the store calls of one claim: it gives keys to jobs that need them, and takes the jobs that may start.
+//! Makes the store calls of one claim: it gives keys to jobs that need them, and takes the jobs
+//! that may start.
 
 use std::sync::Arc;
 
@@ -25,11 +26,10 @@ pub(super) struct Claims {
     passed_limits: PassedLimits,
 }
 
-/// Why a claim has no answer.
 pub(super) enum NoClaim {
     /// A heartbeat must first show that the store knows this session and its jobs.
     NeedsBeat,
-    /// The session's claim has not been ended.
+    /// The store call failed. The caller must end the session's claim.
     Failed(StoreError),
 }
 
@@ -50,102 +50,115 @@ impl Claims {
         }
     }
 
-    /// The heartbeat counter that a claim may rely on. `None` while this runner may not own all its jobs in flight.
+    /// The heartbeat counter that a claim may rely on. `None` while this runner may not own all its
+    /// jobs in flight.
     pub(super) fn relies_on(&self) -> Option<u64> {
-        self.heartbeat
-            .rollback
-            .claims_rely_on()
-            .filter(|_| !self.session.contact.is_doubtful())
+        let beat = self.heartbeat.rollback.claims_rely_on()?;
+        if self.session.contact.is_doubtful() {
+            return None;
+        }
+        Some(beat)
     }
 
-    /// Claims jobs, and fills in the request's beat and tokens. Also returns when the store was asked. The caller ends the
-    /// session's claim once it has the jobs in flight.
+    /// Claims jobs, and fills in the request's beat and tokens. Also returns when the call was
+    /// sent. The caller ends the session's claim once it has the jobs in flight.
     pub(super) async fn claim(
         &mut self,
         request: &mut ClaimRequest,
     ) -> Result<(Claimed, Monotonic), NoClaim> {
-        let places = (0..request.lanes.len())
-            .filter(|place| needs_keys(&self.served, &request.lanes[*place]));
-        let places: Vec<usize> = places.collect();
-        let (mut claimed, asked) = match places.is_empty() {
-            true => self.ask(request).await?,
-            false => self.claim_by_keys(request, &places).await?,
+        let keyed_indexes: Vec<usize> = (0..request.lanes.len())
+            .filter(|index| needs_keys(&self.served, &request.lanes[*index]))
+            .collect();
+        let (mut claimed, sent_at) = if keyed_indexes.is_empty() {
+            self.ask(request).await?
+        } else {
+            self.claim_by_keys(request, &keyed_indexes).await?
         };
-        self.give_keys(&take_misplaced(&self.served, &mut claimed.jobs))
-            .await;
-        self.link
-            .metrics
-            .claimed(monotonic().duration_since(asked), &claimed.jobs);
+
+        let misplaced = take_misplaced(&self.served, &mut claimed.jobs);
+        self.give_keys(&misplaced).await;
+
+        let elapsed = monotonic().duration_since(sent_at);
+        self.link.metrics.claimed(elapsed, &claimed.jobs);
         self.heartbeat.share.claimed(&claimed.jobs);
         self.passed_limits.warn(&request.lanes, &claimed.jobs);
-        Ok((claimed, asked))
+        Ok((claimed, sent_at))
     }
 
-    /// Moves the first jobs of the lanes at `places` into their lanes for keys, and then claims from there.
+    /// Moves the first jobs of the lanes at `keyed_indexes` into their lanes for keys, and then
+    /// claims from there.
     async fn claim_by_keys(
         &mut self,
         request: &ClaimRequest,
-        places: &[usize],
+        keyed_indexes: &[usize],
     ) -> Result<(Claimed, Monotonic), NoClaim> {
-        let mut left: Vec<LaneHead> = Vec::new();
-        for some in places.chunks(CLAIM_LANES_MAX / 2) {
-            let lanes = some
+        let mut unkeyed_heads: Vec<LaneHead> = Vec::new();
+        for chunk in keyed_indexes.chunks(CLAIM_LANES_MAX / 2) {
+            let lanes = chunk
                 .iter()
-                .flat_map(|place| without_keys(&request.lanes[*place]))
+                .flat_map(|index| without_keys(&request.lanes[*index]))
                 .collect();
-            let mut looks = ClaimRequest {
+            let mut unkeyed_request = ClaimRequest {
                 lanes,
                 due_max: BATCH_MAX,
                 suspect: true,
                 ..request.clone()
             };
-            let (Claimed { jobs, heads, .. }, _) = self.ask(&mut looks).await?;
+            let (Claimed { jobs, heads, .. }, _) = self.ask(&mut unkeyed_request).await?;
+
             let jobs: Vec<GetsKey> = jobs
                 .into_iter()
                 .map(|job| with_its_key(&self.served, job))
                 .collect();
             self.give_keys(&jobs).await;
             self.session.end_claim();
-            left.extend(heads.into_iter().step_by(2));
+
+            // The request has two lanes for each index, and the ordinary lane comes first.
+            unkeyed_heads.extend(heads.into_iter().step_by(2));
         }
-        let mut by_keys = request.clone();
-        places
-            .iter()
-            .for_each(|place| by_keys.lanes[*place] = with_keys(&request.lanes[*place]));
-        let (mut claimed, asked) = self.ask(&mut by_keys).await?;
-        for (place, left) in places.iter().zip(left) {
-            claimed.heads[*place] = claimed.heads[*place].or_earlier(left);
+
+        let mut keyed_request = request.clone();
+        for &index in keyed_indexes {
+            keyed_request.lanes[index] = with_keys(&request.lanes[index]);
         }
-        Ok((claimed, asked))
+        let (mut claimed, sent_at) = self.ask(&mut keyed_request).await?;
+
+        for (&index, unkeyed_head) in keyed_indexes.iter().zip(unkeyed_heads) {
+            claimed.heads[index] = claimed.heads[index].or_earlier(unkeyed_head);
+        }
+        Ok((claimed, sent_at))
     }
 
-    /// Begins a claim of the session, and asks the store.
+    /// Begins a claim of the session, and makes one store call.
     async fn ask(&mut self, request: &mut ClaimRequest) -> Result<(Claimed, Monotonic), NoClaim> {
         request.beat = self.relies_on().ok_or(NoClaim::NeedsBeat)?;
         request.first_token = self.session.begin_claim(2 * BATCH_MAX as u64);
-        let asked = monotonic();
-        let claimed = self
-            .link
-            .store
-            .claim(request)
-            .await
-            .map_err(NoClaim::Failed)?;
-        let took = monotonic().duration_since(asked);
-        self.round_trip_us += (took.as_micros() as f64 - self.round_trip_us) / 8.0;
-        if claimed.beat < request.beat {
+
+        let sent_at = monotonic();
+        let reply = self.link.store.claim(request).await;
+        let claimed = reply.map_err(NoClaim::Failed)?;
+
+        let round_trip = monotonic().duration_since(sent_at);
+        self.round_trip_us += (round_trip.as_micros() as f64 - self.round_trip_us) / 8.0;
+
+        let is_store_behind = claimed.beat < request.beat;
+        if is_store_behind {
             self.session.end_claim();
             return Err(NoClaim::NeedsBeat);
         }
         self.heartbeat.rollback.claimed(claimed.beat);
-        Ok((claimed, asked))
+        Ok((claimed, sent_at))
     }
 
+    /// Returns claimed jobs to the store, into their lanes for keys.
     async fn give_keys(&self, jobs: &[GetsKey]) {
         if jobs.is_empty() {
             return;
         }
+
         let given = self.link.store.give_keys(jobs).await;
-        if given.as_ref().ok() != Some(&(jobs.len() as u64)) {
+        let are_all_moved = matches!(given, Ok(count) if count == jobs.len() as u64);
+        if !are_all_moved {
             // The rescuer finds their leases, as it does after a lost claim reply, and releases them.
             tracing::debug!(
                 jobs = jobs.len(),

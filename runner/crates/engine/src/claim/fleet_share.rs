@@ -1,8 +1,8 @@
 //! Keeps this runner's part of the fleet's work below its share (`--share`).
 //!
-//! Runs across the fleet earn this runner credit for claims: at 10 %, one job for every ten that have run. Each kind has its
-//! own credit. The limit applies only while a live, unlimited runner serves the kind too: running jobs matters more than
-//! keeping shares.
+//! Runs across the fleet earn this runner credit for claims: at 10 %, one job for every ten that
+//! have run. Each kind has its own credit. The limit applies only while a live, unlimited runner
+//! serves the kind too: running jobs matters more than keeping shares.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -19,7 +19,6 @@ use crate::shared::shutdown::Shutdown;
 
 /// How often the runs of the fleet are read.
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// The credit that one job costs.
 const JOB: u64 = 100;
 /// Cap on a kind's saved credit, in jobs: after a pause, this runner must not take everything at once.
 const SAVED_MAX: u64 = 100;
@@ -43,74 +42,120 @@ impl FleetShare {
         self.percent < 100
     }
 
-    /// How many jobs of a kind this runner may claim now. `None` if there is no limit. 0 until a heartbeat has reported the
-    /// kind and shown which other runners serve it.
+    /// How many jobs of a kind this runner may claim now. `None` if there is no limit. 0 until a
+    /// heartbeat has reported the kind and shown which other runners serve it.
     pub(crate) fn room(&self, kind: &Name) -> Option<u32> {
         if !self.is_limited() {
             return None;
         }
-        let credit = self.credits.lock().get(kind).copied().unwrap_or(Some(0))?;
-        Some((credit / JOB) as u32)
+
+        match self.credits.lock().get(kind) {
+            Some(credit) => credit.map(|credit| (credit / JOB) as u32),
+            None => Some(0),
+        }
     }
 
     pub(crate) fn claimed(&self, jobs: &[ClaimedJob]) {
-        if self.is_limited() {
-            let mut credits = self.credits.lock();
-            for job in jobs {
-                if let Some(Some(credit)) = credits.get_mut(&job.job.kind) {
-                    *credit = credit.saturating_sub(JOB);
-                }
+        if !self.is_limited() {
+            return;
+        }
+
+        let mut credits = self.credits.lock();
+        for job in jobs {
+            if let Some(Some(credit)) = credits.get_mut(&job.job.kind) {
+                *credit = credit.saturating_sub(JOB);
             }
         }
     }
 
-    /// Updates from a heartbeat's reply which kinds unlimited runners serve too. `about` is this runner's own report.
-    /// `sessions` have only the kinds that they can run now.
+    /// Updates from a heartbeat's reply which kinds unlimited runners serve too. `sessions` have
+    /// only the kinds that they can run now.
     pub(crate) fn look_around(
         &self,
-        (own, about): (&SessionId, &RunnerInfo),
+        own_session: &SessionId,
+        own_info: &RunnerInfo,
         sessions: &[SessionSeen],
         now_ms: u64,
     ) {
-        if self.is_limited() {
-            let others: Vec<SessionSeen> = sessions
-                .iter()
-                .filter(|seen| seen.session != *own)
-                .cloned()
-                .collect();
-            let free: Vec<&RunnerInfo> = serving(&others, now_ms)
-                .filter(|info| info.share.is_none())
-                .collect();
-            // Shared means that unlimited runners serve the kind in every queue that this runner serves.
-            let is_shared = |kind: &Name| {
-                let of_kind = || free.iter().filter(|info| info.kinds.contains(kind));
-                let is_served = |queue| of_kind().any(|info| info.queues.contains(queue));
-                of_kind().any(|info| info.queues.is_empty())
-                    || !about.queues.is_empty() && about.queues.iter().all(is_served)
-            };
-            let mut credits = self.credits.lock();
-            let before = std::mem::take(&mut *credits);
-            let credit = |kind: &Name| {
-                let known = before.get(kind).copied().flatten().unwrap_or(0);
-                (kind.clone(), is_shared(kind).then_some(known))
-            };
-            *credits = about.kinds.iter().map(credit).collect();
+        if !self.is_limited() {
+            return;
+        }
+
+        let peers: Vec<SessionSeen> = sessions
+            .iter()
+            .filter(|peer| peer.session != *own_session)
+            .cloned()
+            .collect();
+        let unlimited: Vec<&RunnerInfo> = serving(&peers, now_ms)
+            .filter(|info| info.share.is_none())
+            .collect();
+
+        let mut credits = self.credits.lock();
+        let old_credits = std::mem::take(&mut *credits);
+        for kind in &own_info.kinds {
+            let credit = old_credits.get(kind).copied().flatten().unwrap_or(0);
+            let is_shared = serve_in_every_queue(&unlimited, kind, &own_info.queues);
+            credits.insert(kind.clone(), is_shared.then_some(credit));
         }
     }
 
     /// Adds the credit for `jobs` runs of a kind in the fleet.
     fn ran(&self, kind: &str, jobs: u64) {
         let mut credits = self.credits.lock();
-        if let Some((_, Some(credit))) =
-            credits.iter_mut().find(|(known, _)| known.as_str() == kind)
-        {
-            *credit =
-                (*credit + jobs * self.percent).min(SAVED_MAX.max(jobs * self.percent / JOB) * JOB);
+        let entry = credits.iter_mut().find(|(name, _)| name.as_str() == kind);
+        let Some((_, Some(credit))) = entry else {
+            return;
+        };
+
+        let earned = jobs * self.percent;
+        let max_credit = SAVED_MAX.max(earned / JOB) * JOB;
+        *credit = (*credit + earned).min(max_credit);
+    }
+
+    /// Adds the credit for the runs between two readings of the fleet's counts.
+    fn credit_new_runs(&self, old_counts: &FleetRunCounts, counts: &FleetRunCounts) {
+        for (key, runs) in counts {
+            let old_runs = old_counts.get(key).copied().unwrap_or(0);
+            self.ran(&key.kind, runs.saturating_sub(old_runs));
         }
     }
 }
 
-/// Reads the runs of the fleet, if this runner's share is limited.
+/// Whether `runners` together serve a kind in each of `queues`. An empty list means all queues.
+fn serve_in_every_queue(runners: &[&RunnerInfo], kind: &Name, queues: &[Name]) -> bool {
+    let with_kind = || runners.iter().filter(|info| info.kinds.contains(kind));
+    if with_kind().any(|info| info.queues.is_empty()) {
+        return true;
+    }
+
+    let is_served = |queue| with_kind().any(|info| info.queues.contains(queue));
+    !queues.is_empty() && queues.iter().all(is_served)
+}
+
+type FleetRunCounts = HashMap<RunCountKey, u64>;
+
+#[derive(PartialEq, Eq, Hash)]
+struct RunCountKey {
+    minute: u64,
+    kind: String,
+    handler: String,
+}
+
+/// Indexes the store's run counts, without the separate counts for canaries.
+fn index_run_counts(minutes: &[KindMinute]) -> FleetRunCounts {
+    let mut by_key = HashMap::new();
+    for counts in minutes.iter().filter(|counts| !counts.is_of_canary()) {
+        let key = RunCountKey {
+            minute: counts.minute,
+            kind: counts.kind.clone(),
+            handler: counts.handler.clone(),
+        };
+        by_key.insert(key, counts.runs());
+    }
+    by_key
+}
+
+/// Turns the runs of the fleet into credit, if this runner's share is limited.
 pub(crate) async fn follow_fleet(
     link: Arc<StoreLink>,
     share: Arc<FleetShare>,
@@ -121,40 +166,30 @@ pub(crate) async fn follow_fleet(
         let _idle = monitored.idle();
         return std::future::pending().await;
     }
-    let mut seen: Option<HashMap<(u64, String, String), u64>> = None;
+
+    let mut last_counts: Option<FleetRunCounts> = None;
     while !shutdown.is_over() {
         if let Some(now_ms) = link.now_ms() {
+            // Runners report their runs some seconds late.
+            let previous_minute = (now_ms / 60_000).saturating_sub(1);
             let blocked = monitored.blocked_on_os();
-            // Runners report their runs some seconds later.
-            let runs = link
-                .store
-                .runs_since((now_ms / 60_000).saturating_sub(1))
-                .await;
+            let runs = link.store.runs_since(previous_minute).await;
             drop(blocked);
+
             match runs {
                 Ok(runs) => {
                     link.health.succeeded("runs");
-                    let known = |counts: &KindMinute| {
-                        let place = (counts.minute, counts.kind.clone(), counts.handler.clone());
-                        (place, counts.runs())
-                    };
-                    let now: HashMap<_, _> = runs
-                        .iter()
-                        .filter(|counts| !counts.is_of_canary())
-                        .map(known)
-                        .collect();
+                    let counts = index_run_counts(&runs);
                     // Runs from before this runner started earn no credit.
-                    if let Some(seen) = &seen {
-                        for (place, runs) in &now {
-                            let before = seen.get(place).copied().unwrap_or(0);
-                            share.ran(&place.1, runs.saturating_sub(before));
-                        }
+                    if let Some(old_counts) = &last_counts {
+                        share.credit_new_runs(old_counts, &counts);
                     }
-                    seen = Some(now);
+                    last_counts = Some(counts);
                 }
                 Err(error) => link.health.failed("runs", &error),
             }
         }
+
         let _idle = monitored.idle();
         tokio::time::sleep(READ_EVERY).await;
     }
@@ -176,12 +211,14 @@ mod tests {
                 session: SessionId("other".into()),
                 ..other.clone()
             };
-            share.look_around((&own.session, &about), &[own.clone(), other], NOW);
+            share.look_around(&own.session, &about, &[own.clone(), other], NOW);
             (share.room(&name("a")), share.room(&name("b")))
         };
+
         assert_eq!(share.room(&name("a")), Some(0), "nothing is known yet");
         let mut other = session(&["a"], 0);
         assert_eq!(look(&other), (Some(0), None), "nobody else serves b");
+
         share.ran("a", 29);
         share.ran("b", 1_000);
         assert_eq!(look(&other), (Some(2), None));
@@ -191,6 +228,7 @@ mod tests {
         assert_eq!(look(&other), (Some(10_000), None));
         share.ran("a", 10);
         assert_eq!(look(&other), (Some(100), None), "little of it is saved");
+
         other.info.as_mut().expect("info").queues = vec![name("vip")];
         assert_eq!(look(&other), (None, None), "it leaves other queues alone");
         other.info.as_mut().expect("info").queues = Vec::new();

@@ -19,7 +19,7 @@ use crate::shared::in_flight::InFlight;
 use crate::shared::next_due::NextDue;
 use crate::upkeep::leases;
 
-/// How often the jobs in flight are looked at.
+/// How often the jobs in flight are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How often all lanes are rechecked: no signal reports jobs that were cancelled, deleted or paused.
 const LOOK_AGAIN_EVERY: Duration = Duration::from_secs(3);
@@ -38,35 +38,42 @@ impl IdleWatch {
     /// spool or an outbox table that it drains.
     pub(crate) async fn idle(self) {
         self.next_due.served.registry.settled().await;
-        let mut looked = monotonic();
+
+        let mut last_full_check = monotonic();
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            let looks_again = monotonic().duration_since(looked) >= LOOK_AGAIN_EVERY;
-            let may_come = self.sources.iter().any(|has_jobs| has_jobs.load(SeqCst))
+
+            let is_full_check = monotonic().duration_since(last_full_check) >= LOOK_AGAIN_EVERY;
+            let may_get_jobs = self.sources.iter().any(|has_jobs| has_jobs.load(SeqCst))
                 || !self.link.slots.looked.load(SeqCst);
-            if !may_come && matches!(self.has_nothing_left(looks_again).await, Ok(true)) {
+            if !may_get_jobs && matches!(self.has_nothing_left(is_full_check).await, Ok(true)) {
                 tracing::info!("no jobs left");
                 return;
             }
-            if looks_again {
+
+            if is_full_check {
                 self.next_due.look_at_all();
-                looked = monotonic();
+                last_full_check = monotonic();
             }
         }
     }
 
-    /// Whether no work is left. Jobs move between runners and lanes during the check. So leases are checked both before and
-    /// after the lanes, and this runner must claim nothing meanwhile. With `looks_at_jobs`, the upcoming jobs of schedules
-    /// don't count as work.
-    async fn has_nothing_left(&self, looks_at_jobs: bool) -> Result<bool, StoreError> {
-        let (store, served) = (&*self.link.store, &self.next_due.served);
-        let token = self.session.next_token();
+    /// Whether no work is left. With `ignores_schedules`, the upcoming jobs of schedules don't
+    /// count as work.
+    ///
+    /// Jobs move between runners and lanes during the check. So leases are checked both before and
+    /// after the lanes, and this runner must claim nothing meanwhile.
+    async fn has_nothing_left(&self, ignores_schedules: bool) -> Result<bool, StoreError> {
+        let store = &*self.link.store;
+        let served = &self.next_due.served;
+        let token_at_start = self.session.next_token();
         let is_at_rest = || {
             !self.session.is_claiming()
                 && self.in_flight.is_empty()
-                && self.session.next_token() == token
+                && self.session.next_token() == token_at_start
         };
-        let only_schedules = looks_at_jobs
+
+        let only_schedules = ignores_schedules
             && is_at_rest()
             && !leases::any_served(store, served).await?
             && !self.has_work_waiting().await?;
@@ -77,6 +84,7 @@ impl IdleWatch {
         if only_schedules {
             return Ok(is_at_rest());
         }
+
         if self.has_jobs_waiting().await? {
             // The claimer is unaware of these jobs: a signal is on its way, or was lost.
             self.next_due.look_at_all();
@@ -85,11 +93,12 @@ impl IdleWatch {
         Ok(!leases::any_served(store, served).await? && is_at_rest())
     }
 
-    /// Whether a served lane has a job that will start by itself, other than the upcoming job of a schedule.
+    /// Whether a queue that is not paused has a job that [counts as work](Self::counts_as_work).
     async fn has_work_waiting(&self) -> Result<bool, StoreError> {
         let Some(now_ms) = self.link.now_ms() else {
             return Ok(true);
         };
+
         let states = vec![State::Scheduled, State::Ready];
         let mut query = ListQuery {
             states,
@@ -97,33 +106,23 @@ impl IdleWatch {
             ..ListQuery::default()
         };
         let mut paused = HashSet::new();
+
         loop {
             let page = self.link.store.list(&query).await?;
-            let is_work = |view: &JobView| {
-                let job = &view.job;
-                let is_next = view.due_ms > now_ms && Slot::of(&job.id, &job.meta).is_some();
-                // The job that blocks it counts by itself, unless it is a dead letter or waits for another runner.
-                let waits_for_another = view
-                    .blocked
-                    .as_ref()
-                    .is_some_and(|blocked| blocked.by.is_some());
-                !is_next
-                    && !waits_for_another
-                    && self.next_due.served.has(&Lane {
-                        queue: job.queue.clone(),
-                        kind: job.kind.clone(),
-                    })
-            };
-            for view in page.items.iter().filter(|view| is_work(view)) {
+            for view in &page.items {
                 let queue = &view.job.queue;
-                if !paused.contains(queue) {
-                    let counts = self.link.store.counts_of(Counted::One(queue)).await?;
-                    if !counts.queues.iter().any(|of| of.paused) {
-                        return Ok(true);
-                    }
-                    paused.insert(queue.clone());
+                if !self.counts_as_work(view, now_ms) || paused.contains(queue) {
+                    continue;
                 }
+
+                let counts = self.link.store.counts_of(Counted::One(queue)).await?;
+                let is_paused = counts.queues.iter().any(|counts| counts.paused);
+                if !is_paused {
+                    return Ok(true);
+                }
+                paused.insert(queue.clone());
             }
+
             query.cursor = page.cursor;
             if query.cursor.is_none() {
                 return Ok(false);
@@ -131,14 +130,34 @@ impl IdleWatch {
         }
     }
 
-    /// Whether any job waits in the lanes that are served, by claims that take nothing.
+    /// Whether a waiting job is served here, is not blocked, and is no upcoming job of a schedule.
+    fn counts_as_work(&self, view: &JobView, now_ms: u64) -> bool {
+        let job = &view.job;
+        let is_upcoming_slot = view.due_ms > now_ms && Slot::of(&job.id, &job.meta).is_some();
+        // The blocking job counts by itself, unless it is dead or waits for another runner.
+        let is_blocked_by_job = view
+            .blocked
+            .as_ref()
+            .is_some_and(|blocked| blocked.by.is_some());
+        if is_upcoming_slot || is_blocked_by_job {
+            return false;
+        }
+
+        self.next_due.served.has(&Lane {
+            queue: job.queue.clone(),
+            kind: job.kind.clone(),
+        })
+    }
+
+    /// Whether any job waits in the served lanes. Checks with claims that take nothing.
     async fn has_jobs_waiting(&self) -> Result<bool, StoreError> {
         let mut lanes: Vec<Lane> = self.link.store.lanes().await?;
         lanes.retain(|lane| self.next_due.served.has(lane));
-        for some in lanes.chunks(CLAIM_LANES_MAX) {
-            let look = ClaimRequest {
+
+        for chunk in lanes.chunks(CLAIM_LANES_MAX) {
+            let empty_claim = ClaimRequest {
                 session: self.session.id.clone(),
-                lanes: some
+                lanes: chunk
                     .iter()
                     .map(|lane| LaneClaim::new(lane.clone(), 1))
                     .collect(),
@@ -149,15 +168,9 @@ impl IdleWatch {
                 first_token: 0,
                 beat: 0,
             };
-            if self
-                .link
-                .store
-                .claim(&look)
-                .await?
-                .heads
-                .iter()
-                .any(|head| *head != LaneHead::default())
-            {
+
+            let heads = self.link.store.claim(&empty_claim).await?.heads;
+            if heads.iter().any(|head| *head != LaneHead::default()) {
                 return Ok(true);
             }
         }

@@ -28,6 +28,7 @@ pub(crate) async fn listen_to_store(
             return;
         };
         drop(idle);
+
         match wake {
             Wake::Due { lane, due_ms } => next_due.signalled(&lane, due_ms),
             Wake::Heads(heads) => next_due.told(&heads),
@@ -41,7 +42,8 @@ pub(crate) async fn listen_to_store(
     }
 }
 
-/// Follows the handlers: jobs may be waiting for new ones, and prefetched jobs of removed ones are released.
+/// Reacts to each change of the handlers: wakes the claimer for new kinds, and releases prefetched
+/// jobs that may no longer start.
 pub(crate) async fn follow_handlers(
     executor: Arc<Executor>,
     next_due: Arc<NextDue>,
@@ -52,27 +54,30 @@ pub(crate) async fn follow_handlers(
     let registry = &executor.served.registry;
     let mut generations = registry.subscribe();
     let mut loads = Loads::default();
+
     loop {
         metrics.handlers(
             &executor.served.kinds(),
             loads.count(&registry.snapshot().files),
         );
+
         let idle = monitored.idle();
         if generations.changed().await.is_err() {
             return;
         }
         drop(idle);
+
         let snapshot = registry.snapshot();
         executor.release_prefetched(|job| !snapshot.kinds.contains_key(&job.job.kind));
         for (kind, handler) in snapshot.handlers() {
-            // If a kind's limit was lowered, its running jobs continue and its prefetched jobs are released.
-            if handler
-                .concurrency
-                .is_some_and(|most| executor.in_flight.busy(kind) > most)
+            // If a kind's limit was lowered, only its running jobs continue.
+            if let Some(limit) = handler.concurrency
+                && executor.in_flight.busy(kind) > limit
             {
                 executor.release_prefetched(|job| job.job.kind == *kind);
             }
         }
+
         next_due.wake();
         heartbeat.request();
     }

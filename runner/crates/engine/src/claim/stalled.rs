@@ -43,7 +43,8 @@ impl Stalled {
         let Some(waited) = self.waits(monotonic()) else {
             return;
         };
-        let why = match cause {
+
+        let reason = match cause {
             Cause::Slots(slots) => format!("all {slots} slots are busy (see --concurrency)"),
             Cause::Outcomes => "too many outcomes wait for the store".to_owned(),
             Cause::Limits => {
@@ -55,20 +56,22 @@ impl Stalled {
         };
         tracing::warn!(
             seconds = waited.as_secs(),
-            why,
+            why = reason,
             "jobs are due, but none has started for a while"
         );
     }
 
     /// How long jobs have been waiting, if that is to be logged now.
     fn waits(&mut self, now: Monotonic) -> Option<Duration> {
-        let waited = now.saturating_duration_since(*self.since.get_or_insert(now));
-        let was_logged = self
+        let since = *self.since.get_or_insert(now);
+        let waited = now.saturating_duration_since(since);
+        let was_logged_recently = self
             .logged
             .is_some_and(|logged| now.saturating_duration_since(logged) < AGAIN_AFTER);
-        if waited < PATIENCE || was_logged {
+        if waited < PATIENCE || was_logged_recently {
             return None;
         }
+
         self.logged = Some(now);
         Some(waited)
     }
@@ -80,12 +83,15 @@ mod tests {
 
     #[test]
     fn it_is_logged_after_five_seconds_and_once_a_minute() {
-        let (mut stalled, start) = (Stalled::default(), monotonic());
+        let mut stalled = Stalled::default();
+        let start = monotonic();
         let at = |seconds| start + Duration::from_secs(seconds);
+
         let logged: Vec<u64> = (0..130)
             .filter(|second| stalled.waits(at(*second)).is_some())
             .collect();
         assert_eq!(logged, [5, 65, 125]);
+
         stalled.over();
         assert_eq!(stalled.waits(at(200)), None, "it starts again");
         assert_eq!(stalled.waits(at(206)), Some(Duration::from_secs(6)));

@@ -1,7 +1,8 @@
 //! Tracks whether this runner may still act for its jobs.
 //!
-//! A runner that has not reached its store for a whole lease may have lost its jobs to other runners. Their side effects would
-//! then happen twice. So until the store answers again, no prefetched job starts, nothing is claimed, and no job makes calls.
+//! A runner that has not reached its store for a whole lease may have lost its jobs to other
+//! runners. Their side effects would then happen twice. So until the store answers again, no
+//! prefetched job starts, nothing is claimed, and no job makes calls.
 //!
 //! Times come from the boot clock, which counts sleep: after a suspend the monotonic clock shows no gap.
 
@@ -16,12 +17,13 @@ use parking_lot::Mutex;
 pub(crate) struct Contact {
     lease: Duration,
     known: Mutex<BootTime>,
-    /// Other runners declared this session lost, and it is not yet known which jobs in flight they reclaimed.
+    /// Other runners declared this session lost, and it is not yet known which jobs in flight they
+    /// reclaimed.
     doubtful: AtomicBool,
 }
 
 impl Contact {
-    /// In contact from now on.
+    /// Starts as if a heartbeat had just been confirmed.
     pub(crate) fn new(lease: Duration) -> Self {
         Self {
             lease,
@@ -50,19 +52,21 @@ impl Contact {
         *self.known.lock() + self.lease
     }
 
-    /// Whether other runners declared this session lost. A machine that was paused from outside can learn this only from the store.
+    /// Whether other runners declared this session lost. A machine that was paused from outside can
+    /// learn this only from the store.
     pub(crate) fn is_doubtful(&self) -> bool {
         self.doubtful.load(SeqCst)
     }
 
-    /// Set when other runners declared this session lost. Cleared once the jobs that they reclaimed are given up.
-    pub(crate) fn set_doubtful(&self, doubtful: bool) {
-        self.doubtful.store(doubtful, SeqCst);
+    /// Set when other runners declared this session lost. Cleared once the jobs that they reclaimed
+    /// are given up.
+    pub(crate) fn set_doubtful(&self, is_declared_lost: bool) {
+        self.doubtful.store(is_declared_lost, SeqCst);
     }
 
-    /// Records that the heartbeat sent at `sent` was answered, and that this runner owns every job in flight. Other runners
-    /// count the lease from the heartbeat's arrival at the store, which is later.
-    pub(crate) fn confirmed(&self, sent: BootTime) {
-        *self.known.lock() = sent;
+    /// Records that the heartbeat from `sent_at` was answered, and that this runner owns every job
+    /// in flight. Other runners count the lease from its arrival at the store, which is later.
+    pub(crate) fn confirmed(&self, sent_at: BootTime) {
+        *self.known.lock() = sent_at;
     }
 }

@@ -1,7 +1,8 @@
 //! Records that the store has lost data, also if that happened while this runner was down.
 //!
-//! A reboot can empty Redis, or set it back to its snapshot, and restart all its runners. So each machine keeps a
-//! [`Checkpoint`] in its state directory, and a runner compares it with the reply to its first heartbeat.
+//! A reboot can empty Redis, or set it back to its snapshot, and restart all its runners. So each
+//! machine keeps a [`Checkpoint`] in its state directory, and a runner compares it with the reply
+//! to its first heartbeat.
 
 use std::fs;
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 const RETRY: Duration = Duration::from_secs(2);
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 
-/// How far the store had come at a heartbeat.
+/// The store's identity and sequence number at a heartbeat.
 #[derive(Serialize, Deserialize)]
 struct Checkpoint {
     identity: String,
@@ -40,14 +41,15 @@ impl Checkpoint {
         }
     }
 
-    /// The evidence that the store has lost data since this checkpoint. `gap` is its last period without heartbeats.
-    fn loss_until(&self, now: &Self, gap: Option<Away>) -> Option<&'static str> {
-        if now.identity != self.identity {
+    /// The evidence that the store has lost data since this checkpoint. `gap` is its last period
+    /// without heartbeats.
+    fn loss_until(&self, current: &Self, gap: Option<Away>) -> Option<&'static str> {
+        if current.identity != self.identity {
             return Some("it is another store than at a runner's last heartbeat");
         }
 
         // New enqueues can advance the sequence past the checkpoint, but they don't close the gap.
-        let is_behind = now.sequence? <= self.sequence?;
+        let is_behind = current.sequence? <= self.sequence?;
         let is_in_gap =
             gap.is_some_and(|gap| gap.from_ms < self.beat_ms && self.beat_ms < gap.to_ms);
         (is_behind || is_in_gap).then_some("it lacks the last heartbeats of an earlier runner")
@@ -65,9 +67,8 @@ pub(crate) struct LossRecorder {
 
 #[derive(Default)]
 struct RecorderState {
-    /// That of the last heartbeat, or that of the file before the first one.
+    /// From the last heartbeat, or from the file before the first heartbeat.
     checkpoint: Option<Checkpoint>,
-    /// Whether the checkpoint is still that of the file.
     is_from_file: bool,
     next_save: Option<Monotonic>,
     /// The losses that have no event yet. The file is their evidence, so it stays as it is meanwhile.
@@ -77,7 +78,7 @@ struct RecorderState {
 impl LossRecorder {
     /// Reads the checkpoint's file, and keeps it current from now on. Call it before the first heartbeat.
     pub(crate) fn open_file(&self, settings: &RunSettings, store: &dyn Store) {
-        // An embedded store goes back only if a user replaces its file.
+        // An embedded store loses data only if a user replaces its file.
         if settings.store.url.file().is_some() {
             return;
         }
@@ -86,9 +87,11 @@ impl LossRecorder {
         let file = self
             .file
             .get_or_init(|| settings.state_dir.join("stores").join(name));
+
         let mut state = self.state.lock();
         state.is_from_file = true;
-        state.checkpoint = serde_json::from_slice(&fs::read(file).unwrap_or_default()).ok();
+        let bytes = fs::read(file).unwrap_or_default();
+        state.checkpoint = serde_json::from_slice(&bytes).ok();
     }
 
     pub(crate) fn has_file(&self) -> bool {
@@ -98,19 +101,23 @@ impl LossRecorder {
     /// For the reply to the first heartbeat: the evidence that the store lost data before this runner started.
     pub(crate) fn loss_before_start(&self, pulse: &Pulse) -> Option<&'static str> {
         let state = self.state.lock();
-        let saved = state.checkpoint.as_ref().filter(|_| state.is_from_file)?;
+        if !state.is_from_file {
+            return None;
+        }
+
+        let saved = state.checkpoint.as_ref()?;
         saved.loss_until(&Checkpoint::of(pulse), pulse.away)
     }
 
     /// Records a loss since the last checkpoint in the background, and retries until the store takes the event.
-    pub(crate) fn record(self: &Arc<Self>, store: Arc<dyn Store>, why: &str) {
+    pub(crate) fn record(self: &Arc<Self>, store: Arc<dyn Store>, evidence: &str) {
         let mut state = self.state.lock();
         state.unrecorded += 1;
 
-        let whole_ms = state.checkpoint.as_ref().map_or(0, |last| last.beat_ms);
+        let intact_until_ms = state.checkpoint.as_ref().map_or(0, |last| last.beat_ms);
         let text =
-            format!("the store has lost writes in a restart, a failover or a restore ({why})");
-        let event = Event::new(Sort::DataLost, "store", text).after(whole_ms);
+            format!("the store has lost writes in a restart, a failover or a restore ({evidence})");
+        let event = Event::new(Sort::DataLost, "store", text).after(intact_until_ms);
 
         let recorder = Arc::clone(self);
         tokio::spawn(async move {
@@ -136,7 +143,7 @@ impl LossRecorder {
 
     /// Writes the checkpoint to its file.
     pub(crate) async fn save(&self) {
-        let _alone = self.saving.lock().await;
+        let _save_guard = self.saving.lock().await;
         let Some(file) = self.file.get().cloned() else {
             return;
         };

@@ -1,5 +1,5 @@
-//! Sends heartbeats, which show that this session is alive, and passes their replies on to the runner's parts. An idle runner
-//! sends one every second.
+//! Sends heartbeats, which show that this session is alive, and passes their replies on to the
+//! runner's parts. An idle runner sends one every second.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -12,6 +12,7 @@ use hourhand_fleet::peer_reports::{self, with_runnable_kinds};
 use hourhand_fleet::report::Report;
 use hourhand_fleet::reporter::Reporter;
 use hourhand_store::records::own::{self, OutboxTerms};
+use hourhand_store::work::continuity::Watermark;
 use hourhand_store::work::heartbeats_of_0_3::OlderPeers;
 use hourhand_store::{Away, Pulse, RunnerInfo, SessionId, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
@@ -27,7 +28,8 @@ use crate::shared::in_flight::InFlight;
 use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
 
-/// The data about schedules in the last heartbeat reply. Times are on the store's clock, in milliseconds since 1970.
+/// The data about schedules in the last heartbeat reply. Times are on the store's clock, in
+/// milliseconds since 1970.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SchedulesSeen {
     pub(crate) now_ms: u64,
@@ -55,7 +57,6 @@ pub(crate) struct Heartbeat {
     /// Allows one heartbeat at a time, because a reply is compared with the state from before its call.
     sending: tokio::sync::Mutex<()>,
     schedules: watch::Sender<SchedulesSeen>,
-    /// The version of the canaries.
     canaries: watch::Sender<u64>,
     wanted: Notify,
     answered: Notify,
@@ -63,17 +64,23 @@ pub(crate) struct Heartbeat {
     started_ms: AtomicU64,
 }
 
+/// The runner's parts that heartbeats report on, or pass their replies to.
+pub(crate) struct HeartbeatDependencies {
+    pub(crate) link: Arc<StoreLink>,
+    pub(crate) session: Arc<Session>,
+    pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) next_due: Arc<NextDue>,
+    pub(crate) shutdown: Arc<Shutdown>,
+    pub(crate) reporter: Arc<Reporter>,
+}
+
 impl Heartbeat {
     pub(crate) fn new(
         settings: &RunSettings,
-        (link, store_name): (Arc<StoreLink>, String),
-        session: Arc<Session>,
-        in_flight: Arc<InFlight>,
-        next_due: Arc<NextDue>,
-        shutdown: Arc<Shutdown>,
-        reporter: Arc<Reporter>,
+        store_identity: String,
+        parts: HeartbeatDependencies,
     ) -> Self {
-        let about = RunnerInfo {
+        let static_info = RunnerInfo {
             name: settings.name.clone(),
             host: settings.host.clone(),
             pid: std::process::id(),
@@ -88,22 +95,23 @@ impl Heartbeat {
             broken: Vec::new(),
             candidates: Vec::new(),
             reports: None,
-            share: Some(settings.share).filter(|share| *share < 100),
+            share: (settings.share < 100).then_some(settings.share),
             loading: true,
         };
+
         Self {
-            about,
-            link,
-            session,
-            in_flight,
-            next_due,
-            shutdown,
-            reporter,
+            about: static_info,
+            link: parts.link,
+            session: parts.session,
+            in_flight: parts.in_flight,
+            next_due: parts.next_due,
+            shutdown: parts.shutdown,
+            reporter: parts.reporter,
             share: Arc::new(FleetShare::new(settings.share)),
             rollback: RollbackGuard::default(),
             losses: Arc::default(),
             older_peers: OlderPeers::default(),
-            store_name: watch::Sender::new(store_name),
+            store_name: watch::Sender::new(store_identity),
             sending: tokio::sync::Mutex::default(),
             schedules: watch::Sender::default(),
             canaries: watch::Sender::default(),
@@ -113,7 +121,8 @@ impl Heartbeat {
         }
     }
 
-    /// Sends a heartbeat. If the reply shows that the store has lost data, restores the jobs in flight before returning.
+    /// Sends a heartbeat. If the reply shows that the store has lost data, restores the jobs in
+    /// flight before returning.
     ///
     /// `monitored` is the calling loop.
     ///
@@ -125,94 +134,121 @@ impl Heartbeat {
     ) -> Result<Pulse, StoreError> {
         // The previous heartbeat may be restoring jobs, which takes many calls.
         let idle = monitored.map(MonitoredLoop::idle);
-        let _one = self.sending.lock().await;
+        let _send_guard = self.sending.lock().await;
         drop(idle);
-        let (store, holds) = (&*self.link.store, &self.link.holds);
+
+        let store = &*self.link.store;
+        let holds = &self.link.holds;
+        let session = &self.session.id;
         holds.load(store).await?;
-        let before = self.rollback.watermark();
+
+        let watermark = self.rollback.watermark();
         let lanes = self.next_due.lanes().watch_next();
-        let asked = monotonic();
+        let sent_at = monotonic();
         let (mut info, report) = self.info();
         self.older_peers.adapt(&mut info, &report);
-        let said = (&info, Some(&*report));
+
         let reply = store
-            .exchange_reports(&self.session.id, said, before.beat, &lanes)
+            .exchange_reports(session, (&info, Some(&*report)), watermark.beat, &lanes)
             .await;
         let (mut pulse, reports) = reply.inspect_err(|_| holds.interrupt())?;
-        self.link
-            .metrics
-            .heartbeat(monotonic().duration_since(asked));
-        self.link.read_clock(pulse.now_us, asked);
-        self.reporter
-            .choose(&self.session.id, &pulse.sessions, pulse.now_us / 1_000);
+
+        let round_trip = monotonic().duration_since(sent_at);
+        self.link.metrics.heartbeat(round_trip);
+        self.link.read_clock(pulse.now_us, sent_at);
+        let store_now_ms = pulse.now_us / 1_000;
+
+        // Update each part's view of the other runners.
+        self.reporter.choose(session, &pulse.sessions, store_now_ms);
         let peers = peer_reports::parse(&reports);
         let fleet = with_runnable_kinds(&pulse.sessions, &peers);
-        self.share
-            .look_around((&self.session.id, &info), &fleet, pulse.now_us / 1_000);
-        self.next_due
-            .served
-            .steps
-            .beat(&self.session.id, &pulse, &reports, &self.next_due);
+        self.share.look_around(session, &info, &fleet, store_now_ms);
+        let steps_guard = &self.next_due.served.steps;
+        steps_guard.beat(session, &pulse, &reports, &self.next_due);
         self.answered.notify_waiters();
-        let now_ms = pulse.now_us / 1_000;
-        self.older_peers.note(
-            pulse.sessions.iter().filter(|seen| is_live(seen, now_ms)),
-            &reports,
-        );
-        let about = (&self.session.id, &info);
+
+        let live_sessions = pulse
+            .sessions
+            .iter()
+            .filter(|peer| is_live(peer, store_now_ms));
+        self.older_peers.note(live_sessions, &reports);
+        let signals = self.link.store.clone();
         self.next_due
             .lanes()
             .turns
-            .learn(self.link.store.clone(), about, &fleet, now_ms);
-        // A period that ends in the future is from before the store's clock was set back.
-        let away = pulse.away.filter(|away| away.to_ms <= now_ms);
-        self.schedules.send_replace(SchedulesSeen {
-            now_ms,
-            wake_ms: pulse.schedules_ms,
-            away,
-        });
-        self.canaries
-            .send_if_modified(|known| std::mem::replace(known, pulse.canaries) != pulse.canaries);
+            .learn(signals, session, &info, &fleet, store_now_ms);
+
+        self.notify_subscribers(&pulse, store_now_ms);
+        // Only the first reply sets the start time.
         let _ = self
             .started_ms
-            .compare_exchange(0, pulse.now_us / 1_000, SeqCst, SeqCst);
-        let forgotten = || {
-            self.session.distrust_claims();
-            self.session
-                .contact
-                .set_doubtful(!self.in_flight.is_empty());
-        };
-        let was_restoring = self.rollback.is_pending();
-        if let Some(why) = self.losses.loss_before_start(&pulse) {
-            self.rollback.note_loss(why);
-        }
-        if let Some(why) = self.rollback.check(before, &pulse, forgotten) {
-            holds.interrupt();
-            if !was_restoring {
-                self.losses.record(self.link.store.clone(), why);
-            }
-            let identity = self
-                .rollback
-                .restore(store, &self.in_flight, why, monitored)
-                .await?;
-            // An emptied store had no identity at the heartbeat.
-            pulse.identity.clone_from(&identity);
-            self.store_name.send_if_modified(|known| {
-                let is_new = *known != identity;
-                *known = identity;
-                is_new
-            });
-            // The store may have lost lanes, and gained new ones.
-            self.next_due.look_at_all();
-        }
+            .compare_exchange(0, store_now_ms, SeqCst, SeqCst);
+
+        self.restore_if_data_lost(watermark, &mut pulse, monitored)
+            .await?;
         self.losses.advance(&pulse);
+
         for database in holds.beat(&pulse, &peers) {
             // The setting may have been removed. A drainer writes the record again.
             drop(own::delete(store, OutboxTerms(&database)).await);
         }
+
         // This wakes the claimer, also for the jobs that were held.
         self.next_due.watched(&lanes, &pulse);
         Ok(pulse)
+    }
+
+    /// Passes a reply on to the loops for schedules and canaries.
+    fn notify_subscribers(&self, pulse: &Pulse, store_now_ms: u64) {
+        // A period that ends in the future is from before the store's clock was set back.
+        let downtime = pulse.away.filter(|away| away.to_ms <= store_now_ms);
+        self.schedules.send_replace(SchedulesSeen {
+            now_ms: store_now_ms,
+            wake_ms: pulse.schedules_ms,
+            away: downtime,
+        });
+
+        send_if_changed(&self.canaries, pulse.canaries);
+    }
+
+    /// Compares a reply with the `watermark` from before its heartbeat. If the store has lost data,
+    /// records the loss and restores the jobs in flight.
+    async fn restore_if_data_lost(
+        &self,
+        watermark: Watermark,
+        pulse: &mut Pulse,
+        monitored: Option<&MonitoredLoop>,
+    ) -> Result<(), StoreError> {
+        let was_restoring = self.rollback.is_pending();
+        if let Some(evidence) = self.losses.loss_before_start(pulse) {
+            self.rollback.note_loss(evidence);
+        }
+
+        let on_declared_lost = || {
+            self.session.distrust_claims();
+            let has_jobs = !self.in_flight.is_empty();
+            self.session.contact.set_doubtful(has_jobs);
+        };
+        let Some(evidence) = self.rollback.check(watermark, pulse, on_declared_lost) else {
+            return Ok(());
+        };
+
+        self.link.holds.interrupt();
+        if !was_restoring {
+            self.losses.record(self.link.store.clone(), evidence);
+        }
+        let identity = self
+            .rollback
+            .restore(&*self.link.store, &self.in_flight, evidence, monitored)
+            .await?;
+
+        // An emptied store had no identity at the heartbeat.
+        pulse.identity.clone_from(&identity);
+        send_if_changed(&self.store_name, identity);
+
+        // The store may have lost lanes, and gained new ones.
+        self.next_due.look_at_all();
+        Ok(())
     }
 
     /// Saves a checkpoint that covers all that the store has now, if this runner keeps one.
@@ -246,15 +282,17 @@ impl Heartbeat {
         self.canaries.subscribe()
     }
 
-    /// The last period without any runner, from a reply at or after `ms`. Sends a heartbeat if the last reply is older.
+    /// The last period without any runner, from a reply at or after `store_ms`. Sends a heartbeat
+    /// if the last reply is older.
     ///
     /// # Errors
     /// As [`send`](Self::send).
-    pub(crate) async fn away_after(&self, ms: u64) -> Result<Option<Away>, StoreError> {
-        let seen = *self.schedules.borrow();
-        if seen.now_ms >= ms {
-            return Ok(seen.away);
+    pub(crate) async fn away_after(&self, store_ms: u64) -> Result<Option<Away>, StoreError> {
+        let last_reply = *self.schedules.borrow();
+        if last_reply.now_ms >= store_ms {
+            return Ok(last_reply.away);
         }
+
         self.send(None).await?;
         Ok(self.schedules.borrow().away)
     }
@@ -274,15 +312,19 @@ impl Heartbeat {
         self.answered.notified().await;
     }
 
+    /// What the next heartbeat sends: the runner's state, and its detailed report as JSON.
     fn info(&self) -> (RunnerInfo, Box<RawValue>) {
-        let (counts, served) = (self.in_flight.counts(), &self.next_due.served);
-        // Read before `said`: once `loading` is false, `kinds` must be complete.
+        let counts = self.in_flight.counts();
+        let served = &self.next_due.served;
+        // Read before the handlers' report: once `loading` is false, `kinds` must be complete.
         let loading = !served.registry.is_settled();
+
         served.obstacles.count(
             |kind| self.in_flight.busy(kind),
             |kind| Some(served.handler(kind)?.fleet.limits.kind),
         );
-        let said = served.said();
+
+        let handlers = served.said();
         let now_ms = self.link.now_ms().unwrap_or(0);
         let report = Report {
             obstacles: served.obstacles.at(monotonic()),
@@ -298,9 +340,10 @@ impl Heartbeat {
                     .runs
                     .work(now_ms / 60_000, self.in_flight.slots_by_kind(now_ms)),
             ),
-            ..said.report.clone()
+            ..handlers.report.clone()
         };
         let (kinds, report) = report.write();
+
         let info = RunnerInfo {
             started_ms: self.started_ms.load(SeqCst),
             running: counts.running as u32,
@@ -308,11 +351,20 @@ impl Heartbeat {
             loading,
             kinds,
             stopping: self.shutdown.is_begun(),
-            broken: said.broken.clone(),
+            broken: handlers.broken.clone(),
             candidates: served.candidates(),
             reports: self.reporter.reports(),
             ..self.about.clone()
         };
         (info, report)
     }
+}
+
+/// Sets the value, and wakes the subscribers only if it has changed.
+fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| {
+        let has_changed = *current != value;
+        *current = value;
+        has_changed
+    });
 }

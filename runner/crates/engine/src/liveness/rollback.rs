@@ -1,7 +1,7 @@
 //! Restores the jobs in flight after the store has lost data.
 //!
-//! A restore is exclusive: it waits for claims and settles in progress, and new ones wait for it. Otherwise it would recreate
-//! jobs that were settled meanwhile, and miss jobs that were claimed.
+//! A restore is exclusive: it waits for claims and settles in progress, and new ones wait for it.
+//! Otherwise it would recreate jobs that were settled meanwhile, and miss jobs that were claimed.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -20,7 +20,6 @@ pub(crate) struct RollbackGuard {
     state: Mutex<State>,
     /// Locked for writing during a restore, and for reading during a claim or settle.
     restoring: RwLock<()>,
-    /// How often jobs were restored.
     restored: AtomicU64,
 }
 
@@ -41,11 +40,12 @@ struct Tally {
 }
 
 impl RollbackGuard {
-    /// The heartbeat counter that a claim relies on. A store with a lower counter returns no jobs, so that no job starts twice.
-    /// `None` when a heartbeat must come first.
+    /// The heartbeat counter that a claim relies on. A store with a lower counter returns no jobs,
+    /// so that no job starts twice. `None` when a heartbeat must come first.
     pub(crate) fn claims_rely_on(&self) -> Option<u64> {
         let state = self.state.lock();
-        Some(state.detector.watermark().beat).filter(|beat| *beat > 0 && state.lost.is_none())
+        let beat = state.detector.watermark().beat;
+        (beat > 0 && state.lost.is_none()).then_some(beat)
     }
 
     /// Records the heartbeat counter in a claim's reply.
@@ -58,28 +58,30 @@ impl RollbackGuard {
         self.state.lock().detector.watermark()
     }
 
-    /// Compares a heartbeat's reply with `before`, the watermark from when it was sent. Returns the reason if the jobs in
-    /// flight must be restored. If other runners declared the session lost, calls `forgotten` before any claim can rely on the
-    /// new counter.
+    /// Compares a heartbeat's reply with `before`, the watermark from when it was sent. Returns the
+    /// evidence if the jobs in flight must be restored.
+    ///
+    /// If other runners declared the session lost, calls `on_declared_lost` before any claim can
+    /// rely on the new counter.
     pub(crate) fn check(
         &self,
         before: Watermark,
         pulse: &Pulse,
-        forgotten: impl FnOnce(),
+        on_declared_lost: impl FnOnce(),
     ) -> Option<&'static str> {
         let mut state = self.state.lock();
         let continuity = state.detector.check(before, pulse);
         match continuity {
-            Continuity::RolledBack(why) => state.lost = Some(why),
-            Continuity::Forgotten => forgotten(),
+            Continuity::RolledBack(evidence) => state.lost = Some(evidence),
+            Continuity::Forgotten => on_declared_lost(),
             Continuity::Intact => {}
         }
         state.lost
     }
 
-    /// Takes in a loss from before this runner's start.
-    pub(crate) fn note_loss(&self, why: &'static str) {
-        self.state.lock().lost = Some(why);
+    /// Records a loss from before this runner's start.
+    pub(crate) fn note_loss(&self, evidence: &'static str) {
+        self.state.lock().lost = Some(evidence);
     }
 
     /// Whether a loss is known, and the jobs in flight are not restored yet.
@@ -87,7 +89,8 @@ impl RollbackGuard {
         self.state.lock().lost.is_some()
     }
 
-    /// Blocks restores while the guard is held. Hold it across a store call that adds or removes jobs in flight.
+    /// Blocks restores while the guard is held. Hold it across a store call that adds or removes
+    /// jobs in flight.
     pub(crate) async fn hold_off(&self) -> RwLockReadGuard<'_, ()> {
         self.restoring.read().await
     }
@@ -105,51 +108,52 @@ impl RollbackGuard {
         &self,
         store: &dyn Store,
         in_flight: &InFlight,
-        why: &'static str,
+        evidence: &'static str,
         monitored: Option<&MonitoredLoop>,
     ) -> Result<String, StoreError> {
         let identity = store.identity().await?;
-        let mut tally = Tally::default();
+
+        let mut counts = Tally::default();
         {
-            let _alone = self.restoring.write().await;
+            let _restore_guard = self.restoring.write().await;
             for batch in calls(in_flight.all(), |job| job.job.payload.len()) {
-                restore_batch(store, in_flight, &batch, monitored, &mut tally).await?;
+                restore_batch(store, in_flight, &batch, monitored, &mut counts).await?;
             }
             self.restored.fetch_add(1, SeqCst);
         }
+
         let mut state = self.state.lock();
         state.detector.set_identity(&identity);
         state.lost = None;
-        let Tally {
-            kept,
-            restored,
-            taken,
-            refused,
-        } = tally;
+
         tracing::warn!(
-            why,
-            kept,
-            restored,
-            taken,
-            refused,
+            why = evidence,
+            kept = counts.kept,
+            restored = counts.restored,
+            taken = counts.taken,
+            refused = counts.refused,
             "store lost data: jobs in flight were restored"
         );
         Ok(identity)
     }
 }
 
+/// Offers jobs to the store, and skips those that it refuses. Fails only on a transient error.
 async fn restore_batch(
     store: &dyn RestoreJobs,
     in_flight: &InFlight,
     jobs: &[ClaimedJob],
     monitored: Option<&MonitoredLoop>,
-    tally: &mut Tally,
+    counts: &mut Tally,
 ) -> Result<(), StoreError> {
-    monitored.inspect(|monitored| monitored.step());
+    if let Some(monitored) = monitored {
+        monitored.step();
+    }
+
     match store.offer(jobs).await {
         Ok(answers) => {
             for (job, answer) in jobs.iter().zip(answers) {
-                take_answer(in_flight, job.lease.token, answer, tally);
+                take_answer(in_flight, job.lease.token, answer, counts);
             }
             Ok(())
         }
@@ -157,38 +161,38 @@ async fn restore_batch(
         // One of them may be at fault: restore each alone.
         Err(_) if jobs.len() > 1 => {
             for job in jobs {
-                Box::pin(restore_batch(
-                    store,
-                    in_flight,
-                    std::slice::from_ref(job),
-                    monitored,
-                    tally,
-                ))
-                .await?;
+                let single = std::slice::from_ref(job);
+                Box::pin(restore_batch(store, in_flight, single, monitored, counts)).await?;
             }
             Ok(())
         }
         Err(error) => {
             // Waiting does not help. Without a lease the job is stopped, and the others go on.
-            tracing::warn!(%error, job.id = %jobs[0].job.id, job.kind = %jobs[0].job.kind, "the store refuses to restore a job");
-            tally.refused += 1;
+            tracing::warn!(
+                %error,
+                job.id = %jobs[0].job.id,
+                job.kind = %jobs[0].job.kind,
+                "the store refuses to restore a job"
+            );
+            counts.refused += 1;
             Ok(())
         }
     }
 }
 
-fn take_answer(in_flight: &InFlight, token: u64, answer: Offered, tally: &mut Tally) {
+/// Gives a job its record number after a restore, or gives it up if another runner has it.
+fn take_answer(in_flight: &InFlight, token: u64, answer: Offered, counts: &mut Tally) {
     match answer {
         Offered::Kept { record } => {
-            tally.kept += 1;
+            counts.kept += 1;
             in_flight.renumber(token, record);
         }
         Offered::Restored { record } => {
-            tally.restored += 1;
+            counts.restored += 1;
             in_flight.renumber(token, record);
         }
         Offered::Taken => {
-            tally.taken += 1;
+            counts.taken += 1;
             in_flight.give_up(token);
         }
     }

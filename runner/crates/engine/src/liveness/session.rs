@@ -16,7 +16,7 @@ pub(crate) struct Session {
     pub(crate) contact: Contact,
     /// The first token that no claim has used.
     next_token: AtomicU64,
-    /// The first token of the claim that is on its way, or [`NO_CLAIM`].
+    /// The first token of the claim in progress, or [`NO_CLAIM`].
     claiming_from: AtomicU64,
     /// Claims that may have taken jobs although no reply came.
     lost_claims: AtomicU64,
@@ -66,8 +66,8 @@ impl Session {
         token < self.claiming_from.load(SeqCst) && token < self.next_token()
     }
 
-    /// Keeps the jobs of all claims so far from starting. Call it before lost contact counts as regained: the reply to a claim
-    /// may still be on its way, with jobs that other runners have taken over.
+    /// Keeps the jobs of all claims so far from starting. Call it before lost contact counts as
+    /// regained: a claim's reply may still arrive, with jobs that other runners have taken over.
     pub(crate) fn distrust_claims(&self) {
         self.trusted_from.fetch_max(self.next_token(), SeqCst);
     }

@@ -1,8 +1,8 @@
 //! Tracks and logs failures of store calls: one retry delay for each loop, one log line for all of them.
 //!
-//! All loops log through the shared [`StoreHealth`], so that an outage costs one line in three seconds, not one for each loop
-//! and try. An outage is over when every call that failed has succeeded again: a store that refuses claims and accepts
-//! heartbeats is not available.
+//! All loops log through the shared [`StoreHealth`], so that an outage costs one line in three
+//! seconds, not one for each loop and try. An outage is over when every call that failed has
+//! succeeded again: a store that refuses claims and accepts heartbeats is not available.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,6 +14,9 @@ use parking_lot::Mutex;
 
 /// Minimum time between log lines about the store.
 const LINE_EVERY: Duration = Duration::from_secs(3);
+/// The first and the largest upper bound of a [`RetryDelay`].
+const RETRY_MS_FIRST: u64 = 50;
+const RETRY_MS_MAX: u64 = 1_000;
 
 #[derive(Default)]
 pub(crate) struct StoreHealth {
@@ -29,7 +32,6 @@ struct State {
     logged: Option<Monotonic>,
     failures: u64,
     rejected: u64,
-    /// The last failure.
     error: Option<StoreError>,
 }
 
@@ -42,23 +44,30 @@ enum Line {
 }
 
 impl StoreHealth {
-    /// A call failed. Logs it, unless something was logged a moment ago.
+    /// Records that the store call `verb` has failed, and logs that if the rate limit allows.
     pub(crate) fn failed(&self, verb: &'static str, error: &StoreError) {
         // An outage, a full store and failing claims are problems of their own.
         if !error.is_passing() && verb != "claim" {
             Trouble::StoreCalls.recur(verb, error);
         }
+
         let line = {
             let mut state = self.state.lock();
             state.error = Some(error.clone());
             state.failed(verb, monotonic())
         };
         if let Some(Line::Unavailable { seconds, failures }) = line {
-            tracing::warn!(verb, %error, outage_seconds = seconds, failures, "store unavailable, retrying");
+            tracing::warn!(
+                verb,
+                %error,
+                outage_seconds = seconds,
+                failures,
+                "store unavailable, retrying"
+            );
         }
     }
 
-    /// A call succeeded.
+    /// Records that the store call `verb` has succeeded.
     pub(crate) fn succeeded(&self, verb: &'static str) {
         self.state.lock().succeeded(verb, monotonic());
     }
@@ -68,10 +77,13 @@ impl StoreHealth {
         !self.state.lock().failing.is_empty()
     }
 
-    /// Why a call failed, if one did when it was last tried.
+    /// The last error, while some call is failing.
     pub(crate) fn error(&self) -> Option<StoreError> {
         let state = self.state.lock();
-        state.error.clone().filter(|_| !state.failing.is_empty())
+        if state.failing.is_empty() {
+            return None;
+        }
+        state.error.clone()
     }
 
     /// Counts outcomes that the store rejected because other runners have the jobs, or the jobs are gone.
@@ -103,6 +115,7 @@ impl State {
         self.ended = None;
         self.failures += 1;
         let since = *self.since.get_or_insert(now);
+
         self.may_log(now).then(|| Line::Unavailable {
             seconds: now.duration_since(since).as_secs(),
             failures: self.failures,
@@ -121,26 +134,30 @@ impl State {
             && self.may_log(now)
         {
             let failures = std::mem::take(&mut self.failures);
-            (self.since, self.ended) = (None, None);
+            self.since = None;
+            self.ended = None;
             return Some(Line::Available {
                 outage_ms: ended.duration_since(since).as_millis() as u64,
                 failures,
             });
         }
-        (self.rejected > 0 && self.may_log(now)).then(|| Line::Rejected {
-            jobs: std::mem::take(&mut self.rejected),
-        })
+
+        if self.rejected > 0 && self.may_log(now) {
+            let jobs = std::mem::take(&mut self.rejected);
+            return Some(Line::Rejected { jobs });
+        }
+        None
     }
 
     /// True at most once in [`LINE_EVERY`].
     fn may_log(&mut self, now: Monotonic) -> bool {
-        let may = self
+        let is_allowed = self
             .logged
-            .is_none_or(|logged| now.duration_since(logged) >= LINE_EVERY);
-        if may {
+            .is_none_or(|logged_at| now.duration_since(logged_at) >= LINE_EVERY);
+        if is_allowed {
             self.logged = Some(now);
         }
-        may
+        is_allowed
     }
 }
 
@@ -153,12 +170,12 @@ pub(crate) struct RetryDelay {
 impl RetryDelay {
     /// How long to wait after one more failure.
     pub(crate) fn after_failure(&mut self) -> Duration {
-        let longest_ms = 50u64 << self.failures.min(5);
+        let doublings = self.failures.min(5);
+        let max_ms = (RETRY_MS_FIRST << doublings).min(RETRY_MS_MAX);
         self.failures = self.failures.saturating_add(1);
-        let longest_ms = longest_ms.min(1_000);
-        Duration::from_millis(
-            longest_ms / 2 + (crate::random_unit() * (longest_ms as f64) / 2.0) as u64,
-        )
+
+        let jitter_ms = (crate::random_unit() * (max_ms as f64) / 2.0) as u64;
+        Duration::from_millis(max_ms / 2 + jitter_ms)
     }
 
     /// Starts over after a success.
@@ -182,13 +199,16 @@ mod tests {
             waits[6..].iter().all(|w| (500..=1_000).contains(w)),
             "{waits:?}"
         );
+
         delay.reset();
         assert!(delay.after_failure().as_millis() <= 50);
     }
 
     #[test]
     fn an_outage_costs_a_line_in_three_seconds_however_many_loops_fail() {
-        let (mut state, start) = (State::default(), monotonic());
+        let mut state = State::default();
+        let start = monotonic();
+
         let mut lines = 0;
         for ms in (0..9_000).step_by(10) {
             let now = start + Duration::from_millis(ms);
@@ -202,8 +222,10 @@ mod tests {
 
     #[test]
     fn the_end_is_logged_once_every_call_succeeds_and_not_in_a_hurry() {
-        let (mut state, start) = (State::default(), monotonic());
+        let mut state = State::default();
+        let start = monotonic();
         let at = |ms| start + Duration::from_millis(ms);
+
         assert_eq!(
             state.failed("claim", at(0)),
             Some(Line::Unavailable {
@@ -212,8 +234,10 @@ mod tests {
             })
         );
         assert_eq!(state.failed("settle", at(10)), None);
+
         state.succeeded("claim", at(1_000));
         assert_eq!(state.pending(at(4_000)), None, "settle still fails");
+
         state.succeeded("settle", at(5_000));
         assert_eq!(
             state.pending(at(5_000)),
@@ -227,9 +251,12 @@ mod tests {
 
     #[test]
     fn rejected_outcomes_are_summed_up() {
-        let (mut state, start) = (State::default(), monotonic());
+        let mut state = State::default();
+        let start = monotonic();
+
         state.rejected += 60;
         assert_eq!(state.pending(start), Some(Line::Rejected { jobs: 60 }));
+
         state.rejected += 1;
         assert_eq!(state.pending(start + Duration::from_secs(1)), None);
         assert_eq!(

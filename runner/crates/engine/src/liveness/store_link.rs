@@ -26,28 +26,22 @@ pub(crate) struct StoreLink {
 
 impl StoreLink {
     pub(crate) fn new(store: Arc<dyn Store>, status: &RunnerStatus) -> Self {
-        let (metrics, ends) = (Arc::clone(&status.metrics), Arc::clone(&status.ends));
-        let (health, runs, slots) = (
-            StoreHealth::default(),
-            RunCounts::default(),
-            SlotRuns::default(),
-        );
         Self {
             store,
-            health,
-            metrics,
-            ends,
-            runs,
-            slots,
+            health: StoreHealth::default(),
+            metrics: Arc::clone(&status.metrics),
+            ends: Arc::clone(&status.ends),
+            runs: RunCounts::default(),
+            slots: SlotRuns::default(),
             holds: Holds::default(),
             clock: Mutex::default(),
         }
     }
 
-    /// Records a reading of the store's clock, in microseconds since 1970, from a call that was sent at `asked` and has just
-    /// been answered.
-    pub(crate) fn read_clock(&self, store_us: u64, asked: Monotonic) -> StoreClock {
-        self.clock.lock().observe(store_us, asked, monotonic())
+    /// Records a reading of the store's clock, in microseconds since 1970, from a call that was
+    /// sent at `sent_at` and has just been answered.
+    pub(crate) fn read_clock(&self, store_us: u64, sent_at: Monotonic) -> StoreClock {
+        self.clock.lock().observe(store_us, sent_at, monotonic())
     }
 
     /// The store's clock, once a call has brought a reading.

@@ -11,7 +11,7 @@ use super::executor::Executor;
 use super::guest_job::{guest_job, limits};
 use crate::shared::active_job::ActiveJob;
 
-/// A shortened wait ends this long after the deadline, in milliseconds: runners only estimate the store's clock.
+/// A shortened wait ends this long after the deadline: runners only estimate the store's clock.
 const MARGIN_MS: u64 = 100;
 
 pub(super) enum Timing {
@@ -27,57 +27,63 @@ pub(super) async fn check(executor: &Executor, job: &ActiveJob) -> Timing {
     if let Some(deadline_ms) = passed(job) {
         return Timing::Expired(deadline_ms);
     }
-    // `expires_in` goes by the claim, as in the stores: a job that was taken in time keeps its id, so it must run.
-    let by_ms = job.job.start_by_ms(job.due_ms, job.attempt <= 1);
-    let Some(by_ms) = by_ms.filter(|ms| *ms < job.taken_ms) else {
-        return Timing::InTime;
+
+    // `expires_in` is compared with the time of the claim, as in the stores: a job that was claimed
+    // in time keeps its id, so it must run.
+    let is_first_attempt = job.attempt <= 1;
+    let start_by_ms = match job.job.start_by_ms(job.due_ms, is_first_attempt) {
+        Some(start_by_ms) if start_by_ms < job.taken_ms => start_by_ms,
+        _ => return Timing::InTime,
     };
+
     match Box::pin(stored_life(executor, job)).await {
         Some(life) if life.has_run || life.was_requeued => Timing::InTime,
-        Some(_) => Timing::Expired(by_ms),
+        Some(_) => Timing::Expired(start_by_ms),
         None => Timing::Unknown,
     }
 }
 
 /// The job's `deadline`, if it has passed.
 pub(super) fn passed(job: &ActiveJob) -> Option<u64> {
-    job.job
-        .deadline_ms()
-        .filter(|ms| *ms < job.taken_ms.max(job.clock.now_us() / 1_000))
+    let deadline_ms = job.job.deadline_ms()?;
+    let now_ms = job.taken_ms.max(job.store_now_ms());
+    (deadline_ms < now_ms).then_some(deadline_ms)
 }
 
-/// `None` if the store doesn't answer, or has lost the job.
+/// Reads from the store whether the job has run or was requeued before. `None` if the store doesn't
+/// answer, or has lost the job.
 pub(super) async fn stored_life(executor: &Executor, job: &ActiveJob) -> Option<Life> {
-    let id = lasting_name(&job.job.id, job.current_lease().record);
-    let (store, place) = (
-        executor.link.store.clone(),
-        JobRef {
-            queue: job.job.queue.clone(),
-            id,
-        },
-    );
-    executor
-        .state
-        .io
-        .spawn(async move { store.life(&place).await })
-        .await
-        .ok()?
-        .ok()?
+    let store = executor.link.store.clone();
+    let job_ref = JobRef {
+        queue: job.job.queue.clone(),
+        id: lasting_name(&job.job.id, job.current_lease().record),
+    };
+
+    let read = async move { store.life(&job_ref).await };
+    match executor.state.io.spawn(read).await {
+        Ok(Ok(life)) => life,
+        Ok(Err(_)) | Err(_) => None,
+    }
 }
 
-/// Lets an expired run return if it has no step left, because its work is done. `None` for any other job.
+/// Lets the handler of an expired run return if it has no step left, because its work is done.
+/// `None` for any other job.
 pub(super) async fn return_of_run(
     executor: &Executor,
     job: &ActiveJob,
     handler: &Handler,
 ) -> Option<RunReport> {
-    job.steps.get()?.done.last()?.ended_ms?;
+    // Only a run whose last step has ended can be done.
+    let last_step = job.steps.get()?.done.last()?;
+    last_step.ended_ms?;
+
     let access = HostAccess {
         grants: handler.grants.clone(),
         ..HostAccess::default()
     };
-    let (guest, limits) = (guest_job(job, handler), limits(job, handler));
-    let ran = executor.sandbox.run_with(
+    let guest = guest_job(job, handler);
+    let limits = limits(job, handler);
+    let run = executor.sandbox.run_with(
         &handler.module,
         guest,
         &limits,
@@ -85,29 +91,27 @@ pub(super) async fn return_of_run(
         job.stop.clone(),
         job.log.clone(),
     );
-    Some(ran.await).filter(|it| {
-        matches!(
-            it.end,
-            RunEnd::Completed(_) | RunEnd::Released(_) | RunEnd::NoRoom(_)
-        )
-    })
+    let report = run.await;
+
+    match report.end {
+        RunEnd::Completed(_) | RunEnd::Released(_) | RunEnd::NoRoom(_) => Some(report),
+        _ => None,
+    }
 }
 
 /// Ends a job as expired, and frees its id unless it has stored a step.
-pub(super) fn expired(executor: &Executor, job: &ActiveJob, by_ms: u64) -> Settlement {
+pub(super) fn expired(executor: &Executor, job: &ActiveJob, start_by_ms: u64) -> Settlement {
     let subject = if job.job.has_stepped() {
         "its next step"
     } else {
         "it"
     };
-    let message = format!("{subject} was to start by {}", rfc3339(by_ms));
-    let mut settlement = executor.without_run(
-        job,
-        Outcome::NotStarted {
-            reason: Reason::Expired,
-            message,
-        },
-    );
+    let outcome = Outcome::NotStarted {
+        reason: Reason::Expired,
+        message: format!("{subject} was to start by {}", rfc3339(start_by_ms)),
+    };
+
+    let mut settlement = executor.without_run(job, outcome);
     if !job.job.is_run() {
         settlement.id_memory.age_ms = 0;
     }
@@ -121,17 +125,17 @@ pub(super) fn bound_wait(job: &ActiveJob, settlement: &mut Settlement) {
     else {
         return;
     };
-    let now_ms = job.clock.now_us() / 1_000;
+    let now_ms = job.store_now_ms();
+
     if let Some(deadline_ms) = job.job.deadline_ms() {
-        *delay_ms = (deadline_ms + MARGIN_MS)
-            .saturating_sub(now_ms)
-            .min(*delay_ms);
+        let left_ms = (deadline_ms + MARGIN_MS).saturating_sub(now_ms);
+        *delay_ms = left_ms.min(*delay_ms);
     }
-    // A due time beyond `expires_in` would lift it.
-    if let Some(expires_ms) = job
-        .job
-        .expires_ms()
-        .filter(|ms| !is_start && job.taken_ms <= *ms)
+
+    // A due time beyond `expires_in` would keep the job from expiring.
+    if let Some(expires_ms) = job.job.expires_ms()
+        && !is_start
+        && job.taken_ms <= expires_ms
     {
         match expires_ms.checked_sub(now_ms) {
             Some(left_ms) => *delay_ms = left_ms.min(*delay_ms),

@@ -11,6 +11,7 @@ pub trait RunnerEvents: Debug + Send + Sync {
     /// A job has a slot, and its run begins. Its log grows meanwhile.
     fn begun(&self, job: &ClaimedJob, log: &Arc<JobLog>);
 
-    /// The run has ended, and `settlement` will be written. Its lease matches that of the job passed to `begun`.
+    /// The run has ended, and `settlement` will be written. Its lease matches that of the job
+    /// passed to [`Self::begun`].
     fn ended(&self, settlement: &Settlement);
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use hourhand_core::clock::{Monotonic, StoreClock, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Outcome;
+use hourhand_handlers::Handler;
 use hourhand_sandbox::{Limits, Sandbox};
 use hourhand_store::{ClaimedJob, Settled, Settlement};
 use hourhand_telemetry::traces::Tracer;
@@ -32,7 +33,10 @@ use crate::shared::record_policy::RecordPolicy;
 use crate::shared::served::Served;
 
 /// A job that has a slot.
-pub(crate) type Slot = (Arc<Executor>, Arc<ActiveJob>);
+pub(crate) struct Slot {
+    pub(super) executor: Arc<Executor>,
+    pub(super) job: Arc<ActiveJob>,
+}
 
 pub(crate) struct Executor {
     /// This runner's name, for records.
@@ -49,15 +53,13 @@ pub(crate) struct Executor {
     pub(crate) link: Arc<StoreLink>,
     pub(crate) start_check: StartCheck,
     pub(crate) memory: MemoryPressure,
-    /// The store's identity.
     pub(crate) store_name: watch::Receiver<String>,
     pub(crate) repeats: Repeats,
     pub(crate) dead_letters: DeadLetterLog,
     pub(crate) shadows: Arc<Shadows>,
     pub(crate) pool: Arc<ExecutorPool<Slot>>,
-    /// Starts prefetched jobs. `None` before `start` and after `close`.
+    /// Starts prefetched jobs. `None` before [`Self::start`] and after [`Self::close`].
     pub(crate) timer: Mutex<Option<Timer>>,
-    /// When a prefetched job was last recalled.
     pub(crate) recalled: Mutex<Option<Monotonic>>,
 }
 
@@ -68,12 +70,13 @@ impl Executor {
     /// When the thread cannot be made.
     pub(crate) fn start(self, monitored: MonitoredLoop) -> std::io::Result<Arc<Self>> {
         let executor = Arc::new(self);
-        let of_timer = Arc::downgrade(&executor);
+        let weak_executor = Arc::downgrade(&executor);
         let timer = Timer::start(monitored, move |token| {
-            if let Some(executor) = of_timer.upgrade() {
+            if let Some(executor) = weak_executor.upgrade() {
                 executor.start_due(token);
             }
         })?;
+
         *executor.timer.lock() = Some(timer);
         Ok(executor)
     }
@@ -84,31 +87,31 @@ impl Executor {
         self.timer.lock().take();
     }
 
-    /// Wraps a claimed job. `clock` is the store's clock as of the claim, and `claimed_ms` the store's time of the claim.
+    /// Wraps a claimed job. `clock` is the store's clock as of the claim, and `claimed_ms` the
+    /// store's time of the claim.
     pub(crate) fn activate(
         &self,
         claimed: ClaimedJob,
         clock: StoreClock,
         claimed_ms: u64,
     ) -> Arc<ActiveJob> {
-        let handler = self.served.handler(&claimed.job.kind);
-        let log_bytes = handler.map_or(Limits::default().log_bytes, |handler| {
-            handler.limits.log_bytes
-        });
-        Arc::new(ActiveJob::new(
-            claimed,
-            clock,
-            claimed_ms,
-            log_bytes,
-            self.state.clone(),
-        ))
+        let log_bytes = match self.served.handler(&claimed.job.kind) {
+            Some(handler) => handler.limits.log_bytes,
+            None => Limits::default().log_bytes,
+        };
+
+        let job = ActiveJob::new(claimed, clock, claimed_ms, log_bytes, self.state.clone());
+        Arc::new(job)
     }
 
     /// Starts jobs that are due, in this order; releases those for which no slot is left.
     pub(crate) fn start_all(self: &Arc<Self>, jobs: Vec<Arc<ActiveJob>>) {
-        let (with_slot, without): (Vec<_>, Vec<_>) =
+        let (with_slot, without_slot): (Vec<_>, Vec<_>) =
             jobs.into_iter().partition(|job| self.in_flight.start(job));
-        without.iter().for_each(|job| self.release(job));
+
+        for job in &without_slot {
+            self.release(job);
+        }
         self.run(with_slot);
     }
 
@@ -120,7 +123,7 @@ impl Executor {
         }
     }
 
-    /// On the timer's thread: a prefetched job is due.
+    /// Starts a prefetched job that is due, or releases it. Runs on the timer's thread.
     fn start_due(self: &Arc<Self>, token: u64) {
         match self.in_flight.take_due(token) {
             Due::Start(job) => self.run(vec![job]),
@@ -130,16 +133,19 @@ impl Executor {
     }
 
     fn run(self: &Arc<Self>, jobs: Vec<Arc<ActiveJob>>) {
-        if !jobs.is_empty() {
-            self.pool.push(
-                jobs.into_iter().map(|job| (Arc::clone(self), job)),
-                run_in_slot,
-            );
+        if jobs.is_empty() {
+            return;
         }
+
+        let runnable = jobs.into_iter().map(|job| Slot {
+            executor: Arc::clone(self),
+            job,
+        });
+        self.pool.push(runnable, run_in_slot);
     }
 
-    /// Logs the dead letters among settled jobs, which are still in flight. Does nothing if there is an event listener, which
-    /// shows them itself.
+    /// Logs the dead letters among settled jobs, which are still in flight. Does nothing if there
+    /// is an event listener, which shows them itself.
     pub(crate) fn log_dead_letters(&self, settlements: &[Settlement], answers: &[Settled]) {
         if self.events.is_none() {
             self.dead_letters
@@ -149,12 +155,9 @@ impl Executor {
 
     /// The settlement of a job whose history gets no run.
     pub(super) fn without_run(&self, job: &ActiveJob, outcome: Outcome) -> Settlement {
-        self.policy.settlement(
-            job,
-            self.served.handler(&job.job.kind).as_deref(),
-            outcome,
-            None,
-        )
+        let handler = self.served.handler(&job.job.kind);
+        self.policy
+            .settlement(job, handler.as_deref(), outcome, None)
     }
 
     /// Releases a job that never started.
@@ -162,12 +165,11 @@ impl Executor {
         self.outcomes.send(self.policy.release(job), None);
     }
 
-    /// Releases the prefetched jobs that are `wanted`.
-    pub(crate) fn release_prefetched(&self, wanted: impl Fn(&ClaimedJob) -> bool) {
-        self.in_flight
-            .take_prefetched(wanted)
-            .iter()
-            .for_each(|job| self.release(job));
+    /// Releases the prefetched jobs that match `filter`.
+    pub(crate) fn release_prefetched(&self, filter: impl Fn(&ClaimedJob) -> bool) {
+        for job in &self.in_flight.take_prefetched(filter) {
+            self.release(job);
+        }
     }
 
     /// Releases a prefetched job that an operator or an enqueue has recalled.
@@ -182,44 +184,48 @@ impl Executor {
             .in_flight
             .take_prefetched(|job| job.lease.token == token);
         for job in &taken {
-            self.outcomes
-                .send(self.without_run(job, Outcome::Cancelled), None);
+            let settlement = self.without_run(job, Outcome::Cancelled);
+            self.outcomes.send(settlement, None);
         }
         !taken.is_empty()
     }
 
-    /// How many more jobs of a kind may start now, by its manifest, its databases, and the memory and open files that
-    /// are left. `None` if there is no limit.
+    /// How many more jobs of a kind may start now, by its manifest, its databases, and the memory
+    /// and open files that are left. `None` if there is no limit.
     pub(crate) fn most_now(&self, kind: &Name) -> Option<u32> {
         let Some(handler) = self.served.handler(kind) else {
             return Some(0);
         };
+
         let by_manifest = handler
             .concurrency
-            .map(|most| most.saturating_sub(self.in_flight.busy(kind)));
+            .map(|limit| limit.saturating_sub(self.in_flight.busy(kind)));
         if by_manifest == Some(0) {
             return by_manifest;
         }
-        let by_room = self.memory.most(kind, || {
-            let memory_left = self
-                .sandbox
-                .memory_cap()
-                .saturating_sub(self.sandbox.memory_in_use());
-            let memory_needed = handler
-                .module
-                .memory_needed()
-                .min(handler.limits.memory_bytes);
-            let files_needed = handler.module.files_needed();
-            Room {
-                jobs: (memory_left / memory_needed.max(1))
-                    .min(self.sandbox.files_left() / files_needed.max(1)),
-                unused: self.in_flight.counts().running == 0,
-            }
-        });
+
+        let by_memory = self.memory.most(kind, || self.headroom_for(&handler));
         let by_databases = self.served.room_in_databases(&handler, &self.in_flight);
-        [by_manifest, by_databases, by_room]
+        [by_manifest, by_databases, by_memory]
             .into_iter()
             .flatten()
             .min()
+    }
+
+    /// How many more jobs of a handler fit into the memory and the open files that are left.
+    fn headroom_for(&self, handler: &Handler) -> Room {
+        let sandbox = &self.sandbox;
+        let module = &handler.module;
+
+        let memory_left = sandbox.memory_cap().saturating_sub(sandbox.memory_in_use());
+        let memory_per_job = module.memory_needed().min(handler.limits.memory_bytes);
+        let files_per_job = module.files_needed();
+
+        let by_memory = memory_left / memory_per_job.max(1);
+        let by_files = sandbox.files_left() / files_per_job.max(1);
+        Room {
+            jobs: by_memory.min(by_files),
+            unused: self.in_flight.counts().running == 0,
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Runs jobs that have a slot on the guest threads.
 //!
-//! Most runs take microseconds, too little to spawn, queue and wake a task for each. Instead, a few *workers* take jobs from
-//! one queue and run them in sequence. If a job has to wait (for a call, its turn, a timer), its worker first hands the queue
-//! over to another worker.
+//! Most runs take microseconds, too little to spawn, queue and wake a task for each. Instead, a few
+//! *workers* take jobs from one queue and run them in sequence. If a job has to wait (for a call,
+//! its turn, a timer), its worker first hands the queue over to another worker.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -15,15 +15,15 @@ use tokio::runtime::Handle;
 
 /// A worker yields its thread to other tasks after this many jobs.
 const JOBS_IN_A_ROW: usize = 64;
-/// What a job that waits adds to that count. So the jobs whose answers have come end before many more begin, and the
-/// instances that are alive at once stay in the processor's cache. It adds nothing while guests compute, because each
-/// yield would then delay the queue by a time slice.
+/// A job that has to wait uses this much more of the budget. So the jobs whose replies have come
+/// end before many more begin, and the live instances stay in the processor's cache. It costs
+/// nothing while guests compute, because each yield would then delay the queue by a time slice.
 const WAITING_JOB_ADDS: usize = 7;
 
 /// A pool of workers. `J` is the type of a job.
 pub(crate) struct ExecutorPool<J> {
     guests: Handle,
-    /// Most workers that take from the queue at once: as many as there are threads.
+    /// How many workers may take from the queue at once: as many as there are threads.
     most: usize,
     guests_compute: Box<dyn Fn() -> bool + Send + Sync>,
     inner: Mutex<Inner<J>>,
@@ -36,21 +36,21 @@ struct Inner<J> {
 }
 
 impl<J: Send + 'static> ExecutorPool<J> {
-    /// Jobs will run on `guests`, a runtime with `threads` threads.
+    /// Jobs will run on `runtime`, which has `threads` threads.
     pub(crate) fn new(
-        guests: Handle,
+        runtime: Handle,
         threads: usize,
-        guests_compute: impl Fn() -> bool + Send + Sync + 'static,
+        has_computing_guests: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        let inner = Mutex::new(Inner {
+        let state = Mutex::new(Inner {
             queue: VecDeque::new(),
             working: 0,
         });
         Self {
-            guests,
+            guests: runtime,
             most: threads.max(1),
-            guests_compute: Box::new(guests_compute),
-            inner,
+            guests_compute: Box::new(has_computing_guests),
+            inner: state,
         }
     }
 
@@ -67,46 +67,50 @@ impl<J: Send + 'static> ExecutorPool<J> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let more = {
-            let mut inner = self.inner.lock();
-            inner.queue.extend(jobs);
-            let more = inner
-                .queue
-                .len()
-                .min(self.most.saturating_sub(inner.working));
-            inner.working += more;
-            more
-        };
-        for _ in 0..more {
+        let mut state = self.inner.lock();
+        state.queue.extend(jobs);
+        let free_permits = self.most.saturating_sub(state.working);
+        let new_workers = state.queue.len().min(free_permits);
+        state.working += new_workers;
+        drop(state);
+
+        for _ in 0..new_workers {
             self.guests.spawn(Arc::clone(self).work(run, 0));
         }
     }
 
-    async fn work<F>(self: Arc<Self>, run: fn(J) -> F, in_a_row: usize)
+    /// Runs queued jobs until none is left, or until other workers have all permits.
+    async fn work<F>(self: Arc<Self>, run: fn(J) -> F, spent_budget: usize)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut place = Place {
+        let mut permit = Place {
             pool: self,
             run,
             taken: true,
-            in_a_row,
+            in_a_row: spent_budget,
         };
+
         loop {
-            if place.in_a_row >= JOBS_IN_A_ROW {
-                place.in_a_row = 0;
+            if permit.in_a_row >= JOBS_IN_A_ROW {
+                permit.in_a_row = 0;
                 tokio::task::yield_now().await;
             }
-            let Some(job) = place.next() else { return };
-            place.in_a_row += 1;
-            let mut run_of_job = pin!(run(job));
-            let over = poll_fn(|cx| Poll::Ready(run_of_job.as_mut().poll(cx).is_ready())).await;
-            if !over {
-                place.leave();
-                run_of_job.await;
-                if !place.take_again() {
-                    return;
-                }
+
+            let Some(job) = permit.next() else { return };
+            permit.in_a_row += 1;
+
+            // Most jobs end in their first poll.
+            let mut job_future = pin!(run(job));
+            let is_done = poll_fn(|cx| Poll::Ready(job_future.as_mut().poll(cx).is_ready())).await;
+            if is_done {
+                continue;
+            }
+
+            permit.leave();
+            job_future.await;
+            if !permit.take_again() {
+                return;
             }
         }
     }
@@ -117,17 +121,17 @@ struct Place<J: Send + 'static, F: Future<Output = ()> + Send + 'static> {
     pool: Arc<ExecutorPool<J>>,
     run: fn(J) -> F,
     taken: bool,
-    /// What has been started with this permit since its last yield.
+    /// How much of [`JOBS_IN_A_ROW`] this permit has used since its last yield.
     in_a_row: usize,
 }
 
 impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
     /// The next job. If there is none, releases the permit.
     fn next(&mut self) -> Option<J> {
-        let mut inner = self.pool.inner.lock();
-        let job = inner.queue.pop_front();
+        let mut state = self.pool.inner.lock();
+        let job = state.queue.pop_front();
         if job.is_none() {
-            inner.working -= 1;
+            state.working -= 1;
             self.taken = false;
         }
         job
@@ -135,32 +139,32 @@ impl<J: Send + 'static, F: Future<Output = ()> + Send + 'static> Place<J, F> {
 
     /// Hands the permit to a new worker if jobs are queued, and releases it otherwise.
     fn leave(&mut self) {
-        if !std::mem::replace(&mut self.taken, false) {
+        if !self.taken {
             return;
         }
-        let another = {
-            let mut inner = self.pool.inner.lock();
-            let another = !inner.queue.is_empty();
-            inner.working -= usize::from(!another);
-            another
-        };
-        if another {
-            let in_a_row = if (self.pool.guests_compute)() {
-                0
-            } else {
-                self.in_a_row + WAITING_JOB_ADDS
-            };
-            self.pool
-                .guests
-                .spawn(Arc::clone(&self.pool).work(self.run, in_a_row));
+        self.taken = false;
+
+        let mut state = self.pool.inner.lock();
+        if state.queue.is_empty() {
+            state.working -= 1;
+            return;
         }
+        drop(state);
+
+        let spent_budget = if (self.pool.guests_compute)() {
+            0
+        } else {
+            self.in_a_row + WAITING_JOB_ADDS
+        };
+        let next_worker = Arc::clone(&self.pool).work(self.run, spent_budget);
+        self.pool.guests.spawn(next_worker);
     }
 
     /// Takes a permit again if one is free and jobs are queued. True if it did.
     fn take_again(&mut self) -> bool {
-        let mut inner = self.pool.inner.lock();
-        self.taken = !inner.queue.is_empty() && inner.working < self.pool.most;
-        inner.working += usize::from(self.taken);
+        let mut state = self.pool.inner.lock();
+        self.taken = !state.queue.is_empty() && state.working < self.pool.most;
+        state.working += usize::from(self.taken);
         self.taken
     }
 }
@@ -205,28 +209,32 @@ mod tests {
         let runtime = threads(2);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
+
         let mut wake = Vec::new();
         let mut jobs: Vec<Job> = Vec::new();
         for number in 0..300 {
-            let until = (number % 3 == 0)
-                .then(oneshot::channel::<()>)
-                .map(|(sender, receiver)| {
-                    wake.push(sender);
-                    receiver
-                });
+            let mut until = None;
+            if number % 3 == 0 {
+                let (sender, receiver) = oneshot::channel::<()>();
+                wake.push(sender);
+                until = Some(receiver);
+            }
             jobs.push((number, until, done.clone()));
         }
         pool.push(jobs, run);
+
         runtime.block_on(async {
             let mut first: Vec<usize> = Vec::new();
             while first.len() < 200 {
                 first.push(ended.recv().await.unwrap());
             }
             assert!(first.iter().all(|number| number % 3 != 0), "{first:?}");
+
             wake.clear();
             for _ in 0..100 {
                 assert_eq!(ended.recv().await.unwrap() % 3, 0);
             }
+
             pool.push([(300, None, done)], run);
             assert_eq!(
                 ended.recv().await,
@@ -242,6 +250,7 @@ mod tests {
         let runtime = threads(1);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
+
         pool.push((0..1_000).map(|number| (number, None, done.clone())), run);
         for number in 0..1_000 {
             assert_eq!(runtime.block_on(ended.recv()), Some(number));
@@ -257,15 +266,19 @@ mod tests {
             }
             let _ = done.send(number);
         }
+
         let runtime = threads(2);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
+
         pool.push([(0, None, done.clone())], computes);
         while !pool.inner.lock().queue.is_empty() {
             std::thread::yield_now();
         }
+
         pool.push([(1, None, done)], computes);
         assert_eq!(runtime.block_on(ended.recv()), Some(1));
+
         GO_ON.store(1, SeqCst);
         assert_eq!(runtime.block_on(ended.recv()), Some(0));
     }
@@ -280,6 +293,7 @@ mod tests {
         let runtime = threads(1);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 1, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
+
         for _ in 0..3 {
             pool.push(
                 (0..3).map(|number| (number, None, done.clone())),
@@ -306,12 +320,14 @@ mod tests {
         let runtime = threads(4);
         let pool = Arc::new(ExecutorPool::new(runtime.handle().clone(), 2, || false));
         let (done, mut ended) = mpsc::unbounded_channel();
+
         for _ in 0..100 {
             pool.push((0..5).map(|number| (number, None, done.clone())), busy);
         }
         for _ in 0..500 {
             runtime.block_on(ended.recv());
         }
+
         assert!(MOST.load(SeqCst) <= 2, "{} at once", MOST.load(SeqCst));
         runtime.block_on(async {
             while pool.inner.lock().working > 0 {

@@ -17,25 +17,26 @@ use crate::steps::call::is_called;
 /// What the guest sees of its job.
 pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
     let job = &claimed.job;
-    // The jobs that it enqueues inherit this, and its journal has it for replays.
-    let of_attempt = claimed.trace.get().map(|trace| trace.context.to_string());
-    let traceparent = of_attempt
-        .or_else(|| job.traceparent.clone())
-        .map(|t| ("traceparent".to_owned(), t));
-    // From the id, because a random number would cost every job a system call.
-    let draw = BuildHasherDefault::<DefaultHasher>::new().hash_one(job.id.as_str()) as f64
-        / u64::MAX as f64;
-    let facts = traceparent
-        .into_iter()
-        .chain([backoff_fact(&handler.backoff, claimed.attempt, draw)])
-        .collect();
-    let (mut meta, mut payload) = (
-        job.shown_meta().cloned().collect::<Vec<_>>(),
-        job.payload.clone(),
-    );
+
+    // Follow-up jobs inherit the trace context, and the journal keeps it for replays.
+    let traceparent = match claimed.trace.get() {
+        Some(trace) => Some(trace.context.to_string()),
+        None => job.traceparent.clone(),
+    };
+    let trace_fact = traceparent.map(|value| ("traceparent".to_owned(), value));
+
+    // Jitter comes from the id, because a random number would cost every job a system call.
+    let id_hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(job.id.as_str());
+    let jitter = id_hash as f64 / u64::MAX as f64;
+    let backoff = backoff_fact(&handler.backoff, claimed.attempt, jitter);
+    let facts = trace_fact.into_iter().chain([backoff]).collect();
+
+    let mut meta: Vec<_> = job.shown_meta().cloned().collect();
+    let mut payload = job.payload.clone();
     if let Some(scope) = BatchScope::of(&meta) {
         scope.remove_from(&mut meta, &mut payload);
     }
+
     GuestJob {
         id: job.id.to_string(),
         kind: job.kind.to_string(),
@@ -53,7 +54,8 @@ pub(super) fn guest_job(claimed: &ActiveJob, handler: &Handler) -> GuestJob {
     }
 }
 
-/// The handler's limits. The timeout is the smaller of the job's and the handler's. The result of a child must fit an event.
+/// The handler's limits, lowered for this job. The timeout is the smaller of the job's and the
+/// handler's. The result of a job that a run has called must fit into an event.
 pub(super) fn limits(claimed: &ClaimedJob, handler: &Handler) -> Limits {
     let mut limits = handler.limits.clone();
     if let Some(timeout_ms) = claimed.job.timeout_ms {
@@ -65,24 +67,25 @@ pub(super) fn limits(claimed: &ClaimedJob, handler: &Handler) -> Limits {
     limits
 }
 
-/// Keeps the children of a bound token's job in the batches of that token.
+/// Keeps the follow-up jobs of a bound token's job in the batches of that token. Fails the job
+/// permanently if one of them then exceeds a size limit.
 pub(super) fn in_scope_of(parent: &ClaimedJob, mut report: RunReport) -> RunReport {
-    if let Some(effects) = &mut report.effects
-        && let Some(scope) = BatchScope::of(&parent.job.meta)
-        && let Err(error) = effects
-            .children
-            .iter_mut()
-            .try_for_each(|child| scope.add_to(child))
-    {
-        // Needs no scrubber: the sandbox has validated the job, so the error has only sizes, and no text of the handler.
-        let message = format!("cannot enqueue a job: {error}");
-        (report.end, report.effects) = (
-            RunEnd::Permanent {
-                reason: Reason::Permanent,
-                message,
-            },
-            None,
-        );
+    let Some(effects) = &mut report.effects else {
+        return report;
+    };
+    let Some(scope) = BatchScope::of(&parent.job.meta) else {
+        return report;
+    };
+
+    let mut children = effects.children.iter_mut();
+    if let Err(error) = children.try_for_each(|child| scope.add_to(child)) {
+        // Needs no scrubber: the sandbox has validated the job, so the error has only sizes, and no
+        // text of the handler.
+        report.end = RunEnd::Permanent {
+            reason: Reason::Permanent,
+            message: format!("cannot enqueue a job: {error}"),
+        };
+        report.effects = None;
     }
     report
 }

@@ -1,4 +1,5 @@
-//! What a run needs besides its sandbox, by the grants of its handler: a webhook's key and place, or a database's transaction.
+//! What an attempt needs besides its sandbox, by the grants of its handler: a webhook's key and
+//! request, or a database's transaction.
 //!
 //! A new kind of handler adds its part here.
 
@@ -26,18 +27,20 @@ pub(super) struct Provisions<'a> {
 
 /// The report that decides a job's outcome.
 pub(super) enum Finished {
-    /// The handler has made it in this attempt.
+    /// The report comes from this attempt.
     Now(RunReport),
     /// An earlier attempt has committed its writes, and left this report in a receipt.
     Earlier(RunReport),
     /// The application has not taken the job, so its history gets no start.
     Unstarted(RunReport),
-    /// The job waits, and uses no attempt. Its history gets the run with this note, which decides whether it was a start.
+    /// The job waits, and uses no attempt. Its history gets the run with this note, which decides
+    /// whether the run counts as a start.
     Waits(RunReport, String),
 }
 
 impl<'a> Provisions<'a> {
-    /// Obtains what the handler needs, and adds facts to `guest_job`. `None` if the job must be released.
+    /// Acquires what the handler needs, and adds metadata to `guest_job`. `None` if the job must be
+    /// released.
     ///
     /// The futures are boxed, so that the future of a job that needs neither stays small.
     pub(super) async fn obtain(
@@ -47,21 +50,26 @@ impl<'a> Provisions<'a> {
         guest_job: &mut GuestJob,
     ) -> Option<Self> {
         let handler = &route.handler;
+
         let mut webhook = None;
         if handler.grants.webhook.is_some() {
             let history = Box::pin(webhook_key::history_of(executor, job)).await?;
             let key = Box::pin(webhook_key::of(executor, job, &history)).await?;
             guest_job.facts.push((GuestJob::KEY_FACT.to_owned(), key));
+
             webhook = tokio::select! {
                 run = Box::pin(WebhookRun::begin(executor, job, route, &history)) => run,
                 _ = job.stop.stopped() => return None,
             };
         }
+
         let may_have_run = job.attempt > 1 || job.crashes > 0;
-        let sql = match handler.grants.sql.is_empty() {
-            true => None,
-            false => Some(Box::pin(SqlRun::start(executor, job, handler, may_have_run)).await?),
+        let sql = if handler.grants.sql.is_empty() {
+            None
+        } else {
+            Some(Box::pin(SqlRun::start(executor, job, handler, may_have_run)).await?)
         };
+
         Some(Self {
             executor,
             job,
@@ -84,6 +92,7 @@ impl<'a> Provisions<'a> {
             sql,
             webhook,
         } = self;
+
         let services: Arc<dyn HostServices> = Arc::<ActiveJob>::clone(job);
         let access = HostAccess {
             grants: Arc::clone(&handler.grants),
@@ -92,12 +101,16 @@ impl<'a> Provisions<'a> {
             sql: sql.as_ref().and_then(SqlRun::peer),
             recorder,
         };
+
         let waits_for_database = sql.is_some() && access.sql.is_none();
         let waits_for_application = webhook.as_ref().is_some_and(|run| run.is_held());
         if waits_for_database || waits_for_application {
             return RunReport::before_start(RunEnd::Released(String::new()));
         }
-        let (limits, stop, log) = (limits(job, handler), job.stop.clone(), Arc::clone(&job.log));
+
+        let limits = limits(job, handler);
+        let stop = job.stop.clone();
+        let log = Arc::clone(&job.log);
         executor
             .sandbox
             .run_with(&handler.module, guest_job, &limits, access, stop, log)

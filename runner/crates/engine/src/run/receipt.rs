@@ -1,5 +1,5 @@
-//! What a receipt in the application's database has: the key of its job, and the outcome of the attempt that wrote it.
-//! Pure. Receipts outlive a version of Hourhand, so neither may change.
+//! The contents of a receipt in the application's database: the key of its job, and the outcome of
+//! the attempt that wrote it. No IO. Receipts outlive upgrades, so neither format may change.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,47 +16,48 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The format of an outcome. That of a step has its own, so that version 0.3 doesn't complete the job from it.
+/// The outcome of a step has its own format, so that version 0.3 doesn't complete the job from it.
 fn format(steps: &[Step]) -> u32 {
     if steps.is_empty() { 1 } else { 2 }
 }
 
-/// The key of a job. It stays the same in each attempt and each copy of the job, unlike its record number. The payload
-/// is part of it, because a replaced job may keep its time of enqueue.
+/// The key of a job. Unlike the record number, it is the same in each attempt and each copy of the
+/// job. The payload is part of it, because a replaced job may keep its enqueue time.
 pub(crate) fn key_of(namespace: &Name, job: &Job) -> Key {
     hash(namespace, job, &job.payload)
 }
 
-/// The key of a run. It has no payload, because an edit keeps the run, and a `replace` gives a started job a new time.
+/// The key of a run. It omits the payload, because an edit keeps the run, and a `replace` gives a
+/// started job a new enqueue time.
 pub(crate) fn key_of_run(namespace: &Name, job: &Job, life_us: u64) -> Key {
     hash(namespace, job, format!("\0run {life_us}").as_bytes())
 }
 
-/// The key of a run's next step. It goes by the number, because the receipt is looked for before the handler names its step.
+/// The key of a run's next step. It uses the step's number, because the receipt is looked up before
+/// the handler names its step.
 ///
-/// `None` for the first step, which has the job's own key: its kind may gain or lose steps between two attempts.
+/// `None` for the first step, which has the job's own key: its kind may gain or lose steps between
+/// two attempts.
 pub(super) fn key_of_step(run: &RunSteps) -> Option<Key> {
-    (!run.done.is_empty()).then(|| Sha256::digest(format!("{} {}", run.key, run.done.len())).into())
+    if run.done.is_empty() {
+        return None;
+    }
+
+    let numbered_key = format!("{} {}", run.key, run.done.len());
+    Some(Sha256::digest(numbered_key).into())
 }
 
-/// For the last job of a batch: what identifies it without its payload. The store makes that from the batch's counts, which
-/// can differ after a restore. The job keeps the key that it had first.
+/// Identifies the last job of a batch without its payload. `None` for any other job.
+///
+/// The store builds that payload from the batch's counts, which can differ after a restore. With
+/// the alias, the job keeps the key that it had first.
 pub(crate) fn alias_of(namespace: &Name, job: &Job) -> Option<Key> {
-    job.facts()
-        .after_batch()
-        .map(|_| hash(namespace, job, META_AFTER_BATCH.as_bytes()))
+    let is_last_of_batch = job.facts().after_batch().is_some();
+    is_last_of_batch.then(|| hash(namespace, job, META_AFTER_BATCH.as_bytes()))
 }
 
 fn hash(namespace: &Name, job: &Job, payload: &[u8]) -> Key {
-    // After a loss of data, the runner enqueues a child, or the job of a slot or a row, again, at another time.
-    let origin = match (job.facts().receipt(), Slot::of(&job.id, &job.meta)) {
-        (Some(origin), _) => format!("child {origin}"),
-        (None, Some(slot)) => format!("slot {}", slot.slot_ms),
-        (None, None) => match job.facts().outbox_row() {
-            Some(row) => format!("row {row}"),
-            None => format!("enqueued {}", job.enqueued_ms),
-        },
-    };
+    let origin = enqueue_origin(job);
     let parts = [
         namespace.as_str(),
         job.queue.as_str(),
@@ -64,42 +65,61 @@ fn hash(namespace: &Name, job: &Job, payload: &[u8]) -> Key {
         job.id.as_str(),
         &origin,
     ];
-    let part = |hash: Sha256, part: &&str| {
-        hash.chain_update((part.len() as u64).to_le_bytes())
-            .chain_update(part)
-    };
-    parts
-        .iter()
-        .fold(Sha256::new(), part)
-        .chain_update(payload)
-        .finalize()
-        .into()
+
+    let mut hasher = Sha256::new();
+    for part in parts {
+        hasher.update((part.len() as u64).to_le_bytes());
+        hasher.update(part);
+    }
+    hasher.update(payload);
+    hasher.finalize().into()
 }
 
-/// The column `job`: `STORE/RECORD/QUEUE/ID`. Only that store shows whether an old receipt is still needed, and only the
-/// record finds a job whose id a newer one has taken. It is ASCII, which every encoding of a database has.
+/// What distinguishes a job from others with the same id.
+///
+/// The enqueue time is the last choice. After a loss of data, the runner enqueues a follow-up job,
+/// or the job of a schedule's slot or an outbox row, again at another time.
+fn enqueue_origin(job: &Job) -> String {
+    if let Some(origin) = job.facts().receipt() {
+        format!("child {origin}")
+    } else if let Some(slot) = Slot::of(&job.id, &job.meta) {
+        format!("slot {}", slot.slot_ms)
+    } else if let Some(row) = job.facts().outbox_row() {
+        format!("row {row}")
+    } else {
+        format!("enqueued {}", job.enqueued_ms)
+    }
+}
+
+/// The column `job`: `STORE/RECORD/QUEUE/ID`.
+///
+/// Only that store shows whether an old receipt is still needed, and only the record finds a job
+/// whose id a newer one has taken. The label is ASCII, which every database encoding supports.
 pub(crate) fn label(store: &str, record: u64, job: &Job) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
-    format!(
-        "{store}/{record}/{}/{}",
-        job.queue,
-        utf8_percent_encode(job.id.as_str(), ESCAPED)
-    )
+
+    let escaped_id = utf8_percent_encode(job.id.as_str(), ESCAPED);
+    format!("{store}/{record}/{}/{}", job.queue, escaped_id)
 }
 
-/// Record, queue and id in a [`label`].
-pub(crate) fn job_in(label: &str) -> Option<(u64, Name, JobId)> {
+/// The job that a [`label`] names.
+pub(crate) struct ReceiptJobRef {
+    pub(crate) record: u64,
+    pub(crate) queue: Name,
+    pub(crate) id: JobId,
+}
+
+pub(crate) fn job_in(label: &str) -> Option<ReceiptJobRef> {
     let mut parts = label.splitn(4, '/').skip(1);
-    let (record, queue, id) = (
-        parts.next()?,
-        parts.next()?,
-        percent_decode_str(parts.next()?).decode_utf8().ok()?,
-    );
-    Some((
-        record.parse().ok()?,
-        Name::new(queue).ok()?,
-        JobId::new(&id).ok()?,
-    ))
+    let record = parts.next()?;
+    let queue = parts.next()?;
+    let id = percent_decode_str(parts.next()?).decode_utf8().ok()?;
+
+    Some(ReceiptJobRef {
+        record: record.parse().ok()?,
+        queue: Name::new(queue).ok()?,
+        id: JobId::new(&id).ok()?,
+    })
 }
 
 /// The outcome of an attempt that has committed.
@@ -131,7 +151,7 @@ struct Stored {
     last_wait: Option<Box<Step>>,
 }
 
-/// What the handler chose of a new job. The rest follows from its parent.
+/// The fields of a follow-up job that the handler chose. The rest follows from its parent.
 #[derive(Serialize, Deserialize)]
 struct StoredJob {
     kind: String,
@@ -152,10 +172,9 @@ enum StoredDue {
     At(u64),
 }
 
-impl Written {
-    /// The column `outcome`: JSON, with result and payloads in base64.
-    pub(crate) fn bytes(&self) -> Vec<u8> {
-        let stored = |job: &NewJob| StoredJob {
+impl StoredJob {
+    fn from_new_job(job: &NewJob) -> Self {
+        Self {
             kind: job.kind.to_string(),
             queue: job.queue.to_string(),
             id: job.id.as_ref().map(JobId::to_string).unwrap_or_default(),
@@ -168,11 +187,31 @@ impl Written {
             timeout_ms: job.timeout_ms,
             meta: job.meta.clone(),
             payload: STANDARD.encode(&job.payload),
-        };
-        let (result, jobs) = (
-            STANDARD.encode(&self.result),
-            self.children.iter().map(stored).collect(),
-        );
+        }
+    }
+
+    /// `None` if a name, the id or the payload is invalid.
+    fn into_new_job(self) -> Option<NewJob> {
+        Some(NewJob {
+            id: Some(JobId::new(&self.id).ok()?),
+            queue: Name::new(&self.queue).ok()?,
+            priority: self.priority,
+            due: match self.due {
+                StoredDue::In(ms) => Due::In(ms),
+                StoredDue::At(ms) => Due::At(ms),
+            },
+            payload: STANDARD.decode(self.payload).ok()?.into(),
+            max_attempts: self.max_attempts,
+            timeout_ms: self.timeout_ms,
+            meta: self.meta,
+            ..NewJob::new(Name::new(&self.kind).ok()?)
+        })
+    }
+}
+
+impl Written {
+    /// The column `outcome`: JSON, with result and payloads in base64.
+    pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut last_wait = self.last_wait.clone();
         let mut steps = Vec::new();
         if let Some(step) = &self.step {
@@ -180,66 +219,58 @@ impl Written {
             steps.push(Step::clone(step));
         }
 
-        // Serializing strings and numbers to JSON can't fail.
-        serde_json::to_vec(&Stored {
+        let stored = Stored {
             format: format(&steps),
             taken_ms: self.taken_ms,
-            result,
-            jobs,
+            result: STANDARD.encode(&self.result),
+            jobs: self.children.iter().map(StoredJob::from_new_job).collect(),
             steps,
             last_wait,
-        })
-        .unwrap_or_default()
+        };
+        // Serializing strings and numbers to JSON can't fail.
+        serde_json::to_vec(&stored).unwrap_or_default()
     }
 
-    /// Reads the column. Whoever may write to the database may have written it.
+    /// Parses the column `outcome`. It is untrusted: any writer of the database can change it.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let mut stored = serde_json::from_slice::<Stored>(bytes)
-            .ok()
-            .filter(|it| it.format == format(&it.steps))?;
-        let child = |job: StoredJob| {
-            Some(NewJob {
-                id: Some(JobId::new(&job.id).ok()?),
-                queue: Name::new(&job.queue).ok()?,
-                priority: job.priority,
-                due: match job.due {
-                    StoredDue::In(ms) => Due::In(ms),
-                    StoredDue::At(ms) => Due::At(ms),
-                },
-                payload: STANDARD.decode(job.payload).ok()?.into(),
-                max_attempts: job.max_attempts,
-                timeout_ms: job.timeout_ms,
-                meta: job.meta,
-                ..NewJob::new(Name::new(&job.kind).ok()?)
-            })
-        };
-        let children = stored.jobs.into_iter().map(child).collect::<Option<_>>()?;
+        let mut stored: Stored = serde_json::from_slice(bytes).ok()?;
+        if stored.format != format(&stored.steps) {
+            return None;
+        }
+
+        let children = stored.jobs.into_iter().map(StoredJob::into_new_job);
+        let children = children.collect::<Option<_>>()?;
+        let step = stored.steps.pop().map(Box::new);
+        let wait_before_step = stored.steps.pop().map(Box::new);
+
         Some(Self {
             taken_ms: stored.taken_ms,
             result: STANDARD.decode(stored.result).ok()?.into(),
             children,
-            step: stored.steps.pop().map(Box::new),
-            last_wait: stored.steps.pop().map(Box::new).or(stored.last_wait),
+            step,
+            last_wait: wait_before_step.or(stored.last_wait),
         })
     }
 
-    /// Whether the job has completed after this was written. Then an operator has retried it. `completed_us` is from
-    /// [`Job::completed_us`].
+    /// Whether the job has completed after this receipt was written, which means that an operator
+    /// has retried it. `completed_us` is from [`Job::completed_us`].
     pub(crate) fn is_of_an_earlier_life(&self, completed_us: u64) -> bool {
         self.taken_ms <= completed_us / 1_000
     }
 
-    /// The children with the metadata that gives each the same key, however often it is enqueued from this receipt.
+    /// The follow-up jobs, with the metadata that gives each the same key, however often it is
+    /// enqueued from this receipt.
     pub(crate) fn marked_children(&self, parent: &Key) -> Vec<NewJob> {
         let hash = Sha256::new()
             .chain_update(parent)
             .chain_update(self.taken_ms.to_le_bytes())
             .finalize();
         let origin = hex::encode(&hash[..12]);
+
         let mut children = self.children.clone();
-        children
-            .iter_mut()
-            .for_each(|child| child.meta.push((META_RECEIPT.to_owned(), origin.clone())));
+        for child in &mut children {
+            child.meta.push((META_RECEIPT.to_owned(), origin.clone()));
+        }
         children
     }
 }
@@ -261,6 +292,7 @@ mod tests {
             (&[255][..], &b"{}"[..])
         );
         assert_eq!(String::from_utf8(written.bytes()).unwrap(), stored);
+
         for other in [
             "",
             "{}",
@@ -286,16 +318,22 @@ mod tests {
             source: String::new(),
             payload: Bytes::from_static(b"{}"),
         };
+
         let hex = hex::encode(key_of(&name("hourhand"), &job));
         assert_eq!(
             hex,
             "6d6ebc8ab4498a5c1b0a4a1310cf0554fe06947b2807d70980994ec7c0ca87d0"
         );
+
         let job = Job {
             id: JobId::new("é/%41").unwrap(),
             ..job
         };
         assert_eq!(label("5f", 9, &job), "5f/9/orders/%C3%A9/%2541");
-        assert_eq!(job_in(&label("5f", 9, &job)), Some((9, job.queue, job.id)));
+        let parsed = job_in(&label("5f", 9, &job)).unwrap();
+        assert_eq!(
+            (parsed.record, parsed.queue, parsed.id),
+            (9, job.queue, job.id)
+        );
     }
 }

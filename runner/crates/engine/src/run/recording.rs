@@ -17,9 +17,11 @@ use crate::shared::active_job::ActiveJob;
 /// A recorder, if the manifest or a shadow needs a journal.
 pub(super) fn begin(route: &Route, guest_job: &GuestJob) -> Option<Arc<Recorder>> {
     let is_recorded = route.shadow.is_some() || route.handler.record != Record::Off;
-    is_recorded
-        .then(|| Recorder::record(&route.handler.sha256, guest_job))
-        .flatten()
+    if !is_recorded {
+        return None;
+    }
+
+    Recorder::record(&route.handler.sha256, guest_job)
 }
 
 /// Keeps the journal of a run that has completed or failed, and queues its shadow run.
@@ -30,49 +32,57 @@ pub(super) fn end(
     journal: Option<Result<Journal, String>>,
     outcome: &Outcome,
 ) {
-    let has_failed = matches!(outcome, Outcome::Retry { .. } | Outcome::Dead { .. });
-    let Some(journal) =
-        journal.filter(|_| has_failed || matches!(outcome, Outcome::Completed { .. }))
-    else {
+    let Some(journal) = journal else {
         return;
     };
-    if let Err(why) = keep_journal(job, &route.handler, journal.as_ref(), has_failed) {
+    let has_failed = match outcome {
+        Outcome::Retry { .. } | Outcome::Dead { .. } => true,
+        Outcome::Completed { .. } => false,
+        _ => return,
+    };
+
+    if let Err(reason) = keep_journal(job, &route.handler, journal.as_ref(), has_failed) {
         job.log
-            .note(&format!("no journal of this attempt is kept: {why}"));
+            .note(&format!("no journal of this attempt is kept: {reason}"));
     }
+
     if let Some((versions, candidate)) = route.shadow.clone() {
-        let (limits, services) = (limits(job, &candidate), Arc::<ActiveJob>::clone(job));
+        let limits = limits(job, &candidate);
+        let services = Arc::<ActiveJob>::clone(job);
         // Without a journal, the job is counted as left out.
         let run = journal.ok().map(|journal| ShadowRun {
             journal,
             limits,
             services,
         });
-        executor.shadows.offer(
-            ShadowOf {
-                versions,
-                stable: Arc::clone(&route.handler),
-                candidate,
-            },
-            run,
-        );
+
+        let shadow = ShadowOf {
+            versions,
+            stable: Arc::clone(&route.handler),
+            candidate,
+        };
+        executor.shadows.offer(shadow, run);
     }
 }
 
-/// Keeps the journal of a run that has ended, if its manifest says so.
+/// Attaches the journal to its job, without secrets, if the manifest asks for it.
 ///
 /// # Errors
-/// Why it is not kept.
+/// A message for the job's log if the recording has failed or is too large.
 fn keep_journal(
     job: &ActiveJob,
     handler: &Handler,
     journal: Result<&Journal, &String>,
     has_failed: bool,
 ) -> Result<(), String> {
-    if handler.record == Record::Off || !has_failed && handler.record == Record::Failures {
+    let is_unwanted =
+        handler.record == Record::Off || (handler.record == Record::Failures && !has_failed);
+    if is_unwanted {
         return Ok(());
     }
-    let [cleaned] = Scrub::new(&[&handler.grants]).clean([journal.map_err(Clone::clone)?.clone()]);
+
+    let journal = journal.map_err(String::clone)?;
+    let [cleaned] = Scrub::new(&[&handler.grants]).clean([journal.clone()]);
     let bytes = cleaned.bytes();
     if bytes.len() > JOURNAL_BYTES_MAX {
         return Err(format!(
@@ -80,6 +90,7 @@ fn keep_journal(
             bytes.len()
         ));
     }
+
     job.set_journal(bytes);
     Ok(())
 }

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use hourhand_core::backoff::Backoff;
+use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Outcome, RESULT_KEPT_BYTES, RunEnd, capped};
 use hourhand_sandbox::GuestJob;
 
 /// Shortest snooze, in milliseconds: a handler that asks for less would spin through the store.
 const SNOOZE_MS_MIN: u64 = 1_000;
 
-/// The attempt that ended.
+/// The attempt that ended, with the settings that decide its outcome.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Attempt {
     /// Its number, from 1.
@@ -21,8 +22,9 @@ pub struct Attempt {
     pub keep_results: bool,
 }
 
-/// The outcome of a run that ended with `end`. `draw` gives a uniform number in 0.0..1.0 for the jitter.
-pub fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f64) -> Outcome {
+/// The outcome of a run that ended with `end`. `random` returns a uniform number in 0.0..1.0 for
+/// the jitter.
+pub fn outcome_of(end: RunEnd, attempt: Attempt, random: impl FnOnce() -> f64) -> Outcome {
     match end {
         RunEnd::Completed(result) => Outcome::Completed {
             result: kept(result, attempt.keep_results),
@@ -37,19 +39,21 @@ pub fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f64) -> 
             reason,
             message,
             after_ms,
-        } => Outcome::Retry {
-            reason,
-            message: capped(message, MESSAGE_BYTES_MAX),
-            delay_ms: after_ms
-                .unwrap_or_else(|| attempt.backoff.delay_ms(attempt.number, draw()))
-                .min(hourhand_core::job::DELAY_MS_MAX),
-        },
+        } => {
+            let delay_ms =
+                after_ms.unwrap_or_else(|| attempt.backoff.delay_ms(attempt.number, random()));
+            Outcome::Retry {
+                reason,
+                message: capped(message, MESSAGE_BYTES_MAX),
+                delay_ms: delay_ms.min(DELAY_MS_MAX),
+            }
+        }
         RunEnd::Permanent { reason, message } => Outcome::Dead {
             reason,
             message: capped(message, MESSAGE_BYTES_MAX),
         },
         RunEnd::Snoozed(ms) => Outcome::Snoozed {
-            delay_ms: ms.clamp(SNOOZE_MS_MIN, hourhand_core::job::DELAY_MS_MAX),
+            delay_ms: ms.clamp(SNOOZE_MS_MIN, DELAY_MS_MAX),
         },
         RunEnd::Released(message) | RunEnd::NoRoom(message) => Outcome::Released {
             message: Some(capped(message, MESSAGE_BYTES_MAX)),
@@ -58,16 +62,17 @@ pub fn outcome_of(end: RunEnd, attempt: Attempt, draw: impl FnOnce() -> f64) -> 
     }
 }
 
-/// The fact that tells a handler the backoff after this attempt. With it, the handler can bound a delay that a server
-/// asks for. `draw` is in 0.0..1.0, and its jitter only adds. A WASI program gets it as `HOURHAND_BACKOFF_MS`.
-pub fn backoff_fact(backoff: &Backoff, attempt: u32, draw: f64) -> (String, String) {
-    (
-        GuestJob::BACKOFF_FACT.to_owned(),
-        backoff.delay_ms(attempt, 0.5 + draw / 2.0).to_string(),
-    )
+/// The key and value of the metadata that gives a handler the backoff after this attempt.
+///
+/// With it, the handler can bound a delay that a server asks for. `random` is in 0.0..1.0, and its
+/// jitter only adds. A WASI program gets the value as `HOURHAND_BACKOFF_MS`.
+pub fn backoff_fact(backoff: &Backoff, attempt: u32, random: f64) -> (String, String) {
+    let delay_ms = backoff.delay_ms(attempt, 0.5 + random / 2.0);
+    (GuestJob::BACKOFF_FACT.to_owned(), delay_ms.to_string())
 }
 
-/// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a permanent failure or the last attempt.
+/// Makes a failure on a candidate retryable: the stable version gets another attempt, even after a
+/// permanent failure or the last attempt.
 pub(crate) fn retried_on_stable(end: RunEnd, attempt: Attempt) -> (RunEnd, Attempt) {
     let (reason, message, after_ms) = match end {
         RunEnd::Failed {
@@ -78,18 +83,18 @@ pub(crate) fn retried_on_stable(end: RunEnd, attempt: Attempt) -> (RunEnd, Attem
         RunEnd::Permanent { reason, message } => (reason, message, None),
         end => return (end, attempt),
     };
+
     let message = format!("{message} (on a candidate: the stable version retries it)");
-    (
-        RunEnd::Failed {
-            reason,
-            message,
-            after_ms,
-        },
-        Attempt {
-            max: attempt.max.max(attempt.number + 1),
-            ..attempt
-        },
-    )
+    let end = RunEnd::Failed {
+        reason,
+        message,
+        after_ms,
+    };
+    let attempt = Attempt {
+        max: attempt.max.max(attempt.number + 1),
+        ..attempt
+    };
+    (end, attempt)
 }
 
 /// The result as the record keeps it: none when it is empty, or large and not asked for.
@@ -106,13 +111,16 @@ pub(crate) fn unkept(end: &RunEnd, attempt: Attempt) -> Option<String> {
     let RunEnd::Completed(result) = end else {
         return None;
     };
-    (!fits(result, attempt.keep_results)).then(|| {
-        format!(
-            "its result of {} bytes was not kept: `results = true` under [retention] in the handler's manifest keeps \
+
+    if fits(result, attempt.keep_results) {
+        return None;
+    }
+
+    Some(format!(
+        "its result of {} bytes was not kept: `results = true` under [retention] in the handler's manifest keeps \
              results over {RESULT_KEPT_BYTES} bytes",
-            result.len()
-        )
-    })
+        result.len()
+    ))
 }
 
 #[cfg(test)]
@@ -150,6 +158,7 @@ mod tests {
             message: "no".to_owned(),
             delay_ms,
         };
+
         assert_eq!(
             outcome_of(failed(None), attempt(1, 3), || 0.5),
             retry(1_000)
@@ -218,11 +227,13 @@ mod tests {
             outcome_of(large.clone(), attempt(1, 1), || 0.5),
             Outcome::Completed { result: None }
         );
+
         let note = unkept(&large, attempt(1, 1)).expect("the record has the reason");
         assert!(
             note.starts_with("its result of 4097 bytes was not kept: `results = true`"),
             "{note}"
         );
+
         let asks = Attempt {
             keep_results: true,
             ..attempt(1, 1)
@@ -232,6 +243,7 @@ mod tests {
             outcome_of(large, asks, || 0.5),
             Outcome::Completed { result: Some(_) }
         ));
+
         let exact = RunEnd::Completed(Bytes::from(vec![7; RESULT_KEPT_BYTES]));
         assert!(matches!(
             outcome_of(exact, attempt(1, 1), || 0.5),

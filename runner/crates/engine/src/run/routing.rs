@@ -8,14 +8,15 @@ use hourhand_store::ClaimedJob;
 use super::executor::Executor;
 use crate::shared::served::Served;
 
-/// The version that runs this job if it starts now, or why it must wait. `None` if its kind has no handler.
+/// The version that runs this job if it starts now, or why the job must wait. `None` if its kind
+/// has no handler.
 pub(super) async fn route_of(executor: &Executor, job: &ClaimedJob) -> Option<Result<Route, Wait>> {
     let routed = among_loaded(&executor.served, job);
     if !matches!(routed, Some(Err(Wait::NoVersionWithSteps))) {
         return routed;
     }
 
-    // After a restart, that version is only among the kept ones.
+    // After a restart, the last version with steps is kept, but not loaded.
     let served = Arc::clone(&executor.served);
     let kind = job.job.kind.clone();
     let load = move || served.registry.load_last_with_steps(&kind);

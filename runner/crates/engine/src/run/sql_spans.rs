@@ -11,7 +11,7 @@ const OPERATIONS: [&str; 8] = [
     "CALL", "COMMIT", "DELETE", "INSERT", "MERGE", "SELECT", "UPDATE", "WITH",
 ];
 
-/// Answers statements like its peer, each within a span.
+/// Passes statements on to `peer`, each within a span.
 pub(super) struct Traced {
     pub(super) peer: Arc<dyn Peer>,
     pub(super) trace: Arc<Trace>,
@@ -31,24 +31,26 @@ impl Peer for Traced {
         bounds: Bounds,
     ) -> Result<Rows, CallError> {
         let span = begin(&self.trace, &self.databases, grant, statement.text);
-        let answer = self.peer.run(grant, statement, bounds).await;
-        // As OpenTelemetry's conventions have it: the SQLSTATE only for PostgreSQL.
-        let status = match &answer {
+        let result = self.peer.run(grant, statement, bounds).await;
+
+        // OpenTelemetry's conventions use the SQLSTATE only for PostgreSQL, which has no codes.
+        let status = match &result {
             Err(CallError::Failed(error)) if error.code == 0 => Some(error.sqlstate.clone()),
             Err(CallError::Failed(error)) => Some(error.code.to_string()),
             _ => None,
         };
-        let error = match &answer {
+        let error = match &result {
             Ok(_) | Err(CallError::Failed(_)) => status.clone(),
             Err(CallError::Limit(_)) => Some("limit".to_owned()),
             Err(CallError::Invalid(_)) => Some("invalid".to_owned()),
             Err(CallError::Ends) => Some("aborted".to_owned()),
         };
+
         if let Some(span) = span {
             let status = status.map(|status| ("db.response.status_code", Attribute::text(status)));
             span.answered(status, error);
         }
-        answer
+        result
     }
 }
 
@@ -59,21 +61,21 @@ pub(super) fn begin(
     grant: &Grant,
     text: &str,
 ) -> Option<OpenSpan> {
-    let address = databases
-        .get(grant.settings.as_ref()?)
-        .known_address()
-        .ok()?;
+    let database = databases.get(grant.settings.as_ref()?);
+    let address = database.known_address().ok()?;
     let dialect = address.dialect();
+
     trace.call(|| {
         let shape = Statement::of(text).shape(dialect);
-        let first = shape.split([' ', '(']).next().unwrap_or_default();
-        let name = match OPERATIONS
+        let first_word = shape.split([' ', '(']).next().unwrap_or_default();
+        let operation = OPERATIONS
             .into_iter()
-            .find(|word| word.eq_ignore_ascii_case(first))
-        {
+            .find(|word| word.eq_ignore_ascii_case(first_word));
+        let name = match operation {
             Some(operation) => format!("{operation} {}", grant.name),
             None => grant.name.to_string(),
         };
+
         let system = if dialect == Dialect::Postgres {
             "postgresql"
         } else {
@@ -86,8 +88,12 @@ pub(super) fn begin(
         ];
         if let Some((host, port, database)) = address.server().map(Server::place) {
             attributes.push(("server.address", Attribute::text(host)));
-            attributes.extend(port.map(|port| ("server.port", Attribute::Number(port.into()))));
-            attributes.extend(database.map(|database| ("db.namespace", Attribute::text(database))));
+            if let Some(port) = port {
+                attributes.push(("server.port", Attribute::Number(port.into())));
+            }
+            if let Some(database) = database {
+                attributes.push(("db.namespace", Attribute::text(database)));
+            }
         }
         (name, attributes)
     })

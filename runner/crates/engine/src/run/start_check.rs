@@ -1,5 +1,8 @@
-//! Checks whether a schedule's job may start: its slot must not be missed, and with `overlap = "skip"` each attempt takes the
-//! schedule by compare-and-set. While another job holds the schedule, a slot that fires is left out, and any other job waits.
+//! Checks whether a schedule's job may start.
+//!
+//! Its slot must not be missed, and with `overlap = "skip"` each attempt acquires the schedule by
+//! compare-and-set. While another job holds the schedule, a slot that fires is skipped, and any
+//! other job waits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +20,13 @@ use crate::shared::active_job::ActiveJob;
 
 /// The longest start delay that counts as punctual, in milliseconds.
 const LATE_MS: u64 = 250;
-/// Most tries of an update of the schedule that conflicts with other writers.
+/// How often an update of the schedule is tried when it conflicts with other writers.
 const TRIES: usize = 100;
 /// How long an outcome waits until the end of its run is in the schedule's record.
 const NOTE_END_WITHIN: Duration = Duration::from_secs(2);
-
-/// The outcome of a job that must not start now.
-type Checked = Result<Option<Outcome>, StoreError>;
+/// The bounds of the snooze of a job that waits for a schedule's holder, before jitter.
+const SNOOZE_MS_MIN: u64 = 1_000;
+const SNOOZE_MS_MAX: u64 = 20_000;
 
 #[derive(Clone)]
 pub(crate) struct StartCheck {
@@ -34,64 +37,88 @@ pub(crate) struct StartCheck {
 }
 
 impl StartCheck {
-    /// The outcome of a job that must not start now, or `None` if it may. A punctual slot that may overlap costs no store call.
+    /// The outcome of a job that must not start now, or `None` if it may. A punctual slot that may
+    /// overlap costs no store call.
     pub(crate) async fn refusal(&self, job: &Arc<ActiveJob>) -> Option<Outcome> {
         let name = schedule_of(job)?;
-        if !has_overlap(job)
-            && slot_of(job).is_some_and(|slot| slot.abs_diff(now_ms(job)) <= LATE_MS)
-        {
+        if !has_overlap(job) && is_punctual(job) {
             return None;
         }
-        let (check, checked) = (self.clone(), job.clone());
-        match self
+
+        let gate = self.clone();
+        let checked_job = job.clone();
+        let task = self
             .io
-            .spawn(async move { check.check(&name, &checked).await })
-            .await
-            .ok()?
-        {
+            .spawn(async move { gate.check(&name, &checked_job).await });
+
+        match task.await.ok()? {
             Ok(refusal) => refusal,
             // No event in its history, because it has not started.
             Err(error) if error.is_passing() => Some(Outcome::Released { message: None }),
             Err(error) => {
-                tracing::warn!(job = %job.job.id, %error, "cannot check the schedule of a job: it runs");
+                tracing::warn!(
+                    job = %job.job.id,
+                    %error,
+                    "cannot check the schedule of a job: it runs"
+                );
                 None
             }
         }
     }
 
-    /// Writes the end of an attempt into the record of the schedule that the job holds. Call this before the outcome is
-    /// settled: from then on another runner may check the next job, and this job's record may be gone.
+    /// Writes the end of an attempt into the record of the schedule that the job holds.
+    ///
+    /// Call this before the outcome is settled: from then on another runner may check the next job,
+    /// and this job's record may be gone.
     pub(crate) async fn ended(&self, job: &Arc<ActiveJob>, has_started: bool) {
-        let Some(name) = schedule_of(job).filter(|_| has_overlap(job)) else {
+        let Some(name) = schedule_of(job) else {
             return;
         };
-        let (check, job) = (self.clone(), job.clone());
-        let noting = self.io.spawn(async move {
-            tokio::time::timeout(NOTE_END_WITHIN, check.note_end(&name, &job, has_started)).await
+        if !has_overlap(job) {
+            return;
+        }
+
+        let gate = self.clone();
+        let job = job.clone();
+        let task = self.io.spawn(async move {
+            tokio::time::timeout(NOTE_END_WITHIN, gate.note_end(&name, &job, has_started)).await
         });
-        // After a failure, one of the slots that passed during the run may start. It overlaps no other job.
-        drop(noting.await);
+        // After a failure, one of the slots that passed during the run may start. It overlaps no
+        // other job.
+        drop(task.await);
     }
 
+    async fn read_schedule(&self, name: &Name) -> Result<Option<StoredSchedule>, StoreError> {
+        let names = std::slice::from_ref(name);
+        Ok(self.store.schedules_named(names).await?.pop())
+    }
+
+    /// Writes `new`, unless the schedule has changed since `stored`. Returns whether it wrote.
+    async fn compare_and_set(
+        &self,
+        stored: &StoredSchedule,
+        new: Record,
+    ) -> Result<bool, StoreError> {
+        let results = self.store.change_schedules(&[new.noted(stored)]).await?;
+        Ok(results == [ScheduleChanged::Done])
+    }
+
+    /// Updates the schedule's record, and retries after conflicts while the job holds the schedule.
     async fn note_end(
         &self,
         name: &Name,
         job: &ActiveJob,
         has_started: bool,
     ) -> Result<(), StoreError> {
-        while let Some(stored) = self
-            .store
-            .schedules_named(std::slice::from_ref(name))
-            .await?
-            .pop()
-        {
+        while let Some(stored) = self.read_schedule(name).await? {
             let record = Record::read(&stored)?;
             if own_hold(name, &record, job).is_none() {
                 break;
             }
+
             let ended = if has_started || job.attempt > 1 {
                 Record {
-                    ran_until_ms: Some(now_ms(job)),
+                    ran_until_ms: Some(job.store_now_ms()),
                     ..record
                 }
             } else {
@@ -103,32 +130,29 @@ impl StartCheck {
                     ..record
                 }
             };
-            if self.store.change_schedules(&[ended.noted(&stored)]).await?
-                == [ScheduleChanged::Done]
-            {
+            if self.compare_and_set(&stored, ended).await? {
                 break;
             }
         }
         Ok(())
     }
 
-    async fn check(&self, name: &Name, job: &ActiveJob) -> Checked {
-        let place = JobRef {
+    /// Returns the outcome of a job that must not start now. Otherwise makes the job the holder of
+    /// its schedule, unless the schedule allows overlaps.
+    async fn check(&self, name: &Name, job: &ActiveJob) -> Result<Option<Outcome>, StoreError> {
+        let job_ref = JobRef {
             queue: job.job.queue.clone(),
             id: job.job.id.clone(),
         };
-        let life = self.store.life(&place).await?.unwrap_or_default();
+        let life = self.store.life(&job_ref).await?.unwrap_or_default();
         let is_firing = slot_of(job).is_some() && !life.has_run && !life.was_requeued;
+
         for _ in 0..TRIES {
-            let stored = self
-                .store
-                .schedules_named(std::slice::from_ref(name))
-                .await?
-                .pop();
-            let Some(stored) = stored else {
+            let Some(stored) = self.read_schedule(name).await? else {
                 return Ok(None);
             };
             let record = Record::read(&stored)?;
+
             if is_firing && self.is_missed(&stored, &record, job).await? {
                 let message = "no runner was there at its time".to_owned();
                 return Ok(Some(Outcome::NotStarted {
@@ -136,42 +160,49 @@ impl StartCheck {
                     message,
                 }));
             }
-            if record.schedule.overlap == Overlap::Allow
-                || !is_job_of(name, &record.schedule, &job.job)
-            {
+
+            let is_exclusive = record.schedule.overlap != Overlap::Allow
+                && is_job_of(name, &record.schedule, &job.job);
+            if !is_exclusive {
                 return Ok(None);
             }
-            let mut new = record.clone();
+
+            let mut updated = record.clone();
             let refusal = if is_firing {
-                self.skip(name, &mut new, job).await?
+                self.skip(name, &mut updated, job).await?
             } else {
-                self.other_holder(name, &record, job)
-                    .await?
-                    .map(|holder| wait_for(&holder, job))
+                let holder = self.other_holder(name, &record, job).await?;
+                holder.map(|holder| wait_for(&holder, job))
             };
+
             if refusal.is_none() {
-                let continues = job.attempt > 1 || !life.was_requeued;
-                let kept = own_hold(name, &record, job).filter(|_| continues);
-                let JobRef { queue, id } = place.clone();
-                new.holder = kept.or(Some(Holder {
-                    queue,
-                    id,
-                    since_ms: job.taken_ms,
-                }));
-                new.started_ms = slot_of(job).or(record.started_ms);
-            } else if new == record {
+                // A job that an operator has requeued begins a new hold.
+                let continues_hold = job.attempt > 1 || !life.was_requeued;
+                let holder = match own_hold(name, &record, job) {
+                    Some(holder) if continues_hold => holder,
+                    _ => Holder {
+                        queue: job_ref.queue.clone(),
+                        id: job_ref.id.clone(),
+                        since_ms: job.taken_ms,
+                    },
+                };
+                updated.holder = Some(holder);
+                updated.started_ms = slot_of(job).or(record.started_ms);
+            } else if updated == record {
                 return Ok(refusal);
             }
-            if self.store.change_schedules(&[new.noted(&stored)]).await? == [ScheduleChanged::Done]
-            {
+
+            if self.compare_and_set(&stored, updated).await? {
                 return Ok(refusal);
             }
         }
+
         Err(StoreError::NotReady(format!(
             "schedule {name} keeps changing"
         )))
     }
 
+    /// Whether the job's slot fell into a period without runners, and the schedule drops it.
     async fn is_missed(
         &self,
         stored: &StoredSchedule,
@@ -179,31 +210,44 @@ impl StartCheck {
         job: &ActiveJob,
     ) -> Result<bool, StoreError> {
         let ready_ms = job.ready_ms();
-        let Some(slot) = slot_of(job).filter(|_| now_ms(job) > ready_ms + LATE_MS) else {
+        let Some(slot) = slot_of(job) else {
+            return Ok(false);
+        };
+        if job.store_now_ms() <= ready_ms + LATE_MS {
+            return Ok(false);
+        }
+
+        let Some(downtime) = self.heartbeat.away_after(ready_ms).await? else {
             return Ok(false);
         };
         // An operator may have moved the job to a time after the runners were back.
-        let away = self
-            .heartbeat
-            .away_after(ready_ms)
-            .await?
-            .filter(|away| ready_ms <= away.to_ms);
-        Ok(away.is_some_and(|away| record.missed(stored, &[slot], away) == [slot]))
+        if ready_ms > downtime.to_ms {
+            return Ok(false);
+        }
+
+        Ok(record.missed(stored, &[slot], downtime) == [slot])
     }
 
+    /// The job that holds the schedule now, unless that is `job` itself.
     async fn other_holder(
         &self,
         name: &Name,
         record: &Record,
         job: &ActiveJob,
     ) -> Result<Option<Holder>, StoreError> {
-        let holder = holder_of(&*self.store, name, record, now_ms(job)).await?;
+        let holder = holder_of(&*self.store, name, record, job.store_now_ms()).await?;
         Ok(holder.filter(|holder| !is_same(holder, job)))
     }
 
-    /// Leaves out a slot that overlaps or gives way. `record` gets the time up to which slots are left out.
-    async fn skip(&self, name: &Name, record: &mut Record, job: &ActiveJob) -> Checked {
-        let until_ms = record.skips_until_ms(now_ms(job));
+    /// Cancels a slot that overlaps another job or gives way to a newer slot. `record` gets the
+    /// time up to which slots are skipped.
+    async fn skip(
+        &self,
+        name: &Name,
+        record: &mut Record,
+        job: &ActiveJob,
+    ) -> Result<Option<Outcome>, StoreError> {
+        let until_ms = record.skips_until_ms(job.store_now_ms());
         let message = if let Some(holder) = self.other_holder(name, record, job).await? {
             record.ran_until_ms = Some(until_ms.max(job.due_ms + 1));
             format!("job {} had not ended", holder.id)
@@ -218,40 +262,40 @@ impl StartCheck {
         } else {
             return Ok(None);
         };
+
         Ok(Some(Outcome::NotStarted {
             reason: Reason::Cancelled,
             message,
         }))
     }
 
-    /// The newest due slot, if it is to run instead of this job. A job to which another gave way does not give way itself:
-    /// in a queue that is always behind, no slot would run.
+    /// The newest due slot, if it is to run instead of this job. A job to which another gave way
+    /// does not give way itself: in a queue that is always behind, no slot would run.
     async fn newer(
         &self,
         name: &Name,
         record: &Record,
         job: &ActiveJob,
     ) -> Result<Option<u64>, StoreError> {
-        let Some(newest) = record.contenders(name, now_ms(job)).pop() else {
+        let Some(newest) = record.contenders(name, job.store_now_ms()).pop() else {
             return Ok(None);
         };
-        let newest_ms = record.schedule.due_ms(name, newest);
-        if newest_ms <= job.due_ms
-            || Some(newest) <= slot_of(job)
-            || record.ran_until_ms == Some(job.due_ms)
-        {
+
+        let newest_due_ms = record.schedule.due_ms(name, newest);
+        let is_newer = newest_due_ms > job.due_ms && Some(newest) > slot_of(job);
+        let has_superseded_another = record.ran_until_ms == Some(job.due_ms);
+        if !is_newer || has_superseded_another {
             return Ok(None);
         }
-        Ok(
-            match job_of(&*self.store, name, &record.schedule.queue, newest).await? {
-                SlotJob::Waits { due_ms, .. } if (newest_ms..=now_ms(job)).contains(&due_ms) => {
-                    Some(newest)
-                }
-                // It was claimed together with this job.
-                SlotJob::Started => Some(newest),
-                _ => None,
-            },
-        )
+
+        let newest_job = job_of(&*self.store, name, &record.schedule.queue, newest).await?;
+        let runs_instead = match newest_job {
+            SlotJob::Waits { due_ms, .. } => (newest_due_ms..=job.store_now_ms()).contains(&due_ms),
+            // It was claimed together with this job.
+            SlotJob::Started => true,
+            _ => false,
+        };
+        Ok(runs_instead.then_some(newest))
     }
 }
 
@@ -267,24 +311,30 @@ fn has_overlap(job: &ActiveJob) -> bool {
     job.job.facts().overlap().is_some()
 }
 
-fn now_ms(job: &ActiveJob) -> u64 {
-    job.clock.now_us() / 1_000
+/// Whether the job belongs to a slot whose time is about now.
+fn is_punctual(job: &ActiveJob) -> bool {
+    slot_of(job).is_some_and(|slot_ms| slot_ms.abs_diff(job.store_now_ms()) <= LATE_MS)
 }
 
 fn is_same(holder: &Holder, job: &ActiveJob) -> bool {
     holder.id == job.job.id && holder.queue == job.job.queue
 }
 
+/// The schedule's last holder, if that is `job`.
 fn own_hold(name: &Name, record: &Record, job: &ActiveJob) -> Option<Holder> {
     record
-        .last_holder(name, now_ms(job))
+        .last_holder(name, job.store_now_ms())
         .filter(|holder| is_same(holder, job))
 }
 
-/// The longer a schedule has been held, the longer the wait. Jitter keeps it out of step with the schedule's slots.
+/// The longer a schedule has been held, the longer the snooze. Jitter keeps it out of step with the
+/// schedule's slots.
 fn wait_for(holder: &Holder, job: &ActiveJob) -> Outcome {
-    let held_ms = now_ms(job).saturating_sub(holder.since_ms);
+    let held_ms = job.store_now_ms().saturating_sub(holder.since_ms);
+    let base_ms = (held_ms / 4).clamp(SNOOZE_MS_MIN, SNOOZE_MS_MAX);
+    let jitter = 0.5 + random_unit();
+
     Outcome::Snoozed {
-        delay_ms: ((held_ms / 4).clamp(1_000, 20_000) as f64 * (0.5 + random_unit())) as u64,
+        delay_ms: (base_ms as f64 * jitter) as u64,
     }
 }

@@ -11,8 +11,8 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use parking_lot::{Condvar, Mutex};
 
-/// A thread that calls back with each token at its instant. Dropping it ends the thread; what is
-/// pending then never fires.
+/// A thread that calls back with each token at its time. Dropping the timer ends the thread, and
+/// pending tokens never fire.
 pub(crate) struct Timer {
     shared: Arc<Shared>,
 }
@@ -40,10 +40,10 @@ impl Timer {
         fire: impl Fn(u64) + Send + 'static,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared::default());
-        let of_thread = Arc::clone(&shared);
+        let thread_shared = Arc::clone(&shared);
         thread::Builder::new()
             .name("timer".to_owned())
-            .spawn(move || run(&of_thread, &monitored, fire))?;
+            .spawn(move || run(&thread_shared, &monitored, fire))?;
         Ok(Self { shared })
     }
 
@@ -54,6 +54,7 @@ impl Timer {
             .pending
             .peek()
             .is_none_or(|Reverse((first, _))| at < *first);
+
         state.pending.push(Reverse((at, token)));
         if is_first {
             self.shared.sooner.notify_one();
@@ -81,6 +82,7 @@ fn run(shared: &Shared, monitored: &MonitoredLoop, fire: impl Fn(u64)) {
             shared.sooner.wait_until(&mut state, at);
             continue;
         }
+
         state.pending.pop();
         monitored.step();
         parking_lot::MutexGuard::unlocked(&mut state, || fire(token));
@@ -106,6 +108,7 @@ mod tests {
             sender.send((token, when)).unwrap();
         };
         let timer = Timer::start(monitored, fire).unwrap();
+
         let start = monotonic();
         let at = |ms| start + Duration::from_millis(ms);
         timer.at(start, 0);
@@ -113,6 +116,7 @@ mod tests {
         timer.at(at(10), 1);
         timer.at(at(20), 2);
         drop(all_set);
+
         for expected in 0..4 {
             let (token, when) = fired.recv().unwrap();
             assert_eq!(token, expected);

@@ -13,7 +13,8 @@ use crate::shared::active_job::ActiveJob;
 
 /// The events that a webhook job has had. `None` if the store fails, or the job is stopped meanwhile.
 pub(super) async fn history_of(executor: &Executor, job: &ActiveJob) -> Option<Vec<HistoryEvent>> {
-    // A snooze and an operator's retry move the due time, so a job that is due since its enqueue has had neither.
+    // A snooze and an operator's retry move the due time, so a job that is due since its enqueue
+    // has had neither.
     if job.due_ms == job.job.enqueued_ms {
         return Some(Vec::new());
     }
@@ -26,8 +27,9 @@ pub(super) async fn history_of(executor: &Executor, job: &ActiveJob) -> Option<V
     Some(view.map(|view| view.history).unwrap_or_default())
 }
 
-/// The key of a job, in hex digits. Like that of a receipt, it is the same in each attempt, and also after a retry of a
-/// dead letter. It changes when an operator retries a completed job, or the application would drop the job as a repeat.
+/// The key of a job, in hex digits. Like that of a receipt, it is the same in each attempt, and
+/// also after a retry of a dead letter. It changes when an operator retries a completed job, or the
+/// application would drop the job as a duplicate.
 ///
 /// `None` if the store fails.
 pub(super) async fn of(
@@ -35,26 +37,26 @@ pub(super) async fn of(
     job: &ActiveJob,
     history: &[HistoryEvent],
 ) -> Option<String> {
-    let life = life_of(executor, job, history).await?;
+    let generation = life_of(executor, job, history).await?;
     let key = key_of(&executor.served.namespace, &job.job);
-    Some(sha256_of(&[&key[..], &life.to_le_bytes()].concat()))
+    Some(sha256_of(&[&key[..], &generation.to_le_bytes()].concat()))
 }
 
-/// A number that the job has not had before its last completion: the time of that completion, or 0 if there is none.
+/// A number that changes with each completion of the job: the time of the last one, or 0.
 ///
-/// A retry by version 0.3 doesn't store that time, and a full history may have dropped it. Then the number is the time of
-/// this claim, because an earlier key would make the application skip the work. Nothing shows such a retry
-/// after one that has stored a time, so that time still counts: see docs/upgrade/from-0.3.md.
+/// A retry by version 0.3 doesn't store that time, and a full history may have dropped it. Then the
+/// number is the time of this claim, because an earlier key would make the application skip the
+/// work. Such a retry can't be detected after one that has stored a time, so that time still
+/// counts: see docs/upgrade/from-0.3.md.
 async fn life_of(executor: &Executor, job: &ActiveJob, history: &[HistoryEvent]) -> Option<u64> {
     let is_end =
         |event: &HistoryEvent| matches!(event.event.parse(), Ok(State::Completed | State::Dead));
-    let is_unknown = !has_life(&job.job.meta)
+    let may_have_dropped_end = !has_life(&job.job.meta)
         && history.len() >= HISTORY_FIRST + HISTORY_LAST
-        && !history[HISTORY_FIRST..].iter().any(is_end)
-        && stored_life(executor, job).await?.was_requeued;
-    Some(if is_unknown {
-        job.taken_ms
-    } else {
-        job.job.life_us(history, job.taken_ms)
-    })
+        && !history[HISTORY_FIRST..].iter().any(is_end);
+
+    if may_have_dropped_end && stored_life(executor, job).await?.was_requeued {
+        return Some(job.taken_ms);
+    }
+    Some(job.job.life_us(history, job.taken_ms))
 }

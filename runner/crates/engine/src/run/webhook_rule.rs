@@ -1,7 +1,8 @@
 //! Decides whether a webhook's request uses an attempt. No IO.
 //!
-//! A request is free only if the function can't have started. A failure that can mean either is free too, but leaves a
-//! note in the job's history. The job's next request then follows a probe, and counts if that probe was good.
+//! A request is *free* (uses no attempt) only if the function can't have started. An ambiguous
+//! failure is free too, but leaves a note in the job's history. The job's next request then follows
+//! a probe, and counts if that probe was good.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ const FAILURES_REPORTED: u32 = 5;
 pub(super) enum Verdict {
     /// The run counts as it has ended.
     Counts,
-    /// The job has not started, and keeps its place.
+    /// The job has not started, and keeps its position in the queue.
     KeepsPlace,
     /// The job has not started, and lets other jobs pass.
     StepsAside,
@@ -49,6 +50,7 @@ pub(super) fn verdict(delivery: Delivery, is_repeat_after_good_probe: bool) -> V
 /// A job's failures since the receiver's last answer for it, or since an operator's retry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct EarlierFailures {
+    /// The failures that used no attempt.
     free: u32,
     /// `Some` if the job may have run.
     pub(super) turn: Option<Turn>,

@@ -1,4 +1,5 @@
-//! The run of a webhook: it counts the request at its origin, probes where needed, and applies the rule for attempts.
+//! The attempt of a webhook job: counts the request at its origin, probes where needed, and decides
+//! whether the request uses an attempt.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use super::webhook_rule::{EarlierFailures, NO_TURN_NOTE, Verdict, verdict};
 use crate::shared::active_job::ActiveJob;
 use crate::shared::origins::{End, HeldTurn, Origins, Request, origin_of};
 
-/// A proxy's rate limit may let a probe pass, and so reject the request directly after it. Each rejection adds this pause.
+/// A proxy's rate limit may let a probe pass, and so reject the request directly after it. Each
+/// rejection adds this pause.
 const PAUSE_FOR_RATE_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) struct WebhookRun<'a> {
@@ -24,7 +26,8 @@ pub(super) struct WebhookRun<'a> {
     origin: Origin,
     /// `None` once it has ended.
     request: Option<Request>,
-    /// A candidate with another [`way`] must fail if it doesn't get through, or its canary would never be aborted.
+    /// A candidate with other [`way`] must fail if it doesn't get through, or its canary would
+    /// never be aborted.
     has_other_way: bool,
     earlier: EarlierFailures,
     is_repeat_after_good_probe: bool,
@@ -41,12 +44,11 @@ impl<'a> WebhookRun<'a> {
         route: &Route,
         history: &[HistoryEvent],
     ) -> Option<Box<Self>> {
-        let Route {
-            handler, stable, ..
-        } = route;
+        let handler = &route.handler;
+        let stable = &route.stable;
         let origins = &executor.served.origins;
         let origin = origin_of(stable)?;
-        let has_other_way = stable.version != handler.version && way(stable) != way(handler);
+        let has_other_endpoint = stable.version != handler.version && way(stable) != way(handler);
         let earlier = EarlierFailures::of(history);
 
         let turn = match earlier.turn {
@@ -60,24 +62,26 @@ impl<'a> WebhookRun<'a> {
             origins,
             origin: origin.clone(),
             request: Some(request),
-            has_other_way,
+            has_other_way: has_other_endpoint,
             earlier,
             is_repeat_after_good_probe: false,
             held_by: None,
             turn,
         });
 
-        if needs_probe && !has_other_way && !run.lacks_turn() {
+        if needs_probe && !has_other_endpoint && !run.lacks_turn() {
             run.probe(executor, handler, &stable.name).await;
         }
         Some(run)
     }
 
+    /// Checks whether the receiver is up, and holds the job back if it is not.
     async fn probe(&mut self, executor: &Executor, handler: &Handler, manifest: &str) {
         let sent = executor.sandbox.probe(&handler.module, &handler.grants);
         let Some(probe) = sent.await else {
             return;
         };
+
         self.is_repeat_after_good_probe = probe == Probe::Good && self.earlier.turn.is_some();
         self.held_by = self.origins.probed(&self.origin, manifest, probe);
 
@@ -86,6 +90,7 @@ impl<'a> WebhookRun<'a> {
         }
     }
 
+    /// Whether the job must not be sent now.
     pub(super) fn is_held(&self) -> bool {
         self.lacks_turn() || self.held_by.is_some()
     }
@@ -94,14 +99,18 @@ impl<'a> WebhookRun<'a> {
         self.earlier.turn.is_some() && self.turn.is_none()
     }
 
+    /// Reports the request's result to its origin, and decides whether it uses an attempt.
     pub(super) fn finish(
         &mut self,
         job: &ActiveJob,
         handler: &Handler,
         mut report: RunReport,
     ) -> Finished {
-        let (delivery, why) = match &report.end {
-            _ if self.lacks_turn() => return self.snoozed(job, report, NO_TURN_NOTE.to_owned()),
+        if self.lacks_turn() {
+            return self.snoozed(job, report, NO_TURN_NOTE.to_owned());
+        }
+
+        let (delivery, reason) = match &report.end {
             _ if self.is_held() => (Some(Delivery::Unsent), self.held_by.take()),
             RunEnd::Completed(_) => (report.delivery, None),
             RunEnd::Snoozed(_) => (report.delivery, Some(String::new())),
@@ -110,42 +119,50 @@ impl<'a> WebhookRun<'a> {
             }
             RunEnd::Released(_) | RunEnd::NoRoom(_) | RunEnd::Cancelled => (None, None),
         };
-        let (Some(delivery), Some(to)) = (delivery, &handler.grants.webhook) else {
+        let (Some(delivery), Some(webhook)) = (delivery, &handler.grants.webhook) else {
             return Finished::Now(report);
         };
+
         let is_about_origin = match delivery {
             Delivery::Answered => true,
-            Delivery::Busy => to.url.origin == self.origin,
+            Delivery::Busy => webhook.url.origin == self.origin,
             _ => !self.has_other_way,
         };
-        let Some(request) = self.request.take_if(|_| is_about_origin) else {
+        if !is_about_origin {
+            return Finished::Now(report);
+        }
+        let Some(request) = self.request.take() else {
             return Finished::Now(report);
         };
 
         let verdict = verdict(delivery, self.is_repeat_after_good_probe);
 
         // Alerts show the cause, and a path may be a secret.
-        let prefix = format!("POST {}: ", to.url);
+        let prefix = format!("POST {}: ", webhook.url);
         let end = End {
             delivery,
-            why: why.as_ref().map(|why| why.replacen(&prefix, "", 1)),
+            why: reason
+                .as_ref()
+                .map(|reason| reason.replacen(&prefix, "", 1)),
             timeout: Duration::from_millis(limits(job, handler).timeout_ms),
-            requires_outcome: to.requires_outcome,
+            requires_outcome: webhook.requires_outcome,
             is_retry: job.attempt > 1,
             is_free_failure: matches!(verdict, Verdict::StepsAside | Verdict::MayHaveRun),
             often_failed_job: self.earlier.are_many().then(|| job.job.id.clone()),
         };
         let may_block_others = self.origins.end(&self.origin, &request, Some(end));
 
-        let why = why.unwrap_or_default();
+        let reason = reason.unwrap_or_default();
         match verdict {
             Verdict::Counts => Finished::Now(report),
             Verdict::KeepsPlace if !may_block_others => {
-                report.end = RunEnd::Released(why);
+                report.end = RunEnd::Released(reason);
                 Finished::Unstarted(report)
             }
-            Verdict::KeepsPlace | Verdict::StepsAside => self.snoozed(job, report, why),
-            Verdict::MayHaveRun => self.snoozed(job, report, format!("{MAY_HAVE_RUN_NOTE}{why}")),
+            Verdict::KeepsPlace | Verdict::StepsAside => self.snoozed(job, report, reason),
+            Verdict::MayHaveRun => {
+                self.snoozed(job, report, format!("{MAY_HAVE_RUN_NOTE}{reason}"))
+            }
             Verdict::MayHaveRunAgain => {
                 if let RunEnd::Failed { message, .. } = &mut report.end {
                     message.insert_str(0, MAY_HAVE_RUN_NOTE);
@@ -159,21 +176,21 @@ impl<'a> WebhookRun<'a> {
         job.log.note(&note);
 
         // Jitter spreads the jobs that have failed together.
-        let share = 1.0 - crate::random_unit() / 2.0;
-        let time = self.earlier.next_snooze().mul_f64(share);
-        report.end = RunEnd::Snoozed(time.as_millis() as u64);
+        let jitter = 1.0 - crate::random_unit() / 2.0;
+        let delay = self.earlier.next_snooze().mul_f64(jitter);
+        report.end = RunEnd::Snoozed(delay.as_millis() as u64);
         Finished::Waits(report, note)
     }
 }
 
 /// The settings that decide whether a request gets through.
 fn way(handler: &Handler) -> Option<impl PartialEq> {
-    let to = handler.grants.webhook.as_ref()?;
+    let webhook = handler.grants.webhook.as_ref()?;
     Some((
-        &to.url,
-        &to.secrets,
-        &to.headers,
-        to.requires_outcome,
+        &webhook.url,
+        &webhook.secrets,
+        &webhook.headers,
+        webhook.requires_outcome,
         &handler.grants.secrets,
     ))
 }

@@ -26,6 +26,7 @@ use self::log::{log_changes, log_surprises};
 use super::schedule_keeper::write;
 use crate::liveness::heartbeat::SchedulesSeen;
 use crate::shared::served::Served;
+use crate::shared::served::report::ScheduleLocation;
 
 mod log;
 
@@ -127,8 +128,10 @@ impl DeclaredSchedules {
         let (file, snapshot): (Arc<FileSchedules>, _) = both(self.file.borrow_and_update());
         let release_ms = (self.me.home == RELEASES).then_some(file.changed_ms);
         self.release_ms = release_ms;
-        self.served
-            .report_schedules(false, file.errors.iter().cloned().collect());
+        self.served.report_schedules(
+            ScheduleLocation::File,
+            file.errors.iter().cloned().collect(),
+        );
         let of_modules: Vec<(Name, Schedule, PathBuf)> = snapshot
             .handlers()
             .filter_map(|(_, handler)| {

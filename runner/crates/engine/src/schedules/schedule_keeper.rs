@@ -26,6 +26,7 @@ use hourhand_util::loop_monitor::MonitoredLoop;
 use super::declared_schedules::DeclaredSchedules;
 use crate::liveness::heartbeat::{Heartbeat, SchedulesSeen};
 use crate::liveness::store_link::StoreLink;
+use crate::shared::served::report::ScheduleLocation;
 use crate::shared::shutdown::Shutdown;
 
 /// Delay before the end of a schedule's job is recorded, so that jobs which end together share one write.
@@ -139,7 +140,9 @@ impl ScheduleKeeper {
                 log_piles(&*store, &updated).await;
             }
         } else {
-            self.declared.served.report_schedules(true, BTreeMap::new());
+            self.declared
+                .served
+                .report_schedules(ScheduleLocation::Store, BTreeMap::new());
         }
 
         self.declared.bring(&*store, seen).await?;
@@ -181,7 +184,9 @@ impl ScheduleKeeper {
             let answers = write(store, &changes).await?;
             note_skipping(store, &updated, seen.now_ms).await;
             if count < BATCH_MAX || !answers.contains(&ScheduleChanged::Done) {
-                self.declared.served.report_schedules(true, stuck);
+                self.declared
+                    .served
+                    .report_schedules(ScheduleLocation::Store, stuck);
                 return Ok(updated);
             }
         }

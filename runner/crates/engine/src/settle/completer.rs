@@ -1,6 +1,7 @@
 //! Writes outcomes to the store: in batches, kept while the store is unavailable, never dropped.
 //!
-//! The log of an attempt is written just before its outcome, while the lease is still valid, and is retried with it.
+//! The log of an attempt is written just before its outcome, while the lease is still valid, and is
+//! retried with it.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use crate::shared::next_due::NextDue;
 use crate::shared::record_policy::mark_made_ids;
 use crate::shared::shutdown::Shutdown;
 
-/// A lane is barred once the store has refused this many of its outcomes.
+/// A lane is blocked once the store has refused this many of its outcomes.
 const REFUSED_MAX: usize = 10;
 
 /// The completer's end of the channel of outcomes.
@@ -37,18 +38,20 @@ pub(crate) struct Outcomes(Mutex<Option<mpsc::UnboundedSender<PendingOutcome>>>)
 
 impl Outcomes {
     pub(crate) fn new() -> (Self, OutcomeReceiver) {
-        let (outcomes, to_write) = mpsc::unbounded_channel();
-        (Self(Mutex::new(Some(outcomes))), to_write)
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (Self(Mutex::new(Some(sender))), receiver)
     }
 
     /// Queues an outcome for the completer. `job` is `Some` if the job ran.
     pub(crate) fn send(&self, mut settlement: Settlement, job: Option<Arc<ActiveJob>>) {
         mark_made_ids(&mut settlement);
-        let outcomes = self.0.lock();
-        let sent = outcomes
-            .as_ref()
-            .is_some_and(|it| it.send(PendingOutcome { settlement, job }).is_ok());
-        if !sent {
+
+        let sender = self.0.lock();
+        let is_sent = match &*sender {
+            Some(sender) => sender.send(PendingOutcome { settlement, job }).is_ok(),
+            None => false,
+        };
+        if !is_sent {
             // The process ends, and the lease is reclaimed like that of a lost runner.
             tracing::warn!(
                 "an outcome came after the end of the runner: its job is left to recovery"
@@ -60,6 +63,13 @@ impl Outcomes {
     pub(crate) fn close(&self) {
         self.0.lock().take();
     }
+}
+
+/// The store's reply to the logs of a batch.
+enum LogWriteResult {
+    AllWritten,
+    /// The store has rejected at least one log, because it lacks the lease.
+    StaleLease,
 }
 
 pub(crate) struct Completer {
@@ -84,8 +94,6 @@ impl Completer {
         shutdown: Arc<Shutdown>,
         monitored: MonitoredLoop,
     ) -> Self {
-        let [conflicts_logged, refusals_logged] = [(); 2].map(|()| Throttled::new());
-        let conflicts = 0;
         Self {
             link,
             next_due,
@@ -93,14 +101,14 @@ impl Completer {
             executor,
             shutdown,
             monitored,
-            conflicts,
-            conflicts_logged,
-            refusals_logged,
+            conflicts: 0,
+            conflicts_logged: Throttled::new(),
+            refusals_logged: Throttled::new(),
         }
     }
 
-    /// Writes outcomes until the channel is closed and all are written. One batch is written at a time. Outcomes that arrive
-    /// meanwhile form the next batch.
+    /// Writes outcomes until the channel is closed and all are written. One batch is written at a
+    /// time. Outcomes that arrive meanwhile form the next batch.
     pub(crate) async fn run(mut self, mut outcomes: OutcomeReceiver) {
         let mut pending = PendingOutcomes::default();
         loop {
@@ -109,35 +117,27 @@ impl Completer {
                 return;
             };
             drop(idle);
-            let retried = batch
-                .outcomes
-                .first()
-                .filter(|_| batch.is_retry)
-                .map(|first| first.settlement.lane.clone());
+
+            let retried_lane = match batch.outcomes.first() {
+                Some(first) if batch.is_retry => Some(first.settlement.lane.clone()),
+                _ => None,
+            };
             let (settlements, jobs): (Vec<_>, Vec<_>) = batch
                 .outcomes
                 .into_iter()
                 .map(|outcome| (outcome.settlement, outcome.job))
                 .unzip();
-            let refused = self
-                .write(settlements, jobs.into_iter().flatten().collect())
-                .await;
-            if let Some(lane) = retried.filter(|_| refused.is_empty()) {
+            let jobs = jobs.into_iter().flatten().collect();
+            let refused = self.write(settlements, jobs).await;
+
+            if let Some(lane) = retried_lane
+                && refused.is_empty()
+            {
                 pending.accept(&lane);
                 self.next_due.lanes().unbar(&lane.clone().served());
             }
             for settlement in refused {
-                let lane = settlement.lane.clone();
-                pending.refuse(settlement, monotonic());
-                // One refusal may be that job's own fault. Many refused outcomes would fill the runner and block all other jobs.
-                if pending.refused_of(&lane) >= REFUSED_MAX
-                    && self.next_due.lanes().bar(&lane.clone().served())
-                {
-                    tracing::error!(
-                        queue = %lane.queue, kind = %lane.kind,
-                        "the store refuses the outcomes of these jobs: no more of them start until it accepts one"
-                    );
-                }
+                self.queue_refused(&mut pending, settlement);
             }
             if !pending.has_refused() {
                 self.link.health.succeeded("settle_alone");
@@ -145,38 +145,68 @@ impl Completer {
         }
     }
 
-    /// The next batch; `None` when all is written and nothing will come.
+    /// Queues a refused outcome for a retry, and blocks its lane if that has many.
+    fn queue_refused(&self, pending: &mut PendingOutcomes, settlement: Settlement) {
+        let lane = settlement.lane.clone();
+        pending.refuse(settlement, monotonic());
+
+        // One refusal may be that job's own fault. Many refused outcomes would fill the runner and
+        // block all other jobs.
+        if pending.refused_of(&lane) < REFUSED_MAX {
+            return;
+        }
+
+        let is_newly_blocked = self.next_due.lanes().bar(&lane.clone().served());
+        if is_newly_blocked {
+            tracing::error!(
+                queue = %lane.queue,
+                kind = %lane.kind,
+                "the store refuses the outcomes of these jobs: no more of them start until it accepts one"
+            );
+        }
+    }
+
+    /// Waits briefly for more jobs to end, if the runner is busy.
+    async fn let_batch_fill(&self) {
+        let mut linger = Gathering::default();
+        loop {
+            let unsettled = self.executor.in_flight.counts().ending;
+            if unsettled == 0 || !linger.goes_on(&self.executor, unsettled) {
+                return;
+            }
+            tokio::time::sleep(gathering::STEP).await;
+        }
+    }
+
+    /// Waits for the next batch. `None` once all outcomes are written and the channel is closed.
     async fn next(
         &self,
         pending: &mut PendingOutcomes,
         outcomes: &mut OutcomeReceiver,
     ) -> Option<Batch> {
         loop {
-            let mut batch = Gathering::default();
-            while let ended @ 1.. = self.executor.in_flight.counts().ending
-                && batch.goes_on(&self.executor, ended)
-            {
-                tokio::time::sleep(gathering::STEP).await;
-            }
-            while let Ok(more) = outcomes.try_recv() {
-                pending.push(more);
+            self.let_batch_fill().await;
+            while let Ok(outcome) = outcomes.try_recv() {
+                pending.push(outcome);
             }
             if let Some(batch) = pending.next(monotonic()) {
                 return Some(batch);
             }
+
             let counts = self.executor.in_flight.counts();
-            let is_last = self.shutdown.is_begun()
+            let is_drained = self.shutdown.is_begun()
                 && !self.executor.session.is_claiming()
                 && counts.running + counts.prefetched == 0;
-            if is_last && outcomes.is_empty() && pending.release_refused() {
+            if is_drained && outcomes.is_empty() && pending.release_refused() {
                 continue;
             }
+
             match pending.retry_at() {
                 None => pending.push(outcomes.recv().await?),
-                Some(at) => {
-                    let pause = tokio::time::sleep(at.saturating_duration_since(monotonic()));
+                Some(retry_at) => {
+                    let pause = tokio::time::sleep(retry_at.saturating_duration_since(monotonic()));
                     tokio::select! {
-                        Some(more) = outcomes.recv() => pending.push(more),
+                        Some(outcome) = outcomes.recv() => pending.push(outcome),
                         () = pause => {}
                     }
                 }
@@ -184,8 +214,8 @@ impl Completer {
         }
     }
 
-    /// Writes the logs and journals of `jobs`, then the outcomes, and retries until the store has answered for each outcome.
-    /// Returns the outcomes that the store refused even when sent alone.
+    /// Writes the logs and journals of `jobs`, then the outcomes, and retries until the store has
+    /// answered for each outcome. Returns the outcomes that the store refused even when sent alone.
     async fn write(
         &mut self,
         mut settlements: Vec<Settlement>,
@@ -193,47 +223,46 @@ impl Completer {
     ) -> Vec<Settlement> {
         let mut delay = RetryDelay::default();
         let mut logs_written = false;
+
         loop {
             if !logs_written {
                 logs_written = self.write_logs(&jobs).await;
                 self.write_journals(&jobs).await;
             }
+
             self.monitored.step();
-            let restored = self.heartbeat.rollback.times_restored();
+            let restore_count = self.heartbeat.rollback.times_restored();
             match self.settle(&mut settlements).await {
                 Ok(answers) => {
                     self.link.health.succeeded("settle");
                     self.link.ends.signal(jobs.iter().map(|job| &job.job.id));
                     self.log_conflicts(&settlements, &answers);
-                    let rejected = rejected(settlements, &answers);
-                    if rejected.is_empty() || !self.was_restored_since(restored).await {
+
+                    let stale = rejected(settlements, &answers);
+                    if stale.is_empty() || !self.was_restored_since(restore_count).await {
                         // Normal after a reclaim: nothing was changed, and the store counts them.
-                        self.link.health.rejected(rejected.len() as u64);
-                        self.executor
-                            .in_flight
-                            .settled(rejected.iter().map(|s| s.lease.token));
+                        self.link.health.rejected(stale.len() as u64);
+                        self.executor.in_flight.settled(lease_tokens(&stale));
                         return Vec::new();
                     }
+
                     // The leases may have been restored: settle again.
-                    settlements = rejected;
-                    jobs.retain(|job| settlements.iter().any(|s| s.lease.token == job.token()));
+                    settlements = stale;
+                    jobs.retain(|job| lease_tokens(&settlements).any(|token| token == job.token()));
                     logs_written = false;
                 }
                 Err(StoreError::Invalid(message)) if settlements.len() == 1 => {
-                    if matches!(
-                        settlements[0].outcome,
-                        Outcome::Completed { .. } | Outcome::Retry { .. }
-                    ) || settlements[0].is_step()
-                    {
-                        self.fail_without_effects(&mut settlements[0], &message);
+                    let settlement = &mut settlements[0];
+                    if may_have_effects(settlement) {
+                        self.fail_without_effects(settlement, &message);
                         continue;
                     }
-                    // A retry would not help. Drop the job from those in flight: the rescuer then releases its lease.
+
+                    // A retry would not help. Drop the job from those in flight: the rescuer then
+                    // releases its lease.
                     tracing::error!(%message, "the store does not accept an outcome");
                     self.executor.session.lose_claim();
-                    self.executor
-                        .in_flight
-                        .settled(settlements.iter().map(|s| s.lease.token));
+                    self.executor.in_flight.settled(lease_tokens(&settlements));
                     return Vec::new();
                 }
                 Err(error @ StoreError::Refused(_)) if settlements.len() == 1 => {
@@ -257,45 +286,56 @@ impl Completer {
         }
     }
 
-    /// Makes one `settle` call while blocking the restoring of jobs. Settled jobs leave the in-flight set before a restore can begin.
+    /// Makes one `settle` call while restores are blocked. Settled jobs leave the in-flight set
+    /// before a restore can begin.
     async fn settle(&self, settlements: &mut [Settlement]) -> Result<Vec<Settled>, StoreError> {
         let idle = self.monitored.idle();
-        let _none_restored = self.heartbeat.rollback.hold_off().await;
+        let _restore_guard = self.heartbeat.rollback.hold_off().await;
         drop(idle);
+
         self.executor.in_flight.update_records(settlements);
         let blocked = self.monitored.blocked_on_os();
         let answers = self.link.store.settle(settlements).await;
         drop(blocked);
         let answers = answers?;
-        self.link.metrics.settled(settlements, &answers);
-        if let Some(now_ms) = self.link.now_ms() {
-            let has_failed = |settlement: &Settlement| {
-                let job = self.executor.in_flight.get(settlement.lease.token);
-                job.is_some_and(|job| job.attempt > 1)
-            };
-            self.link
-                .runs
-                .settled(settlements, &answers, now_ms / 60_000, has_failed);
-            self.link.slots.settled(settlements, &answers, now_ms);
-        }
+
+        self.count_settled(settlements, &answers);
         self.executor.log_dead_letters(settlements, &answers);
-        let done = settlements
+
+        let settled_tokens = settlements
             .iter()
             .zip(&answers)
-            .filter(|(_, answer)| **answer != Settled::Stale);
-        self.executor
-            .in_flight
-            .settled(done.map(|(settlement, _)| settlement.lease.token));
+            .filter(|(_, answer)| **answer != Settled::Stale)
+            .map(|(settlement, _)| settlement.lease.token);
+        self.executor.in_flight.settled(settled_tokens);
         Ok(answers)
     }
 
-    /// Writes the final log and progress of each job. False if the write failed. Outcomes don't wait for it, but a retry of the
-    /// outcomes retries the logs too.
+    /// Counts outcomes for the metrics, the charts and the schedules.
+    fn count_settled(&self, settlements: &[Settlement], answers: &[Settled]) {
+        self.link.metrics.settled(settlements, answers);
+        let Some(now_ms) = self.link.now_ms() else {
+            return;
+        };
+
+        let has_failed_before = |settlement: &Settlement| {
+            let job = self.executor.in_flight.get(settlement.lease.token);
+            job.is_some_and(|job| job.attempt > 1)
+        };
+        let minute = now_ms / 60_000;
+        self.link
+            .runs
+            .settled(settlements, answers, minute, has_failed_before);
+        self.link.slots.settled(settlements, answers, now_ms);
+    }
+
+    /// Writes the final log and progress of each job. Returns false if the write failed. Outcomes
+    /// don't wait for a success, but a retry of the outcomes retries the logs too.
     async fn write_logs(&self, jobs: &[Arc<ActiveJob>]) -> bool {
-        let restored = self.heartbeat.rollback.times_restored();
+        let restore_count = self.heartbeat.rollback.times_restored();
         match self.write_logs_once(jobs).await {
-            // Rejected because of a missing lease, which may have been restored since.
-            Ok(true) if self.was_restored_since(restored).await => {
+            // The lease may have been restored since.
+            Ok(LogWriteResult::StaleLease) if self.was_restored_since(restore_count).await => {
                 self.write_logs_once(jobs).await.is_ok()
             }
             written => written.is_ok(),
@@ -305,15 +345,15 @@ impl Completer {
     /// Writes the journals of runs. A journal that the store refuses is dropped: no job depends on it.
     async fn write_journals(&mut self, jobs: &[Arc<ActiveJob>]) {
         let journals = jobs.iter().filter_map(|job| job.journal());
-        for some in calls(journals, |write| write.journal.len()) {
+        for batch in calls(journals, |write| write.journal.len()) {
             self.monitored.step();
             let blocked = self.monitored.blocked_on_os();
-            let written = self.link.store.write_journals(&some).await;
+            let written = self.link.store.write_journals(&batch).await;
             drop(blocked);
-            Trouble::StoreCalls.set(
-                "journals",
-                written.as_ref().err().filter(|error| !error.is_passing()),
-            );
+
+            let lasting_error = written.as_ref().err().filter(|error| !error.is_passing());
+            Trouble::StoreCalls.set("journals", lasting_error);
+
             match written {
                 Ok(_) => self.link.health.succeeded("write_journals"),
                 Err(error) if error.is_passing() => {
@@ -322,38 +362,47 @@ impl Completer {
                 Err(error) => {
                     self.link.health.succeeded("write_journals");
                     if let Some(left_out) = self.refusals_logged.admit(monotonic()) {
-                        tracing::warn!(%error, left_out, "the store refuses the journals of attempts");
+                        tracing::warn!(
+                            %error,
+                            left_out,
+                            "the store refuses the journals of attempts"
+                        );
                     }
                 }
             }
         }
     }
 
-    /// Writes the logs without a retry. True if the store rejected one for a stale lease.
-    async fn write_logs_once(&self, jobs: &[Arc<ActiveJob>]) -> Result<bool, StoreError> {
+    /// Writes the logs without a retry.
+    async fn write_logs_once(&self, jobs: &[Arc<ActiveJob>]) -> Result<LogWriteResult, StoreError> {
         let logs = jobs
             .iter()
             .filter(|job| job.log_version() > 0)
             .map(|job| job.log_write());
-        let mut rejected = false;
-        for some in calls(logs, |log| log.text.len()) {
+        let mut result = LogWriteResult::AllWritten;
+
+        for batch in calls(logs, |log| log.text.len()) {
             self.monitored.step();
             let blocked = self.monitored.blocked_on_os();
-            let written = self.link.store.write_logs(&some).await;
+            let written = self.link.store.write_logs(&batch).await;
             drop(blocked);
+
             let answers =
                 written.inspect_err(|error| self.link.health.failed("write_logs", error))?;
-            rejected |= answers.contains(&Settled::Stale);
+            if answers.contains(&Settled::Stale) {
+                result = LogWriteResult::StaleLease;
+            }
         }
+
         self.link.health.succeeded("write_logs");
-        Ok(rejected)
+        Ok(result)
     }
 
-    /// Whether the jobs in flight were restored after a data loss since `times_restored` returned `restored`. Sends a heartbeat
-    /// to find out, and retries it until the store answers.
-    async fn was_restored_since(&self, restored: u64) -> bool {
+    /// Whether the jobs in flight were restored after a data loss since `restore_count` was read.
+    /// Sends a heartbeat to find out, and retries it until the store answers.
+    async fn was_restored_since(&self, restore_count: u64) -> bool {
         let mut delay = RetryDelay::default();
-        while self.heartbeat.rollback.times_restored() == restored {
+        while self.heartbeat.rollback.times_restored() == restore_count {
             self.monitored.step();
             match self.heartbeat.send(Some(&self.monitored)).await {
                 Ok(_) => break,
@@ -363,21 +412,27 @@ impl Completer {
                 }
             }
         }
-        self.heartbeat.rollback.times_restored() != restored
+        self.heartbeat.rollback.times_restored() != restore_count
     }
 
-    /// Turns the outcome into a dead letter: the store can never accept the jobs and state that the handler wrote.
-    fn fail_without_effects(&self, settlement: &mut Settlement, why: &str) {
+    /// Turns the outcome into a dead letter: the store can never accept the jobs and state that the
+    /// handler wrote.
+    fn fail_without_effects(&self, settlement: &mut Settlement, error: &str) {
         let kind = settlement.lane.served_kind();
-        tracing::warn!(%kind, record = settlement.lease.record, why, "the store does not accept the jobs and state that a job wrote");
+        tracing::warn!(
+            %kind,
+            record = settlement.lease.record,
+            why = error,
+            "the store does not accept the jobs and state that a job wrote"
+        );
+
         let message = capped(
-            format!("the store does not accept the jobs and state that it wrote: {why}"),
+            format!("the store does not accept the jobs and state that it wrote: {error}"),
             MESSAGE_BYTES_MAX,
         );
-        settlement.retention = self
-            .executor
-            .policy
-            .dead_of(self.next_due.served.handler(&kind).as_deref());
+
+        let handler = self.next_due.served.handler(&kind);
+        settlement.retention = self.executor.policy.dead_of(handler.as_deref());
         settlement.outcome = Outcome::Dead {
             reason: Reason::Error,
             message,
@@ -385,34 +440,52 @@ impl Completer {
         settlement.effects = None;
     }
 
-    /// Logs runs that are repeated because of a conflict: another writer changed state that they had read, or filled the
-    /// bucket. Occasional conflicts are normal, so the warning is rate-limited.
+    /// Logs runs that are repeated because of a conflict: another writer changed state that they
+    /// had read, or filled the bucket. Occasional conflicts are normal, so the warning is
+    /// rate-limited.
     fn log_conflicts(&mut self, settlements: &[Settlement], answers: &[Settled]) {
-        let answered = settlements.iter().zip(answers);
-        for (settlement, _) in answered.filter(|(_, answer)| **answer == Settled::Conflict) {
-            // An event that comes while its run parks is expected.
+        for (settlement, answer) in settlements.iter().zip(answers) {
+            if *answer != Settled::Conflict {
+                continue;
+            }
+
+            // Conflicts on a run's steps are expected: an event may arrive while the run parks.
             let state = settlement
                 .commits()
                 .and_then(|effects| effects.state.as_ref());
             if state.is_some_and(|state| state.bucket.as_str() == stored::BUCKET) {
                 continue;
             }
+
             self.conflicts += 1;
-            let (kind, record, total) = (
-                settlement.lane.served_kind(),
-                settlement.lease.record,
-                self.conflicts,
-            );
+            let kind = settlement.lane.served_kind();
+            let record = settlement.lease.record;
+            let total = self.conflicts;
+
             match self.conflicts_logged.admit(monotonic()) {
-                Some(left_out) => {
-                    tracing::warn!(%kind, record, total, left_out, "state changed while a job ran: the job runs again");
-                }
-                None => {
-                    tracing::debug!(%kind, record, total, "state changed while a job ran: the job runs again");
-                }
+                Some(left_out) => tracing::warn!(
+                    %kind, record, total, left_out,
+                    "state changed while a job ran: the job runs again"
+                ),
+                None => tracing::debug!(
+                    %kind, record, total,
+                    "state changed while a job ran: the job runs again"
+                ),
             }
         }
     }
+}
+
+/// Whether the outcome is of a sort that can write jobs or state.
+fn may_have_effects(settlement: &Settlement) -> bool {
+    match settlement.outcome {
+        Outcome::Completed { .. } | Outcome::Retry { .. } => true,
+        _ => settlement.is_step(),
+    }
+}
+
+fn lease_tokens(settlements: &[Settlement]) -> impl Iterator<Item = u64> {
+    settlements.iter().map(|settlement| settlement.lease.token)
 }
 
 /// The settlements whose lease is no longer held.

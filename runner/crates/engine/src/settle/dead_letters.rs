@@ -1,11 +1,11 @@
-//! Logs jobs that become dead letters. When many fail at once, the log has a few of them, then how many more there are
-//! and why most of them failed.
+//! Logs jobs that become dead letters. When many fail at once, the log has a few of them, then how
+//! many more there are and why most of them failed.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use hourhand_core::clock::{Monotonic, monotonic};
-use hourhand_core::job::{self, JobView};
+use hourhand_core::job::{self, Job};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::{Outcome, Reason, capped};
 use hourhand_store::{FindJobs, Lane, LeaseSeen, ListQuery, Settled, Settlement};
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::in_flight::InFlight;
 
-/// Most dead letters in a [`PERIOD`] that have a line of their own.
+/// How many dead letters in a [`PERIOD`] get a line of their own.
 const LINES_MAX: usize = 10;
 /// The others of a period share one line.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -60,8 +60,8 @@ impl DeadLetterLog {
         in_flight: &InFlight,
     ) {
         for (settlement, answer) in settlements.iter().zip(answers) {
-            if let (Outcome::Dead { reason, message }, Settled::Done) =
-                (&settlement.outcome, answer)
+            if let Outcome::Dead { reason, message } = &settlement.outcome
+                && *answer == Settled::Done
                 && let Some(job) = in_flight.get(settlement.lease.token)
             {
                 self.died(&job, *reason, message);
@@ -71,69 +71,61 @@ impl DeadLetterLog {
 
     fn died(&self, claimed: &ActiveJob, reason: Reason, message: &str) {
         let job = &claimed.job;
-        if self
+        let gets_line = self
             .0
             .lock()
-            .has_line(&job.kind, reason, message, monotonic())
-        {
-            log(
-                &job.kind,
-                &job.queue,
-                job.id.as_str(),
-                claimed.attempt,
-                reason,
-                message,
-                claimed.trace_id(),
-            );
+            .has_line(&job.kind, reason, message, monotonic());
+        if gets_line {
+            log(job, claimed.attempt, reason, message, claimed.trace_id());
         }
     }
 
     /// Logs the summary line if the period has ended. Call it periodically.
     pub(crate) fn log_pending(&self) {
         let now = monotonic();
-        let mut state = self.0.lock();
-        if state
-            .since
-            .is_some_and(|since| now.saturating_duration_since(since) >= PERIOD)
+        let mut period = self.0.lock();
+        if let Some(since) = period.since
+            && now.saturating_duration_since(since) >= PERIOD
         {
-            let rest = state.take_rest();
-            drop(state);
-            log_rest(rest);
+            let summary = period.take_rest();
+            drop(period);
+            log_rest(summary);
         }
     }
 
     /// Logs the last summary line when the runner ends.
     pub(crate) fn log_last(&self) {
-        let rest = self.0.lock().take_rest();
-        log_rest(rest);
+        let summary = self.0.lock().take_rest();
+        log_rest(summary);
     }
 }
 
 impl State {
-    /// Whether a dead letter has a line of its own. Otherwise it is counted.
+    /// Whether a dead letter gets a line of its own. Otherwise counts it for the summary.
     fn has_line(&mut self, kind: &Name, reason: Reason, message: &str, now: Monotonic) -> bool {
         self.since.get_or_insert(now);
         if self.lines < LINES_MAX {
             self.lines += 1;
             return true;
         }
-        let others = self.others.entry((kind.clone(), reason));
-        others
-            .or_insert_with(|| Others {
-                jobs: 0,
-                error: one_line(reason, message),
-            })
-            .jobs += 1;
+
+        let entry = self.others.entry((kind.clone(), reason));
+        let group = entry.or_insert_with(|| Others {
+            jobs: 0,
+            error: one_line(reason, message),
+        });
+        group.jobs += 1;
         false
     }
 
-    /// Ends the period.
+    /// Ends the period, and summarizes its dead letters that got no line.
     fn take_rest(&mut self) -> Option<Rest> {
-        (self.since, self.lines) = (None, 0);
-        let others = std::mem::take(&mut self.others);
-        let jobs = others.values().map(|others| others.jobs).sum();
-        let ((kind, reason), commonest) =
-            others.into_iter().max_by_key(|(_, others)| others.jobs)?;
+        self.since = None;
+        self.lines = 0;
+        let groups = std::mem::take(&mut self.others);
+
+        let jobs = groups.values().map(|group| group.jobs).sum();
+        let ((kind, reason), commonest) = groups.into_iter().max_by_key(|(_, group)| group.jobs)?;
         Some(Rest {
             jobs,
             kind,
@@ -144,76 +136,76 @@ impl State {
     }
 }
 
-/// Logs the dead letters of a lost runner: up to `dead` of these leases, which were reclaimed after `since_ms`.
-pub(crate) async fn log_lost(store: &dyn FindJobs, leases: &[LeaseSeen], dead: u64, since_ms: u64) {
-    let mut left = usize::try_from(dead).unwrap_or(usize::MAX).min(LINES_MAX);
-    let lanes: BTreeSet<&Lane> = leases.iter().map(|seen| &seen.lane).collect();
+/// Logs the dead letters of a lost runner: up to `dead_count` of these leases, which were reclaimed
+/// after `since_ms`.
+pub(crate) async fn log_lost(
+    store: &dyn FindJobs,
+    leases: &[LeaseSeen],
+    dead_count: u64,
+    since_ms: u64,
+) {
+    let mut lines_left = usize::try_from(dead_count)
+        .unwrap_or(usize::MAX)
+        .min(LINES_MAX);
+    let lanes: BTreeSet<&Lane> = leases.iter().map(|lease| &lease.lane).collect();
+
     for lane in lanes {
-        if left == 0 {
+        if lines_left == 0 {
             return;
         }
+
         let query = ListQuery {
             queue: Some(lane.queue.clone()),
             kind: Some(lane.kind.clone()),
             states: vec![job::State::Dead],
             since_ms: Some(since_ms),
-            limit: left,
+            limit: lines_left,
             ..ListQuery::default()
         };
         // If the call fails, the log has only the number of dead letters.
-        let newest = store
-            .list(&query)
-            .await
-            .map(|page| page.items)
-            .unwrap_or_default();
-        for JobView {
-            job,
-            attempt,
-            error,
-            ..
-        } in newest
-        {
-            if let Some(error) = error.filter(|error| error.reason == Reason::Lost) {
-                log(
-                    &job.kind,
-                    &job.queue,
-                    job.id.as_str(),
-                    attempt,
-                    error.reason,
-                    &error.message,
-                    None,
-                );
-                left -= 1;
+        let Ok(page) = store.list(&query).await else {
+            continue;
+        };
+
+        for view in page.items {
+            if let Some(error) = view.error
+                && error.reason == Reason::Lost
+            {
+                log(&view.job, view.attempt, error.reason, &error.message, None);
+                lines_left -= 1;
             }
         }
     }
 }
 
-fn log(
-    kind: &Name,
-    queue: &Name,
-    id: &str,
-    attempt: u32,
-    reason: Reason,
-    message: &str,
-    trace_id: Option<String>,
-) {
+fn log(job: &Job, attempt: u32, reason: Reason, message: &str, trace_id: Option<String>) {
     let error = one_line(reason, message);
-    // The id and the error are untrusted text, and are quoted so that they can't pass for log fields.
-    tracing::warn!(%kind, %queue, id, attempt, %reason, error, trace_id, "a job became a dead letter");
+    // The id and the error are untrusted, and are quoted so that they can't pass for log fields.
+    tracing::warn!(
+        kind = %job.kind,
+        queue = %job.queue,
+        id = job.id.as_str(),
+        attempt,
+        %reason,
+        error,
+        trace_id,
+        "a job became a dead letter"
+    );
 }
 
-fn log_rest(rest: Option<Rest>) {
-    if let Some(Rest {
-        jobs,
-        kind,
-        reason,
-        alike,
-        error,
-    }) = rest
-    {
-        tracing::warn!(jobs, %kind, %reason, alike, error, "more jobs became dead letters; this is the commonest reason");
-    }
+fn log_rest(summary: Option<Rest>) {
+    let Some(summary) = summary else {
+        return;
+    };
+
+    tracing::warn!(
+        jobs = summary.jobs,
+        kind = %summary.kind,
+        reason = %summary.reason,
+        alike = summary.alike,
+        error = summary.error,
+        "more jobs became dead letters; this is the commonest reason"
+    );
 }
 
 /// A message of a handler as one short line without control characters.
@@ -233,8 +225,11 @@ mod tests {
 
     #[test]
     fn of_thousands_a_few_have_lines_and_the_rest_is_counted_with_the_commonest_reason() {
-        let (mut state, now) = (State::default(), monotonic());
-        let (close, notify): (Name, Name) = ("close".parse().unwrap(), "notify".parse().unwrap());
+        let mut state = State::default();
+        let now = monotonic();
+        let close: Name = "close".parse().unwrap();
+        let notify: Name = "notify".parse().unwrap();
+
         let mut lines = 0;
         for n in 0..5_000 {
             let (kind, reason) = match n % 5 {
@@ -245,10 +240,15 @@ mod tests {
             lines += usize::from(state.has_line(kind, reason, "bank\nis \u{1b}[2Jdown", now));
         }
         assert_eq!(lines, LINES_MAX);
-        let rest = state.take_rest().expect("a line");
-        assert_eq!((rest.jobs, rest.alike), (4_990, 2_994));
-        assert_eq!((rest.kind, rest.reason), (close.clone(), Reason::Error));
-        assert_eq!(rest.error, "bank is  [2Jdown");
+
+        let summary = state.take_rest().expect("a line");
+        assert_eq!((summary.jobs, summary.alike), (4_990, 2_994));
+        assert_eq!(
+            (summary.kind, summary.reason),
+            (close.clone(), Reason::Error)
+        );
+        assert_eq!(summary.error, "bank is  [2Jdown");
+
         assert_eq!(state.take_rest(), None, "all are logged");
         assert!(
             state.has_line(&close, Reason::Error, "", now),

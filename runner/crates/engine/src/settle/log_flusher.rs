@@ -13,7 +13,6 @@ use crate::shared::active_job::ActiveJob;
 use crate::shared::in_flight::InFlight;
 use crate::shared::shutdown::Shutdown;
 
-/// How often logs of running jobs are looked at.
 const FLUSH_EVERY: Duration = Duration::from_millis(500);
 
 /// Writes changed logs periodically, until shutdown is complete.
@@ -23,7 +22,9 @@ pub(crate) async fn flush_logs(
     shutdown: Arc<Shutdown>,
     monitored: MonitoredLoop,
 ) {
+    // The last written version of each log, by lease token.
     let mut flushed: HashMap<u64, u64> = HashMap::new();
+
     while !shutdown.is_over() {
         if in_flight.is_empty() {
             // An idle runner does not wake up for this.
@@ -32,29 +33,36 @@ pub(crate) async fn flush_logs(
         }
         monitored.step();
         tokio::time::sleep(FLUSH_EVERY).await;
+
         let running = in_flight.running();
         flushed.retain(|token, _| running.iter().any(|job| job.token() == *token));
-        // Read the versions before the logs, so that the next flush writes any lines added in between.
+
+        // Read the versions before the logs, so that the next flush writes lines added in between.
         let versions: HashMap<u64, u64> = running
             .iter()
             .map(|job| (job.token(), job.log_version()))
             .collect();
-        let is_new = |job: &&Arc<ActiveJob>| {
-            versions[&job.token()] > flushed.get(&job.token()).copied().unwrap_or(0)
+        let has_changed = |job: &&Arc<ActiveJob>| {
+            let flushed_version = flushed.get(&job.token()).copied().unwrap_or(0);
+            versions[&job.token()] > flushed_version
         };
-        let logs = running.iter().filter(is_new).map(|job| job.log_write());
-        for some in calls(logs, |log| log.text.len()) {
+        let logs = running
+            .iter()
+            .filter(has_changed)
+            .map(|job| job.log_write());
+
+        for batch in calls(logs, |log| log.text.len()) {
             monitored.step();
             let blocked = monitored.blocked_on_os();
-            let written = link.store.write_logs(&some).await;
+            let written = link.store.write_logs(&batch).await;
             drop(blocked);
+
             match written {
                 Ok(_) => {
                     link.health.succeeded("write_logs");
-                    flushed.extend(
-                        some.iter()
-                            .map(|log| (log.lease.token, versions[&log.lease.token])),
-                    );
+                    for log in &batch {
+                        flushed.insert(log.lease.token, versions[&log.lease.token]);
+                    }
                 }
                 Err(error) => {
                     link.health.failed("write_logs", &error);

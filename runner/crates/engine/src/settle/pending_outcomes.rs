@@ -29,7 +29,8 @@ pub(crate) struct Batch {
 #[derive(Default)]
 pub(crate) struct PendingOutcomes {
     fresh: VecDeque<PendingOutcome>,
-    /// Outcomes that the store refused even when sent alone. They share one retry time, at which one of each lane is retried.
+    /// Outcomes that the store refused even when sent alone. They share one retry time, at which
+    /// one of each lane is retried.
     refused: BTreeMap<Lane, VecDeque<PendingOutcome>>,
     /// The lanes that have not had their retry in this round.
     round: Vec<Lane>,
@@ -46,33 +47,35 @@ impl PendingOutcomes {
     /// Queues an outcome that the store refused. Its log is already written.
     pub(crate) fn refuse(&mut self, settlement: Settlement, now: Monotonic) {
         let lane = settlement.lane.clone();
-        self.refused
-            .entry(lane)
-            .or_default()
-            .push_back(PendingOutcome {
-                settlement,
-                job: None,
-            });
+        let outcome = PendingOutcome {
+            settlement,
+            job: None,
+        };
+
+        self.refused.entry(lane).or_default().push_back(outcome);
         self.retry_at = Some(now + self.delay.after_failure());
     }
 
     /// Requeues a lane's refused outcomes at once, because the store has accepted one of them.
     pub(crate) fn accept(&mut self, lane: &Lane) {
-        self.fresh
-            .extend(self.refused.remove(lane).unwrap_or_default());
+        if let Some(outcomes) = self.refused.remove(lane) {
+            self.fresh.extend(outcomes);
+        }
         self.delay.reset();
     }
 
-    /// At shutdown, releases the jobs whose outcomes the store refuses, so that they don't count as crashed. False if there are
-    /// none, or if this was already tried.
+    /// At shutdown, releases the jobs whose outcomes the store refuses, so that they don't count as
+    /// crashed. Returns false if there are none, or if this was already tried.
     pub(crate) fn release_refused(&mut self) -> bool {
-        if !self.has_refused() || std::mem::replace(&mut self.released, true) {
+        if !self.has_refused() || self.released {
             return false;
         }
+        self.released = true;
+
         for mut outcome in std::mem::take(&mut self.refused).into_values().flatten() {
             let message = Some("the store refused its outcome".to_owned());
-            (outcome.settlement.outcome, outcome.settlement.effects) =
-                (Outcome::Released { message }, None);
+            outcome.settlement.outcome = Outcome::Released { message };
+            outcome.settlement.effects = None;
             self.fresh.push_back(outcome);
         }
         true
@@ -89,26 +92,33 @@ impl PendingOutcomes {
 
     /// When a refused outcome is tried again.
     pub(crate) fn retry_at(&self) -> Option<Monotonic> {
-        self.retry_at.filter(|_| self.has_refused())
+        if self.has_refused() {
+            self.retry_at
+        } else {
+            None
+        }
     }
 
-    /// The next batch: one refused outcome if its retry is due, otherwise as many new outcomes as fit in one call.
+    /// The next batch: one refused outcome if its retry is due, otherwise as many new outcomes as
+    /// fit in one call.
     pub(crate) fn next(&mut self, now: Monotonic) -> Option<Batch> {
         if self.round.is_empty() && self.retry_at().is_some_and(|at| at <= now) {
             self.retry_at = None;
             self.round = self.refused.keys().rev().cloned().collect();
         }
+
         while let Some(lane) = self.round.pop() {
-            let Some(of_lane) = self.refused.get_mut(&lane) else {
+            let Some(refused) = self.refused.get_mut(&lane) else {
                 continue;
             };
-            let outcomes = of_lane.pop_front().into_iter().collect();
-            self.refused.retain(|_, of_lane| !of_lane.is_empty());
+            let outcomes = refused.pop_front().into_iter().collect();
+            self.refused.retain(|_, refused| !refused.is_empty());
             return Some(Batch {
                 outcomes,
                 is_retry: true,
             });
         }
+
         let outcomes = next_batch(&mut self.fresh);
         (!outcomes.is_empty()).then_some(Batch {
             outcomes,
@@ -122,7 +132,7 @@ fn next_batch(waiting: &mut VecDeque<PendingOutcome>) -> Vec<PendingOutcome> {
     let mut batch = Vec::new();
     let mut call = CallSize::default();
     while let Some(next) = waiting.front() {
-        let (writes, bytes) = size(&next.settlement);
+        let SettlementSize { writes, bytes } = size(&next.settlement);
         if !call.add(writes, bytes) {
             break;
         }
@@ -133,31 +143,41 @@ fn next_batch(waiting: &mut VecDeque<PendingOutcome>) -> Vec<PendingOutcome> {
 
 /// About how much a settlement keeps in memory, in bytes.
 pub(crate) fn settlement_bytes(settlement: &Settlement) -> usize {
-    size(settlement).1
+    size(settlement).bytes
 }
 
-/// How many things a settlement writes or checks, and how many bytes.
-fn size(settlement: &Settlement) -> (usize, usize) {
-    let (mut writes, mut bytes) = (1, result_bytes(&settlement.outcome));
-    if let Some(effects) = &settlement.effects {
-        // The note of a run's completion has the summary of its steps.
-        bytes += settlement
-            .run
-            .as_ref()
-            .and_then(|run| run.note.as_ref())
-            .map_or(0, String::len);
-        writes += effects.children.len();
-        bytes += effects.children.iter().map(child_bytes).sum::<usize>();
-        if let Some(state) = &effects.state {
-            writes += state.reads.len() + state.changes.len();
-            bytes += state
-                .changes
-                .iter()
-                .map(|(key, change)| key.len() + change_bytes(change))
-                .sum::<usize>();
+struct SettlementSize {
+    /// The jobs and state entries that the store writes or checks.
+    writes: usize,
+    bytes: usize,
+}
+
+fn size(settlement: &Settlement) -> SettlementSize {
+    let mut total = SettlementSize {
+        writes: 1,
+        bytes: result_bytes(&settlement.outcome),
+    };
+    let Some(effects) = &settlement.effects else {
+        return total;
+    };
+
+    // The note of a run's completion has the summary of its steps.
+    if let Some(run) = &settlement.run
+        && let Some(note) = &run.note
+    {
+        total.bytes += note.len();
+    }
+
+    total.writes += effects.children.len();
+    total.bytes += effects.children.iter().map(child_bytes).sum::<usize>();
+
+    if let Some(state) = &effects.state {
+        total.writes += state.reads.len() + state.changes.len();
+        for (key, change) in &state.changes {
+            total.bytes += key.len() + change_bytes(change);
         }
     }
-    (writes, bytes)
+    total
 }
 
 fn child_bytes(child: &NewJob) -> usize {
@@ -208,6 +228,7 @@ mod tests {
             children: vec![child; children],
             state: None,
         };
+
         let settlement = Settlement {
             lease: Lease {
                 record: 1,
@@ -260,37 +281,40 @@ mod tests {
     }
 
     fn tokens(batch: Option<Batch>) -> Vec<u64> {
-        batch.map_or(Vec::new(), |it| {
-            it.outcomes
-                .iter()
-                .map(|ended| ended.settlement.lease.token)
-                .collect()
-        })
+        let outcomes = batch.into_iter().flat_map(|batch| batch.outcomes);
+        outcomes
+            .map(|outcome| outcome.settlement.lease.token)
+            .collect()
     }
 
     #[test]
     fn a_refused_outcome_delays_no_other_and_is_tried_again_alone() {
-        let (mut waiting, start) = (PendingOutcomes::default(), monotonic());
+        let mut waiting = PendingOutcomes::default();
+        let start = monotonic();
         for token in 1..=2 {
             waiting.refuse(ended(token, 0, 0).settlement, start);
         }
         for token in 3..=5 {
             waiting.push(ended(token, 0, 0));
         }
+
         assert_eq!(
             tokens(waiting.next(start)),
             [3, 4, 5],
             "the others do not wait"
         );
         assert_eq!(tokens(waiting.next(start)), [0; 0], "not at once");
+
         let at = waiting.retry_at().expect("a time");
         assert!(
             at > start && at <= start + Duration::from_secs(1),
             "but soon"
         );
+
         let batch = waiting.next(at).expect("its time has come");
         assert!(batch.is_retry);
         assert_eq!(tokens(Some(batch)), [1], "one alone");
+
         waiting.refuse(ended(1, 0, 0).settlement, at);
         assert_eq!(tokens(waiting.next(at)), [0; 0], "one at a time");
         let at = waiting.retry_at().expect("a time");
@@ -300,17 +324,20 @@ mod tests {
 
     #[test]
     fn each_lane_is_tried_in_each_round_and_one_that_works_again_waits_for_no_other() {
-        let (mut waiting, start) = (PendingOutcomes::default(), monotonic());
+        let mut waiting = PendingOutcomes::default();
+        let start = monotonic();
         for (token, queue) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
             let mut ended = ended(token, 0, 0);
             ended.settlement.lane.queue = Name::new(queue).unwrap();
             waiting.refuse(ended.settlement, start);
         }
+
         let at = waiting.retry_at().expect("a time");
         assert_eq!(
             (tokens(waiting.next(at)), tokens(waiting.next(at))),
             (vec![1], vec![3])
         );
+
         waiting.accept(&Lane {
             queue: Name::new("b").unwrap(),
             kind: Name::new("k").unwrap(),
@@ -319,6 +346,7 @@ mod tests {
             (tokens(waiting.next(at)), tokens(waiting.next(at))),
             (vec![4], vec![])
         );
+
         // At the end the rest is released, once.
         assert!(waiting.release_refused() && !waiting.release_refused());
         let batch = waiting.next(at).expect("released");
@@ -330,12 +358,15 @@ mod tests {
 
     #[test]
     fn when_a_refused_outcome_is_written_the_others_follow_at_once() {
-        let (mut waiting, start) = (PendingOutcomes::default(), monotonic());
+        let mut waiting = PendingOutcomes::default();
+        let start = monotonic();
         for token in 1..=3 {
             waiting.refuse(ended(token, 0, 0).settlement, start);
         }
+
         let at = waiting.retry_at().expect("a time");
         assert_eq!(tokens(waiting.next(at)), [1]);
+
         waiting.accept(&ended(1, 0, 0).settlement.lane);
         assert_eq!(tokens(waiting.next(at)), [2, 3]);
         assert_eq!(

@@ -1,4 +1,5 @@
-//! A job from its claim until it is settled, and the host services (state reads, progress) that its handler uses.
+//! A job from its claim until it is settled, and the host services (state reads, progress) that its
+//! handler uses.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -28,16 +29,17 @@ pub(crate) struct ActiveJob {
     pub(crate) stop: StopSignal,
     pub(crate) log: Arc<JobLog>,
     progress: Mutex<Option<Progress>>,
-    /// Grows with each progress that the job reports.
+    /// Counts the job's progress reports.
     progress_version: AtomicU64,
     state: StateReader,
-    /// The journal of its run, if that is kept.
+    /// The journal of the attempt, if it is to be stored.
     journal: Mutex<Option<Bytes>>,
-    /// Set when its run begins, if the runner exports traces.
+    /// Set when the attempt begins, if the runner exports traces.
     pub(crate) trace: OnceLock<Arc<Trace>>,
     /// Set before a handler with steps starts.
     pub(crate) steps: OnceLock<RunSteps>,
-    /// Set if a run goes on from a receipt: the [`RunSteps::last_wait`] of the attempt that wrote it.
+    /// Set if a run resumes from a receipt: the [`RunSteps::last_wait`] of the attempt that wrote
+    /// the receipt.
     pub(crate) wait_of_receipt: OnceLock<Box<Step>>,
 }
 
@@ -75,7 +77,12 @@ impl ActiveJob {
         }
     }
 
-    /// Its token: unique in this session.
+    /// The current time on the store's clock, in milliseconds since 1970.
+    pub(crate) fn store_now_ms(&self) -> u64 {
+        self.clock.now_us() / 1_000
+    }
+
+    /// The lease token, which is unique in this session.
     pub(crate) fn token(&self) -> u64 {
         self.claimed.lease.token
     }
@@ -110,7 +117,7 @@ impl ActiveJob {
         self.outcome_bytes.store(bytes, Ordering::SeqCst);
     }
 
-    /// Keeps the journal of its run with its outcome.
+    /// Attaches the attempt's journal, which the completer writes before the outcome.
     pub(crate) fn set_journal(&self, journal: Bytes) {
         *self.journal.lock() = Some(journal);
     }
@@ -125,34 +132,39 @@ impl ActiveJob {
         })
     }
 
-    /// The id of its trace, for log lines.
+    /// The trace id in hex, for log lines.
     pub(crate) fn trace_id(&self) -> Option<String> {
-        self.trace
-            .get()
-            .map(|trace| format!("{:032x}", trace.context.trace_id))
+        let trace = self.trace.get()?;
+        Some(format!("{:032x}", trace.context.trace_id))
     }
 
-    /// Grows with each write to its log and each progress that it reports; 0 while there was none.
+    /// Grows with each log write and each progress report. 0 until the first one.
     pub(crate) fn log_version(&self) -> u64 {
         self.log.version() + self.progress_version.load(Ordering::Acquire)
     }
 
-    /// Its log so far, and its progress.
+    /// The log so far and the latest progress, for the store.
     pub(crate) fn log_write(&self) -> LogWrite {
         let has_progress = self.progress_version.load(Ordering::Acquire) > 0;
+
         let mut text = self.log.text();
-        if let Some(steps) = self.steps.get().filter(|_| !text.is_empty()) {
+        if let Some(steps) = self.steps.get()
+            && !text.is_empty()
+        {
             text.insert_str(0, &log_heading(steps.done.len() + 1));
         }
+
+        let lease = self.current_lease();
+        let progress = if has_progress {
+            self.progress.lock().clone()
+        } else {
+            None
+        };
         LogWrite {
-            lease: self.current_lease(),
+            lease,
             attempt: self.claimed.attempt,
             text,
-            progress: if has_progress {
-                self.progress.lock().clone()
-            } else {
-                None
-            },
+            progress,
         }
     }
 }
@@ -168,13 +180,14 @@ impl Deref for ActiveJob {
 #[async_trait]
 impl HostServices for ActiveJob {
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, String> {
-        let (store, bucket, keys) = (self.state.store.clone(), bucket.clone(), keys.to_vec());
-        // Not on the guests' threads: they may all be computing when the store answers.
-        let reading = self
-            .state
-            .io
-            .spawn(async move { store.read_state(&bucket, &keys).await });
-        match AbortOnDrop(reading).join().await {
+        let store = self.state.store.clone();
+        let bucket = bucket.clone();
+        let keys = keys.to_vec();
+        let read = async move { store.read_state(&bucket, &keys).await };
+
+        // Not on the guest threads: they may all be computing when the store replies.
+        let task = AbortOnDrop(self.state.io.spawn(read));
+        match task.join().await {
             Ok(Ok(found)) => Ok(found),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => {

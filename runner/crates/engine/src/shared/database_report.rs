@@ -10,52 +10,73 @@ use hourhand_telemetry::metrics::DatabaseSample;
 
 use super::served::Served;
 
+/// Kinds with the same cause share one entry of the heartbeat. Entries are sorted by these fields.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DatabaseWaitCause {
+    state: DatabaseState,
+    database: Name,
+    message: String,
+}
+
 impl Served {
     /// The databases that kinds wait for.
     pub(crate) fn database_waits(&self) -> Vec<DatabaseWait> {
-        let mut waits: BTreeMap<(DatabaseState, Name, String), BTreeSet<Name>> = BTreeMap::new();
-        for (kind, database, trouble) in self.waiting_for_databases() {
-            let message = capped(trouble.message, MESSAGE_BYTES_MAX);
-            waits
-                .entry((DatabaseState::Unavailable, database, message))
-                .or_default()
-                .insert(kind);
+        let mut waits: BTreeMap<DatabaseWaitCause, BTreeSet<Name>> = BTreeMap::new();
+
+        for waiting in self.waiting_for_databases() {
+            let cause = DatabaseWaitCause {
+                state: DatabaseState::Unavailable,
+                database: waiting.database,
+                message: capped(waiting.trouble.message, MESSAGE_BYTES_MAX),
+            };
+            waits.entry(cause).or_default().insert(waiting.kind);
         }
+
         for (database, _) in self.databases_in_use() {
-            let (name, Usage { busy, max, .. }) = (database.name(), database.usage());
+            let name = database.name();
+            let Usage { busy, max, .. } = database.usage();
             if busy < max {
                 continue;
             }
+
             let message = format!(
                 "{busy} of {max} connections are in use: shorten the statements and transactions, or raise \
                  `connections` in [databases.{name}]"
             );
-            let uses_it = |kind: &Name| {
+            let cause = DatabaseWaitCause {
+                state: DatabaseState::Busy,
+                database: name.clone(),
+                message,
+            };
+
+            let uses_database = |kind: &Name| {
                 self.handler(kind).is_some_and(|handler| {
                     handler.grants.sql.iter().any(|grant| grant.name == *name)
                 })
             };
-            waits.insert(
-                (DatabaseState::Busy, name.clone(), message),
-                self.kinds().into_iter().filter(uses_it).collect(),
-            );
+            let kinds = self.kinds().into_iter().filter(uses_database).collect();
+            waits.insert(cause, kinds);
         }
-        let wait = |((state, database, message), kinds)| DatabaseWait {
-            database,
-            state,
-            kinds: Vec::from_iter(kinds),
-            message,
-        };
-        waits.into_iter().map(wait).collect()
+
+        waits
+            .into_iter()
+            .map(|(cause, kinds)| DatabaseWait {
+                database: cause.database,
+                state: cause.state,
+                kinds: Vec::from_iter(kinds),
+                message: cause.message,
+            })
+            .collect()
     }
 
     /// The databases in use, for the metrics.
     pub(crate) fn database_samples(&self) -> Vec<DatabaseSample> {
         let waiting = self.waiting_for_databases();
         let databases = self.databases_in_use();
+
         let samples = databases.iter().map(|(database, _)| DatabaseSample {
             name: database.name().clone(),
-            is_up: waiting.iter().all(|(_, name, _)| name != database.name()),
+            is_up: waiting.iter().all(|kind| kind.database != *database.name()),
             usage: database.usage(),
         });
         samples.collect()

@@ -1,18 +1,19 @@
 //! Lets a busy runner call the store for larger batches.
 //!
-//! A call costs the store and the runner as much as several jobs in it. Jobs with requests end one by one, so each call
-//! would have only a few. Waiting for more costs no throughput while the guest threads have other work, or jobs wait
-//! for the connections to a database.
+//! A call costs the store and the runner as much as several jobs in it. Jobs that make network
+//! requests end one by one, so each call would carry only a few. Waiting for more costs no
+//! throughput while the guest threads have other work, or jobs wait for database connections.
 
 use std::time::Duration;
 
 use crate::run::executor::Executor;
 
-/// How long one wait lasts at most, and how many follow each other.
+/// The longest single wait.
 pub(crate) const STEP: Duration = Duration::from_millis(1);
+/// The maximum number of waits for one batch.
 const STEPS_MAX: u32 = 5;
 
-/// The wait for one batch.
+/// Decides how long a store call is delayed so that its batch can fill.
 #[derive(Default)]
 pub(crate) struct Gathering {
     steps: u32,
@@ -20,23 +21,27 @@ pub(crate) struct Gathering {
 }
 
 impl Gathering {
-    /// Whether to wait another [`STEP`] for a batch that has `gathered` jobs by now.
-    pub(crate) fn goes_on(&mut self, executor: &Executor, gathered: usize) -> bool {
-        let (slots, running) = (
-            executor.in_flight.slots(),
-            executor.in_flight.counts().running,
-        );
+    /// Whether to wait another [`STEP`] for a batch that has `batch_size` jobs by now.
+    pub(crate) fn goes_on(&mut self, executor: &Executor, batch_size: usize) -> bool {
+        let slots = executor.in_flight.slots();
+        let running = executor.in_flight.counts().running;
+
         if executor.served.databases.have_a_queue() {
-            return self.decide(gathered, slots, slots);
+            // Connections are the bottleneck, so the runner counts as full.
+            return self.decide(batch_size, slots, slots);
         }
-        self.decide(gathered, slots, running) && executor.pool.is_saturated()
+        self.decide(batch_size, slots, running) && executor.pool.is_saturated()
     }
 
-    /// It waits while the batch is small and grows, and most slots have jobs that can add to it.
-    fn decide(&mut self, gathered: usize, slots: usize, running: usize) -> bool {
-        let grows = self.steps == 0 || gathered > self.gathered;
-        (self.steps, self.gathered) = (self.steps + 1, gathered);
-        grows && self.steps <= STEPS_MAX && gathered < slots / 4 && running >= slots / 2
+    /// Counts a step, and returns whether waiting is likely to enlarge the batch.
+    fn decide(&mut self, batch_size: usize, slots: usize, running: usize) -> bool {
+        let is_growing = self.steps == 0 || batch_size > self.gathered;
+        self.steps += 1;
+        self.gathered = batch_size;
+
+        let is_small = batch_size < slots / 4;
+        let is_runner_busy = running >= slots / 2;
+        is_growing && self.steps <= STEPS_MAX && is_small && is_runner_busy
     }
 }
 
@@ -44,7 +49,7 @@ impl Gathering {
 mod tests {
     use super::*;
 
-    /// How many steps it waits while the batch has these sizes.
+    /// The number of waits for a batch that goes through these sizes.
     fn steps(sizes: &[usize], slots: usize, running: usize) -> usize {
         let mut batch = Gathering::default();
         sizes

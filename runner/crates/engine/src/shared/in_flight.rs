@@ -1,7 +1,8 @@
 //! The jobs in flight: prefetched, running, or ended and not yet settled. One lock, no IO.
 //!
-//! A job enters with its claim and leaves when the store has its outcome. A running job has a slot, which is free as soon as
-//! the guest returns. The whole job is kept until it is settled, so that it can be restored in a store that has lost it.
+//! A job enters with its claim and leaves when the store has its outcome. A running job has a slot,
+//! which is free as soon as the guest returns. The whole job is kept until it is settled, so that
+//! it can be restored in a store that has lost it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use super::active_job::ActiveJob;
 #[cfg(test)]
 mod tests;
 
-/// Claims pause while unsettled jobs and their outcomes use this much memory, in bytes: an outage must not exhaust memory.
+/// Claims pause while unsettled jobs and their outcomes use this much memory, in bytes: an outage
+/// must not exhaust memory.
 const ENDING_BYTES_MAX: usize = 64 << 20;
 
 /// The stage of a job in flight.
@@ -45,9 +47,9 @@ pub(crate) struct InFlight {
     inner: Mutex<Inner>,
     /// Notified when a slot comes free or a job leaves.
     pub(crate) changed: Notify,
-    /// Notified when a job comes.
+    /// Notified when a job is added.
     pub(crate) arrived: Notify,
-    /// Whether jobs were in flight since the last call of `has_worked`.
+    /// Whether jobs were in flight since the last call of [`Self::has_worked`].
     was_used: AtomicBool,
     /// How many slots must be free before a returning guest notifies `changed`.
     free_wanted: AtomicUsize,
@@ -55,28 +57,29 @@ pub(crate) struct InFlight {
 
 #[derive(Default)]
 struct Inner {
+    /// By lease token.
     entries: HashMap<u64, Entry>,
     running: usize,
     prefetched: usize,
     suspects: usize,
     /// Memory that ended jobs and their outcomes use, in bytes.
     ending_bytes: usize,
-    /// Jobs of each kind that are prefetched or run. A kind without any has no entry.
+    /// The number of prefetched and running jobs of each kind. A kind without any has no entry.
     busy: HashMap<Name, u32>,
     /// Whether any job's record number has changed since its claim.
     renumbered: bool,
 }
 
-/// What may be claimed now.
+/// How many jobs may be claimed now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Room {
     /// Jobs that are due.
     pub(crate) due: usize,
     /// Jobs that fall due in a moment.
     pub(crate) ahead: usize,
-    /// Whether the claim may include a *suspect*, a job with which runners crashed twice in a row. At most one is in flight, so
-    /// that the next crash makes a dead letter of only one job. Jobs with one crash are not limited: they recover together
-    /// after a runner was killed.
+    /// Whether the claim may include a *suspect*, a job with which runners crashed twice in a row.
+    /// At most one is in flight, so that the next crash makes a dead letter of only one job. Jobs
+    /// with one crash are not limited: they recover together after a runner was killed.
     pub(crate) suspect: bool,
 }
 
@@ -94,7 +97,6 @@ pub(crate) enum Due {
     Start(Arc<ActiveJob>),
     /// No slot is free: release it, another runner may have one.
     NoSlot(Arc<ActiveJob>),
-    /// It was released before.
     Gone,
 }
 
@@ -110,26 +112,29 @@ impl InFlight {
         }
     }
 
-    /// What may be claimed: as many due jobs as slots are free, and as many ahead as would then have a slot.
-    /// Nothing while too many outcomes wait for the store.
+    /// Allows as many due jobs as slots are free, and as many prefetched jobs as would have a slot.
+    /// Allows none while too many outcomes wait for the store.
     pub(crate) fn room(&self) -> Room {
-        let inner = self.inner.lock();
-        if inner.ending() >= 4 * self.slots + 1_000 || inner.ending_bytes >= ENDING_BYTES_MAX {
+        let table = self.inner.lock();
+
+        let unsettled_max = 4 * self.slots + 1_000;
+        if table.ending() >= unsettled_max || table.ending_bytes >= ENDING_BYTES_MAX {
             return Room {
                 due: 0,
                 ahead: 0,
                 suspect: false,
             };
         }
-        let due = self.slots - inner.running.min(self.slots);
+
+        let due = self.slots.saturating_sub(table.running);
         Room {
             due,
-            ahead: due.saturating_sub(inner.prefetched),
-            suspect: inner.suspects == 0,
+            ahead: due.saturating_sub(table.prefetched),
+            suspect: table.suspects == 0,
         }
     }
 
-    /// Jobs of a kind that are prefetched or run.
+    /// The number of prefetched and running jobs of a kind.
     pub(crate) fn busy(&self, kind: &Name) -> u32 {
         self.inner.lock().busy.get(kind).copied().unwrap_or(0)
     }
@@ -144,20 +149,19 @@ impl InFlight {
         self.inner.lock().running >= self.slots
     }
 
-    /// Takes a slot for a job that is due. False when prefetched jobs took the slots while the claim was on
-    /// its way: the job is to be released.
+    /// Adds a due job, and takes a slot for it. Returns false if prefetched jobs took the slots
+    /// during the claim. The caller must then release the job.
     pub(crate) fn start(&self, job: &Arc<ActiveJob>) -> bool {
-        let mut inner = self.inner.lock();
-        let has_slot = inner.running < self.slots;
-        inner.add(
-            job,
-            if has_slot {
-                Place::Running
-            } else {
-                Place::Ending
-            },
-        );
-        drop(inner);
+        let mut table = self.inner.lock();
+        let has_slot = table.running < self.slots;
+        let stage = if has_slot {
+            Place::Running
+        } else {
+            Place::Ending
+        };
+        table.add(job, stage);
+        drop(table);
+
         self.note_arrival();
         has_slot
     }
@@ -185,77 +189,83 @@ impl InFlight {
 
     /// Gives a slot to a prefetched job that is now due. If none is free, returns the job to be released.
     pub(crate) fn take_due(&self, token: u64) -> Due {
-        let mut inner = self.inner.lock();
-        let has_slot = inner.running < self.slots;
-        let Some(job) = inner.take_prefetched(token) else {
+        let mut table = self.inner.lock();
+        let has_slot = table.running < self.slots;
+
+        let Some(job) = table.take_prefetched(token) else {
             return Due::Gone;
         };
         if !has_slot {
             return Due::NoSlot(job);
         }
-        inner.put(token, Place::Running);
+
+        table.put(token, Place::Running);
         Due::Start(job)
     }
 
-    /// Takes out the prefetched jobs that are `wanted`, to be released.
+    /// Returns the prefetched jobs that match `filter`, and keeps them from starting. The caller
+    /// must settle them.
     pub(crate) fn take_prefetched(
         &self,
-        wanted: impl Fn(&ClaimedJob) -> bool,
+        filter: impl Fn(&ClaimedJob) -> bool,
     ) -> Vec<Arc<ActiveJob>> {
-        let mut inner = self.inner.lock();
-        let is_wanted = |entry: &&Entry| entry.place == Place::Prefetched && wanted(&entry.job);
-        let tokens: Vec<u64> = inner
+        let mut table = self.inner.lock();
+        let tokens: Vec<u64> = table
             .entries
             .values()
-            .filter(is_wanted)
+            .filter(|entry| entry.place == Place::Prefetched && filter(&entry.job))
             .map(|entry| entry.job.token())
             .collect();
+
         tokens
             .into_iter()
-            .filter_map(|token| inner.take_prefetched(token))
+            .filter_map(|token| table.take_prefetched(token))
             .collect()
     }
 
-    /// Frees the slot of a job whose guest has returned. `bytes` is the size of its unsettled outcome.
-    pub(crate) fn returned(&self, token: u64, bytes: usize) {
-        let mut inner = self.inner.lock();
-        let entry = inner
-            .entries
-            .get(&token)
-            .filter(|entry| entry.place == Place::Running);
-        if let Some(entry) = entry {
-            // Set the size first, so that `ending_bytes` grows now by as much as it shrinks when the job leaves.
-            entry.job.set_outcome_bytes(bytes);
-            inner.put(token, Place::Ending);
+    /// Frees the slot of a job whose guest has returned. The job stays until it is settled.
+    pub(crate) fn returned(&self, token: u64, outcome_bytes: usize) {
+        let mut table = self.inner.lock();
+        if let Some(entry) = table.entries.get(&token)
+            && entry.place == Place::Running
+        {
+            // Set the size first, so that the total grows now by as much as it shrinks when the job
+            // leaves.
+            entry.job.set_outcome_bytes(outcome_bytes);
+            table.put(token, Place::Ending);
         }
-        let free = self.slots - inner.running.min(self.slots);
-        drop(inner);
-        if free >= self.free_wanted.load(SeqCst) {
+
+        let free_slots = self.slots.saturating_sub(table.running);
+        drop(table);
+
+        if free_slots >= self.free_wanted.load(SeqCst) {
             self.changed.notify_one();
         }
     }
 
-    /// Resolves when a quarter of the slots is free, or after `patience`. A runner that was full waits for this, so that it
-    /// claims a batch instead of one job at a time.
-    pub(crate) async fn some_free(&self, patience: Duration) {
+    /// Resolves when a quarter of the slots is free, or after `timeout`. A runner that was full
+    /// waits for this, so that it claims a batch instead of one job at a time.
+    pub(crate) async fn some_free(&self, timeout: Duration) {
         let wanted = (self.slots / 4).max(1);
         self.free_wanted.store(wanted, SeqCst);
+
         let enough = async {
-            while self.slots - self.inner.lock().running.min(self.slots) < wanted {
+            while self.slots.saturating_sub(self.inner.lock().running) < wanted {
                 self.changed.notified().await;
             }
         };
-        let _ = tokio::time::timeout(patience, enough).await;
+
+        let _ = tokio::time::timeout(timeout, enough).await;
         self.free_wanted.store(1, SeqCst);
     }
 
     /// Removes jobs whose outcomes the store has answered.
     pub(crate) fn settled(&self, tokens: impl IntoIterator<Item = u64>) {
-        let mut inner = self.inner.lock();
+        let mut table = self.inner.lock();
         for token in tokens {
-            inner.remove(token);
+            table.remove(token);
         }
-        drop(inner);
+        drop(table);
         self.changed.notify_one();
     }
 
@@ -274,36 +284,41 @@ impl InFlight {
 
     /// Sets the record number of a job.
     pub(crate) fn renumber(&self, token: u64, record: u64) {
-        let mut inner = self.inner.lock();
-        let has_changed = inner
+        let mut table = self.inner.lock();
+        let has_changed = table
             .entries
             .get(&token)
             .is_some_and(|entry| entry.job.renumber(record));
-        inner.renumbered |= has_changed;
+        table.renumbered |= has_changed;
     }
 
     /// Updates the settlements' leases to the current record numbers of their jobs.
     pub(crate) fn update_records(&self, settlements: &mut [Settlement]) {
-        let inner = self.inner.lock();
-        for settlement in settlements.iter_mut().filter(|_| inner.renumbered) {
-            if let Some(entry) = inner.entries.get(&settlement.lease.token) {
+        let table = self.inner.lock();
+        if !table.renumbered {
+            return;
+        }
+
+        for settlement in settlements {
+            if let Some(entry) = table.entries.get(&settlement.lease.token) {
                 settlement.lease = entry.job.current_lease();
             }
         }
     }
 
-    /// Gives up a job that another runner now owns: removes it if prefetched, stops it if running. A pending outcome is left to
-    /// the store, which rejects it.
+    /// Gives up a job that another runner now owns: removes it if prefetched, stops it if running.
+    /// A pending outcome is left to the store, which rejects it.
     pub(crate) fn give_up(&self, token: u64) {
-        let mut inner = self.inner.lock();
-        let Some(entry) = inner.entries.get(&token) else {
+        let mut table = self.inner.lock();
+        let Some(entry) = table.entries.get(&token) else {
             return;
         };
+
         match entry.place {
             Place::Running => entry.job.stop.stop(Stop::Lost),
             Place::Prefetched => {
-                inner.remove(token);
-                drop(inner);
+                table.remove(token);
+                drop(table);
                 self.changed.notify_one();
             }
             Place::Ending => {}
@@ -312,34 +327,33 @@ impl InFlight {
 
     /// The tokens of the prefetched and running jobs.
     pub(crate) fn working(&self) -> HashSet<u64> {
-        let inner = self.inner.lock();
-        let working = inner
+        let table = self.inner.lock();
+        let active = table
             .entries
             .iter()
             .filter(|(_, entry)| entry.place != Place::Ending);
-        working.map(|(token, _)| *token).collect()
+        active.map(|(token, _)| *token).collect()
     }
 
     /// Asks a running job to stop.
-    pub(crate) fn stop(&self, token: u64, stop: Stop) {
+    pub(crate) fn stop(&self, token: u64, reason: Stop) {
         if let Some(entry) = self.inner.lock().entries.get(&token)
             && entry.place == Place::Running
         {
-            entry.job.stop.stop(stop);
+            entry.job.stop.stop(reason);
         }
     }
 
     /// Asks all running jobs to stop.
-    pub(crate) fn stop_all(&self, stop: Stop) {
+    pub(crate) fn stop_all(&self, reason: Stop) {
         for job in self.running() {
-            job.stop.stop(stop);
+            job.stop.stop(reason);
         }
     }
 
-    /// All running jobs.
     pub(crate) fn running(&self) -> Vec<Arc<ActiveJob>> {
-        let inner = self.inner.lock();
-        let running = inner
+        let table = self.inner.lock();
+        let running = table
             .entries
             .values()
             .filter(|entry| entry.place == Place::Running);
@@ -349,6 +363,7 @@ impl InFlight {
     /// The running jobs of each kind. `now_ms` is the store's clock.
     pub(crate) fn slots_by_kind(&self, now_ms: u64) -> BTreeMap<Name, SlotUse> {
         let mut kinds: BTreeMap<Name, SlotUse> = BTreeMap::new();
+
         for job in self.running() {
             let oldest_seconds = now_ms.saturating_sub(job.taken_ms) / 1_000;
             kinds.entry(job.job.kind.clone()).or_default().add(SlotUse {
@@ -359,41 +374,35 @@ impl InFlight {
         kinds
     }
 
-    /// The job with this token.
     pub(crate) fn get(&self, token: u64) -> Option<Arc<ActiveJob>> {
-        self.inner
-            .lock()
+        let table = self.inner.lock();
+        table
             .entries
             .get(&token)
             .map(|entry| Arc::clone(&entry.job))
     }
 
-    /// Whether a job with this token is here.
     pub(crate) fn has(&self, token: u64) -> bool {
         self.inner.lock().entries.contains_key(&token)
     }
 
     /// The number of jobs in each stage.
     pub(crate) fn counts(&self) -> InFlightCounts {
-        let inner = self.inner.lock();
+        let table = self.inner.lock();
         InFlightCounts {
-            prefetched: inner.prefetched,
-            running: inner.running,
-            ending: inner.ending(),
+            prefetched: table.prefetched,
+            running: table.running,
+            ending: table.ending(),
         }
     }
 
     /// Slot usage, for metrics.
     pub(crate) fn use_of_slots(&self) -> Slots {
-        let InFlightCounts {
-            prefetched,
-            running,
-            ..
-        } = self.counts();
+        let counts = self.counts();
         Slots {
             all: self.slots,
-            running,
-            prefetched,
+            running: counts.running,
+            prefetched: counts.prefetched,
         }
     }
 
@@ -407,61 +416,79 @@ impl Inner {
         self.entries.len() - self.running - self.prefetched
     }
 
-    fn add(&mut self, job: &Arc<ActiveJob>, place: Place) {
+    fn add(&mut self, job: &Arc<ActiveJob>, stage: Place) {
         self.suspects += usize::from(job.is_suspect());
-        self.count(job, place, true);
-        self.entries.insert(
-            job.token(),
-            Entry {
-                job: Arc::clone(job),
-                place,
-            },
-        );
+        self.increment_counters(job, stage);
+
+        let entry = Entry {
+            job: Arc::clone(job),
+            place: stage,
+        };
+        self.entries.insert(job.token(), entry);
     }
 
     fn remove(&mut self, token: u64) {
-        if let Some(Entry { job, place }) = self.entries.remove(&token) {
-            self.suspects -= usize::from(job.is_suspect());
-            self.count(&job, place, false);
+        if let Some(entry) = self.entries.remove(&token) {
+            self.suspects -= usize::from(entry.job.is_suspect());
+            self.decrement_counters(&entry.job, entry.place);
         }
     }
 
-    /// Moves a job to another stage.
-    fn put(&mut self, token: u64, place: Place) {
+    fn put(&mut self, token: u64, stage: Place) {
         let Some(entry) = self.entries.get_mut(&token) else {
             return;
         };
-        let (job, before) = (
-            Arc::clone(&entry.job),
-            std::mem::replace(&mut entry.place, place),
-        );
-        self.count(&job, before, false);
-        self.count(&job, place, true);
+        let job = Arc::clone(&entry.job);
+        let old_stage = std::mem::replace(&mut entry.place, stage);
+
+        self.decrement_counters(&job, old_stage);
+        self.increment_counters(&job, stage);
     }
 
-    /// Updates the counters for a job that enters (`comes`) or leaves a stage.
-    fn count(&mut self, job: &ActiveJob, place: Place, comes: bool) {
-        let change = |count: &mut usize, by: usize| if comes { *count += by } else { *count -= by };
-        match place {
-            Place::Prefetched => change(&mut self.prefetched, 1),
-            Place::Running => change(&mut self.running, 1),
-            Place::Ending => return change(&mut self.ending_bytes, job.ending_bytes()),
+    /// Counts a job that enters a stage.
+    fn increment_counters(&mut self, job: &ActiveJob, stage: Place) {
+        match stage {
+            Place::Prefetched => self.prefetched += 1,
+            Place::Running => self.running += 1,
+            Place::Ending => {
+                self.ending_bytes += job.ending_bytes();
+                return;
+            }
         }
+
         let kind = &job.job.kind;
         match self.busy.get_mut(kind) {
-            Some(busy) if comes => *busy += 1,
+            Some(count) => *count += 1,
+            None => _ = self.busy.insert(kind.clone(), 1),
+        }
+    }
+
+    /// Stops counting a job that leaves a stage.
+    fn decrement_counters(&mut self, job: &ActiveJob, stage: Place) {
+        match stage {
+            Place::Prefetched => self.prefetched -= 1,
+            Place::Running => self.running -= 1,
+            Place::Ending => {
+                self.ending_bytes -= job.ending_bytes();
+                return;
+            }
+        }
+
+        let kind = &job.job.kind;
+        match self.busy.get_mut(kind) {
             Some(1) => _ = self.busy.remove(kind),
-            Some(busy) => *busy -= 1,
-            None if comes => _ = self.busy.insert(kind.clone(), 1),
+            Some(count) => *count -= 1,
             None => {}
         }
     }
 
+    /// Moves a prefetched job to [`Place::Ending`]. `None` if the job is not prefetched.
     fn take_prefetched(&mut self, token: u64) -> Option<Arc<ActiveJob>> {
-        let entry = self
-            .entries
-            .get(&token)
-            .filter(|entry| entry.place == Place::Prefetched)?;
+        let entry = self.entries.get(&token)?;
+        if entry.place != Place::Prefetched {
+            return None;
+        }
+
         let job = Arc::clone(&entry.job);
         self.put(token, Place::Ending);
         Some(job)

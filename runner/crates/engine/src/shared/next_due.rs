@@ -15,12 +15,19 @@ pub(crate) struct NextDue {
     pub(crate) served: Arc<Served>,
     lanes: Mutex<Lanes>,
     changed: Notify,
-    /// The store's list of lanes is to be read again.
+    /// The store's list of lanes must be reread.
     list_wanted: AtomicBool,
-    /// Signals may have been lost: all lanes are to be looked at once the list is read.
+    /// Signals may have been lost: all lanes must be rechecked once the list is read.
     all_wanted: AtomicBool,
     /// How many lanes the store listed at the last heartbeat.
     listed: AtomicU64,
+}
+
+/// How much of its view of the lanes the claimer must refresh.
+pub(crate) struct LaneRefreshRequest {
+    pub(crate) reread_list: bool,
+    /// Recheck all lanes after the list is read.
+    pub(crate) recheck_all: bool,
 }
 
 impl NextDue {
@@ -61,23 +68,27 @@ impl NextDue {
         if !self.served.has(lane) {
             return;
         }
-        if !self.lanes().signalled(lane, due_ms) {
+
+        let is_known_kind = self.lanes().signalled(lane, due_ms);
+        if !is_known_kind {
             self.list_wanted.store(true, Relaxed);
         }
         self.wake();
     }
 
-    /// Handles the store's report of the next due times after other runners' claims. Usually the claimer need not wake.
+    /// Handles the store's signal with the next due times after other runners' claims. Usually the
+    /// claimer need not wake.
     pub(crate) fn told(&self, heads: &[(Lane, Option<u64>)]) {
         let mut lanes = self.lanes();
-        let before = lanes.next_ms();
-        heads
-            .iter()
-            .for_each(|(lane, next_ms)| lanes.told(lane, *next_ms));
-        // This runner may be among the first to check for the new first job, which can be earlier than its planned wake-up.
-        if lanes
-            .next_ms()
-            .is_some_and(|next| before.is_none_or(|before| next < before))
+        let old_check_ms = lanes.next_ms();
+        for (lane, next_ms) in heads {
+            lanes.told(lane, *next_ms);
+        }
+
+        // This runner may be among the first to check for the new first job, which can be earlier
+        // than its planned wake-up.
+        if let Some(check_ms) = lanes.next_ms()
+            && old_check_ms.is_none_or(|old_ms| check_ms < old_ms)
         {
             self.wake();
         }
@@ -88,19 +99,22 @@ impl NextDue {
         if let Some(next_ms) = pulse.next_due_ms {
             self.lanes().watched(lanes, next_ms);
         }
-        if self.listed.swap(pulse.lanes, Relaxed) != pulse.lanes {
+
+        let old_lane_count = self.listed.swap(pulse.lanes, Relaxed);
+        if old_lane_count != pulse.lanes {
             self.list_wanted.store(true, Relaxed);
         }
-        // The store's clock may have advanced more than the monotonic one, for example after this machine slept.
+
+        // The store's clock may have advanced more than the monotonic one, for example after this
+        // machine slept.
         self.wake();
     }
 
-    /// Whether the store's list of lanes must be reread, and whether all lanes must then be rechecked.
-    pub(crate) fn wanted(&self) -> (bool, bool) {
-        (
-            self.list_wanted.load(Relaxed),
-            self.all_wanted.load(Relaxed),
-        )
+    pub(crate) fn wanted(&self) -> LaneRefreshRequest {
+        LaneRefreshRequest {
+            reread_list: self.list_wanted.load(Relaxed),
+            recheck_all: self.all_wanted.load(Relaxed),
+        }
     }
 
     /// Reads the store's list of lanes.
@@ -110,24 +124,27 @@ impl NextDue {
     pub(crate) async fn read_list(&self, store: &dyn Store) -> Result<(), StoreError> {
         // Clear the flags first: a request that arrives from now on may be newer than the list.
         self.list_wanted.store(false, Relaxed);
-        let all = self.all_wanted.swap(false, Relaxed);
+        let recheck_all = self.all_wanted.swap(false, Relaxed);
+
         let snapshot = self.served.registry.snapshot();
-        let versions = snapshot.handlers_and_candidates().map(|(_, it)| it);
-        let with_state = versions.filter(|handler| handler.steps || handler.grants.state.is_some());
-        with_state.for_each(|it| store.expect_state(&it.kind));
+        for (_, handler) in snapshot.handlers_and_candidates() {
+            if handler.steps || handler.grants.state.is_some() {
+                store.expect_state(&handler.kind);
+            }
+        }
+
         let listed = store.lanes().await.inspect_err(|_| {
             self.list_wanted.store(true, Relaxed);
-            self.all_wanted.fetch_or(all, Relaxed);
+            self.all_wanted.fetch_or(recheck_all, Relaxed);
         })?;
+
         // New kinds make a new snapshot, for which the list is read again.
-        self.served.registry.cover(
-            listed
-                .iter()
-                .map(|lane| &lane.kind)
-                .filter(|kind| self.served.wants(kind)),
-        );
+        let listed_kinds = listed.iter().map(|lane| &lane.kind);
+        let wanted_kinds = listed_kinds.filter(|kind| self.served.wants(kind));
+        self.served.registry.cover(wanted_kinds);
+
         self.lanes()
-            .learn(listed, &snapshot, |lane| self.served.has(lane), all);
+            .learn(listed, &snapshot, |lane| self.served.has(lane), recheck_all);
         Ok(())
     }
 }

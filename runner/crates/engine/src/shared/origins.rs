@@ -1,5 +1,5 @@
-//! The servers of webhooks, by origin. A job is claimed only when its server has a place for it, so the others wait in
-//! the store, where they use no attempt, slot or timeout.
+//! The servers of webhooks, by origin. A job is claimed only when its server has capacity for it.
+//! The other jobs wait in the store, where they use no attempt, slot or timeout.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_core::outcome::capped;
-use hourhand_fleet::database_wait::{DatabaseState as State, MESSAGE_BYTES_MAX};
+use hourhand_fleet::database_wait::{DatabaseState, MESSAGE_BYTES_MAX};
 use hourhand_fleet::origin_wait::OriginWait;
 use hourhand_handlers::{Handler, Snapshot};
 use hourhand_sandbox::Probe;
@@ -19,6 +19,7 @@ pub(crate) use self::server::{End, Request};
 use self::server::{Server, Want};
 use self::turns::Turns;
 pub(crate) use self::turns::{HeldTurn, Turn};
+use super::earliest;
 use super::in_flight::{InFlight, Room};
 use super::served::Served;
 
@@ -29,41 +30,56 @@ mod server;
 mod tests;
 mod turns;
 
-/// How long a server counts as busy after a claim got no place. A claimer that waits looks once a second.
+/// How long a server counts as busy after it had no capacity for a claim. A waiting claimer polls
+/// once a second.
 const BUSY_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct Origins(Mutex<HashMap<Origin, Server>>);
 
-/// What one claim may take of the kinds that are webhooks.
+/// How many webhook jobs one claim may take.
 #[derive(Default)]
 pub(crate) struct Shares {
-    /// The most jobs of each kind.
+    /// By kind.
     pub(crate) most: BTreeMap<Name, u32>,
-    /// For each origin whose kinds could take more than it has: its places, and those kinds by their turn.
-    contested: Vec<(u32, Vec<Name>)>,
-    /// When a pause ends that holds a kind back.
+    contested: Vec<OversubscribedOrigin>,
+    /// When the first pause ends that holds a kind back.
     pub(crate) opens_at: Option<Monotonic>,
 }
 
+/// An origin whose kinds together could take more jobs than it has capacity for.
+struct OversubscribedOrigin {
+    capacity: u32,
+    /// In the order in which they get the capacity.
+    kinds: Vec<Name>,
+}
+
 impl Shares {
-    /// Cuts a claim down to contested places. The store then gives them out by priority, and else in the lanes' order.
-    pub(crate) fn bound(&self, room: &mut Room, lanes: &mut [LaneClaim]) {
-        for (places, kinds) in &self.contested {
-            (room.due, room.ahead) = (room.due.min(*places as usize), 0);
-            // All other lanes keep their positions.
-            let turn = |claim: &LaneClaim| kinds.iter().position(|kind| *kind == claim.lane.kind);
-            let mut own: Vec<LaneClaim> = lanes
+    /// Cuts a claim down to the capacity of oversubscribed origins, and sorts their lanes. The
+    /// store then picks jobs by priority, and otherwise in the lanes' order.
+    pub(crate) fn bound(&self, capacity: &mut Room, lanes: &mut [LaneClaim]) {
+        for origin in &self.contested {
+            capacity.due = capacity.due.min(origin.capacity as usize);
+            capacity.ahead = 0;
+
+            let rank = |claim: &LaneClaim| {
+                origin
+                    .kinds
+                    .iter()
+                    .position(|kind| *kind == claim.lane.kind)
+            };
+            let mut sorted: Vec<LaneClaim> = lanes
                 .iter()
-                .filter(|it| turn(it).is_some())
+                .filter(|claim| rank(claim).is_some())
                 .cloned()
                 .collect();
-            own.sort_by_cached_key(turn);
-            lanes
-                .iter_mut()
-                .filter(|it| turn(it).is_some())
-                .zip(own)
-                .for_each(|(at, claim)| *at = claim);
+            sorted.sort_by_cached_key(rank);
+
+            // All other lanes keep their positions.
+            let positions = lanes.iter_mut().filter(|claim| rank(claim).is_some());
+            for (position, claim) in positions.zip(sorted) {
+                *position = claim;
+            }
         }
     }
 }
@@ -73,63 +89,75 @@ pub(crate) fn origin_of(handler: &Handler) -> Option<&Origin> {
 }
 
 impl Served {
-    /// How many jobs one claim may take of each of these kinds that is a webhook. `most` has their other limits.
+    /// How many jobs one claim may take of each of these kinds that is a webhook. `other_limit`
+    /// returns a kind's limit without regard to its server.
     pub(crate) fn shares_of_origins<'a>(
         &self,
         kinds: impl Iterator<Item = &'a Name>,
-        most: impl Fn(&Name) -> Option<u32>,
+        other_limit: impl Fn(&Name) -> Option<u32>,
         in_flight: &InFlight,
     ) -> Shares {
-        let (snapshot, mut shares) = (self.registry.snapshot(), Shares::default());
-        let mut all: HashMap<&Origin, Vec<Want<'_>>> = HashMap::new();
+        let snapshot = self.registry.snapshot();
+        let mut limits = Shares::default();
+
+        let mut demands_by_origin: HashMap<&Origin, Vec<Want<'_>>> = HashMap::new();
         for (kind, versions) in kinds.filter_map(|kind| snapshot.kinds.get_key_value(kind)) {
             let handler = &versions.stable;
             let Some(origin) = origin_of(handler) else {
                 continue;
             };
-            let (most, busy) = (most(kind).unwrap_or(u32::MAX), in_flight.busy(kind));
-            shares.most.insert(kind.clone(), 0);
-            if most > 0 {
-                all.entry(origin).or_default().push(Want {
-                    kind,
-                    weight: handler.weight,
-                    busy,
-                    most,
-                    manifest: &handler.name,
-                });
+
+            let demand = Want {
+                kind,
+                manifest: &handler.name,
+                weight: handler.weight,
+                most: other_limit(kind).unwrap_or(u32::MAX),
+                busy: in_flight.busy(kind),
+            };
+            limits.most.insert(kind.clone(), 0);
+            if demand.most > 0 {
+                demands_by_origin.entry(origin).or_default().push(demand);
             }
         }
-        for (origin, mut wants) in all {
-            let its = || {
+
+        for (origin, mut demands) in demands_by_origin {
+            let origin_handlers = || {
                 snapshot
                     .handlers()
                     .filter(|(_, handler)| origin_of(handler) == Some(origin))
             };
-            let fixed = its()
+            let fixed_limit = origin_handlers()
                 .filter_map(|(_, handler)| handler.grants.webhook.as_ref()?.parallel)
                 .min();
-            let busy = its().map(|(kind, _)| in_flight.busy(kind)).sum();
+            let claimed = origin_handlers()
+                .map(|(kind, _)| in_flight.busy(kind))
+                .sum();
+
             let now = monotonic();
-            let (free, opens_at) = self.origins.with(origin, |it| {
-                (it.share(&mut wants, busy, fixed, now), it.opens_at(now))
+            let capacity = self.origins.with(origin, |server| {
+                let capacity = server.share(&mut demands, claimed, fixed_limit, now);
+                limits.opens_at = earliest(limits.opens_at, server.opens_at(now));
+                capacity
             });
-            shares.opens_at = shares.opens_at.into_iter().chain(opens_at).min();
-            shares
-                .most
-                .extend(wants.iter().map(|want| (want.kind.clone(), want.most)));
-            if wants.iter().map(|want| want.most).sum::<u32>() > free {
-                shares
+
+            for demand in &demands {
+                limits.most.insert(demand.kind.clone(), demand.most);
+            }
+            let total_demand: u32 = demands.iter().map(|demand| demand.most).sum();
+            if total_demand > capacity {
+                let kinds = demands.iter().map(|demand| demand.kind.clone()).collect();
+                limits
                     .contested
-                    .push((free, wants.iter().map(|want| want.kind.clone()).collect()));
+                    .push(OversubscribedOrigin { capacity, kinds });
             }
         }
-        shares
+        limits
     }
 }
 
 impl Origins {
-    fn with<T>(&self, origin: &Origin, act: impl FnOnce(&mut Server) -> T) -> T {
-        act(self.0.lock().entry(origin.clone()).or_default())
+    fn with<T>(&self, origin: &Origin, action: impl FnOnce(&mut Server) -> T) -> T {
+        action(self.0.lock().entry(origin.clone()).or_default())
     }
 
     /// Counts a request, until [`Self::end`].
@@ -148,7 +176,7 @@ impl Origins {
         self.with(origin, |server| server.turns.clone())
     }
 
-    /// Returns why the job of this probe must not be sent, if so.
+    /// Records the result of a probe. Returns the reason if the probe's job must not be sent.
     pub(crate) fn probed(&self, origin: &Origin, manifest: &str, probe: Probe) -> Option<String> {
         self.with_log(origin, manifest, |server| {
             server.probed(manifest, probe, monotonic())
@@ -156,13 +184,19 @@ impl Origins {
     }
 
     /// Like [`Self::with`], and logs the beginning and the end of an outage.
-    fn with_log<T>(&self, origin: &Origin, handler: &str, act: impl FnOnce(&mut Server) -> T) -> T {
+    fn with_log<T>(
+        &self,
+        origin: &Origin,
+        handler: &str,
+        action: impl FnOnce(&mut Server) -> T,
+    ) -> T {
         self.with(origin, |server| {
             let was_down = server.outage_cause(handler).is_some();
-            let result = act(server);
+            let result = action(server);
+
             match server.outage_cause(handler) {
-                Some(why) if !was_down => {
-                    tracing::warn!(%origin, handler, why, "application unavailable: its jobs wait")
+                Some(cause) if !was_down => {
+                    tracing::warn!(%origin, handler, why = cause, "application unavailable: its jobs wait")
                 }
                 None if was_down => tracing::info!(%origin, handler, "application available again"),
                 _ => {}
@@ -173,42 +207,40 @@ impl Origins {
 
     /// The servers that kinds wait for. Also forgets those that are idle.
     pub(crate) fn waits(&self, snapshot: &Snapshot, now: Monotonic) -> Vec<OriginWait> {
-        let (mut servers, mut waits) = (self.0.lock(), BTreeMap::new());
+        let mut servers = self.0.lock();
         servers.retain(|_, server| server.tidy(now));
+
+        let mut waits = BTreeMap::new();
         for (origin, server) in &*servers {
-            let busy = format!("it takes no more requests now, with {} open", server.open());
+            let busy_message =
+                format!("it takes no more requests now, with {} open", server.open());
+
             for (name, kind) in &server.kinds {
-                let Some(handler) = snapshot
-                    .handler(name)
-                    .filter(|it| origin_of(it) == Some(origin))
-                else {
+                let Some(handler) = snapshot.handler(name) else {
                     continue;
                 };
-                let (state, why) = match server.outage_cause(&handler.name).or(kind.stuck_job(now))
-                {
-                    Some(why) => (State::Unavailable, why),
-                    None if server.keeps_refusing()
-                        || kind.refused.is_some_and(|at| now < at + BUSY_FOR) =>
-                    {
-                        (State::Busy, &*busy)
+                if origin_of(handler) != Some(origin) {
+                    continue;
+                }
+
+                let failure = server.outage_cause(&handler.name).or(kind.stuck_job(now));
+                let was_held_back = kind.refused.is_some_and(|at| now < at + BUSY_FOR);
+                let (state, cause) = match failure {
+                    Some(cause) => (DatabaseState::Unavailable, cause),
+                    None if server.keeps_refusing() || was_held_back => {
+                        (DatabaseState::Busy, &*busy_message)
                     }
                     None => continue,
                 };
-                let (origin, message) = (
-                    origin.to_string(),
-                    capped(why.to_owned(), MESSAGE_BYTES_MAX),
-                );
-                let new = OriginWait {
-                    origin: origin.clone(),
+
+                let key = (state, origin.to_string(), cause.to_owned());
+                let wait = waits.entry(key).or_insert_with(|| OriginWait {
+                    origin: origin.to_string(),
                     state,
                     kinds: Vec::new(),
-                    message,
-                };
-                waits
-                    .entry((state, origin, why.to_owned()))
-                    .or_insert(new)
-                    .kinds
-                    .push(name.clone());
+                    message: capped(cause.to_owned(), MESSAGE_BYTES_MAX),
+                });
+                wait.kinds.push(name.clone());
             }
         }
         waits.into_values().collect()

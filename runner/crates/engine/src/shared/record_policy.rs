@@ -1,4 +1,5 @@
-//! How long the store keeps jobs that finish on this runner: the runner's settings, overridden by the handler's manifest.
+//! How long the store keeps jobs that finish on this runner: the runner's settings, overridden by
+//! the handler's manifest.
 
 use bytes::Bytes;
 use hourhand_config::RunSettings;
@@ -37,18 +38,14 @@ impl RecordPolicy {
         outcome: Outcome,
         run: Option<RunFacts>,
     ) -> Settlement {
-        let retention = match outcome {
+        let mut retention = match outcome {
             Outcome::Dead { .. } => self.dead_of(handler),
-            _ => handler
-                .map(|handler| handler.retention_finished)
-                .unwrap_or_default()
-                .over(self.finished),
+            _ => self.finished_retention(handler),
         };
-        let retention = if claimed.job.is_awaited() {
-            retention.for_awaited()
-        } else {
-            retention
-        };
+        if claimed.job.is_awaited() {
+            retention = retention.for_awaited();
+        }
+
         Settlement {
             lease: claimed.lease.clone(),
             lane: claimed.lane.clone(),
@@ -61,12 +58,13 @@ impl RecordPolicy {
         }
     }
 
-    /// Releases a job that never started: back to its place, the attempt doesn't count.
+    /// Builds the settlement that releases a job that never started. The job keeps its position,
+    /// and uses no attempt.
     pub(crate) fn release(&self, claimed: &ClaimedJob) -> Settlement {
         self.settlement(claimed, None, Outcome::Released { message: None }, None)
     }
 
-    /// Releases a lease whose job is not in flight here.
+    /// Builds the settlement that releases a lease whose job is not in flight here.
     pub(crate) fn release_lease(&self, lease: Lease, lane: Lane) -> Settlement {
         Settlement {
             lease,
@@ -82,40 +80,43 @@ impl RecordPolicy {
 
     /// How long a dead letter of a kind is kept.
     pub(crate) fn dead_of(&self, handler: Option<&Handler>) -> Retention {
-        handler
-            .map(|handler| handler.retention_dead)
-            .unwrap_or_default()
-            .over(self.dead)
+        let from_manifest = handler.map(|handler| handler.retention_dead);
+        from_manifest.unwrap_or_default().over(self.dead)
     }
 
-    /// How long a finished job's id is remembered. The job's own `id_until` comes first. An id that the sandbox generated is
-    /// not remembered, because its job is enqueued with the parent's completion, which commits only once. This leaves all the
-    /// id memory to ids that users chose.
+    /// How long a completed or cancelled job of a kind is kept.
+    fn finished_retention(&self, handler: Option<&Handler>) -> Retention {
+        let from_manifest = handler.map(|handler| handler.retention_finished);
+        from_manifest.unwrap_or_default().over(self.finished)
+    }
+
+    /// How long a finished job's id is remembered. The job's own `id_until` comes first.
+    ///
+    /// An id that the sandbox generated is not remembered, because its job is enqueued with the
+    /// parent's completion, which commits only once. This leaves all the id memory to ids that
+    /// users chose.
     fn id_memory_of(&self, job: &Job) -> IdMemory {
-        if let Some(age_ms) = job.id_stays_ms(clock::wall_ms()) {
-            return IdMemory {
-                age_ms,
-                ..self.id_memory
-            };
-        }
-        if job.has_made_id() {
-            IdMemory {
-                age_ms: 0,
-                ..self.id_memory
-            }
-        } else {
-            self.id_memory
+        let age_ms = match job.id_stays_ms(clock::wall_ms()) {
+            Some(age_ms) => age_ms,
+            None if job.has_made_id() => 0,
+            None => self.id_memory.age_ms,
+        };
+
+        IdMemory {
+            age_ms,
+            ..self.id_memory
         }
     }
 }
 
-/// Marks the follow-up jobs whose ids the attempt has generated. Journals and receipts have those jobs without the mark.
-pub(crate) fn mark_made_ids(Settlement { lease, effects, .. }: &mut Settlement) {
-    if let Some(effects) = effects
-        .as_mut()
-        .filter(|effects| !effects.children.is_empty())
+/// Marks the follow-up jobs whose ids the attempt has generated. Journals and receipts have those
+/// jobs without the mark.
+pub(crate) fn mark_made_ids(settlement: &mut Settlement) {
+    if let Some(effects) = &mut settlement.effects
+        && !effects.children.is_empty()
     {
-        set_made_ids(&mut effects.children, &run_id(lease).id_prefix());
+        let id_prefix = run_id(&settlement.lease).id_prefix();
+        set_made_ids(&mut effects.children, &id_prefix);
     }
 }
 

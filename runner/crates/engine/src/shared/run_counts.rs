@@ -30,7 +30,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 const FOLD_EVERY: Duration = Duration::from_secs(120);
 /// Other runners may still report counts for so many past minutes.
 const MINUTES_OPEN: u64 = 2;
-/// Most counts that wait for a report. Further kinds are counted together.
+/// The maximum number of unreported counts. Further kinds are counted together.
 const WAITING_MAX: usize = 500;
 
 /// This runner's run counts, buffered until they are reported.
@@ -46,7 +46,8 @@ pub(crate) struct RunCounts {
     pub(crate) of_canaries: CanaryRuns,
     /// Allows one report at a time.
     report: tokio::sync::Mutex<Report>,
-    /// The first minute that the history may lack. At first it is 0: the runner before this one may have been killed.
+    /// The first minute that the history may lack. It starts at 0, because the runner before this
+    /// one may have been killed.
     unfolded: AtomicU64,
 }
 
@@ -55,8 +56,9 @@ pub(crate) struct RunCounts {
 struct Waiting {
     /// For each kind, its minutes and handlers.
     own: BTreeMap<Name, Vec<KindMinute>>,
-    /// How many there are in `own`.
+    /// The number of counts in [`Self::own`].
     len: usize,
+    /// One count for each minute, shared by all kinds beyond [`WAITING_MAX`].
     others: Vec<KindMinute>,
 }
 
@@ -69,7 +71,8 @@ struct Report {
 }
 
 impl RunCounts {
-    /// Counts these settled outcomes under `minute`. `has_failed` returns whether an earlier attempt of the job has failed.
+    /// Counts these settled outcomes under `minute`. `has_failed` returns whether an earlier
+    /// attempt of the job has failed.
     pub(crate) fn settled(
         &self,
         settlements: &[Settlement],
@@ -77,12 +80,12 @@ impl RunCounts {
         minute: u64,
         has_failed: impl Fn(&Settlement) -> bool,
     ) {
-        let mut waiting = self.waiting.lock();
+        let mut unreported = self.waiting.lock();
         for (settlement, answer) in settlements.iter().zip(answers) {
             if *answer != Settled::Stale {
                 let kind = settlement.lane.served_kind();
                 let handler = settlement.run.as_ref().map_or("", |run| &run.handler);
-                waiting.of(minute, &kind, handler, |counts| {
+                unreported.of(minute, &kind, handler, |counts| {
                     counts.settled(settlement, *answer);
                     match settlement.outcome {
                         Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
@@ -99,17 +102,17 @@ impl RunCounts {
 
             if let Some((counted_as, ends)) = self.of_canaries.settled(settlement, *answer) {
                 for end in ends {
-                    waiting.of(minute, &counted_as.kind, &counted_as.name, |counts| {
+                    unreported.of(minute, &counted_as.kind, &counted_as.name, |counts| {
                         counts.of_canary(end)
                     });
                 }
             }
         }
-        drop(waiting);
+        drop(unreported);
         self.arrived.notify_one();
     }
 
-    /// Counts for a canary at once.
+    /// Adds a count for a canary, without waiting for a settlement.
     pub(crate) fn of_canary(&self, minute: u64, kind: &Name, counted_as: &str, count: CanaryCount) {
         self.waiting
             .lock()
@@ -117,21 +120,23 @@ impl RunCounts {
         self.arrived.notify_one();
     }
 
-    /// What a heartbeat reports in this minute. Forgets older counts.
+    /// The recent runs and expired jobs, for the heartbeat in this minute. Forgets older counts.
     pub(crate) fn work(&self, minute: u64, slots: BTreeMap<Name, SlotUse>) -> Work {
         let mut reported = self.reported.lock();
         // The store's clock may have been set back.
-        reported.retain(|(then, _), _| then.abs_diff(minute) < LATELY);
+        reported.retain(|(counted_minute, _), _| counted_minute.abs_diff(minute) < LATELY);
         let mut kinds: BTreeMap<&str, Runs> = BTreeMap::new();
         for ((_, kind), runs) in &*reported {
             kinds.entry(kind).or_default().add(*runs);
         }
+
         let mut by_minute = self.expired.lock();
-        by_minute.retain(|(then, _), _| then.abs_diff(minute) < EXPIRED_LATELY);
+        by_minute.retain(|(counted_minute, _), _| counted_minute.abs_diff(minute) < EXPIRED_LATELY);
         let mut expired = BTreeMap::new();
         for ((_, kind), jobs) in &*by_minute {
             *expired.entry(kind.clone()).or_default() += jobs;
         }
+
         Work::new(kinds, slots, expired)
     }
 
@@ -140,12 +145,10 @@ impl RunCounts {
         for counts in new.iter().filter(|counts| counts.expired() > 0) {
             let jobs = counts.expired();
             tracing::warn!(kind = %counts.kind, jobs, "jobs expired");
+
             if let Ok(kind) = Name::new(&counts.kind) {
-                *self
-                    .expired
-                    .lock()
-                    .entry((counts.minute, kind))
-                    .or_default() += jobs;
+                let mut expired = self.expired.lock();
+                *expired.entry((counts.minute, kind)).or_default() += jobs;
             }
         }
     }
@@ -155,18 +158,19 @@ impl RunCounts {
         let mut report = self.report.lock().await;
         loop {
             if report.counts.is_empty() {
-                let waiting = std::mem::take(&mut *self.waiting.lock());
-                report.counts = waiting.into_counts();
+                let unreported = std::mem::take(&mut *self.waiting.lock());
+                report.counts = unreported.into_counts();
                 self.note_expired(&report.counts);
                 if report.counts.is_empty() {
                     return;
                 }
                 report.number += 1;
             }
-            if let Err(error) = store
+
+            let sent = store
                 .count_runs(session, report.number, &report.counts)
-                .await
-            {
+                .await;
+            if let Err(error) = sent {
                 tracing::debug!(%error, "cannot report counts of runs");
                 if error.is_passing() {
                     // Retry under the same number, so that the store can deduplicate the report.
@@ -174,39 +178,49 @@ impl RunCounts {
                     return;
                 }
             }
+
             for counts in report.counts.drain(..) {
-                self.unfolded.fetch_min(counts.minute, Relaxed);
-                if !counts.is_of_canary() {
-                    let runs = Runs::of(&counts);
-                    self.reported
-                        .lock()
-                        .entry((counts.minute, counts.kind))
-                        .or_default()
-                        .add(runs);
-                }
+                self.remember_reported(counts);
             }
         }
+    }
+
+    /// Keeps reported counts for the heartbeats, and marks their minute for the next fold.
+    fn remember_reported(&self, counts: KindMinute) {
+        self.unfolded.fetch_min(counts.minute, Relaxed);
+        if counts.is_of_canary() {
+            return;
+        }
+
+        let runs = Runs::of(&counts);
+        let key = (counts.minute, counts.kind);
+        self.reported.lock().entry(key).or_default().add(runs);
     }
 }
 
 impl Waiting {
-    /// Calls `count` with the counts of a kind and handler.
-    fn of(&mut self, minute: u64, kind: &Name, handler: &str, count: impl FnOnce(&mut KindMinute)) {
-        let is_it = |it: &&mut KindMinute| it.minute == minute && it.handler == handler;
-        if let Some(known) = self
-            .own
-            .get_mut(kind)
-            .and_then(|own| own.iter_mut().find(is_it))
-        {
-            return count(known);
+    /// Applies `change` to the counts of a minute, kind and handler, which it creates if needed.
+    fn of(
+        &mut self,
+        minute: u64,
+        kind: &Name,
+        handler: &str,
+        change: impl FnOnce(&mut KindMinute),
+    ) {
+        for counts in self.own.get_mut(kind).into_iter().flatten() {
+            if counts.minute == minute && counts.handler == handler {
+                return change(counts);
+            }
         }
+
         if self.len < WAITING_MAX {
             let mut new = KindMinute::new(minute, kind.as_str(), handler);
-            count(&mut new);
+            change(&mut new);
             self.own.entry(kind.clone()).or_default().push(new);
             self.len += 1;
             return;
         }
+
         if self.others.last().is_none_or(|last| last.minute != minute) {
             if self.others.len() as u64 == MINUTES_KEPT {
                 self.others.remove(0);
@@ -214,7 +228,7 @@ impl Waiting {
             self.others.push(KindMinute::new(minute, OTHERS, ""));
         }
         if let Some(last) = self.others.last_mut() {
-            count(last);
+            change(last);
         }
     }
 
@@ -227,21 +241,27 @@ impl Waiting {
     }
 }
 
-/// Folds the counts of all runners into the history. Returns whether it wrote a step. After a failure, the next call makes up
-/// for this one while the store has the minutes.
+/// Folds the counts of all runners into the history. Returns whether it wrote a step. After a
+/// failure, the next call catches up, as long as the store still has the minutes.
 pub(crate) async fn fold_runs(link: &StoreLink) -> bool {
     let Some(now_ms) = link.now_ms() else {
         return false;
     };
-    let open = (now_ms / 60_000).saturating_sub(MINUTES_OPEN);
+
+    let first_open_minute = (now_ms / 60_000).saturating_sub(MINUTES_OPEN);
     // The store's clock may have been set back.
-    let since = link.runs.unfolded.load(Relaxed).min(open);
-    let folded = run_history::fold(&*link.store, since).await;
-    match &folded {
-        Ok(_) => link.runs.unfolded.store(open, Relaxed),
-        Err(error) => tracing::debug!(%error, "cannot write the history of runs"),
+    let since_minute = link.runs.unfolded.load(Relaxed).min(first_open_minute);
+
+    match run_history::fold(&*link.store, since_minute).await {
+        Ok(has_written) => {
+            link.runs.unfolded.store(first_open_minute, Relaxed);
+            has_written
+        }
+        Err(error) => {
+            tracing::debug!(%error, "cannot write the history of runs");
+            false
+        }
     }
-    folded.unwrap_or(false)
 }
 
 /// Reports new counts and folds them, until shutdown is complete. An idle runner only reads, once for each fold.
@@ -255,15 +275,16 @@ pub(crate) async fn report_runs(
     while !shutdown.is_over() {
         let idle = monitored.idle();
         let until_fold = fold_at.saturating_duration_since(monotonic());
-        if tokio::time::timeout(until_fold, link.runs.arrived.notified())
-            .await
-            .is_ok()
-        {
+        let arrival = tokio::time::timeout(until_fold, link.runs.arrived.notified());
+        let has_new_counts = arrival.await.is_ok();
+        if has_new_counts {
             tokio::time::sleep(REPORT_EVERY).await;
         }
         drop(idle);
+
         let _blocked = monitored.blocked_on_os();
         link.runs.report(&*link.store, &session.id).await;
+
         if monotonic() >= fold_at {
             fold_runs(&link).await;
             fold_at = monotonic() + FOLD_EVERY;
@@ -318,6 +339,7 @@ mod tests {
             settlement("a", "two"),
             settlement("a", "one"),
         ];
+
         counts.settled(
             &batch,
             &[Settled::Done, Settled::Stale, Settled::Conflict],
@@ -325,10 +347,11 @@ mod tests {
             |_| false,
         );
         counts.settled(&batch[..1], &[Settled::Done], 8, |_| false);
+
         let waiting = std::mem::take(&mut *counts.waiting.lock()).into_counts();
         let seen: Vec<_> = waiting
             .iter()
-            .map(|it| (it.minute, &*it.handler, it.outcomes, it.runs()))
+            .map(|count| (count.minute, &*count.handler, count.outcomes, count.runs()))
             .collect();
         assert_eq!(
             seen,
@@ -348,6 +371,7 @@ mod tests {
                 .collect();
             counts.settled(&batch, &[Settled::Done; 20], minute, |_| false);
         }
+
         let waiting = std::mem::take(&mut *counts.waiting.lock()).into_counts();
         assert_eq!(waiting.len(), WAITING_MAX + MINUTES_KEPT as usize);
         let last = waiting.last().expect("the others");

@@ -37,11 +37,12 @@ pub(crate) struct Served {
 
 impl Served {
     pub(crate) fn new(registry: Registry, settings: &RunSettings) -> Self {
-        let names = |of: &Option<BTreeSet<Name>>| of.iter().flatten().cloned().collect();
+        let to_set = |names: &Option<BTreeSet<Name>>| names.iter().flatten().cloned().collect();
+
         Self {
             registry,
-            kinds: names(&settings.kinds),
-            queues: names(&settings.queues),
+            kinds: to_set(&settings.kinds),
+            queues: to_set(&settings.queues),
             canaries: KnownCanaries::default(),
             namespace: settings.store.namespace.clone(),
             databases: Arc::default(),
@@ -66,6 +67,7 @@ impl Served {
         self.kinds.is_empty() || self.kinds.contains(kind) || self.wants_pattern_of(kind)
     }
 
+    /// Whether the settings name a handler whose pattern matches this kind.
     fn wants_pattern_of(&self, kind: &Name) -> bool {
         self.registry
             .snapshot()
@@ -76,10 +78,13 @@ impl Served {
     /// Whether this runner claims from a lane.
     pub(crate) fn has(&self, lane: &Lane) -> bool {
         let snapshot = self.registry.snapshot();
-        self.wants(&lane.kind)
-            && (self.queues.is_empty() || self.queues.contains(&lane.queue))
-            && (snapshot.kinds.contains_key(&lane.kind)
-                || snapshot.by_pattern(&lane.kind).is_some())
+        let is_allowed =
+            self.wants(&lane.kind) && (self.queues.is_empty() || self.queues.contains(&lane.queue));
+        if !is_allowed {
+            return false;
+        }
+
+        snapshot.kinds.contains_key(&lane.kind) || snapshot.by_pattern(&lane.kind).is_some()
     }
 
     /// The kinds that are served now, in order.

@@ -20,12 +20,12 @@ impl Shutdown {
         Self(watch::Sender::new(Phase::Serving))
     }
 
-    /// Nothing more is to be claimed.
+    /// Signals that the runner must claim no more jobs.
     pub(crate) fn begin(&self) {
         self.reach(Phase::Stopping);
     }
 
-    /// No more outcomes will come.
+    /// Signals that no more outcomes will come.
     pub(crate) fn finish(&self) {
         self.reach(Phase::Over);
     }
@@ -40,18 +40,15 @@ impl Shutdown {
 
     /// Resolves once shutdown has begun.
     pub(crate) async fn begun(&self) {
+        let mut phases = self.0.subscribe();
         // Cannot fail: `self` holds the sender.
-        let _ = self
-            .0
-            .subscribe()
-            .wait_for(|phase| *phase >= Phase::Stopping)
-            .await;
+        let _ = phases.wait_for(|phase| *phase >= Phase::Stopping).await;
     }
 
     fn reach(&self, phase: Phase) {
-        self.0.send_if_modified(|now| {
-            let is_later = phase > *now;
-            *now = phase.max(*now);
+        self.0.send_if_modified(|current| {
+            let is_later = phase > *current;
+            *current = phase.max(*current);
             is_later
         });
     }

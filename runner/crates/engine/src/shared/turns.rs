@@ -1,9 +1,10 @@
 //! Staggers the runners' claims of a job that falls due, to avoid a thundering herd.
 //!
-//! Every runner knows when the first job of a lane is due. If a whole large fleet claimed it, one job would cost one call per
-//! runner. So a few runners claim at once, and the others some milliseconds later, in a different order for each job. By then
-//! the store has usually signalled what is left in the lane (`Wake::Heads`), and they skip the claim. If the first runners are
-//! full or gone, the next ones follow soon.
+//! Every runner knows when the first job of a lane is due. If a whole large fleet claimed it, one
+//! job would cost one call per runner. So a few runners claim at once, and the others some
+//! milliseconds later, in a different order for each job. By then the store has usually signalled
+//! what is left in the lane (`Wake::Heads`), and they skip the claim. If the first runners are full
+//! or gone, the next ones follow soon.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,83 +18,113 @@ use hourhand_store::{Lane, RunnerInfo, SessionId, SessionSeen, WakeSignals};
 const SMALL: usize = 7;
 /// The size of a group of runners that claim at the same time.
 const AT_ONCE: usize = 4;
-/// The delay between groups, in milliseconds. `LAST_MS` caps the total delay.
+/// The delay between groups, in milliseconds.
 const APART_MS: u64 = 5;
 const LAST_MS: u64 = 250;
 
 #[derive(Default)]
 pub(crate) struct Turns {
+    /// The hash of this runner's session id.
     own: u64,
-    /// The other runners that could start a job now, by kind: the hash of each session id, and its queues (empty for all).
-    others: HashMap<Name, Vec<(u64, Vec<Name>)>>,
+    /// The other runners that could start a job now.
+    others: HashMap<Name, Vec<PeerRunner>>,
     signals: Option<Arc<dyn WakeSignals>>,
 }
 
+struct PeerRunner {
+    session_hash: u64,
+    /// Empty if the runner serves all queues.
+    queues: Vec<Name>,
+}
+
 impl Turns {
-    /// Updates the view of the fleet from a heartbeat's reply. `sessions` have only the kinds that they can run now.
+    /// Updates the view of the fleet from a heartbeat's reply. `sessions` have only the kinds that
+    /// they can run now.
     pub(crate) fn learn(
         &mut self,
         signals: Arc<dyn WakeSignals>,
-        (own, about): (&SessionId, &RunnerInfo),
+        own_session: &SessionId,
+        own_info: &RunnerInfo,
         sessions: &[SessionSeen],
         now_ms: u64,
     ) {
-        let can_start = |info: &&RunnerInfo| {
-            !info.stopping
-                && info.share.is_none()
-                && info.running < info.concurrency
-                && !info.kinds.is_empty()
-        };
-        let live = sessions
-            .iter()
-            .filter(|seen| seen.session != *own && is_live(seen, now_ms));
-        let all: Vec<(u64, &RunnerInfo)> = live
-            .filter_map(|seen| Some((number(&seen.session), seen.info.as_ref().filter(can_start)?)))
-            .collect();
-        self.own = number(own);
-        self.others.clear();
-        for kind in about.kinds.iter().filter(|_| all.len() > SMALL) {
-            let of_kind = all.iter().filter(|(_, info)| info.kinds.contains(kind));
-            let others: Vec<_> = of_kind
-                .map(|(number, info)| (*number, info.queues.clone()))
-                .collect();
-            if others.len() > SMALL {
-                self.others.insert(kind.clone(), others);
+        let mut free_runners = Vec::new();
+        for peer in sessions {
+            if peer.session != *own_session
+                && is_live(peer, now_ms)
+                && let Some(info) = &peer.info
+                && can_start_jobs(info)
+            {
+                free_runners.push((number(&peer.session), info));
             }
         }
+
+        self.own = number(own_session);
+        self.others.clear();
+        if free_runners.len() > SMALL {
+            for kind in &own_info.kinds {
+                let peers: Vec<_> = free_runners
+                    .iter()
+                    .filter(|(_, info)| info.kinds.contains(kind))
+                    .map(|&(session_hash, info)| PeerRunner {
+                        session_hash,
+                        queues: info.queues.clone(),
+                    })
+                    .collect();
+                if peers.len() > SMALL {
+                    self.others.insert(kind.clone(), peers);
+                }
+            }
+        }
+
         signals.tell_heads(!self.others.is_empty());
-        if about.share.is_some() {
-            // A runner with a limited share never waits: it gets fewer jobs anyway, and would miss its share if it came after the others.
+        if own_info.share.is_some() {
+            // A runner with a limited share never waits: it gets fewer jobs anyway, and would miss
+            // its share if it came after the others.
             self.others.clear();
         }
         self.signals = Some(signals);
     }
 
-    /// How long after its due time this runner looks for a job, in milliseconds.
+    /// How long after a job's due time this runner claims it, in milliseconds.
     pub(crate) fn delay_ms(&self, lane: &Lane, due_ms: u64) -> u64 {
-        let Some(others) = self.others.get(&lane.kind) else {
+        let Some(peers) = self.others.get(&lane.kind) else {
             return 0;
         };
-        // Don't wait if the store sends no `Wake::Heads` for this lane: the runner must check it itself.
-        if !self
+
+        // Without `Wake::Heads` for this lane, the runner must check the lane itself anyway.
+        let gets_head_signals = self
             .signals
             .as_ref()
-            .is_some_and(|signals| signals.tells_heads_of(lane))
-        {
+            .is_some_and(|signals| signals.tells_heads_of(lane));
+        if !gets_head_signals {
             return 0;
         }
-        let place = |number: u64| {
-            (number ^ due_ms)
-                .wrapping_mul(0x9E37_79B9_7F4A_7C15)
-                .rotate_left(23)
-        };
-        let own = place(self.own);
-        let serve = others
+
+        let own_rank = claim_rank(self.own, due_ms);
+        let peers_ahead = peers
             .iter()
-            .filter(|(_, queues)| queues.is_empty() || queues.contains(&lane.queue));
-        let before = serve.filter(|(number, _)| place(*number) < own).count();
-        ((before / AT_ONCE) as u64 * APART_MS).min(LAST_MS)
+            .filter(|peer| peer.queues.is_empty() || peer.queues.contains(&lane.queue))
+            .filter(|peer| claim_rank(peer.session_hash, due_ms) < own_rank)
+            .count();
+
+        let groups_ahead = (peers_ahead / AT_ONCE) as u64;
+        (groups_ahead * APART_MS).min(LAST_MS)
     }
+}
+
+fn can_start_jobs(info: &RunnerInfo) -> bool {
+    !info.stopping
+        && info.share.is_none()
+        && info.running < info.concurrency
+        && !info.kinds.is_empty()
+}
+
+/// A hash that orders the runners for one due time. All runners compute the same order.
+fn claim_rank(session_hash: u64, due_ms: u64) -> u64 {
+    (session_hash ^ due_ms)
+        .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+        .rotate_left(23)
 }
 
 fn number(session: &SessionId) -> u64 {
@@ -135,7 +166,7 @@ mod tests {
         SessionId(format!("s{number}").into())
     }
 
-    /// So many runners of the kind `k`, as each of them sees the fleet.
+    /// The view of the fleet from each of `count` runners of the kind `k`.
     fn fleet(count: usize, change: impl Fn(usize, &mut RunnerInfo)) -> Vec<Turns> {
         let all: Vec<SessionSeen> = (0..count)
             .map(|number| {
@@ -147,18 +178,14 @@ mod tests {
                 seen
             })
             .collect();
-        let of = |number: usize| {
-            let mut turns = Turns::default();
+
+        let view_from = |number: usize| {
+            let mut stagger = Turns::default();
             let about = all[number].info.as_ref().expect("it tells");
-            turns.learn(
-                Arc::new(Signals::default()),
-                (&id(number), about),
-                &all,
-                NOW,
-            );
-            turns
+            stagger.learn(Arc::new(Signals::default()), &id(number), about, &all, NOW);
+            stagger
         };
-        (0..count).map(of).collect()
+        (0..count).map(view_from).collect()
     }
 
     fn lane(queue: &str) -> Lane {
@@ -172,18 +199,21 @@ mod tests {
     fn in_a_large_fleet_a_few_look_at_once_and_for_each_job_others() {
         let runners = fleet(40, |_, _| {});
         let mut first = [0; 40];
+
         for due_ms in NOW..NOW + 1_000 {
             let mut delays: Vec<u64> = runners
                 .iter()
-                .map(|turns| turns.delay_ms(&lane("q"), due_ms))
+                .map(|stagger| stagger.delay_ms(&lane("q"), due_ms))
                 .collect();
             for (number, _) in delays.iter().enumerate().filter(|(_, delay)| **delay == 0) {
                 first[number] += 1;
             }
+
             delays.sort_unstable();
-            let wanted: Vec<u64> = (0..40).map(|place| place / 4 * 5).collect();
+            let wanted: Vec<u64> = (0..40).map(|rank| rank / 4 * 5).collect();
             assert_eq!(delays, wanted, "each has its turn");
         }
+
         // 100 of 1,000 each, by chance some more or less.
         assert!(
             first.iter().all(|count| (50..=150).contains(count)),
@@ -202,13 +232,16 @@ mod tests {
                 })
                 .sum()
         };
+
         assert_eq!(delays(&fleet(8, |_, _| {}), "q"), 0, "a small fleet");
         assert!(delays(&fleet(9, |_, _| {}), "q") > 0);
         assert_eq!(delays(&fleet(20, |_, _| {}), "silent"), 0);
+
         let busy = fleet(20, |number, info| {
             info.running = if number < 8 { 0 } else { info.concurrency }
         });
         assert_eq!(delays(&busy[..8], "q"), 0, "the others are full");
+
         let elsewhere = fleet(20, |number, info| {
             info.queues = if number < 2 {
                 Vec::new()
@@ -221,9 +254,11 @@ mod tests {
             0,
             "the others serve another queue"
         );
+
         let limited = fleet(20, |number, info| info.share = (number == 0).then_some(10));
         assert_eq!(delays(&limited[..1], "q"), 0, "its own share is limited");
         assert!(delays(&limited[1..], "q") > 0);
+
         let older = fleet(20, |number, info| {
             info.kinds = vec![name(if number < 8 { "k" } else { "j" })]
         });

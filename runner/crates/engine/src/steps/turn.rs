@@ -32,7 +32,10 @@ use crate::shared::active_job::ActiveJob;
 const AGAIN_MS: u64 = 1_000;
 
 /// The settlement of an attempt as if it were a whole job, and its step.
-pub(crate) type Attempted = (Settlement, Option<Box<NewStep>>);
+pub(crate) struct Attempted {
+    pub(crate) settlement: Settlement,
+    pub(crate) step: Option<Box<NewStep>>,
+}
 
 /// A claimed run or event.
 #[derive(Clone)]
@@ -177,7 +180,10 @@ impl Turn {
     async fn end(
         &self,
         mut run: Run,
-        (mut settlement, new): Attempted,
+        Attempted {
+            mut settlement,
+            step: new,
+        }: Attempted,
         is_retried: bool,
     ) -> Result<Settlement, StoreError> {
         let Some(facts) = settlement.run.clone() else {

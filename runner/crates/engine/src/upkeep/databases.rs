@@ -16,7 +16,7 @@ use hourhand_store::{Store, StoreError};
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::run::receipt::{alias_of, job_in, key_of};
+use crate::run::receipt::{ReceiptJobRef, alias_of, job_in, key_of};
 use crate::shared::served::Served;
 use crate::shared::shutdown::Shutdown;
 
@@ -160,7 +160,7 @@ async fn unless_needed(
     key: Vec<u8>,
     label: String,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    let Some((record, queue, id)) = job_in(&label) else {
+    let Some(ReceiptJobRef { record, queue, id }) = job_in(&label) else {
         return Ok(Some(key));
     };
     let is_open = |view: &JobView| view.state != State::Completed;

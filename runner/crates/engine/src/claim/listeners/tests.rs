@@ -17,12 +17,12 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::liveness::contact::Contact;
+use crate::liveness::heartbeat::HeartbeatDependencies;
 use crate::liveness::session::Session;
 use crate::shared::in_flight::InFlight;
 use crate::shared::served::Served;
 use crate::shared::shutdown::Shutdown;
 
-/// The deadline against hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A module that exports a memory and an empty `_start`.
 const MODULE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x05\x03\x01\0\x01\
@@ -43,24 +43,26 @@ async fn listening(store: &Arc<dyn Store>, handlers: &Path) -> Arc<NextDue> {
     let registry =
         Registry::start(RegistryConfig::new(handlers.to_owned()), sandbox).expect("a directory");
     registry.settled().await;
+
     let settings =
         RunSettings::resolve(&Layers::default(), &Machine::read(), false).expect("the defaults");
     let next_due = Arc::new(NextDue::new(Arc::new(Served::new(registry, &settings))));
     assert_eq!(next_due.served.kinds(), [name("k")]);
+
     let status = RunnerStatus::default();
     let link = Arc::new(StoreLink::new(store.clone(), &status));
-    let heartbeat = Heartbeat::new(
-        &settings,
-        (link.clone(), store.identity().await.expect("a new store")),
-        Arc::new(Session::new(
-            SessionId("s".into()),
-            Contact::new(settings.lease),
-        )),
-        Arc::new(InFlight::new(1)),
-        next_due.clone(),
-        Arc::new(Shutdown::new()),
-        status.reporter.clone(),
-    );
+    let identity = store.identity().await.expect("a new store");
+    let session = Session::new(SessionId("s".into()), Contact::new(settings.lease));
+    let parts = HeartbeatDependencies {
+        link: link.clone(),
+        session: Arc::new(session),
+        in_flight: Arc::new(InFlight::new(1)),
+        next_due: next_due.clone(),
+        shutdown: Arc::new(Shutdown::new()),
+        reporter: status.reporter.clone(),
+    };
+    let heartbeat = Heartbeat::new(&settings, identity, parts);
+
     let monitored = LoopMonitor::default().enter("wakes");
     tokio::spawn(listen_to_store(
         link,
@@ -73,7 +75,8 @@ async fn listening(store: &Arc<dyn Store>, handlers: &Path) -> Arc<NextDue> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_signal_of_a_new_job_wakes_the_claimer_with_its_due_time() {
-    let [data, handlers] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let data = tempfile::tempdir().expect("a directory");
+    let handlers = tempfile::tempdir().expect("a directory");
     let store = SqliteStore::open(
         &data.path().join("jobs.db"),
         &name("test"),
@@ -81,14 +84,17 @@ async fn the_signal_of_a_new_job_wakes_the_claimer_with_its_due_time() {
     );
     let store: Arc<dyn Store> = Arc::new(store.expect("a path"));
     let next_due = listening(&store, handlers.path()).await;
+
     timeout(PATIENCE, next_due.changed())
         .await
         .expect("a subscription begins with `Missed`");
+    let requested = next_due.wanted();
     assert_eq!(
-        next_due.wanted(),
+        (requested.reread_list, requested.recheck_all),
         (true, true),
         "all lanes are to be checked"
     );
+
     next_due.read_list(&*store).await.expect("the lanes");
     assert_eq!(next_due.lanes().next_ms(), None);
 

@@ -34,6 +34,7 @@ fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
         source: String::new(),
         payload: Bytes::from(vec![0; payload_bytes]),
     };
+
     let lease = Lease {
         record: 100 - token,
         session: SessionId(Arc::from("s")),
@@ -50,6 +51,7 @@ fn job(token: u64, payload_bytes: usize, crashes: u32) -> Arc<ActiveJob> {
         due_ms: 1,
         receipt: Bytes::new(),
     };
+
     let clock = ClockTracker::default().observe(1_000_000, monotonic(), monotonic());
     let state = StateReader {
         store: unused_store(),
@@ -91,17 +93,20 @@ async fn a_job_is_in_flight_until_the_store_has_its_outcome() {
     in_flight.prefetch(&jobs[0]);
     assert!(in_flight.start(&jobs[1]) && in_flight.start(&jobs[2]));
     assert!(!in_flight.start(&jobs[3]), "no slot");
+
     in_flight.returned(2, 0);
     assert_eq!(counts(&in_flight), (1, 1, 2));
     let all: Vec<u64> = in_flight.all().iter().map(|job| job.lease.token).collect();
     assert_eq!(all, [4, 3, 2, 1], "in the order of the records");
     assert_eq!(in_flight.working(), HashSet::from([1, 3]));
+
     in_flight.settled([2, 4]);
     assert_eq!(in_flight.all().len(), 2);
     assert_eq!(
         (counts(&in_flight), in_flight.busy(&jobs[0].job.kind)),
         ((1, 1, 0), 2)
     );
+
     in_flight.settled([1, 3]);
     assert_eq!(
         (in_flight.is_empty(), in_flight.busy(&jobs[0].job.kind)),
@@ -112,18 +117,22 @@ async fn a_job_is_in_flight_until_the_store_has_its_outcome() {
 #[tokio::test]
 async fn a_new_record_reaches_outcomes_and_logs() {
     let in_flight = InFlight::new(2);
-    let (one, two) = (job(1, 0, 0), job(2, 0, 0));
+    let one = job(1, 0, 0);
+    let two = job(2, 0, 0);
     in_flight.start(&one);
     in_flight.prefetch(&two);
+
     let mut outcomes = [settlement(&one), settlement(&two)];
     in_flight.update_records(&mut outcomes);
     assert_eq!(
         outcomes.each_ref().map(|outcome| outcome.lease.record),
         [99, 98]
     );
+
     in_flight.renumber(1, 700);
     in_flight.renumber(77, 1);
     assert_eq!(one.log_write().lease.record, 700);
+
     in_flight.returned(1, 0);
     in_flight.update_records(&mut outcomes);
     assert_eq!(
@@ -149,6 +158,7 @@ async fn jobs_that_others_have_are_given_up() {
     in_flight.start(&jobs[2]);
     in_flight.returned(3, 0);
     assert!(!in_flight.room().suspect);
+
     for token in 1..=4 {
         in_flight.give_up(token);
     }
@@ -172,9 +182,13 @@ async fn jobs_that_others_have_are_given_up() {
 async fn a_prefetched_job_gets_a_slot_when_it_is_due_if_one_is_free() {
     let in_flight = InFlight::new(1);
     let jobs = [job(1, 0, 0), job(2, 0, 0), job(3, 0, 0)];
-    jobs.iter().for_each(|job| in_flight.prefetch(job));
+    for job in &jobs {
+        in_flight.prefetch(job);
+    }
+
     assert!(matches!(in_flight.take_due(1), Due::Start(_)));
     assert!(matches!(in_flight.take_due(2), Due::NoSlot(_)));
+
     let released = in_flight.take_prefetched(|_| true);
     assert_eq!(
         released.iter().map(|job| job.token()).collect::<Vec<_>>(),
@@ -192,8 +206,12 @@ async fn payloads_that_wait_for_the_store_are_bounded() {
         in_flight.start(&job(token, MEBIBYTE, 0));
     }
     assert!(in_flight.room().due > 0, "those that run have slots");
-    (1..=64).for_each(|token| in_flight.returned(token, 0));
+
+    for token in 1..=64 {
+        in_flight.returned(token, 0);
+    }
     assert_eq!(in_flight.room().due, 0);
+
     in_flight.settled([7]);
     assert_eq!(in_flight.room().due, 1_000);
 }
@@ -207,6 +225,7 @@ async fn outcomes_that_wait_for_the_store_are_bounded_too() {
         in_flight.returned(token, MEBIBYTE);
     }
     assert_eq!(in_flight.room().due, 0);
+
     in_flight.settled(1..=32);
     assert_eq!(
         (in_flight.room().due, in_flight.inner.lock().ending_bytes),
@@ -220,8 +239,10 @@ async fn a_full_runner_waits_for_a_quarter_of_its_slots_but_not_forever() {
     let in_flight = InFlight::new(8);
     let jobs: Vec<_> = (1..=8).map(|token| job(token, 0, 0)).collect();
     assert!(jobs.iter().all(|job| in_flight.start(job)));
+
     let mut some_free = std::pin::pin!(in_flight.some_free(Duration::from_secs(600)));
     assert_eq!(some_free.as_mut().now_or_never(), None);
+
     in_flight.returned(1, 0);
     assert_eq!(
         some_free.as_mut().now_or_never(),
@@ -233,15 +254,20 @@ async fn a_full_runner_waits_for_a_quarter_of_its_slots_but_not_forever() {
         None,
         "and wakes no loop"
     );
+
     in_flight.returned(2, 0);
     assert_eq!(some_free.as_mut().now_or_never(), Some(()));
+
     in_flight.returned(3, 0);
     assert_eq!(
         in_flight.changed.notified().now_or_never(),
         Some(()),
         "from now on each counts again"
     );
+
     let full = InFlight::new(8);
-    jobs.iter().for_each(|job| _ = full.start(job));
+    for job in &jobs {
+        full.start(job);
+    }
     full.some_free(Duration::from_millis(1)).await;
 }

@@ -15,19 +15,20 @@ fn lane(queue: &str, kind: &str) -> Lane {
     }
 }
 
-/// Kinds with so many queues each and a weight, all lanes unseen.
+/// Unchecked lanes. Each tuple has a kind, its number of queues, and its weight.
 fn lanes(kinds: &[(&str, usize, u32)]) -> Lanes {
     let mut lanes = Lanes::default();
-    let of = |(kind, queues, _): &(&str, usize, u32)| -> Vec<Lane> {
+    let lanes_of_kind = |(kind, queues, _): &(&str, usize, u32)| -> Vec<Lane> {
         (0..*queues)
             .map(|q| lane(&format!("{kind}-{q}"), kind))
             .collect()
     };
+
     let weights: BTreeMap<Name, u32> = kinds
         .iter()
         .map(|(kind, _, weight)| (name(kind), *weight))
         .collect();
-    let terms = |kind: &Name| {
+    let settings_for = |kind: &Name| {
         weights.get(kind).map(|weight| Terms {
             max_attempts: 5,
             attempts_cap: None,
@@ -35,7 +36,8 @@ fn lanes(kinds: &[(&str, usize, u32)]) -> Lanes {
             fleet: None,
         })
     };
-    lanes.renew(kinds.iter().flat_map(of), terms, false);
+
+    lanes.renew(kinds.iter().flat_map(lanes_of_kind), settings_for, false);
     lanes
 }
 
@@ -67,15 +69,16 @@ fn head(due_ms: u64) -> LaneHead {
 
 /// Checks all lanes that need it. `head` supplies the store's reply for each.
 fn look(lanes: &mut Lanes, head: impl Fn(&Lane) -> LaneHead) -> usize {
-    let mut seen = 0;
+    let mut checked = 0;
     loop {
         let window = lanes.window(64, free);
         if window.lanes.is_empty() {
-            return seen;
+            return checked;
         }
-        seen += window.lanes.len();
+
+        checked += window.lanes.len();
         let heads: Vec<LaneHead> = window.lanes.iter().map(|claim| head(&claim.lane)).collect();
-        lanes.looked(&window.lanes, &heads, &[], (0, true));
+        lanes.looked(&window.lanes, &heads, &[], 0, true);
     }
 }
 
@@ -95,8 +98,10 @@ fn a_lane_is_looked_at_once_and_then_when_something_falls_due_or_is_heard_of() {
         (lanes.next_ms(), lanes.has_due(), lanes.are_empty()),
         (Some(500), false, false)
     );
+
     lanes.ripen(499, true);
     assert!(lanes.window(64, free).lanes.is_empty());
+
     assert!(lanes.signalled(&lane("k-9", "k"), 300));
     assert!(
         lanes.signalled(&lane("new", "k"), 600),
@@ -106,15 +111,17 @@ fn a_lane_is_looked_at_once_and_then_when_something_falls_due_or_is_heard_of() {
         !lanes.signalled(&lane("k-9", "other"), 300),
         "another kind must be learnt"
     );
+
     lanes.ripen(550, true);
     assert!(lanes.has_due());
     let window = lanes.window(64, free);
     assert_eq!(queues_of(&window), ["k-9", "k-7"], "the earlier one first");
-    lanes.looked(&window.lanes, &[LaneHead::default(); 2], &[], (0, true));
+    lanes.looked(&window.lanes, &[LaneHead::default(); 2], &[], 0, true);
     assert_eq!(lanes.next_ms(), Some(600));
+
     lanes.ripen(600, true);
     let window = lanes.window(64, free);
-    lanes.looked(&window.lanes, &[LaneHead::default()], &[], (0, true));
+    lanes.looked(&window.lanes, &[LaneHead::default()], &[], 0, true);
     assert!(lanes.are_empty());
 }
 
@@ -124,8 +131,9 @@ fn a_signal_that_comes_while_a_claim_is_on_its_way_counts() {
     let window = lanes.window(64, free);
     assert!(lanes.signalled(&window.lanes[0].lane, 700));
     assert!(lanes.signalled(&window.lanes[0].lane, 900));
-    lanes.looked(&window.lanes, &[LaneHead::default()], &[], (0, true));
+    lanes.looked(&window.lanes, &[LaneHead::default()], &[], 0, true);
     assert_eq!(lanes.next_ms(), Some(700));
+
     lanes.ripen(700, true);
     let window = lanes.window(64, free);
     lanes.not_looked(&window.lanes);
@@ -140,6 +148,7 @@ fn a_signal_that_comes_while_a_claim_is_on_its_way_counts() {
 fn more_lanes_than_fit_take_turns() {
     let mut lanes = lanes(&[("k", 150, 1)]);
     look(&mut lanes, |_| head(1));
+
     let mut seen = BTreeSet::new();
     for _ in 0..3 {
         lanes.ripen(1, true);
@@ -150,7 +159,7 @@ fn more_lanes_than_fit_take_turns() {
                 .iter()
                 .map(|claim| claim.lane.queue.to_string()),
         );
-        lanes.looked(&window.lanes, &[head(1); 64], &[], (1, true));
+        lanes.looked(&window.lanes, &[head(1); 64], &[], 1, true);
     }
     assert_eq!(seen.len(), 150, "all of them, although each has more");
 }
@@ -158,6 +167,7 @@ fn more_lanes_than_fit_take_turns() {
 #[test]
 fn a_kind_in_many_queues_leaves_room_for_the_others_in_every_first_window() {
     let mut lanes = lanes(&[("many", 500, 1), ("one", 1, 1), ("other", 1, 1)]);
+
     let mut seen = BTreeSet::new();
     for _ in 0..17 {
         lanes.ripen(1, true);
@@ -169,7 +179,7 @@ fn a_kind_in_many_queues_leaves_room_for_the_others_in_every_first_window() {
                 .iter()
                 .map(|claim| claim.lane.queue.to_string()),
         );
-        lanes.looked(&window.lanes, &[head(1); 64], &[], (1, true));
+        lanes.looked(&window.lanes, &[head(1); 64], &[], 1, true);
     }
     assert_eq!(seen.len(), 502, "every queue had its turn");
 }
@@ -178,14 +188,19 @@ fn a_kind_in_many_queues_leaves_room_for_the_others_in_every_first_window() {
 fn what_a_heartbeat_finds_and_nobody_knows_is_looked_at() {
     let mut lanes = lanes(&[("k", 100, 1)]);
     look(&mut lanes, |_| head(5_000));
-    let (first, second, again) = (lanes.watch_next(), lanes.watch_next(), lanes.watch_next());
+
+    let first = lanes.watch_next();
+    let second = lanes.watch_next();
+    let again = lanes.watch_next();
     assert_eq!(
         (first.len(), second.len(), again == first),
         (64, 36, true),
         "in turns"
     );
+
     lanes.watched(&first, 5_000);
     assert!(lanes.window(64, free).lanes.is_empty(), "as expected");
+
     lanes.watched(&second, 4_999);
     assert_eq!(lanes.window(64, free).lanes.len(), 36, "a signal was lost");
 }
@@ -198,27 +213,31 @@ fn suspects_wait_for_the_one_in_the_hand_and_nobody_else_does() {
         due_ms: Some(800),
         suspect_ms: Some(1),
     };
-    lanes.looked(&window.lanes, &[both], &[], (0, false));
+    lanes.looked(&window.lanes, &[both], &[], 0, false);
     assert_eq!((lanes.has_suspects(), lanes.next_ms()), (true, Some(800)));
+
     lanes.ripen(10, false);
     assert!(!lanes.has_due());
     lanes.ripen(10, true);
     assert!(lanes.has_due());
+
     let window = lanes.window(64, free);
-    lanes.looked(&window.lanes, &[both], &[], (0, true));
+    lanes.looked(&window.lanes, &[both], &[], 0, true);
     assert_eq!((lanes.has_suspects(), lanes.next_ms()), (false, Some(1)));
 }
 
 #[test]
 fn a_kind_of_which_no_more_may_start_is_held_back_and_the_others_are_not() {
     let mut lanes = lanes(&[("bounded", 2, 1), ("free", 1, 1)]);
-    let most = |room: u32| move |kind: &Name| (kind.as_str() == "bounded").then_some(room);
-    let window = lanes.window(64, most(0));
+    let max_jobs = |room: u32| move |kind: &Name| (kind.as_str() == "bounded").then_some(room);
+
+    let window = lanes.window(64, max_jobs(0));
     assert_eq!(
         (kinds_of(&window.lanes), window.held_back),
         (BTreeSet::from(["free"]), true)
     );
-    let window = lanes.window(64, most(3));
+
+    let window = lanes.window(64, max_jobs(3));
     assert_eq!((window.lanes.len(), window.held_back), (2, false));
     assert!(window.lanes.iter().all(|claim| claim.kind_max == Some(3)));
 }
@@ -233,6 +252,7 @@ fn lanes_that_are_learnt_again_keep_what_is_known_of_them() {
             LaneHead::default()
         }
     });
+
     let terms = |kind: &Name| {
         (kind.as_str() == "k").then_some(Terms {
             max_attempts: 5,
@@ -242,6 +262,7 @@ fn lanes_that_are_learnt_again_keep_what_is_known_of_them() {
         })
     };
     let listed = [lane("k-0", "k"), lane("k-9", "k"), lane("gone-0", "gone")];
+
     lanes.renew(listed.clone().into_iter(), terms, false);
     assert_eq!(
         lanes.next_ms(),
@@ -253,6 +274,7 @@ fn lanes_that_are_learnt_again_keep_what_is_known_of_them() {
         ["k-9"],
         "the new one is looked at"
     );
+
     lanes.renew(listed.into_iter(), terms, true);
     assert_eq!(lanes.next_ms(), None);
     assert_eq!(
@@ -285,6 +307,7 @@ fn job_of(lane: &Lane) -> ClaimedJob {
         traceparent: None,
         source: String::new(),
     };
+
     let receipt = bytes::Bytes::new();
     ClaimedJob {
         job,
@@ -301,10 +324,12 @@ fn job_of(lane: &Lane) -> ClaimedJob {
 #[test]
 fn claims_of_a_single_job_keep_to_the_weights_and_idle_kinds_save_nothing_up() {
     let mut lanes = lanes(&[("idle", 1, 1), ("heavy", 1, 3), ("light", 1, 1)]);
+
     // Each claim brings one job of the first kind that has any.
     let mut claim = |busy: &[&str]| {
-        busy.iter()
-            .for_each(|kind| _ = lanes.signalled(&lane(&format!("{kind}-0"), kind), 1));
+        for kind in busy {
+            lanes.signalled(&lane(&format!("{kind}-0"), kind), 1);
+        }
         lanes.ripen(1, true);
         let window = lanes.window(64, free).lanes;
         let first = window
@@ -312,17 +337,20 @@ fn claims_of_a_single_job_keep_to_the_weights_and_idle_kinds_save_nothing_up() {
             .find(|claim| busy.contains(&claim.lane.kind.as_str()))
             .expect("a busy one");
         lanes.served(&window, &[job_of(&first.lane)]);
-        lanes.looked(&window, &[LaneHead::default(); 3], &[], (0, true));
+        lanes.looked(&window, &[LaneHead::default(); 3], &[], 0, true);
         first.lane.kind.to_string()
     };
+
     let mut rounds = |busy: &[&str], count: usize| {
         let got: Vec<String> = (0..count).map(|_| claim(busy)).collect();
         busy.iter()
             .map(|kind| got.iter().filter(|got| got == kind).count())
             .collect::<Vec<_>>()
     };
+
     let shares = rounds(&["heavy", "light"], 400);
     assert!((298..=302).contains(&shares[0]), "{shares:?}");
+
     let shares = rounds(&["heavy", "light", "idle"], 500);
     assert!(
         (298..=302).contains(&shares[0]) && (98..=102).contains(&shares[2]),
@@ -333,6 +361,7 @@ fn claims_of_a_single_job_keep_to_the_weights_and_idle_kinds_save_nothing_up() {
 #[test]
 fn queues_take_turns_when_slots_come_free_one_at_a_time() {
     let mut lanes = lanes(&[("k", 3, 1)]);
+
     let mut served = Vec::new();
     for _ in 0..6 {
         lanes.ripen(9, true);
@@ -345,7 +374,7 @@ fn queues_take_turns_when_slots_come_free_one_at_a_time() {
             .iter()
             .map(|claim| head(u64::from(claim.lane.queue.as_str() != "k-0") + 1))
             .collect();
-        lanes.looked(&window.lanes, &heads, &[job_of(first)], (9, true));
+        lanes.looked(&window.lanes, &heads, &[job_of(first)], 9, true);
     }
     assert_eq!(served, ["k-0", "k-1", "k-2", "k-0", "k-1", "k-2"]);
 }
@@ -370,12 +399,14 @@ fn a_backlog_hides_no_lost_signal() {
     look(&mut lanes, |_| LaneHead::default());
     lanes.signalled(&lane("k-0", "k"), 5);
     lanes.ripen(5, true);
+
     let watched = lanes.watch_next();
     assert_eq!(
         watched.len(),
         2,
         "what is known to be due need not be looked at"
     );
+
     lanes.watched(&watched, 7);
     assert_eq!(lanes.window(64, free).lanes.len(), 3);
 }
@@ -386,10 +417,12 @@ fn nothing_is_claimed_of_a_lane_whose_outcomes_are_refused_until_they_are_taken(
     let window = lanes.window(64, free);
     let bad = lane("bad-0", "bad");
     assert!(lanes.bar(&bad) && !lanes.bar(&bad), "said once");
+
     // The answer of a claim that was on its way, and signals, change nothing.
-    lanes.looked(&window.lanes, &[head(0), head(0)], &[], (0, true));
+    lanes.looked(&window.lanes, &[head(0), head(0)], &[], 0, true);
     assert!(lanes.signalled(&bad, 0));
     assert_eq!(queues_of(&lanes.window(64, free)), ["good-0"]);
+
     lanes.unbar(&bad);
     assert_eq!(queues_of(&lanes.window(64, free)), ["bad-0"]);
 }
@@ -398,6 +431,7 @@ fn nothing_is_claimed_of_a_lane_whose_outcomes_are_refused_until_they_are_taken(
 fn who_is_told_that_a_job_is_gone_looks_for_the_next_one() {
     let mut lanes = lanes(&[("k", 2, 1)]);
     assert_eq!(look(&mut lanes, |_| head(500)), 2);
+
     lanes.told(&lane("k-0", "k"), Some(800));
     lanes.told(&lane("k-1", "k"), None);
     lanes.told(&lane("k-2", "k"), Some(1));
@@ -406,21 +440,24 @@ fn who_is_told_that_a_job_is_gone_looks_for_the_next_one() {
         Some(800),
         "and of a lane that is not known it makes nothing"
     );
+
     assert!(
         lanes.signalled(&lane("k-1", "k"), 600),
         "a new job after that"
     );
     assert_eq!(lanes.next_ms(), Some(600));
+
     lanes.ripen(600, true);
     lanes.told(&lane("k-1", "k"), None);
     assert!(
         !lanes.has_due() && lanes.window(64, free).lanes.is_empty(),
         "also when it was about to look"
     );
+
     assert!(lanes.signalled(&lane("k-1", "k"), 700));
     lanes.ripen(700, true);
     let window = lanes.window(64, free);
     lanes.told(&lane("k-1", "k"), None);
-    lanes.looked(&window.lanes, &[head(900)], &[], (0, true));
+    lanes.looked(&window.lanes, &[head(900)], &[], 0, true);
     assert_eq!(lanes.next_ms(), Some(800), "its own look is newer");
 }

@@ -1,14 +1,15 @@
 //! A limit of parallel requests that follows the server's response times. No IO and no clock.
 //!
-//! Each quick answer raises the limit by a half, and each slow one lowers it by as much. An answer is quick if it takes
-//! at most twice the usual time. However much the jobs vary, at least half of them take less than twice their mean. So
-//! the limit settles where a request waits at the server for about as long as it runs.
+//! Each quick response raises the limit by 0.5, and each slow one lowers it by as much. A response
+//! is quick if it takes at most twice the usual time. However much the jobs vary, at least half of
+//! them take less than twice their mean. So the limit settles where a request waits at the server
+//! for about as long as it runs.
 
 use std::time::Duration;
 
-/// The first limit, and the lowest by response times: one job that hangs doesn't hold the others.
+/// The initial and lowest limit. With two, one job that hangs doesn't block the others.
 pub(super) const LEAST: u32 = 2;
-/// A wait at the server that harms no other request of it.
+/// Queueing at the server for this long harms none of its other requests.
 const HARMLESS: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, Copy)]
@@ -25,16 +26,18 @@ impl Limit {
         self.0 as u32
     }
 
-    /// Takes in a quick answer to a request that was one of `open`. It shows nothing about many more than those.
+    /// Records a quick response to one of `open` parallel requests. The response is no evidence for
+    /// a limit far above that number.
     pub(super) fn raise(&mut self, open: u32) {
-        self.0 = self.0.max((self.0 + 0.5).min(f64::from(open) * 1.5));
+        let raised = (self.0 + 0.5).min(f64::from(open) * 1.5);
+        self.0 = self.0.max(raised);
     }
 
     pub(super) fn lower(&mut self) {
         self.0 = (self.0 - 0.5).max(LEAST.into());
     }
 
-    /// Takes in a request that was one of `open`, and got no answer.
+    /// Records that one of `open` parallel requests got no response.
     pub(super) fn halve(&mut self, open: u32) {
         self.0 = self.0.min(f64::from(open) / 2.0).max(LEAST.into());
     }
@@ -50,18 +53,22 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Takes in the response time of a request that was one of `open` at its origin. Returns whether it was quick.
-    pub(super) fn is_quick(&mut self, took: Duration, open: u32, timeout: Duration) -> bool {
-        self.peak = took.max(self.peak * 15 / 16);
-        let before = self.usual.unwrap_or(took);
+    /// Records the response time of one of `open` parallel requests to the origin. Returns whether
+    /// the response was quick.
+    pub(super) fn is_quick(&mut self, elapsed: Duration, open: u32, timeout: Duration) -> bool {
+        self.peak = elapsed.max(self.peak * 15 / 16);
+
+        let old_usual = self.usual.unwrap_or(elapsed);
         let usual = if open <= LEAST {
-            (before * 3 + took) / 4
+            (old_usual * 3 + elapsed) / 4
         } else {
-            before
+            old_usual
         };
         // The first requests to a cold application take longer than it usually does.
-        let usual = *self.usual.insert(usual.min(self.peak));
+        let usual = usual.min(self.peak);
+        self.usual = Some(usual);
+
         // One more request can double the time, and must still end within the timeout.
-        took <= (usual * 2 + HARMLESS).min(timeout * 2 / 5)
+        elapsed <= (usual * 2 + HARMLESS).min(timeout * 2 / 5)
     }
 }

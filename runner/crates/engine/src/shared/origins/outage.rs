@@ -1,4 +1,5 @@
-//! The outage of one manifest's application, in which one job at a time checks whether it is back. No IO and no clock.
+//! The outage of one manifest's application, in which one job at a time checks whether it is back.
+//! No IO and no clock.
 
 use std::time::Duration;
 
@@ -45,19 +46,20 @@ impl Outage {
         self.needs_probe || self.failures >= FAILURES_MIN
     }
 
-    /// A process that is stopping still answers its earlier requests, while its proxy rejects the new ones.
-    pub(super) fn is_ended_by_answer(&self, sent: Monotonic) -> bool {
-        !self.needs_probe || sent > self.began
+    /// Whether a response to a request from `sent_at` ends the outage. A process that is stopping
+    /// still answers its earlier requests, while its proxy rejects the new ones.
+    pub(super) fn is_ended_by_answer(&self, sent_at: Monotonic) -> bool {
+        !self.needs_probe || sent_at > self.began
     }
 
     pub(super) fn check_began(&mut self, now: Monotonic) {
         self.check_at = now + CHECK_WAIT_MAX;
     }
 
-    pub(super) fn failed(&mut self, why: String, now: Monotonic) {
+    pub(super) fn failed(&mut self, cause: String, now: Monotonic) {
         self.check_at = now + (PAUSE_STEP * self.failures).min(PAUSE_MAX);
         self.failures = self.failures.saturating_add(1);
-        self.why = why;
+        self.why = cause;
     }
 
     /// Whether to send the job although its probe has failed. That happens once in [`FALLBACK_EVERY`].

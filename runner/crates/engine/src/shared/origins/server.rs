@@ -1,4 +1,5 @@
-//! The requests of this runner to one origin: how many may start, and what their ends show. No IO and no clock.
+//! This runner's requests to one origin: how many may start, and how their results change that.
+//! No IO and no clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,28 +12,39 @@ use super::limit::{Limit, Pace};
 use super::outage::Outage;
 use super::turns::Turns;
 
-/// A receiver without a free slot gets no request for the first time, and no more than it has taken for the second.
-const FULL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// For this time after a `busy` response, a receiver without open requests gets no new one.
+const BUSY_PAUSE: Duration = Duration::from_millis(200);
+/// For this time after a `busy` response, a receiver gets no more requests at once than it had.
+const BUSY_LIMIT_DURATION: Duration = Duration::from_secs(5);
 /// If long jobs have filled the limit for this time, one job of another kind may start beside them.
 const SPARE_AFTER: Duration = Duration::from_secs(1);
 /// A kind without a request for this time starts small again, and its outage is no longer reported.
 const FORGET_AFTER: Duration = Duration::from_secs(120);
 /// A job that keeps failing is reported for a little longer than it snoozes.
 const STUCK_FOR: Duration = Duration::from_secs(70);
-/// A job snoozes at the 8th, 16th, 32nd and so on of [`Server::lone_refusals`]. More snoozes would hide its start delay.
+/// A job snoozes at the 8th, 16th, 32nd and so on of [`Server::lone_refusals`]. More snoozes would
+/// hide its start delay.
 const LONE_REFUSALS_MIN: u32 = 8;
 
 #[derive(Default)]
 pub(super) struct Server {
     limit: Limit,
-    /// When the receiver last had no free slot, and how many of this runner's requests it had then.
-    full: Option<(Monotonic, u32)>,
+    full: Option<BusyResponse>,
     /// How often in a row the receiver was busy although it had no request of this runner.
     lone_refusals: u32,
     pub(super) kinds: BTreeMap<Name, Kind>,
-    /// By the name of a manifest. Manifests differ in their paths and secrets, so one may get through and another not.
+    /// By the name of a manifest. Manifests differ in their paths and secrets, so one may get
+    /// through and another not.
     outages: BTreeMap<String, Outage>,
     pub(super) turns: Turns,
+}
+
+/// A receiver's response that it has no free slot.
+#[derive(Clone, Copy)]
+struct BusyResponse {
+    at: Monotonic,
+    /// The other requests of this runner that the receiver had then.
+    open_requests: u32,
 }
 
 #[derive(Default)]
@@ -44,16 +56,17 @@ pub(super) struct Kind {
     open: u32,
     /// When one of its requests last began or ended.
     used: Option<Monotonic>,
-    /// When a claim last got no place for it.
+    /// When the server last had no capacity for a claim of this kind.
     pub(super) refused: Option<Monotonic>,
-    /// For a job that keeps failing without using attempts: the time of its last failure, and the text for `stats`.
+    /// For a job that keeps failing without using attempts: the time of its last failure, and the
+    /// text for `stats`.
     stuck: Option<(Monotonic, String)>,
 }
 
 impl Kind {
     pub(super) fn stuck_job(&self, now: Monotonic) -> Option<&str> {
-        let (failed, text) = self.stuck.as_ref()?;
-        (now < *failed + STUCK_FOR).then_some(text)
+        let (failed_at, text) = self.stuck.as_ref()?;
+        (now < *failed_at + STUCK_FOR).then_some(text)
     }
 }
 
@@ -62,13 +75,11 @@ pub(super) struct Want<'a> {
     pub(super) kind: &'a Name,
     pub(super) manifest: &'a str,
     pub(super) weight: u32,
-    /// Its claimed jobs.
     pub(super) busy: u32,
-    /// How many more may start.
+    /// How many more jobs may start.
     pub(super) most: u32,
 }
 
-/// An open request.
 pub(crate) struct Request {
     kind: Name,
     pub(super) manifest: String,
@@ -79,7 +90,6 @@ pub(crate) struct Request {
     open_of_kind: u32,
 }
 
-/// How a request ended.
 pub(crate) struct End {
     pub(crate) delivery: Delivery,
     /// The error, unless the job has completed.
@@ -87,6 +97,7 @@ pub(crate) struct End {
     pub(crate) timeout: Duration,
     pub(crate) requires_outcome: bool,
     pub(crate) is_retry: bool,
+    /// The request has failed without using an attempt.
     pub(crate) is_free_failure: bool,
     /// The job's id, if it has had many free failures before.
     pub(crate) often_failed_job: Option<JobId>,
@@ -110,57 +121,75 @@ impl Server {
     /// The next time at which a pause ends.
     pub(super) fn opens_at(&self, now: Monotonic) -> Option<Monotonic> {
         let checks = self.outages.values().map(|outage| outage.check_at);
-        checks
-            .chain(self.full.map(|(at, _)| at + FULL.0))
-            .filter(|at| *at > now)
-            .min()
+        let busy_pause_end = self.full.map(|busy| busy.at + BUSY_PAUSE);
+        checks.chain(busy_pause_end).filter(|at| *at > now).min()
     }
 
-    /// Lowers what each kind may start, sorts the kinds by their turn, and returns the places that they have together.
-    /// `busy` counts the claimed jobs of all kinds, and `fixed` is a manifest's limit.
+    /// Lowers each demand to what its kind may start, and sorts the demands by precedence. Returns
+    /// how many jobs may start in all. `claimed` counts the claimed jobs of all kinds, and
+    /// `fixed_limit` comes from a manifest.
     pub(super) fn share(
         &mut self,
-        wants: &mut [Want<'_>],
-        busy: u32,
-        fixed: Option<u32>,
+        demands: &mut [Want<'_>],
+        claimed: u32,
+        fixed_limit: Option<u32>,
         now: Monotonic,
     ) -> u32 {
-        let taken = self.full.filter(|(at, _)| now < *at + FULL.1);
-        let taken = taken.map(|(at, open)| open.max((now >= at + FULL.0).into()));
-        let limit = fixed
+        let busy_limit = self.limit_after_busy_response(now);
+        let limit = fixed_limit
             .unwrap_or(self.limit.get())
-            .min(taken.unwrap_or(u32::MAX));
-        let is_still =
-            |kind: &Kind| kind.open == 0 || kind.used.is_some_and(|at| at + SPARE_AFTER <= now);
-        let are_all_sent = busy <= self.open();
-        let is_spare = fixed.or(taken).is_none()
-            && busy == limit
-            && are_all_sent
-            && self.kinds.values().all(is_still);
-        let free = limit.saturating_sub(busy) + u32::from(is_spare);
+            .min(busy_limit.unwrap_or(u32::MAX));
 
-        // The kind with the fewest places comes first, and then the one that has waited longest.
-        wants.sort_by_key(|it| {
-            let used = self.kinds.get(it.kind).and_then(|kind| kind.used);
-            (it.busy * 1_000 / it.weight, used)
+        // If long jobs fill the adaptive limit, one job of another kind may exceed it.
+        let is_adaptive = fixed_limit.is_none() && busy_limit.is_none();
+        let are_all_sent = claimed <= self.open();
+        let is_quiet =
+            |kind: &Kind| kind.open == 0 || kind.used.is_some_and(|at| at + SPARE_AFTER <= now);
+        let allows_extra_job =
+            is_adaptive && claimed == limit && are_all_sent && self.kinds.values().all(is_quiet);
+        let capacity = limit.saturating_sub(claimed) + u32::from(allows_extra_job);
+
+        // The kind with the fewest jobs for its weight comes first, then the least recently used.
+        demands.sort_by_key(|demand| {
+            let last_used_at = self.kinds.get(demand.kind).and_then(|kind| kind.used);
+            (demand.busy * 1_000 / demand.weight, last_used_at)
         });
 
+        // Only one job of a claim may check whether an outage is over.
         let mut may_check = are_all_sent;
-        for want in wants {
-            let kind = self.kinds.entry(want.kind.clone()).or_default();
-            let own = match self.outages.get(want.manifest) {
-                _ if is_spare && want.busy > 0 => 0,
-                Some(outage) if outage.holds_jobs() => {
-                    u32::from(outage.check_at <= now && std::mem::take(&mut may_check))
-                }
-                _ => fixed.unwrap_or(kind.limit.get()).saturating_sub(want.busy),
+        for demand in demands {
+            let kind = self.kinds.entry(demand.kind.clone()).or_default();
+            let kind_capacity = if allows_extra_job && demand.busy > 0 {
+                0
+            } else if let Some(outage) = self.outages.get(demand.manifest)
+                && outage.holds_jobs()
+            {
+                let checks_now = outage.check_at <= now && std::mem::take(&mut may_check);
+                u32::from(checks_now)
+            } else {
+                let kind_limit = fixed_limit.unwrap_or(kind.limit.get());
+                kind_limit.saturating_sub(demand.busy)
             };
-            want.most = want.most.min(own).min(free);
-            if want.most == 0 {
+
+            demand.most = demand.most.min(kind_capacity).min(capacity);
+            if demand.most == 0 {
                 kind.refused = Some(now);
             }
         }
-        free
+        capacity
+    }
+
+    /// The limit of parallel requests that a recent `busy` response imposes, if any.
+    fn limit_after_busy_response(&self, now: Monotonic) -> Option<u32> {
+        let busy = self.full?;
+
+        if now < busy.at + BUSY_PAUSE {
+            Some(busy.open_requests)
+        } else if now < busy.at + BUSY_LIMIT_DURATION {
+            Some(busy.open_requests.max(1))
+        } else {
+            None
+        }
     }
 
     pub(super) fn begin(&mut self, name: &Name, manifest: &str, now: Monotonic) -> Request {
@@ -175,6 +204,7 @@ impl Server {
         kind.open += 1;
         kind.used = Some(now);
         manifest.clone_into(&mut kind.manifest);
+
         Request {
             kind: name.clone(),
             manifest: manifest.to_owned(),
@@ -185,7 +215,7 @@ impl Server {
         }
     }
 
-    /// Returns why the job of this probe must not be sent, if so.
+    /// Records the result of a probe. Returns the reason if the probe's job must not be sent.
     pub(super) fn probed(
         &mut self,
         manifest: &str,
@@ -195,84 +225,99 @@ impl Server {
         if probe == Probe::Good {
             self.outages.remove(manifest);
         }
-        let (Probe::Rejected(why) | Probe::Unanswered(why)) = &probe else {
+        let (Probe::Rejected(reason) | Probe::Unanswered(reason)) = &probe else {
             return None;
         };
 
         let outage = self.outage(manifest, now);
         outage.needs_probe = true;
-        (!outage.take_fallback(&probe, now)).then(|| why.clone())
+        if outage.take_fallback(&probe, now) {
+            return None;
+        }
+        Some(reason.clone())
     }
 
-    /// Closes a request. Without an `end`, it shows nothing about the server. Returns whether the job may block others.
-    pub(super) fn end(&mut self, request: &Request, end: Option<End>, now: Monotonic) -> bool {
-        let others = self.open() - 1;
+    /// Closes a request, and adapts the limits and outages to its `result`, if it has one. Returns
+    /// whether the request's job was refused so often that it may block other jobs.
+    pub(super) fn end(&mut self, request: &Request, result: Option<End>, now: Monotonic) -> bool {
+        let other_requests = self.open() - 1;
         let kind = self.kinds.entry(request.kind.clone()).or_default();
         kind.open -= 1;
         kind.used = Some(now);
-        let Some(end) = end else {
+        let Some(result) = result else {
             return false;
         };
 
-        if let Some(id) = &end.often_failed_job {
-            let why = end.why.as_ref().filter(|_| end.is_free_failure);
-            kind.stuck = why.map(|why| (now, format!("job {id} keeps failing: {why}")));
+        if let Some(id) = &result.often_failed_job {
+            kind.stuck = match &result.why {
+                Some(error) if result.is_free_failure => {
+                    Some((now, format!("job {id} keeps failing: {error}")))
+                }
+                _ => None,
+            };
         }
 
-        let took = now.saturating_duration_since(request.sent);
-        let has_completed = end.why.is_none();
+        let elapsed = now.saturating_duration_since(request.sent);
+        let has_completed = result.why.is_none();
         // An error may be quick because no work was done.
         let is_quick = has_completed
             && kind
                 .pace
-                .is_quick(took, request.open_at_origin, end.timeout);
+                .is_quick(elapsed, request.open_at_origin, result.timeout);
+
         let limits = [
             (&mut self.limit, request.open_at_origin),
             (&mut kind.limit, request.open_of_kind),
         ];
         for (limit, open) in limits {
-            match end.delivery {
+            match result.delivery {
                 Delivery::Answered if is_quick => limit.raise(open),
-                Delivery::Answered if !has_completed && took <= end.timeout / 2 => {}
+                Delivery::Answered if !has_completed && elapsed <= result.timeout / 2 => {}
                 Delivery::Answered | Delivery::Strained | Delivery::Busy => limit.lower(),
                 _ => limit.halve(open),
             }
         }
 
-        let is_busy = end.delivery == Delivery::Busy;
+        let is_busy = result.delivery == Delivery::Busy;
         if is_busy {
-            self.full = Some((now, others));
+            self.full = Some(BusyResponse {
+                at: now,
+                open_requests: other_requests,
+            });
         }
-        self.lone_refusals = match is_busy && others == 0 {
-            true => self.lone_refusals.saturating_add(1),
-            false => 0,
-        };
+        if is_busy && other_requests == 0 {
+            self.lone_refusals = self.lone_refusals.saturating_add(1);
+        } else {
+            self.lone_refusals = 0;
+        }
 
-        self.update_outage(request, end, now);
+        self.update_outage(request, result, now);
         self.keeps_refusing() && self.lone_refusals.is_power_of_two()
     }
 
-    fn update_outage(&mut self, request: &Request, end: End, now: Monotonic) {
+    /// Ends the outage of the request's manifest if the receiver has responded. Otherwise counts
+    /// the failure towards an outage.
+    fn update_outage(&mut self, request: &Request, result: End, now: Monotonic) {
         let manifest = &request.manifest;
         let outage = self.outages.get(manifest);
-        let needs_probe = match end.delivery {
+        let needs_probe = match result.delivery {
             Delivery::Answered | Delivery::Strained | Delivery::Busy => {
                 if outage.is_some_and(|outage| outage.is_ended_by_answer(request.sent)) {
                     self.outages.remove(manifest);
                 }
                 return;
             }
-            // The next job risks nothing, and a probe doesn't meet causes such as a wrong secret.
+            // The next job risks nothing, and a probe can't detect causes such as a wrong secret.
             Delivery::Unsent | Delivery::TurnedAway => false,
-            _ if end.requires_outcome => true,
-            // The attempts of one job show no outage.
-            _ if end.is_retry => return,
+            _ if result.requires_outcome => true,
+            // Repeated failures of one job are no evidence of an outage.
+            _ if result.is_retry => return,
             _ => false,
         };
 
         let outage = self.outage(manifest, now);
         outage.needs_probe |= needs_probe;
-        outage.failed(end.why.unwrap_or_default(), now);
+        outage.failed(result.why.unwrap_or_default(), now);
     }
 
     fn outage(&mut self, manifest: &str, now: Monotonic) -> &mut Outage {

@@ -16,10 +16,10 @@ struct Scene {
     often_failed_job: Option<JobId>,
 }
 
-/// What a backlog met, in seconds.
+/// Measurements of a simulated backlog. Times are in seconds.
 #[derive(Debug)]
 struct Drained {
-    /// Its time, as a multiple of the least possible.
+    /// The total time, as a multiple of the shortest possible.
     ratio: f64,
     longest_wait: f64,
     longest_request: f64,
@@ -36,25 +36,35 @@ impl Scene {
         }
     }
 
-    /// The most that each kind may start, if it has so many claimed jobs.
-    fn shares<const N: usize>(&mut self, kinds: [(&str, u32); N], fixed: Option<u32>) -> [u32; N] {
-        let kinds = kinds.map(|(kind, busy)| (name(kind), busy));
-        let mut wants = kinds.each_ref().map(|(kind, busy)| Want {
+    /// How many jobs each kind may start, given its number of claimed jobs.
+    fn shares<const N: usize>(
+        &mut self,
+        kinds: [(&str, u32); N],
+        fixed_limit: Option<u32>,
+    ) -> [u32; N] {
+        let kinds = kinds.map(|(kind, claimed)| (name(kind), claimed));
+        let mut demands = kinds.each_ref().map(|(kind, claimed)| Want {
             kind,
             weight: 1,
-            busy: *busy,
-            most: 128 - busy,
+            busy: *claimed,
+            most: 128 - claimed,
             manifest: kind.as_str(),
         });
+
         self.server.share(
-            &mut wants,
-            kinds.iter().map(|(_, busy)| busy).sum(),
-            fixed,
+            &mut demands,
+            kinds.iter().map(|(_, claimed)| claimed).sum(),
+            fixed_limit,
             self.now,
         );
-        kinds
-            .each_ref()
-            .map(|(kind, _)| wants.iter().find(|want| want.kind == kind).unwrap().most)
+
+        kinds.each_ref().map(|(kind, _)| {
+            demands
+                .iter()
+                .find(|demand| demand.kind == kind)
+                .unwrap()
+                .most
+        })
     }
 
     fn end(&mut self, request: &Request, delivery: Delivery) -> bool {
@@ -109,32 +119,36 @@ impl Scene {
         jobs: u64,
         work: impl Fn(u64) -> f64,
     ) -> Drained {
-        let (began, mut free_at, mut open) = (self.now, vec![self.now; workers], BTreeMap::new());
-        let (mut left, mut longest_wait, mut longest_request) = (0..jobs, 0.0_f64, 0.0_f64);
+        let began = self.now;
+        let mut free_at = vec![self.now; workers];
+        let mut open = BTreeMap::new();
+        let mut left = 0..jobs;
+        let mut longest_wait = 0.0_f64;
+        let mut longest_request = 0.0_f64;
+
         loop {
             let [share] = self.shares([(kind, open.len() as u32)], None);
             for job in left.by_ref().take(share as usize) {
                 let worker = free_at.iter_mut().min().unwrap();
                 let wait = worker.saturating_duration_since(self.now).as_secs_f64();
                 *worker = self.now + Duration::from_secs_f64(wait + work(job));
-                (longest_wait, longest_request) = (
-                    longest_wait.max(wait),
-                    longest_request.max(wait + work(job)),
-                );
-                open.insert(
-                    (*worker, job),
-                    self.server.begin(&name(kind), kind, self.now),
-                );
+                longest_wait = longest_wait.max(wait);
+                longest_request = longest_request.max(wait + work(job));
+
+                let request = self.server.begin(&name(kind), kind, self.now);
+                open.insert((*worker, job), request);
             }
+
             let Some(((at, _), request)) = open.pop_first() else {
                 break;
             };
             self.now = at;
             self.end(&request, Answered);
         }
-        let least = (0..jobs).map(work).sum::<f64>() / workers as f64;
+
+        let shortest = (0..jobs).map(work).sum::<f64>() / workers as f64;
         Drained {
-            ratio: (self.now - began).as_secs_f64() / least,
+            ratio: (self.now - began).as_secs_f64() / shortest,
             longest_wait,
             longest_request,
         }
@@ -151,18 +165,23 @@ fn varying(job: u64) -> f64 {
 #[test]
 fn few_workers_are_kept_busy_and_their_queue_short() {
     for seconds in [0.1, 1.0, 5.0, 11.0, 14.0, 25.0] {
-        let seen = Scene::new().drain("k", 2, 1_000, |_| seconds);
+        let stats = Scene::new().drain("k", 2, 1_000, |_| seconds);
         assert!(
-            seen.ratio < 1.01 && seen.longest_wait < 2.1 * seconds,
-            "{seconds}: {seen:?}"
+            stats.ratio < 1.01 && stats.longest_wait < 2.1 * seconds,
+            "{seconds}: {stats:?}"
         );
         assert!(
-            seen.longest_request < TIMEOUT.as_secs_f64(),
-            "{seconds}: {seen:?}"
+            stats.longest_request < TIMEOUT.as_secs_f64(),
+            "{seconds}: {stats:?}"
         );
     }
-    let seen = Scene::new().drain("k", 2, 1_000, varying);
-    assert!(seen.ratio < 1.05 && seen.longest_request < 20.0, "{seen:?}");
+
+    let stats = Scene::new().drain("k", 2, 1_000, varying);
+    assert!(
+        stats.ratio < 1.05 && stats.longest_request < 20.0,
+        "{stats:?}"
+    );
+
     let cold = Scene::new().drain("k", 2, 1_000, |job| if job < 2 { 3.0 } else { 0.1 });
     assert!(cold.longest_wait < 3.0, "{cold:?}");
 }
@@ -175,8 +194,8 @@ fn many_workers_are_used_however_much_the_jobs_vary() {
         .into_iter()
         .enumerate()
     {
-        let seen = Scene::new().drain("k", 32, 20_000, work);
-        assert!(seen.ratio < 1.5, "{sort}: {seen:?}");
+        let stats = Scene::new().drain("k", 32, 20_000, work);
+        assert!(stats.ratio < 1.5, "{sort}: {stats:?}");
     }
 }
 
@@ -185,8 +204,9 @@ fn slow_jobs_do_not_fill_a_limit_that_quick_ones_have_raised() {
     let mut scene = Scene::new();
     scene.drain("quick", 2, 5_000, |_| 0.000_5);
     assert!(scene.shares([("quick", 0)], None)[0] > 50);
-    let seen = scene.drain("slow", 2, 200, |_| 1.0);
-    assert!(seen.longest_wait < 2.1, "{seen:?}");
+
+    let stats = scene.drain("slow", 2, 200, |_| 1.0);
+    assert!(stats.longest_wait < 2.1, "{stats:?}");
 }
 
 #[test]
@@ -197,11 +217,13 @@ fn kinds_share_one_limit_and_long_jobs_leave_a_place() {
         [2, 2, 2]
     );
     assert_eq!(scene.shares([("a", 4), ("b", 0)], Some(10)), [6, 6]);
+
     let _open = [1, 2].map(|_| scene.server.begin(&name("a"), "a", scene.now));
     assert_eq!(
         scene.shares([("a", 2), ("b", 0), ("c", 0)], None),
         [0, 0, 0]
     );
+
     scene.now += Duration::from_secs(1);
     assert_eq!(
         scene.shares([("a", 2), ("b", 0), ("c", 0)], None),

@@ -1,4 +1,5 @@
-//! Keeps apart the jobs that may have crashed a receiver, so that the next crash charges only the one that causes it.
+//! Runs the jobs that may have crashed a receiver one at a time, so that the next crash costs an
+//! attempt only for the job that causes it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
+/// How long a job keeps other suspected jobs from being sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
     /// One restart can fail many jobs at once, so this only lets a quick job end.
@@ -23,23 +25,24 @@ pub(crate) struct Turns {
     long: Arc<Mutex<()>>,
 }
 
-/// Holds a turn until its time is over, or until this is dropped.
+/// Holds a lock until its period is over, or until this guard is dropped.
 pub(crate) type HeldTurn = JoinSet<()>;
 
 impl Turns {
-    /// `None` if another job has the long turn: a claimed job that waited for it would hold up healthy jobs.
-    pub(crate) async fn take(self, turn: Turn) -> Option<HeldTurn> {
-        let (guard, time) = match turn {
+    /// `None` if another job has the long lock: a claimed job that waited for it would hold up
+    /// healthy jobs.
+    pub(crate) async fn take(self, period: Turn) -> Option<HeldTurn> {
+        let (guard, duration) = match period {
             Turn::Short => (self.short.lock_owned().await, SHORT),
             Turn::Long => (self.long.try_lock_owned().ok()?, LONG),
         };
 
-        let mut held = JoinSet::new();
-        held.spawn(async move {
-            tokio::time::sleep(time).await;
+        let mut unlock_task = JoinSet::new();
+        unlock_task.spawn(async move {
+            tokio::time::sleep(duration).await;
             drop(guard);
         });
-        Some(held)
+        Some(unlock_task)
     }
 }
 
@@ -49,11 +52,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_short_turn_ends_by_itself_and_a_long_one_is_not_waited_for() {
-        let turns = Turns::default();
-        let _long = turns.clone().take(Turn::Long).await.unwrap();
-        let _short = turns.clone().take(Turn::Short).await.unwrap();
+        let locks = Turns::default();
+        let _long = locks.clone().take(Turn::Long).await.unwrap();
+        let _short = locks.clone().take(Turn::Short).await.unwrap();
 
-        assert!(turns.clone().take(Turn::Short).await.is_some());
-        assert!(turns.take(Turn::Long).await.is_none());
+        assert!(locks.clone().take(Turn::Short).await.is_some());
+        assert!(locks.take(Turn::Long).await.is_none());
     }
 }

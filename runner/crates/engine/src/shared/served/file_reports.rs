@@ -10,7 +10,7 @@ use hourhand_handlers::which_serves::Source;
 use hourhand_handlers::{HandlerStatus, Snapshot, Status};
 use hourhand_store::BrokenModule;
 
-/// Most files of each list: all runners read the lists once a second.
+/// The maximum length of each list: all runners read the lists once a second.
 pub(super) const FILES_MAX: usize = 10;
 /// Longest error of a file in a heartbeat, in bytes.
 const ERROR_BYTES_MAX: usize = 200;
@@ -48,6 +48,7 @@ impl FileReports {
         reports
     }
 
+    /// Adds a file that doesn't load to the list that matches its effect on the served kinds.
     fn add_broken(
         &mut self,
         status: &HandlerStatus,
@@ -55,7 +56,9 @@ impl FileReports {
         is_wanted: impl Fn(&Name) -> bool,
     ) {
         // Another module may take one of its kinds by design.
-        let serves_other_kinds = snapshot.handlers().any(|(_, it)| it.file == status.file);
+        let serves_other_kinds = snapshot
+            .handlers()
+            .any(|(_, handler)| handler.file == status.file);
         if status.has_lost_kind && serves_other_kinds {
             return;
         }
@@ -64,17 +67,20 @@ impl FileReports {
         let error = capped(status.error.clone().unwrap_or_default(), ERROR_BYTES_MAX);
 
         let kinds = snapshot.kinds.iter();
-        let of_module: Vec<_> = kinds
-            .filter(|(_, it)| it.stable.name == status.kind)
+        let module_kinds: Vec<_> = kinds
+            .filter(|(_, versions)| versions.stable.name == status.kind)
             .collect();
-        let is_served = snapshot.kinds.keys().any(|it| it.as_str() == status.kind);
-        if of_module.is_empty() && !is_served {
+        let is_served = snapshot
+            .kinds
+            .keys()
+            .any(|kind| kind.as_str() == status.kind);
+        if module_kinds.is_empty() && !is_served {
             let kind = status.kind.clone();
             return self.broken.push(BrokenModule { kind, error });
         }
 
         // Behind a pin, the file wouldn't serve even if it loaded.
-        let kinds: Vec<Name> = of_module
+        let kinds: Vec<Name> = module_kinds
             .into_iter()
             .filter(|(kind, versions)| is_wanted(kind) && versions.source != Source::Pin)
             .map(|(kind, _)| kind.clone())

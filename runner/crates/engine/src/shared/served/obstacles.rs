@@ -1,5 +1,5 @@
-//! The limits and errors that this runner's claims have just met. Its heartbeats report them, so that others can tell
-//! jobs that keep to a limit from late ones.
+//! The limits and errors that this runner's claims have recently hit. Its heartbeats report them,
+//! so that observers can distinguish throttled jobs from late ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,9 @@ use hourhand_store::{Claimed, LaneClaim, Limits, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// How long a limit counts as met after it was last seen. A claimer that waits for one looks once a second.
+use crate::shared::earliest;
+
+/// How long a limit is reported after it was last hit. A waiting claimer polls once a second.
 const LASTS: Duration = Duration::from_secs(3);
 /// The shortest time over which the use of a rate is averaged.
 const PACE_OVER: Duration = Duration::from_secs(10);
@@ -22,7 +24,8 @@ const ERROR_BYTES_MAX: usize = 200;
 #[derive(Default)]
 pub(crate) struct MetObstacles {
     met: Mutex<Met>,
-    /// Notified when a kind meets a limit: the next regular heartbeat may come after its jobs look late.
+    /// Notified when a kind hits a limit: the next regular heartbeat may come only after its jobs
+    /// look late.
     pub(crate) new_limit: Notify,
 }
 
@@ -30,18 +33,18 @@ pub(crate) struct MetObstacles {
 struct Met {
     error: Option<String>,
     fleet: BTreeMap<Name, FleetLimit>,
-    /// When this runner last had no room for a kind, and for any job.
+    /// When each kind was last at a limit of this runner.
     no_room: BTreeMap<Name, Monotonic>,
+    /// When all slots were last busy.
     full: Option<Monotonic>,
 }
 
-/// The limits of a kind in `[fleet]`, as its claims have met them.
+/// How much this runner uses of a kind's limits in `[fleet]`.
 struct FleetLimit {
     limits: Limits,
-    /// The store's time of the last claim that could start no more, and when the next job may start.
-    met: Option<(u64, Monotonic)>,
+    met: Option<FleetLimitHit>,
     running: u32,
-    /// The jobs that were claimed from `since` to `last`. Each counts less as it ages.
+    /// The number of jobs claimed after `since`, with exponential decay up to the last claim.
     starts: f64,
     since: Monotonic,
     last: Monotonic,
@@ -49,137 +52,180 @@ struct FleetLimit {
     is_idle: bool,
 }
 
+/// A claim after which no more jobs of a kind could start.
+#[derive(Clone, Copy)]
+struct FleetLimitHit {
+    /// The time of the claim, on the store's clock.
+    store_ms: u64,
+    /// When the next job may start.
+    until: Monotonic,
+}
+
 impl FleetLimit {
+    fn new(limits: Limits, now: Monotonic) -> Self {
+        Self {
+            limits,
+            met: None,
+            running: 0,
+            starts: 0.0,
+            since: now,
+            last: now,
+            is_idle: false,
+        }
+    }
+
+    /// The time between starts that the rate limit allows, if there is one.
     fn interval_us(&self) -> Option<u64> {
         self.limits.rate.map(|rate| rate.interval_us)
     }
 
     /// The time over which starts are averaged.
     fn window(&self) -> Duration {
-        PACE_OVER.max(Duration::from_micros(
-            self.interval_us().unwrap_or(0).saturating_mul(10),
-        ))
+        let ten_intervals_us = self.interval_us().unwrap_or(0).saturating_mul(10);
+        PACE_OVER.max(Duration::from_micros(ten_intervals_us))
     }
 
-    /// What is left of a start from that time.
+    /// The weight that a start at `then` still has, from 1 down to 0.
     fn weight(&self, then: Monotonic, now: Monotonic) -> f64 {
-        (-now
-            .saturating_duration_since(then)
-            .div_duration_f64(self.window()))
-        .exp()
+        let age = now.saturating_duration_since(then);
+        (-age.div_duration_f64(self.window())).exp()
+    }
+
+    /// Adds the jobs of a claim to the moving average.
+    fn count_starts(&mut self, jobs: usize, now: Monotonic) {
+        if self.is_idle {
+            // Time without due jobs is no evidence of how fast this runner starts jobs.
+            self.starts = 0.0;
+            self.since = now;
+        }
+
+        self.starts = self.starts * self.weight(self.last, now) + jobs as f64;
+        self.last = now;
+    }
+
+    /// Records when the kind's next job may start, on the store's clock. Returns whether the kind
+    /// has newly hit its limit.
+    fn record_next_start(
+        &mut self,
+        next_start_ms: Option<u64>,
+        store_now_us: u64,
+        now: Monotonic,
+    ) -> bool {
+        let interval_us = self.interval_us().unwrap_or(0);
+        let next_start_us = next_start_ms.unwrap_or(0).saturating_mul(1_000);
+        let wait_us = next_start_us.saturating_sub(store_now_us);
+
+        // Due times are rounded up to milliseconds.
+        let max_limit_wait_us = interval_us.max(1_000_000) + 1_000;
+        self.is_idle = next_start_ms.is_none() || wait_us > max_limit_wait_us;
+
+        if wait_us == 0 {
+            if let Some(hit) = &mut self.met {
+                hit.until = hit.until.min(now);
+            }
+            return false;
+        }
+
+        if self.since == now && !self.is_idle {
+            // The first job waits for an earlier start, which counts too.
+            self.starts = self.starts.max(1.0);
+        }
+
+        let is_new_hit = self.recent_hit(now).is_none();
+        self.met = Some(FleetLimitHit {
+            store_ms: store_now_us / 1_000,
+            until: now + Duration::from_micros(wait_us.min(interval_us)),
+        });
+        is_new_hit
+    }
+
+    fn recent_hit(&self, now: Monotonic) -> Option<FleetLimitHit> {
+        self.met.filter(|hit| now < hit.until + LASTS)
+    }
+
+    /// How much of the rate limit this runner has recently used.
+    fn used_percent(&self, now: Monotonic) -> u32 {
+        let interval_us = self.interval_us().unwrap_or(0);
+        // A rate can be measured only after a whole interval.
+        if now < self.since + Duration::from_micros(interval_us) {
+            return 100;
+        }
+
+        let used_us = self.starts * self.weight(self.last, now) * interval_us as f64;
+        // A fading allowance, so that a slow first job doesn't look like a low rate.
+        let allowance_us = LASTS.as_micros() as f64 / 2.0 * self.weight(self.since, now);
+        let elapsed_us = self.window().as_micros() as f64 * (1.0 - self.weight(self.since, now));
+
+        (100.0 * (used_us + allowance_us) / elapsed_us.max(1.0)).min(100.0) as u32
     }
 
     fn use_at(&self, now: Monotonic) -> LimitUse {
-        let used_us =
-            self.starts * self.weight(self.last, now) * self.interval_us().unwrap_or(0) as f64;
-        // A slow first job is no pace yet.
-        let used_us = used_us + LASTS.as_micros() as f64 / 2.0 * self.weight(self.since, now);
-        let passed_us = self.window().as_micros() as f64 * (1.0 - self.weight(self.since, now));
-        // A pace shows only after a whole interval.
-        let is_early = now < self.since + Duration::from_micros(self.interval_us().unwrap_or(0));
         LimitUse {
             places: self.limits.concurrency,
             running: self.running,
             interval_us: self.interval_us(),
-            percent: if is_early {
-                100
-            } else {
-                (100.0 * used_us / passed_us.max(1.0)).min(100.0) as u32
-            },
-            met_ms: self
-                .met
-                .filter(|(_, until)| now < *until + LASTS)
-                .map(|(met_ms, _)| met_ms),
+            percent: self.used_percent(now),
+            met_ms: self.recent_hit(now).map(|hit| hit.store_ms),
         }
     }
 }
 
 impl MetObstacles {
-    /// Takes in the reply to a claim. Only a kind with a limit costs a look at the clock.
+    /// Updates the usage of fleet limits from a claim's reply. Reads the clock only for kinds that
+    /// have such a limit.
     pub(crate) fn claimed(
         &self,
         lanes: &[LaneClaim],
         claimed: &Claimed,
         clock: impl Fn() -> Monotonic,
     ) {
-        let mut met = self.met.lock();
-        met.error = None;
-        // The earliest job of each kind decides: its other lanes may have only jobs that are due later.
-        let mut kinds: BTreeMap<&Name, (Limits, Option<u64>)> = BTreeMap::new();
+        let mut state = self.met.lock();
+        state.error = None;
+
+        // The earliest job of each kind decides: its other lanes may have only later jobs.
+        let mut limited_kinds: BTreeMap<&Name, (Limits, Option<u64>)> = BTreeMap::new();
         for (claim, head) in lanes.iter().zip(&claimed.heads) {
-            let Some(limits) = claim
-                .fleet
-                .map(|fleet| fleet.kind)
-                .filter(|it| *it != Limits::default())
-            else {
-                met.fleet.remove(&claim.lane.kind);
+            let kind = &claim.lane.kind;
+            let limits = claim.fleet.map(|fleet| fleet.kind).unwrap_or_default();
+            if limits == Limits::default() {
+                state.fleet.remove(kind);
                 continue;
-            };
-            let (_, first_ms) = kinds.entry(&claim.lane.kind).or_insert((limits, None));
-            *first_ms = [*first_ms, head.due_ms, head.suspect_ms]
-                .into_iter()
-                .flatten()
-                .min();
+            }
+
+            let lane_start_ms = earliest(head.due_ms, head.suspect_ms);
+            let (_, next_start_ms) = limited_kinds.entry(kind).or_insert((limits, None));
+            *next_start_ms = earliest(*next_start_ms, lane_start_ms);
         }
-        for (kind, (limits, first_ms)) in kinds {
+
+        for (kind, (limits, next_start_ms)) in limited_kinds {
             let now = clock();
-            let new = FleetLimit {
-                limits,
-                met: None,
-                running: 0,
-                starts: 0.0,
-                since: now,
-                last: now,
-                is_idle: false,
-            };
-            let known = met.fleet.entry(kind.clone()).or_insert(new);
-            if known.is_idle {
-                // Time without due jobs says nothing about this runner's pace.
-                (known.starts, known.since) = (0.0, now);
-            }
-            let jobs = claimed
-                .jobs
-                .iter()
-                .filter(|job| job.job.kind == *kind)
-                .count();
-            (known.starts, known.last) = (
-                known.starts * known.weight(known.last, now) + jobs as f64,
-                now,
-            );
-            known.limits = limits;
-            let wait_us = first_ms
-                .unwrap_or(0)
-                .saturating_mul(1_000)
-                .saturating_sub(claimed.now_us);
-            // Due times are rounded up to milliseconds.
-            known.is_idle = first_ms.is_none()
-                || wait_us > known.interval_us().unwrap_or(0).max(1_000_000) + 1_000;
-            if wait_us == 0 {
-                known.met = known.met.map(|(met_ms, until)| (met_ms, until.min(now)));
-                continue;
-            }
-            if known.since == now && !known.is_idle {
-                // The first job waits for an earlier start, which counts too.
-                known.starts = known.starts.max(1.0);
-            }
-            if known.met.is_none_or(|(_, until)| until + LASTS <= now) {
+            let usage = state
+                .fleet
+                .entry(kind.clone())
+                .or_insert(FleetLimit::new(limits, now));
+
+            let jobs = claimed.jobs.iter().filter(|job| job.job.kind == *kind);
+            usage.count_starts(jobs.count(), now);
+            usage.limits = limits;
+
+            let is_new_hit = usage.record_next_start(next_start_ms, claimed.now_us, now);
+            if is_new_hit {
                 self.new_limit.notify_one();
             }
-            let wait = Duration::from_micros(wait_us.min(known.interval_us().unwrap_or(0)));
-            known.met = Some((claimed.now_us / 1_000, now + wait));
         }
     }
 
-    /// Takes in how many jobs of each kind run here. Takes in their limits too, because a full runner makes no claims.
+    /// Updates how many jobs of each kind run here. Updates their limits too, because a full runner
+    /// makes no claims.
     pub(crate) fn count(
         &self,
         running: impl Fn(&Name) -> u32,
         limits: impl Fn(&Name) -> Option<Limits>,
     ) {
-        self.met.lock().fleet.retain(|kind, known| {
-            known.running = running(kind);
-            known.limits = limits(kind).unwrap_or_default();
-            known.limits != Limits::default()
+        self.met.lock().fleet.retain(|kind, usage| {
+            usage.running = running(kind);
+            usage.limits = limits(kind).unwrap_or_default();
+            usage.limits != Limits::default()
         });
     }
 
@@ -187,19 +233,18 @@ impl MetObstacles {
         self.met.lock().error = Some(capped(error.to_string(), ERROR_BYTES_MAX));
     }
 
-    /// A limit of this runner lets no job of a kind start.
+    /// Records that a limit of this runner lets no job of a kind start.
     pub(crate) fn no_room_for(&self, kind: &Name, now: Monotonic) {
         if self.met.lock().no_room.insert(kind.clone(), now).is_none() {
             self.new_limit.notify_one();
         }
     }
 
-    /// All slots are busy.
     pub(crate) fn full(&self, now: Monotonic) {
         self.met.lock().full = Some(now);
     }
 
-    /// What a heartbeat reports now.
+    /// The current obstacles, for a heartbeat. Forgets the old ones.
     pub(crate) fn at(&self, now: Monotonic) -> Obstacles {
         let Met {
             error,
@@ -207,14 +252,16 @@ impl MetObstacles {
             no_room,
             full,
         } = &mut *self.met.lock();
+
         let is_recent = |at: Monotonic| now < at + LASTS;
         no_room.retain(|_, at| is_recent(*at));
-        fleet.retain(|_, known| known.running > 0 || now < known.last + known.window() * 2);
+        fleet.retain(|_, usage| usage.running > 0 || now < usage.last + usage.window() * 2);
+
         Obstacles {
             claims: error.clone(),
             fleet: fleet
                 .iter()
-                .map(|(kind, known)| (kind.clone(), known.use_at(now)))
+                .map(|(kind, usage)| (kind.clone(), usage.use_at(now)))
                 .collect(),
             was_full: full.is_some_and(is_recent),
             no_room: no_room.keys().cloned().collect(),
@@ -230,63 +277,69 @@ mod tests {
 
     use super::*;
 
-    /// With this wait, a second claim follows just before the look.
+    /// With this wait, a second claim follows just before the report.
     const AFTER_A_PAUSE: u64 = 15_000;
+
+    /// A lane of the kind `k`, which may start one job in each interval.
+    fn rate_limited_lane(interval_us: u64) -> LaneClaim {
+        let kind = Limits {
+            concurrency: None,
+            rate: Some(Rate {
+                interval_us,
+                burst: 1,
+            }),
+        };
+        let lane = Lane {
+            queue: name("q"),
+            kind: name("k"),
+        };
+
+        LaneClaim {
+            fleet: Some(FleetLimits {
+                kind,
+                ..FleetLimits::default()
+            }),
+            ..LaneClaim::new(lane, 1)
+        }
+    }
+
+    /// A reply without jobs, for one lane whose next job may start at `due_ms`.
+    fn empty_reply(now_us: u64, due_ms: Option<u64>) -> Claimed {
+        Claimed {
+            jobs: Vec::new(),
+            now_us,
+            answered_us: now_us,
+            next_due_ms: None,
+            heads: vec![LaneHead {
+                due_ms,
+                suspect_ms: None,
+            }],
+            damaged: 0,
+            beat: 1,
+        }
+    }
 
     #[test]
     fn a_rate_is_met_until_just_after_the_next_start_and_its_use_fades() {
         let seen = |interval_ms: u64, wait_ms: u64, after_s: u64| {
-            let kind = Limits {
-                concurrency: None,
-                rate: Some(Rate {
-                    interval_us: interval_ms * 1_000,
-                    burst: 1,
-                }),
-            };
-            let fleet = Some(FleetLimits {
-                kind,
-                ..FleetLimits::default()
-            });
-            let lanes = [LaneClaim {
-                fleet,
-                ..LaneClaim::new(
-                    Lane {
-                        queue: name("q"),
-                        kind: name("k"),
-                    },
-                    1,
-                )
-            }];
-            let (met, start, now_us) = (MetObstacles::default(), monotonic(), NOW * 1_000);
-            let heads = vec![LaneHead {
-                due_ms: Some(NOW + wait_ms),
-                suspect_ms: None,
-            }];
-            let claimed = Claimed {
-                jobs: Vec::new(),
-                now_us,
-                answered_us: now_us,
-                next_due_ms: None,
-                heads,
-                damaged: 0,
-                beat: 1,
-            };
-            met.claimed(&lanes, &claimed, || start);
+            let lanes = [rate_limited_lane(interval_ms * 1_000)];
+            let tracker = MetObstacles::default();
+            let start = monotonic();
+            let report_at = start + Duration::from_secs(after_s);
+
+            let claimed = empty_reply(NOW * 1_000, Some(NOW + wait_ms));
+            tracker.claimed(&lanes, &claimed, || start);
             if wait_ms == AFTER_A_PAUSE {
-                met.claimed(&lanes, &claimed, || start + Duration::from_secs(after_s));
+                tracker.claimed(&lanes, &claimed, || report_at);
             }
-            met.met
-                .lock()
-                .fleet
-                .values_mut()
-                .for_each(|known| known.starts = 1.0);
-            let seen = met
-                .at(start + Duration::from_secs(after_s))
-                .fleet
-                .into_values()
-                .next();
-            seen.map(|seen| (seen.met_ms.is_some(), seen.percent))
+            for usage in tracker.met.lock().fleet.values_mut() {
+                usage.starts = 1.0;
+            }
+
+            let usage = tracker.at(report_at).fleet.into_values().next();
+            usage.map(|usage| (usage.met_ms.is_some(), usage.percent))
         };
+
         assert_eq!(seen(500, 500, 1), Some((true, 100)));
         assert_eq!(
             seen(500, 0, 1),
@@ -305,59 +358,29 @@ mod tests {
 
     #[test]
     fn a_slow_rate_is_in_full_use_while_jobs_wait_for_a_start_before_an_idle_time() {
-        let kind = Limits {
-            concurrency: None,
-            rate: Some(Rate {
-                interval_us: 3_600_000_000,
-                burst: 1,
-            }),
-        };
-        let fleet = Some(FleetLimits {
-            kind,
-            ..FleetLimits::default()
-        });
-        let lanes = [LaneClaim {
-            fleet,
-            ..LaneClaim::new(
-                Lane {
-                    queue: name("q"),
-                    kind: name("k"),
-                },
-                1,
-            )
-        }];
-        let (met, start) = (MetObstacles::default(), monotonic());
+        let lanes = [rate_limited_lane(3_600_000_000)];
+        let tracker = MetObstacles::default();
+        let start = monotonic();
+
         let claim = |at_s: u64, next_s: Option<u64>| {
             let now_us = (NOW + at_s * 1_000) * 1_000;
-            let heads = vec![LaneHead {
-                due_ms: next_s.map(|s| NOW + s * 1_000),
-                suspect_ms: None,
-            }];
-            let claimed = Claimed {
-                jobs: Vec::new(),
-                now_us,
-                answered_us: now_us,
-                next_due_ms: None,
-                heads,
-                damaged: 0,
-                beat: 1,
-            };
-            met.claimed(&lanes, &claimed, || start + Duration::from_secs(at_s));
+            let claimed = empty_reply(now_us, next_s.map(|s| NOW + s * 1_000));
+            tracker.claimed(&lanes, &claimed, || start + Duration::from_secs(at_s));
         };
         let count_start = || {
-            met.met
-                .lock()
-                .fleet
-                .values_mut()
-                .for_each(|known| known.starts += 1.0)
+            for usage in tracker.met.lock().fleet.values_mut() {
+                usage.starts += 1.0;
+            }
         };
         let percent =
-            |at_s: u64| met.at(start + Duration::from_secs(at_s)).fleet[&name("k")].percent;
+            |at_s: u64| tracker.at(start + Duration::from_secs(at_s)).fleet[&name("k")].percent;
+
         claim(0, None);
         count_start();
         claim(3, Some(3_600));
         claim(6, Some(3_600));
         assert_eq!([9, 60, 3_599].map(percent), [100; 3]);
+
         claim(3_600, Some(7_200));
         count_start();
         assert_eq!([3_610, 7_199].map(percent), [100, 95]);

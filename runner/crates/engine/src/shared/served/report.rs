@@ -28,8 +28,9 @@ const RELEASE_ERROR_BYTES_MAX: usize = 1_000;
 
 /// The parts of a heartbeat that come from one snapshot.
 pub(crate) struct Said {
-    /// The snapshot's generation, and the version of the canaries' record.
-    of: (u64, u64),
+    snapshot_generation: u64,
+    /// The version of the canaries' record.
+    canaries_version: u64,
     /// The first modules that do not load, and whose kinds nothing else serves.
     pub(crate) broken: Vec<BrokenModule>,
     /// Without obstacles, databases and outbox tables, which change from one heartbeat to the next.
@@ -43,9 +44,16 @@ pub(super) struct Reporting {
 
 struct State {
     release: Option<ReleaseReport>,
-    /// The rejected schedules of the file, and those of the store.
-    schedules: [Vec<RejectedSchedule>; 2],
+    rejected_file_schedules: Vec<RejectedSchedule>,
+    rejected_stored_schedules: Vec<RejectedSchedule>,
     said: Option<Arc<Said>>,
+}
+
+/// Where a schedule was read from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ScheduleLocation {
+    File,
+    Store,
 }
 
 impl Reporting {
@@ -53,9 +61,11 @@ impl Reporting {
         let release = is_from_store.then(ReleaseReport::default);
         let state = State {
             release,
-            schedules: Default::default(),
+            rejected_file_schedules: Vec::new(),
+            rejected_stored_schedules: Vec::new(),
             said: None,
         };
+
         Self {
             state: Mutex::new(state),
             release_changed: Notify::new(),
@@ -64,94 +74,131 @@ impl Reporting {
 }
 
 impl Served {
-    /// Sets what the heartbeats report about releases, and requests one if that is news.
+    /// Sets what the heartbeats report about releases, and requests a heartbeat if that changed.
     pub(crate) fn report_release(&self, mut release: ReleaseReport) {
-        if let Some((_, Progress::Failed(why) | Progress::Part(why))) = &mut release.next {
-            *why = capped(std::mem::take(why), RELEASE_ERROR_BYTES_MAX);
+        if let Some((_, Progress::Failed(error) | Progress::Part(error))) = &mut release.next {
+            *error = capped(std::mem::take(error), RELEASE_ERROR_BYTES_MAX);
         }
+
         let mut state = self.reporting.state.lock();
         if state.release.as_ref() != Some(&release) {
-            (state.release, state.said) = (Some(release), None);
+            state.release = Some(release);
+            state.said = None;
             self.reporting.release_changed.notify_one();
         }
     }
 
-    /// Sets the errors of schedules that the heartbeats report, by name: those of the store, or those of the file.
-    pub(crate) fn report_schedules(&self, is_stored: bool, errors: BTreeMap<String, String>) {
-        let rejected = |(name, error)| RejectedSchedule {
-            name: capped(name, NAME_BYTES_MAX),
-            error: capped(error, SCHEDULE_ERROR_BYTES_MAX),
-            is_stored,
-        };
-        let rejected: Vec<_> = errors.into_iter().take(FILES_MAX).map(rejected).collect();
+    /// Sets the errors that the heartbeats report for the schedules in one location, by name.
+    pub(crate) fn report_schedules(
+        &self,
+        location: ScheduleLocation,
+        errors: BTreeMap<String, String>,
+    ) {
+        let rejected: Vec<_> = errors
+            .into_iter()
+            .take(FILES_MAX)
+            .map(|(name, error)| RejectedSchedule {
+                name: capped(name, NAME_BYTES_MAX),
+                error: capped(error, SCHEDULE_ERROR_BYTES_MAX),
+                is_stored: location == ScheduleLocation::Store,
+            })
+            .collect();
+
         let mut state = self.reporting.state.lock();
-        if state.schedules[usize::from(is_stored)] != rejected {
-            (state.schedules[usize::from(is_stored)], state.said) = (rejected, None);
+        let reported = match location {
+            ScheduleLocation::File => &mut state.rejected_file_schedules,
+            ScheduleLocation::Store => &mut state.rejected_stored_schedules,
+        };
+        if *reported != rejected {
+            *reported = rejected;
+            state.said = None;
         }
     }
 
-    /// Whether the handlers let the runner start a due job. A stray file beside handlers that serve doesn't count.
+    /// Checks that the handlers let the runner start a due job. A broken file doesn't count while
+    /// other handlers serve.
     pub(crate) fn ready(&self) -> Result<(), NotReady> {
-        let release = self
-            .reporting
-            .state
-            .lock()
-            .release
-            .clone()
-            .unwrap_or_default();
+        let release = self.reporting.state.lock().release.clone();
+        let release = release.unwrap_or_default();
         if release.current.is_some() && !release.has_stable {
             return Err(NotReady::NoRelease);
         }
-        let said = self.said();
-        let broken = said
-            .broken
-            .first()
-            .filter(|_| said.report.versions.is_empty());
-        broken.map_or(Ok(()), |module| Err(NotReady::Broken(module.kind.clone())))
+
+        let handlers = self.said();
+        let serves_nothing = handlers.report.versions.is_empty();
+        match handlers.broken.first() {
+            Some(module) if serves_nothing => Err(NotReady::Broken(module.kind.clone())),
+            _ => Ok(()),
+        }
     }
 
-    /// Resolves when there is news about releases to report.
+    /// Resolves when the report about releases has changed.
     pub(crate) async fn release_changed(&self) {
         self.reporting.release_changed.notified().await;
     }
 
-    /// What the next heartbeat reports about the handlers. It is built again only when something in it has changed.
+    /// What the next heartbeat reports about the handlers. Rebuilds it only after a change.
     pub(crate) fn said(&self) -> Arc<Said> {
         let mut state = self.reporting.state.lock();
-        // The snapshot is read last, so it is at least as new as the release and the record that are reported with it.
-        let follows = self.canaries.get().version;
+        // The snapshot is read last, so it is at least as new as the release and the canaries'
+        // record that are reported with it.
+        let canaries_version = self.canaries.get().version;
         let snapshot = self.registry.snapshot();
-        let known = state
-            .said
-            .take()
-            .filter(|said| said.of == (snapshot.generation, follows));
-        let said = known.unwrap_or_else(|| Arc::new(self.say(&snapshot, &state, follows)));
-        Arc::clone(state.said.insert(said))
+
+        if let Some(cached) = &state.said
+            && cached.snapshot_generation == snapshot.generation
+            && cached.canaries_version == canaries_version
+        {
+            return Arc::clone(cached);
+        }
+
+        let report = Arc::new(self.say(&snapshot, &state, canaries_version));
+        state.said = Some(Arc::clone(&report));
+        report
     }
 
+    /// The permissions that handlers ask for and don't get, for the first few kinds.
     fn not_granted(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
-        let lacking = snapshot
+        snapshot
             .handlers()
-            .filter(|(kind, it)| !it.not_granted.is_empty() && self.wants(kind));
-        lacking
+            .filter(|(kind, handler)| !handler.not_granted.is_empty() && self.wants(kind))
             .take(NOTES_MAX)
-            .map(|(kind, it)| {
-                (
-                    kind.to_string(),
-                    capped(it.not_granted.join("; "), NOTE_BYTES_MAX),
-                )
+            .map(|(kind, handler)| {
+                let note = capped(handler.not_granted.join("; "), NOTE_BYTES_MAX);
+                (kind.to_string(), note)
             })
             .collect()
     }
 
-    fn say(&self, snapshot: &Snapshot, state: &State, follows: u64) -> Said {
-        let (release, schedules) = (state.release.clone(), state.schedules.concat());
+    /// The first few distinct notes from loading the handler files, and how many more there are.
+    fn load_notes(&self, snapshot: &Snapshot) -> Vec<String> {
+        let is_allowed =
+            |file: &&HandlerStatus| Name::new(&file.kind).is_ok_and(|kind| self.wants(&kind));
+        let files = snapshot.files.iter().filter(is_allowed);
+        let distinct: BTreeSet<_> = files.flat_map(|file| &file.notes).collect();
+
+        let more = distinct.len().saturating_sub(NOTES_MAX);
+        let mut notes: Vec<_> = distinct
+            .into_iter()
+            .take(NOTES_MAX)
+            .map(|note| capped(note.clone(), NOTE_BYTES_MAX))
+            .collect();
+        if more > 0 {
+            notes.push(format!("the log has {more} more"));
+        }
+        notes
+    }
+
+    fn say(&self, snapshot: &Snapshot, state: &State, canaries_version: u64) -> Said {
+        let mut schedules = state.rejected_file_schedules.clone();
+        schedules.extend_from_slice(&state.rejected_stored_schedules);
         let mut report = Report {
-            release,
+            release: state.release.clone(),
             schedules,
-            follows,
+            follows: canaries_version,
             ..Report::default()
         };
+
         for (kind, versions) in snapshot.kinds.iter().filter(|(kind, _)| self.wants(kind)) {
             let serving = Serving {
                 version: versions.stable.version.full_name(),
@@ -159,43 +206,27 @@ impl Served {
             };
             report.versions.insert(kind.clone(), serving);
         }
-        let trials = snapshot.candidates().filter(|(kind, _)| self.wants(kind));
-        let trials: BTreeMap<_, _> = trials
-            .map(|(_, it)| (&it.trial.module, &*it.trial))
+
+        let trials_by_module: BTreeMap<_, _> = snapshot
+            .candidates()
+            .filter(|(kind, _)| self.wants(kind))
+            .map(|(_, candidate)| (&candidate.trial.module, &*candidate.trial))
             .collect();
-        report.trials = trials.into_values().cloned().collect();
+        report.trials = trials_by_module.into_values().cloned().collect();
+
         if report.release.is_some() {
-            let wanted =
-                |file: &&HandlerStatus| Name::new(&file.kind).is_ok_and(|kind| self.wants(&kind));
-            let notes = BTreeSet::from_iter(
-                snapshot
-                    .files
-                    .iter()
-                    .filter(wanted)
-                    .flat_map(|file| &file.notes),
-            );
-            let more = notes.len().saturating_sub(NOTES_MAX);
-            report.notes = notes
-                .into_iter()
-                .take(NOTES_MAX)
-                .map(|it| capped(it.clone(), NOTE_BYTES_MAX))
-                .collect();
-            report
-                .notes
-                .extend((more > 0).then(|| format!("the log has {more} more")));
+            report.notes = self.load_notes(snapshot);
         }
-        let with_steps = snapshot
+
+        let kinds_with_steps = snapshot
             .handlers_and_candidates()
-            .filter(|(_, it)| it.steps);
-        report.steps = Some(
-            with_steps
-                .map(|(kind, _)| kind.clone())
-                .filter(|it| self.wants(it))
-                .collect(),
-        );
+            .filter(|(kind, handler)| handler.steps && self.wants(kind))
+            .map(|(kind, _)| kind.clone());
+        report.steps = Some(kinds_with_steps.collect());
         report.not_granted = self.not_granted(snapshot);
 
-        // Beside all stable versions of a release, only candidates and modules outside this runner's `kinds` can be broken.
+        // Once all stable versions of a release have loaded, only candidates and modules outside
+        // this runner's `kinds` can be broken.
         let release = state.release.as_ref();
         let mut files = FileReports::default();
         if !release.is_some_and(|release| release.has_stable) {
@@ -205,7 +236,8 @@ impl Served {
         report.ignored = files.ignored;
 
         Said {
-            of: (snapshot.generation, follows),
+            snapshot_generation: snapshot.generation,
+            canaries_version,
             broken: files.broken,
             report,
         }
@@ -214,13 +246,13 @@ impl Served {
     /// The candidates of this runner, for its heartbeats.
     pub(crate) fn candidates(&self) -> Vec<CandidateSeen> {
         let snapshot = self.registry.snapshot();
-        let seen = snapshot
+        let candidates = snapshot
             .candidates()
             .map(|(kind, candidate)| CandidateSeen {
                 kind: kind.clone(),
                 stable: candidate.trial.versions.stable.clone(),
                 candidate: candidate.trial.versions.candidate.clone(),
             });
-        seen.take(CANDIDATES_MAX).collect()
+        candidates.take(CANDIDATES_MAX).collect()
     }
 }
