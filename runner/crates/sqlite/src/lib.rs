@@ -1,11 +1,23 @@
 //! The embedded store: an SQLite file that several processes share. Every method of [`Store`] is one transaction, so it
 //! is atomic.
 //!
-//! Only this module and those below it have SQL. `database` opens the file and runs calls, `writer` is the one thread
-//! that writes, `tx` is a call's view of its transaction, `rows` has the rows of a job (migrations/).
+//! Only this crate has the store's SQL. `file` opens the database and runs each call in a
+//! transaction. `work`, `operate`, `records` and `maintain` implement the calls, and share the row
+//! types in `tables`. The comments in migrations/ describe each table.
 //!
 //! Commands that add something (`run`, `enqueue`, `queue pause`, `state set`) create the file. Read-only commands
 //! reject a missing file: an empty store would look healthy.
+//!
+//! Fields and variables that hold a column have the column's name:
+//!
+//! | name | meaning |
+//! |---|---|
+//! | `record` | a job's row id, taken from the store's sequence |
+//! | `place` | a number from the same sequence, which orders jobs with equal due times |
+//! | `part` | a section of a lane: one for each priority, and one for jobs that crashed runners |
+//! | `past` | a job's state, attempts and history; an untouched job has no such row |
+//! | `gate` | something that jobs wait at: an ordering key, a limit key, a kind's limit or a batch |
+//! | `anchor` | the generation of the store's clock that a timestamp is based on |
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -161,19 +173,16 @@ impl Store for SqliteStore {
     }
 
     async fn identity(&self) -> Result<String, StoreError> {
-        let name = random_text(IDENTITY_LENGTH)?;
+        let new_identity = random_text(IDENTITY_LENGTH)?;
+
         self.database
             .write(Durable::No, move |tx| {
                 tx.exec(
                     "UPDATE namespaces SET identity = ifnull(identity, ?2) WHERE ns = ?1",
-                    (tx.ns, name),
+                    (tx.ns, new_identity),
                 )?;
-                let id = tx.row(
-                    "SELECT identity FROM namespaces WHERE ns = ?1",
-                    [tx.ns],
-                    |row| row.get(0),
-                )?;
-                id.ok_or_else(|| {
+
+                tx.store_identity()?.ok_or_else(|| {
                     StoreError::Refused("a name that was made is not there".to_owned())
                 })
             })

@@ -39,6 +39,46 @@ mod tests;
 const FAILURES_MAX: u64 = 5;
 /// How long calls are suspended.
 const REST: Duration = Duration::from_secs(30);
+/// How many bytes of the hash of a store's address are in the name of its lock file.
+const LOCK_NAME_BYTES: usize = 6;
+
+/// What a transaction does if the spool has no file.
+#[derive(Clone, Copy)]
+enum IfFileMissing {
+    Create,
+    Skip,
+}
+
+/// A store's consecutive failures, and the time of the last one.
+struct StoreFailureStreak {
+    count: u64,
+    boot_id: String,
+    since_boot_us: u64,
+}
+
+impl StoreFailureStreak {
+    fn load(tx: &Transaction<'_>, store: &str) -> rusqlite::Result<Option<Self>> {
+        let query = "SELECT count, boot, boot_us FROM failures WHERE store = ?1";
+        tx.query_row(query, [store], |row| {
+            Ok(Self {
+                count: row.get(0)?,
+                boot_id: row.get(1)?,
+                since_boot_us: row.get(2)?,
+            })
+        })
+        .optional()
+    }
+
+    /// Whether the circuit breaker is open. A reboot closes it.
+    fn suspends_calls(&self, clock: &dyn HostClock) -> bool {
+        let Some(elapsed_us) = clock.boot_us().checked_sub(self.since_boot_us) else {
+            return false;
+        };
+
+        let is_recent = self.boot_id == clock.boot_id() && Duration::from_micros(elapsed_us) < REST;
+        is_recent && self.count >= FAILURES_MAX
+    }
+}
 
 /// The limits of a [`Spool`].
 #[derive(Clone)]
@@ -73,11 +113,11 @@ pub struct Spool {
 /// The state of one store in the spool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Outlook {
-    /// Whether jobs for it wait.
+    /// Whether the spool has jobs that wait for the store.
     pub waiting: bool,
-    /// Its failures in a row.
+    /// The number of consecutive failed calls to the store.
     pub failures: u64,
-    /// Whether calls to it are suspended after repeated failures.
+    /// Whether calls to the store are suspended after repeated failures.
     pub resting: bool,
 }
 
@@ -98,7 +138,7 @@ impl Spool {
         }
     }
 
-    /// Its file.
+    /// The path of the spool's file.
     pub fn path(&self) -> PathBuf {
         self.dir.join("spool.db")
     }
@@ -118,23 +158,27 @@ impl Spool {
         unsure: bool,
         failed: bool,
     ) -> Result<u64, SpoolError> {
-        self.write(true, |tx| {
-            let (held, bytes): (u64, u64) = tx
+        self.write(IfFileMissing::Create, |tx| {
+            let (stored_jobs, stored_bytes): (u64, u64) = tx
                 .query_row("SELECT jobs, bytes FROM totals", [], |row| {
                     Ok((row.get(0)?, row.get(1)?))
                 })
                 .map_err(sql(self))?;
-            let more: u64 = jobs.iter().map(rows::cost).sum();
+            let new_bytes: u64 = jobs.iter().map(rows::cost).sum();
             let options = &self.options;
-            if held + jobs.len() as u64 > options.jobs || bytes + more > options.bytes {
-                return Err(self.full(held, bytes));
+            let fits = stored_jobs + jobs.len() as u64 <= options.jobs
+                && stored_bytes + new_bytes <= options.bytes;
+            if !fits {
+                return Err(self.full(stored_jobs, stored_bytes));
             }
+
             for job in jobs {
                 rows::insert(tx, store, job, unsure, &*options.clock).map_err(sql(self))?;
             }
             if failed {
                 self.count_failure(tx, store).map_err(sql(self))?;
             }
+
             tx.query_row(
                 "SELECT count(*) FROM jobs WHERE store = ?1 AND aside IS NULL",
                 [store],
@@ -145,7 +189,7 @@ impl Spool {
         .map(Option::unwrap_or_default)
     }
 
-    /// The state of a store.
+    /// Whether jobs wait for a store, and the state of its circuit breaker.
     pub fn outlook(&self, store: &str) -> Result<Outlook, SpoolError> {
         let found = self.read(|tx| {
             let waiting = tx
@@ -155,36 +199,12 @@ impl Spool {
                     |row| row.get(0),
                 )
                 .map_err(sql(self))?;
-            let failures = tx
-                .query_row(
-                    "SELECT count, boot, boot_us FROM failures WHERE store = ?1",
-                    [store],
-                    |row| {
-                        Ok((
-                            row.get::<_, u64>(0)?,
-                            row.get::<_, String>(1)?,
-                            row.get::<_, u64>(2)?,
-                        ))
-                    },
-                )
-                .optional()
-                .map_err(sql(self))?;
-            let clock = &self.options.clock;
-            let (failures, resting) = match failures {
-                Some((count, boot, at_us)) => {
-                    let since_us = clock
-                        .boot_us()
-                        .checked_sub(at_us)
-                        .filter(|_| boot == clock.boot_id());
-                    let recent = since_us.is_some_and(|us| Duration::from_micros(us) < REST);
-                    (count, recent && count >= FAILURES_MAX)
-                }
-                None => (0, false),
-            };
+            let streak = StoreFailureStreak::load(tx, store).map_err(sql(self))?;
+
             Ok(Outlook {
                 waiting,
-                failures,
-                resting,
+                failures: streak.as_ref().map_or(0, |streak| streak.count),
+                resting: streak.is_some_and(|streak| streak.suspends_calls(&*self.options.clock)),
             })
         });
         found.map(Option::unwrap_or_default)
@@ -197,7 +217,7 @@ impl Spool {
                 .map_err(sql(self))
                 .map(drop)
         };
-        self.write(false, forget).map(drop)
+        self.write(IfFileMissing::Skip, forget).map(drop)
     }
 
     fn count_failure(&self, tx: &Transaction<'_>, store: &str) -> rusqlite::Result<()> {
@@ -217,12 +237,8 @@ impl Spool {
 
     /// Like `drainer`, for this store and all others with waiting jobs; `None` while another process drains one of them.
     pub fn drainer_of_all(&self, store: &str) -> Result<Option<Drainer>, SpoolError> {
-        let mut stores: BTreeSet<String> = self
-            .rest(store)?
-            .others
-            .into_iter()
-            .map(|(of, _)| of)
-            .collect();
+        let others = self.rest(store)?.others;
+        let mut stores: BTreeSet<String> = others.into_iter().map(|(other, _)| other).collect();
         stores.insert(store.to_owned());
         self.drainer_of(stores.into_iter().collect())
     }
@@ -239,10 +255,11 @@ impl Spool {
     }
 
     fn lock(&self, store: &str) -> Result<Option<File>, SpoolError> {
-        let name = hex::encode(&Sha256::digest(store)[..6]);
+        let name = hex::encode(&Sha256::digest(store)[..LOCK_NAME_BYTES]);
         let path = self.dir.join(format!("spool-{name}.lock"));
         let failed =
             |error: io::Error| SpoolError::Unusable(format!("{}: {error}", path.display()));
+
         // A lock needs no permission to write, so another user's file is fine.
         let file = match OpenOptions::new().read(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => OpenOptions::new()
@@ -255,6 +272,7 @@ impl Spool {
                 .map_err(failed)?,
             opened => opened.map_err(failed)?,
         };
+
         match file.try_lock() {
             Ok(()) => Ok(Some(file)),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -262,63 +280,65 @@ impl Spool {
         }
     }
 
-    /// The next jobs after a position, in order: at most `most`, and no more than fit into one store call.
+    /// The next jobs after a position, in order: up to `limit`, and no more than fit into one call.
     pub fn next(
         &self,
         drainer: &Drainer,
         after: u64,
-        most: usize,
+        limit: usize,
     ) -> Result<Vec<Waiting>, SpoolError> {
         let clock = &*self.options.clock;
         let found =
-            self.read(|tx| rows::next(tx, &drainer.stores, after, most, clock).map_err(sql(self)));
+            self.read(|tx| rows::next(tx, &drainer.stores, after, limit, clock).map_err(sql(self)));
         found.map(Option::unwrap_or_default)
     }
 
     /// Sets or clears these jobs' `unsure` flag: whether the store may already have them.
     pub fn unsure(&self, _: &Drainer, keys: &[RowKey], unsure: bool) -> Result<(), SpoolError> {
-        let note = |tx: &Transaction<'_>| {
+        let update = |tx: &Transaction<'_>| {
+            let query = format!("UPDATE jobs SET unsure = {unsure} WHERE {IS_ROW}");
             for key in keys {
-                let note = format!("UPDATE jobs SET unsure = {unsure} WHERE {IS_ROW}");
-                tx.prepare_cached(&note)
-                    .and_then(|mut note| note.execute(key.params()))
+                tx.prepare_cached(&query)
+                    .and_then(|mut statement| statement.execute(key.params()))
                     .map_err(sql(self))?;
             }
             Ok(())
         };
-        self.write(false, note).map(drop)
+        self.write(IfFileMissing::Skip, update).map(drop)
     }
 
     /// Removes jobs that the store has answered for. Quarantines those that it has refused, with the reason.
     pub fn settle(
         &self,
         drainer: &Drainer,
-        done: &[RowKey],
+        accepted: &[RowKey],
         refused: &[(RowKey, String)],
     ) -> Result<(), SpoolError> {
         let settle = |tx: &Transaction<'_>| {
-            for key in done {
-                let take = format!("DELETE FROM jobs WHERE {IS_ROW}");
-                tx.prepare_cached(&take)
-                    .and_then(|mut take| take.execute(key.params()))
+            let delete = format!("DELETE FROM jobs WHERE {IS_ROW}");
+            for key in accepted {
+                tx.prepare_cached(&delete)
+                    .and_then(|mut statement| statement.execute(key.params()))
                     .map_err(sql(self))?;
             }
-            for (key, why) in refused {
-                let (place, store, queue, id, source) = key.params();
+
+            for (key, reason) in refused {
+                let [place, store, queue, id, source] = key.params();
                 tx.execute(
                     &format!("UPDATE jobs SET aside = ?6 WHERE {IS_ROW}"),
-                    (place, store, queue, id, source, why),
+                    (place, store, queue, id, source, reason),
                 )
                 .map_err(sql(self))?;
             }
-            let last = done
+
+            let last = accepted
                 .iter()
                 .chain(refused.iter().map(|(key, _)| key))
                 .max_by_key(|key| key.place());
             let Some(last) = last else { return Ok(()) };
             rows::follow(tx, &drainer.stores, last, &*self.options.clock).map_err(sql(self))
         };
-        self.write(false, settle).map(drop)
+        self.write(IfFileMissing::Skip, settle).map(drop)
     }
 
     fn full(&self, jobs: u64, bytes: u64) -> SpoolError {
@@ -339,42 +359,43 @@ impl Spool {
         &self,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, SpoolError>,
     ) -> Result<Option<T>, SpoolError> {
-        self.step(false, TransactionBehavior::Deferred, work)
+        self.step(IfFileMissing::Skip, TransactionBehavior::Deferred, work)
     }
 
-    /// Runs `work` in a write transaction, and returns once the commit is on the disk. `None` if there is no file and
-    /// `make` is false.
+    /// Runs `work` in a write transaction, and returns once the commit is on the disk. `None` if
+    /// the work is skipped because there is no file.
     fn write<T>(
         &self,
-        make: bool,
+        if_missing: IfFileMissing,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, SpoolError>,
     ) -> Result<Option<T>, SpoolError> {
-        self.step(make, TransactionBehavior::Immediate, work)
+        self.step(if_missing, TransactionBehavior::Immediate, work)
     }
 
     fn step<T>(
         &self,
-        make: bool,
+        if_missing: IfFileMissing,
         behavior: TransactionBehavior,
         work: impl FnOnce(&Transaction<'_>) -> Result<T, SpoolError>,
     ) -> Result<Option<T>, SpoolError> {
         if !self.dir.exists()
-            && let Some(why) = has_longer_name(&self.dir)
+            && let Some(reason) = has_longer_name(&self.dir)
         {
-            return Err(SpoolError::Unusable(why));
+            return Err(SpoolError::Unusable(reason));
         }
-        if make {
-            self.make_dir()?;
-        } else if !self.exists() {
-            return Ok(None);
+        match if_missing {
+            IfFileMissing::Create => self.make_dir()?,
+            IfFileMissing::Skip if !self.exists() => return Ok(None),
+            IfFileMissing::Skip => {}
         }
+
         let mut connection: Connection = file::open(&self.path())?;
         let tx = connection
             .transaction_with_behavior(behavior)
             .map_err(sql(self))?;
-        let done = work(&tx)?;
+        let value = work(&tx)?;
         tx.commit().map_err(sql(self))?;
-        Ok(Some(done))
+        Ok(Some(value))
     }
 
     /// Creates the directory, closed to other users, unless it exists.

@@ -1,4 +1,4 @@
-//! Reads and writes of the tables that several verbs share.
+//! Reads and writes of the tables that several store calls share.
 
 pub(crate) mod batches;
 pub(crate) mod fair_share;

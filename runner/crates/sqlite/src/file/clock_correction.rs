@@ -8,11 +8,12 @@
 //! Meanwhile nothing is claimed or pruned, because deadlines that are not yet shifted may seem to have passed.
 
 use hourhand_store::StoreError;
+use rusqlite::Row;
 
-use super::tx::Tx;
+use super::tx::{Tx, is_keyed_lane};
 use crate::tables::rows::part_of_number;
 
-/// Jobs that one transaction moves.
+/// How many jobs one transaction shifts.
 const STEP: u64 = 2_000;
 
 /// An unfinished correction.
@@ -23,11 +24,10 @@ struct Correction {
     /// When the old anchor was set, and when it was replaced, both by the old clock.
     since_ms: i64,
     until_ms: i64,
-    /// The last record that was processed.
     record: i64,
 }
 
-/// The place of a waiting job in its lane.
+/// A waiting job whose due time may need shifting, with the key of its row in `waiting`.
 struct Place {
     record: i64,
     lane: i64,
@@ -36,42 +36,48 @@ struct Place {
     place: i64,
 }
 
-/// Continues a correction. Returns whether there is more to do.
+impl Place {
+    fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
+        let priority = row.get(2)?;
+        let crashes = row.get(3)?;
+
+        Ok(Self {
+            record: row.get(0)?,
+            lane: row.get(1)?,
+            part: part_of_number(priority, crashes),
+            due_ms: row.get(4)?,
+            place: row.get(5)?,
+        })
+    }
+}
+
+/// Runs the next step of an unfinished clock correction. Returns whether more steps remain.
 pub(crate) fn go_on(tx: &Tx<'_>) -> Result<bool, StoreError> {
-    let found = tx.row(
-        "SELECT moving, by_ms, since_ms, until_ms, record FROM anchors WHERE moving IS NOT NULL",
-        [],
-        |row| {
-            let (anchor, by_ms, since_ms) = (row.get(0)?, row.get(1)?, row.get(2)?);
-            Ok(Correction {
-                anchor,
-                by_ms,
-                since_ms,
-                until_ms: row.get(3)?,
-                record: row.get(4)?,
-            })
-        },
-    )?;
-    let Some(correction) = found else {
+    let Some(correction) = Correction::load(tx)? else {
         return Ok(false);
     };
-    if correction.record == 0 {
+
+    let is_first_step = correction.record == 0;
+    if is_first_step {
         correction.move_leases_and_ids(tx)?;
         correction.move_rates(tx)?;
     }
-    let (last, looked_at): (u64, u64) = tx
+
+    let (last_record, jobs_in_step): (u64, u64) = tx
         .row(
             "SELECT ifnull(max(record), 0), count(*) FROM (SELECT record FROM jobs WHERE record > ?1 ORDER BY record LIMIT ?2)",
             (correction.record, STEP),
             |row| Ok((row.get(0)?, row.get(1)?)),
         )?
         .unwrap_or_default();
-    correction.move_waiting(tx, last)?;
-    correction.move_finished(tx, last)?;
-    if looked_at == STEP {
-        tx.exec("UPDATE anchors SET record = ?1", [last])?;
+    correction.move_waiting(tx, last_record)?;
+    correction.move_finished(tx, last_record)?;
+
+    if jobs_in_step == STEP {
+        tx.exec("UPDATE anchors SET record = ?1", [last_record])?;
         return Ok(true);
     }
+
     // Moved times belong to the new anchor from now on.
     tx.exec(
         "UPDATE anchors SET since_ms = since_ms + iif(anchor = moving + 1, by_ms, 0), moving = NULL, by_ms = NULL, \
@@ -82,6 +88,19 @@ pub(crate) fn go_on(tx: &Tx<'_>) -> Result<bool, StoreError> {
 }
 
 impl Correction {
+    fn load(tx: &Tx<'_>) -> Result<Option<Self>, StoreError> {
+        let sql = "SELECT moving, by_ms, since_ms, until_ms, record FROM anchors WHERE moving IS NOT NULL";
+        tx.row(sql, [], |row| {
+            Ok(Self {
+                anchor: row.get(0)?,
+                by_ms: row.get(1)?,
+                since_ms: row.get(2)?,
+                until_ms: row.get(3)?,
+                record: row.get(4)?,
+            })
+        })
+    }
+
     /// Shifts all leases and remembered ids in one step. The runners' slots and the size limit for ids bound their number.
     fn move_leases_and_ids(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
         tx.exec(
@@ -89,17 +108,19 @@ impl Correction {
              anchor = iif(anchor = ?1, ?1 + 1, anchor)",
             (self.anchor, self.by_ms),
         )?;
+
         let moved = "SELECT record FROM leases WHERE anchor = ?1 + 1";
-        for (table, others) in [
+        for (table, extra_condition) in [
             ("past", ""),
             ("jobs", "AND record NOT IN (SELECT record FROM past)"),
         ] {
-            let shown = format!(
+            let copy_due_times = format!(
                 "UPDATE {table} SET due_ms = (SELECT due_ms FROM leases WHERE leases.record = {table}.record) \
-                 WHERE record IN ({moved}) {others}"
+                 WHERE record IN ({moved}) {extra_condition}"
             );
-            tx.exec(&shown, [self.anchor])?;
+            tx.exec(&copy_due_times, [self.anchor])?;
         }
+
         tx.exec(
             "UPDATE ids SET forget_ms = max(forget_ms + ?2, 1), anchor = ?1 + 1 WHERE record IS NULL AND anchor = ?1",
             (self.anchor, self.by_ms),
@@ -109,12 +130,16 @@ impl Correction {
 
     /// Keeps rates from holding jobs back for as long as the clock was set back.
     fn move_rates(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
-        if self.by_ms < 0
-            && tx.exec(
-                "UPDATE rests SET rested_us = max(rested_us + ?1 * 1000, 0)",
-                [self.by_ms],
-            )? > 0
-        {
+        let was_set_back = self.by_ms < 0;
+        if !was_set_back {
+            return Ok(());
+        }
+
+        let shifted_rows = tx.exec(
+            "UPDATE rests SET rested_us = max(rested_us + ?1 * 1000, 0)",
+            [self.by_ms],
+        )?;
+        if shifted_rows > 0 {
             tx.note_gates();
             tx.exec(
                 "INSERT INTO changed_gates SELECT gate FROM rests WHERE gate LIKE 'l%'",
@@ -124,54 +149,56 @@ impl Correction {
         Ok(())
     }
 
-    /// Shifts the due times of delayed jobs, up to record `last`.
-    fn move_waiting(&self, tx: &Tx<'_>, last: u64) -> Result<(), StoreError> {
-        let places = tx.rows(
+    /// Shifts the due times of delayed jobs, up to `last_record`.
+    fn move_waiting(&self, tx: &Tx<'_>, last_record: u64) -> Result<(), StoreError> {
+        let jobs = tx.rows(
             "SELECT jobs.record, jobs.lane, priority, ifnull(crashes, 0), ifnull(past.due_ms, jobs.due_ms), ifnull(place, jobs.record) \
              FROM jobs LEFT JOIN past ON past.record = jobs.record \
              WHERE jobs.record > ?1 AND jobs.record <= ?2 AND ifnull(state, 'w') = 'w'",
-            (self.record, last),
-            |row| {
-                let part = part_of_number(row.get(2)?, row.get(3)?);
-                let (record, lane) = (row.get(0)?, row.get(1)?);
-                Ok(Place { record, lane, part, due_ms: row.get(4)?, place: row.get(5)? })
-            },
+            (self.record, last_record),
+            Place::from_row,
         )?;
-        for Place {
-            record,
-            lane,
-            part,
-            due_ms,
-            place,
-        } in places
-        {
-            let moved = tx.exec(
+
+        for job in jobs {
+            let shifted_rows = tx.exec(
                 "UPDATE waiting SET due_ms = max(due_ms + ?6, 1), anchor = ?5 + 1 \
                  WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4 AND anchor = ?5",
-                (lane, part, due_ms, place, self.anchor, self.by_ms),
+                (
+                    job.lane,
+                    job.part,
+                    job.due_ms,
+                    job.place,
+                    self.anchor,
+                    self.by_ms,
+                ),
             )?;
-            if moved > 0 {
-                let moved = (record, (due_ms + self.by_ms).max(1));
-                if lane < 0 {
-                    tx.exec("INSERT INTO moved_jobs VALUES (?1, ?2)", moved)?;
-                }
-                if tx.exec("UPDATE past SET due_ms = ?2 WHERE record = ?1", moved)? == 0 {
-                    tx.exec("UPDATE jobs SET due_ms = ?2 WHERE record = ?1", moved)?;
-                }
+            if shifted_rows == 0 {
+                continue;
+            }
+
+            let new_due_ms = (job.due_ms + self.by_ms).max(1);
+            let params = (job.record, new_due_ms);
+            if is_keyed_lane(job.lane) {
+                tx.exec("INSERT INTO moved_jobs VALUES (?1, ?2)", params)?;
+            }
+
+            let has_past = tx.exec("UPDATE past SET due_ms = ?2 WHERE record = ?1", params)? > 0;
+            if !has_past {
+                tx.exec("UPDATE jobs SET due_ms = ?2 WHERE record = ?1", params)?;
             }
         }
         Ok(())
     }
 
-    /// Shifts the end and expiry times of finished jobs, up to record `last`. After the clock was set back, some
-    /// timestamps occur twice. Jobs with those are skipped: a job that ended since the correction already has the new
-    /// time.
-    fn move_finished(&self, tx: &Tx<'_>, last: u64) -> Result<(), StoreError> {
+    /// Shifts the end and expiry times of finished jobs, up to `last_record`. After the clock was
+    /// set back, some timestamps occur twice. Jobs with those are skipped: a job that ended since
+    /// the correction already has the new time.
+    fn move_finished(&self, tx: &Tx<'_>, last_record: u64) -> Result<(), StoreError> {
         tx.exec(
             "UPDATE past SET ended_ms = max(ended_ms + ?3, 1), expire_ms = max(expire_ms + ?3, 1), forget_ms = max(forget_ms + ?3, 1) \
              WHERE record > ?1 AND record <= ?2 AND lane IS NOT NULL AND ended_ms BETWEEN ?4 AND ?5 \
              AND NOT ended_ms BETWEEN ?5 + ?3 AND ?6",
-            (self.record, last, self.by_ms, self.since_ms, self.until_ms, tx.now_ms),
+            (self.record, last_record, self.by_ms, self.since_ms, self.until_ms, tx.now_ms),
         )
         .map(drop)
     }

@@ -27,7 +27,7 @@ use super::errors::{is_broken, store_error};
 use super::files::{Files, Paths, bytes_of};
 use super::open;
 use super::open::wait_for_locks;
-use super::time::{Reading, StoreTime};
+use super::time::{AccessMode, Reading, StoreTime};
 use super::tx::{RowCache, Tx};
 use super::writer::{Call, Ran, Writer};
 use crate::SqliteOptions;
@@ -51,7 +51,7 @@ pub(crate) enum Durable {
     No,
 }
 
-/// The state that writer, readers and subscribers share.
+/// The connections to the file, and the settings that writer, readers and subscribers share.
 pub(crate) struct Shared {
     pub(crate) path: PathBuf,
     pub(crate) namespace: Name,
@@ -95,7 +95,7 @@ struct Current {
 impl Database {
     pub(crate) fn new(path: PathBuf, namespace: Name, options: SqliteOptions) -> Self {
         let time = StoreTime::new(Arc::clone(&options.clock));
-        let shared = Shared {
+        let pool = Shared {
             path,
             namespace,
             options,
@@ -106,8 +106,9 @@ impl Database {
             current: Mutex::default(),
             listeners: Mutex::default(),
         };
+
         Self {
-            shared: Arc::new(shared),
+            shared: Arc::new(pool),
             calls: Mutex::new(None),
         }
     }
@@ -118,28 +119,35 @@ impl Database {
         durable: Durable,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (answer, answered) = oneshot::channel();
+        let (reply_sender, reply) = oneshot::channel();
         let run = move |tx: Result<&Tx<'_>, StoreError>| {
-            if answer.is_closed() {
+            if reply_sender.is_closed() {
                 return Ran::Gone;
             }
-            match tx
-                .and_then(|tx| guarded(|| work(tx).and_then(|done| tx.end_call().map(|()| done))))
-            {
-                Ok(done) => Ran::Done(Box::new(move |committed| {
-                    drop(answer.send(committed.map(|()| done)))
+
+            let result = tx.and_then(|tx| {
+                guarded(|| {
+                    let value = work(tx)?;
+                    tx.end_call()?;
+                    Ok(value)
+                })
+            });
+            match result {
+                Ok(value) => Ran::Done(Box::new(move |committed| {
+                    drop(reply_sender.send(committed.map(|()| value)))
                 })),
                 Err(error) => Ran::Failed(
                     error.clone(),
-                    Box::new(move |_| drop(answer.send(Err(error)))),
+                    Box::new(move |_| drop(reply_sender.send(Err(error)))),
                 ),
             }
         };
+
         self.send(Call {
             durable,
             run: Box::new(run),
         })?;
-        self.wait(answered).await
+        self.wait(reply).await
     }
 
     /// Runs a call on a snapshot, without writing.
@@ -147,26 +155,28 @@ impl Database {
         &self,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let shared = Arc::clone(&self.shared);
-        let (answer, answered) = oneshot::channel();
+        let pool = Arc::clone(&self.shared);
+        let (reply_sender, reply) = oneshot::channel();
+
         // Boxed, so that Tokio's task is compiled once, and not for each read.
-        let read: Box<dyn FnOnce() + Send> = Box::new(move || drop(answer.send(shared.read(work))));
+        let read: Box<dyn FnOnce() + Send> =
+            Box::new(move || drop(reply_sender.send(pool.read(work))));
         tokio::task::spawn_blocking(read);
-        self.wait(answered).await
+        self.wait(reply).await
     }
 
     async fn wait<T>(
         &self,
-        answered: oneshot::Receiver<Result<T, StoreError>>,
+        reply: oneshot::Receiver<Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let place = self.shared.path.display();
-        match timeout(self.shared.options.call_timeout, answered).await {
-            Ok(Ok(answer)) => answer,
+        let path = self.shared.path.display();
+        match timeout(self.shared.options.call_timeout, reply).await {
+            Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(StoreError::Unreachable(format!(
-                "{place}: the call was cancelled"
+                "{path}: the call was cancelled"
             ))),
             Err(_) => Err(StoreError::Unreachable(format!(
-                "{place}: no answer within {} s; another program may have locked the file",
+                "{path}: no answer within {} s; another program may have locked the file",
                 self.shared.options.call_timeout.as_secs_f32()
             ))),
         }
@@ -174,8 +184,8 @@ impl Database {
 
     /// Passes a call to the writer. The first call starts it.
     fn send(&self, call: Call) -> Result<(), StoreError> {
-        let mut calls = self.calls.lock();
-        let call = match &*calls {
+        let mut call_sender = self.calls.lock();
+        let call = match &*call_sender {
             None => call,
             Some(sender) => match sender.send(call) {
                 Ok(()) => return Ok(()),
@@ -183,16 +193,18 @@ impl Database {
                 Err(mpsc::SendError(call)) => call,
             },
         };
+
         let (sender, receiver) = mpsc::channel();
-        let shared = Arc::clone(&self.shared);
+        let pool = Arc::clone(&self.shared);
         std::thread::Builder::new()
             .name("sqlite".to_owned())
-            .spawn(move || Writer::new(shared).serve(&receiver))
+            .spawn(move || Writer::new(pool).serve(&receiver))
             .map_err(|error| {
                 StoreError::NotReady(format!("cannot start the store's writer: {error}"))
             })?;
+
         let sent = sender.send(call);
-        *calls = Some(sender);
+        *call_sender = Some(sender);
         sent.map_err(|_| StoreError::Unreachable("the store's writer ended; try again".to_owned()))
     }
 }
@@ -208,6 +220,7 @@ impl Opened {
         if !self.paths.miss_the_log(&self.files) {
             return Ok(true);
         }
+
         wait_for_locks(&mut self.connection, PARTING_PATIENCE)?;
         self.connection
             .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
@@ -244,17 +257,15 @@ fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreEr
 impl Shared {
     /// Subscribes to notifications: a message in the returned channel means that there may be new signals.
     pub(crate) fn listen(&self) -> (mpsc::SyncSender<()>, mpsc::Receiver<()>) {
-        let (poke, poked) = mpsc::sync_channel(1);
-        self.listeners.lock().push(poke.clone());
-        (poke, poked)
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.listeners.lock().push(sender.clone());
+        (sender, receiver)
     }
 
     pub(crate) fn poke_listeners(&self) {
         self.listeners.lock().retain(|listener| {
-            !matches!(
-                listener.try_send(()),
-                Err(mpsc::TrySendError::Disconnected(()))
-            )
+            let sent = listener.try_send(());
+            sent != Err(mpsc::TrySendError::Disconnected(()))
         });
     }
 
@@ -276,19 +287,23 @@ impl Shared {
     /// Opens the file. The caller has no other connection to it.
     pub(crate) fn open(&self) -> Result<Opened, StoreError> {
         let mut current = self.current.lock();
-        if let Some(old) = current.as_ref().filter(|old| old.paths.look() != old.files) {
+        if let Some(old) = current.as_ref()
+            && old.paths.look() != old.files
+        {
             self.leave(old)?;
         }
+
         // Whatever made the open fail, the call has not begun. So report `NotReady`: nothing was done.
         let connection = open::open(&self.path, self.patience()).map_err(|error| match error {
-            StoreError::Unreachable(why) => StoreError::NotReady(why),
+            StoreError::Unreachable(reason) => StoreError::NotReady(reason),
             error => error,
         })?;
+
         let paths = Paths::of(&self.path);
         let files = paths.look();
-        let users = match current.take().filter(|current| current.files == files) {
-            Some(current) => current.users,
-            None => Arc::default(),
+        let users = match current.take() {
+            Some(current) if current.files == files => current.users,
+            _ => Arc::default(),
         };
         let user = Arc::clone(&users);
         *current = Some(Current {
@@ -296,6 +311,7 @@ impl Shared {
             files,
             users,
         });
+
         Ok(Opened {
             connection,
             cache: RefCell::default(),
@@ -311,52 +327,76 @@ impl Shared {
     /// They must be closed before the next one is opened. A process holds its locks by file, not by connection, and
     /// both connections may share a file. So closing the old one would free the locks of the new one.
     fn leave(&self, old: &Current) -> Result<(), StoreError> {
-        let place = self.path.display();
-        let now = old.paths.look();
-        let is_replaced = now.file != old.files.file;
-        let same_log = old.files.log.is_some() && now.log == old.files.log;
-        if is_replaced && bytes_of(&self.path) > 0 && same_log && bytes_of(&old.paths.log) > 0 {
+        let path = self.path.display();
+        let on_disk = old.paths.look();
+        let is_replaced = on_disk.file != old.files.file;
+        let has_old_wal = old.files.log.is_some() && on_disk.log == old.files.log;
+        if is_replaced && bytes_of(&self.path) > 0 && has_old_wal && bytes_of(&old.paths.log) > 0 {
             return Err(StoreError::Refused(format!(
-                "{place} was replaced, and the log of the old file is still beside it, which would damage the new one: \
-                 end all programs that use it, and move {place}-wal and {place}-shm away"
+                "{path} was replaced, and the log of the old file is still beside it, which would damage the new one: \
+                 end all programs that use it, and move {path}-wal and {path}-shm away"
             )));
         }
-        let until = monotonic() + CLOSING_MAX;
-        // The last connection checkpoints a deleted log, after the others have closed.
-        let mut last: Option<Opened> = None;
-        loop {
-            let mut kept = std::mem::take(&mut *self.readers.lock());
-            kept.extend(self.writer.lock().take());
-            last = last.or_else(|| kept.pop());
-            drop(kept);
-            if Arc::strong_count(&old.users) == 1 + usize::from(last.is_some()) {
-                let brought = last.as_mut().map_or(Ok(true), Opened::bring_in);
-                if let Err(error) = &brought {
-                    tracing::error!(file = %place, "jobs that were only in a deleted log are lost: {error}");
-                }
-                if brought.unwrap_or(true) {
-                    break;
-                }
-            }
-            if monotonic() > until {
-                *self.writer.lock() = last;
-                return Err(StoreError::NotReady(format!(
-                    "{place}, or a file that SQLite keeps beside it, was replaced or deleted, and something still works on the \
-                     old one; try again"
-                )));
-            }
-            std::thread::sleep(CLOSING_NAP);
-        }
+
+        self.close_all_connections(old)?;
+
         if is_replaced {
-            tracing::warn!(file = %place, "the store's file was replaced or deleted: opening it again");
+            tracing::warn!(file = %path, "the store's file was replaced or deleted: opening it again");
         } else {
             tracing::warn!(
-                file = %place,
-                "{place}-wal or {place}-shm was replaced or deleted while programs use the store, which can lose jobs: opening \
+                file = %path,
+                "{path}-wal or {path}-shm was replaced or deleted while programs use the store, which can lose jobs: opening \
                  it anew; both belong to the store"
             );
         }
         Ok(())
+    }
+
+    /// Closes each connection to `old` as it becomes idle. The last one checkpoints a deleted log,
+    /// after the others have closed.
+    fn close_all_connections(&self, old: &Current) -> Result<(), StoreError> {
+        let path = self.path.display();
+        let deadline = monotonic() + CLOSING_MAX;
+        let mut last_connection: Option<Opened> = None;
+
+        loop {
+            let mut idle = std::mem::take(&mut *self.readers.lock());
+            idle.extend(self.writer.lock().take());
+            if last_connection.is_none() {
+                last_connection = idle.pop();
+            }
+            drop(idle);
+
+            // `old` itself holds one reference.
+            let open_connections = Arc::strong_count(&old.users) - 1;
+            let others_are_closed = open_connections == usize::from(last_connection.is_some());
+            if others_are_closed {
+                let Some(connection) = &mut last_connection else {
+                    return Ok(());
+                };
+                match connection.bring_in() {
+                    Ok(true) => return Ok(()),
+                    // A reader in another program still needs the log.
+                    Ok(false) => {}
+                    Err(error) => {
+                        tracing::error!(
+                            file = %path,
+                            "jobs that were only in a deleted log are lost: {error}"
+                        );
+                        return Ok(());
+                    }
+                }
+            }
+
+            if monotonic() > deadline {
+                *self.writer.lock() = last_connection;
+                return Err(StoreError::NotReady(format!(
+                    "{path}, or a file that SQLite keeps beside it, was replaced or deleted, \
+                     and something still works on the old one; try again"
+                )));
+            }
+            std::thread::sleep(CLOSING_NAP);
+        }
     }
 
     /// As [`Database::read`], on this thread.
@@ -364,24 +404,27 @@ impl Shared {
         &self,
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let kept = self.readers.lock().pop();
-        let opened = match kept {
+        let idle = self.readers.lock().pop();
+        let opened = match idle {
             Some(opened) if !opened.is_left() => opened,
-            left => {
-                // Put the outdated connection back: `leave` needs it to checkpoint a deleted log.
-                self.readers.lock().extend(left);
+            outdated => {
+                // Put the connection back: `open` needs it to checkpoint a deleted log.
+                self.readers.lock().extend(outdated);
                 self.open()?
             }
         };
-        let done = self.read_with(&opened, |tx| guarded(|| work(tx)));
-        let whole = !done.as_ref().is_err_and(is_broken) && opened.connection.is_autocommit();
-        if whole {
+
+        let result = self.read_with(&opened, |tx| guarded(|| work(tx)));
+
+        let is_reusable =
+            !result.as_ref().is_err_and(is_broken) && opened.connection.is_autocommit();
+        if is_reusable {
             let mut readers = self.readers.lock();
             if readers.len() < READERS_KEPT {
                 readers.push(opened);
             }
         }
-        done
+        result
     }
 
     fn read_with<T>(
@@ -390,20 +433,26 @@ impl Shared {
         work: impl FnOnce(&Tx<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let fail = |error: rusqlite::Error| store_error(&error, &self.path);
-        let _reads = self.reading.read();
+        let _blocks_truncation = self.reading.read();
         let snapshot = opened.connection.unchecked_transaction().map_err(fail)?;
-        let reading = self.time.read(&opened.connection, false).map_err(fail)?;
+
+        let reading = self
+            .time
+            .read(&opened.connection, AccessMode::Read)
+            .map_err(fail)?;
         let mut tx = self.tx(opened, reading);
-        tx.enter(&self.namespace, false)?;
-        let done = work(&tx)?;
+        tx.enter(&self.namespace, AccessMode::Read)?;
+
+        let value = work(&tx)?;
         snapshot.commit().map_err(fail)?;
-        Ok(done)
+        Ok(value)
     }
 
     pub(crate) fn tx<'a>(&'a self, opened: &'a Opened, reading: Reading) -> Tx<'a> {
         Tx::new(
             &opened.connection,
-            (&self.path, &opened.paths.log),
+            &self.path,
+            &opened.paths.log,
             &self.options,
             &opened.cache,
             reading,

@@ -17,16 +17,25 @@ const RESERVE_BYTES: u64 = 16 << 20;
 /// Rejects new jobs of this many bytes if they would use the reserve. They count twice: for the write-ahead log and for
 /// the file. The log's current content counts too, because it is still to be copied to the file.
 pub(crate) fn check_room(tx: &Tx<'_>, bytes: u64) -> Result<(), StoreError> {
-    let (path, needed) = (tx.path(), needed_bytes(tx.log(), bytes));
-    match room(path).map(|room| room.free_bytes) {
-        Some(free) if free < needed => Err(StoreError::Full(format!(
+    let path = tx.path();
+    let needed = needed_bytes(tx.log(), bytes);
+
+    if let Some(space) = room(path)
+        && space.free_bytes < needed
+    {
+        return Err(StoreError::Full(format!(
             "{}: {} MiB free on its disk, and the last {} are reserved for jobs that are stored already: free some space",
             path.display(),
-            free >> 20,
-            needed >> 20
-        ))),
-        _ => Ok(()),
+            mebibytes(space.free_bytes),
+            mebibytes(needed)
+        )));
     }
+    Ok(())
+}
+
+/// Converts bytes to whole MiB.
+pub(crate) fn mebibytes(bytes: u64) -> u64 {
+    bytes >> 20
 }
 
 /// The free space that new jobs of this many bytes need, given the current size of the write-ahead log.
@@ -45,24 +54,26 @@ pub(crate) struct Room {
 
 /// The space on the disk of a file; `None` if `statvfs` fails.
 pub(crate) fn room(path: &Path) -> Option<Room> {
-    let room = statvfs(path)?;
+    let stats = statvfs(path)?;
     Some(Room {
-        free_bytes: room.f_bavail * room.f_frsize,
-        all_bytes: room.f_blocks * room.f_frsize,
+        free_bytes: stats.f_bavail * stats.f_frsize,
+        all_bytes: stats.f_blocks * stats.f_frsize,
     })
 }
 
 /// Whether the file system of a file is mounted read-only.
 pub(crate) fn is_read_only(path: &Path) -> bool {
-    statvfs(path).is_some_and(|seen| seen.f_flag & libc::ST_RDONLY != 0)
+    statvfs(path).is_some_and(|stats| stats.f_flag & libc::ST_RDONLY != 0)
 }
 
 fn statvfs(path: &Path) -> Option<libc::statvfs> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;
     // SAFETY: an all-zero statvfs is valid, and the call fills it; the path is a NUL-terminated string that we own.
-    let mut seen: libc::statvfs = unsafe { std::mem::zeroed() };
+    let mut stats: libc::statvfs = unsafe { std::mem::zeroed() };
     // SAFETY: as above.
-    (unsafe { libc::statvfs(path.as_ptr(), &raw mut seen) } == 0).then_some(seen)
+    let status = unsafe { libc::statvfs(path.as_ptr(), &raw mut stats) };
+
+    (status == 0).then_some(stats)
 }
 
 /// How well SQLite works on a file system.
@@ -78,50 +89,47 @@ pub(crate) enum Trust {
     Unknown,
 }
 
-/// File systems by their number in `statfs`.
-const FILE_SYSTEMS: [(i64, &str, Trust); 21] = [
-    (0xEF53, "ext", Trust::Local),
-    (0x5846_5342, "xfs", Trust::Local),
-    (0x9123_683E, "btrfs", Trust::Local),
-    (0x2FC1_2FC1, "zfs", Trust::Local),
-    (0xF2F5_2010, "f2fs", Trust::Local),
-    (0xCA45_1A4E, "bcachefs", Trust::Local),
-    (0x794C_7630, "overlayfs", Trust::Local),
-    (0x0102_1994, "tmpfs", Trust::Memory),
-    (0x8584_58F6, "ramfs", Trust::Memory),
-    (0x6969, "nfs", Trust::Shared),
-    (0xFF53_4D42, "cifs", Trust::Shared),
-    (0xFE53_4D42, "smb2", Trust::Shared),
-    (0x517B, "smb", Trust::Shared),
-    (0x0102_1997, "9p", Trust::Shared),
-    (0x00C3_6400, "ceph", Trust::Shared),
-    (0x5346_414F, "afs", Trust::Shared),
-    (0x7375_7245, "coda", Trust::Shared),
-    (0x0BD0_0BD0, "lustre", Trust::Shared),
-    (0x4750_4653, "gpfs", Trust::Shared),
-    (0x786F_4256, "vboxsf", Trust::Shared),
-    (0x6573_5546, "fuse", Trust::Unknown),
-];
-
 /// The file system of a file. An unknown one counts as local. `None` if `statfs` fails.
 pub(crate) fn file_system(path: &Path) -> Option<(String, Trust)> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;
     // SAFETY: an all-zero statfs is valid, and the call fills it; the path is a NUL-terminated string that we own.
-    let mut seen: libc::statfs = unsafe { std::mem::zeroed() };
+    let mut stats: libc::statfs = unsafe { std::mem::zeroed() };
     // SAFETY: as above.
-    if unsafe { libc::statfs(path.as_ptr(), &raw mut seen) } != 0 {
+    if unsafe { libc::statfs(path.as_ptr(), &raw mut stats) } != 0 {
         return None;
     }
+
     // Some systems return the number in 32 bits with a sign.
-    Some(named(i64::from(seen.f_type as u32)))
+    Some(named(i64::from(stats.f_type as u32)))
 }
 
-fn named(number: i64) -> (String, Trust) {
-    let known = FILE_SYSTEMS.iter().find(|(known, ..)| *known == number);
-    known.map_or_else(
-        || (format!("unknown ({number:#x})"), Trust::Local),
-        |(_, name, trust)| ((*name).to_owned(), *trust),
-    )
+/// The name and kind of the file system with this magic number in `statfs`.
+fn named(magic: i64) -> (String, Trust) {
+    let (name, kind) = match magic {
+        0xEF53 => ("ext", Trust::Local),
+        0x5846_5342 => ("xfs", Trust::Local),
+        0x9123_683E => ("btrfs", Trust::Local),
+        0x2FC1_2FC1 => ("zfs", Trust::Local),
+        0xF2F5_2010 => ("f2fs", Trust::Local),
+        0xCA45_1A4E => ("bcachefs", Trust::Local),
+        0x794C_7630 => ("overlayfs", Trust::Local),
+        0x0102_1994 => ("tmpfs", Trust::Memory),
+        0x8584_58F6 => ("ramfs", Trust::Memory),
+        0x6969 => ("nfs", Trust::Shared),
+        0xFF53_4D42 => ("cifs", Trust::Shared),
+        0xFE53_4D42 => ("smb2", Trust::Shared),
+        0x517B => ("smb", Trust::Shared),
+        0x0102_1997 => ("9p", Trust::Shared),
+        0x00C3_6400 => ("ceph", Trust::Shared),
+        0x5346_414F => ("afs", Trust::Shared),
+        0x7375_7245 => ("coda", Trust::Shared),
+        0x0BD0_0BD0 => ("lustre", Trust::Shared),
+        0x4750_4653 => ("gpfs", Trust::Shared),
+        0x786F_4256 => ("vboxsf", Trust::Shared),
+        0x6573_5546 => ("fuse", Trust::Unknown),
+        _ => return (format!("unknown ({magic:#x})"), Trust::Local),
+    };
+    (name.to_owned(), kind)
 }
 
 #[cfg(test)]

@@ -8,39 +8,42 @@ use hourhand_store::StoreError;
 use rusqlite::{ErrorCode, ffi};
 
 use super::disk::is_read_only;
-use super::files::beside;
+use super::files::{beside, explicit_parent};
 
 /// Converts an SQLite error on the file at `path`.
 pub(crate) fn store_error(error: &rusqlite::Error, path: &Path) -> StoreError {
-    let place = path.display();
+    let shown_path = path.display();
     let code = error.sqlite_error_code();
     let extended = error.sqlite_extended_error_code().unwrap_or_default();
+
     match code {
         Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked) => StoreError::NotReady(format!(
-            "{place}: another program has locked the file for too long: end that program, or try again"
+            "{shown_path}: another program has locked the file for too long: end that program, or try again"
         )),
         Some(ErrorCode::DiskFull) => full(path),
-        Some(ErrorCode::OutOfMemory) => StoreError::Full(format!("{place}: no memory left")),
+        Some(ErrorCode::OutOfMemory) => StoreError::Full(format!("{shown_path}: no memory left")),
         Some(ErrorCode::CannotOpen) => StoreError::Unreachable(cannot_open(path)),
         Some(ErrorCode::ReadOnly) if extended == ffi::SQLITE_READONLY_DBMOVED => {
-            StoreError::Unreachable(format!("{place} was moved or deleted while it was open"))
+            StoreError::Unreachable(format!(
+                "{shown_path} was moved or deleted while it was open"
+            ))
         }
         Some(ErrorCode::PermissionDenied | ErrorCode::ReadOnly) => StoreError::Refused(format!(
-            "{place} cannot be written: {}",
+            "{shown_path} cannot be written: {}",
             not_permitted(path)
         )),
         Some(ErrorCode::NotADatabase) => not_a_database(path),
         Some(ErrorCode::DatabaseCorrupt) => StoreError::Refused(format!(
-            "{place} is damaged ({error}): keep a copy, and run `hourhand doctor`"
+            "{shown_path} is damaged ({error}): keep a copy, and run `hourhand doctor`"
         )),
         // The `-shm` file could not grow, which also means a full disk.
         Some(ErrorCode::SystemIoFailure) if extended == ffi::SQLITE_IOERR_SHMSIZE => full(path),
         Some(ErrorCode::SystemIoFailure | ErrorCode::FileLockingProtocolFailed) => {
             StoreError::Unreachable(format!(
-                "{place}: its disk fails ({error}): look at the system's log, and at the disk's health and quota"
+                "{shown_path}: its disk fails ({error}): look at the system's log, and at the disk's health and quota"
             ))
         }
-        _ => StoreError::Refused(format!("{place}: {error}")),
+        _ => StoreError::Refused(format!("{shown_path}: {error}")),
     }
 }
 
@@ -69,76 +72,89 @@ fn full(path: &Path) -> StoreError {
 /// # Errors
 /// What is wrong with the path.
 pub(crate) fn check_place(path: &Path) -> Result<(), StoreError> {
-    misplaced(path).map_or(Ok(()), |problem| Err(StoreError::Invalid(problem)))
+    match misplaced(path) {
+        Some(problem) => Err(StoreError::Invalid(problem)),
+        None => Ok(()),
+    }
 }
 
 fn misplaced(path: &Path) -> Option<String> {
-    let place = path.display();
+    let shown_path = path.display();
     if path.is_dir() {
         return Some(format!(
-            "{place} is a directory: expected the path of a file, such as {place}/hourhand.db"
+            "{shown_path} is a directory: expected the path of a file, such as {shown_path}/hourhand.db"
         ));
     }
-    let folder = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())?;
-    // If permission is denied, the directory may still exist.
-    let is_missing = folder
-        .metadata()
-        .map_or_else(|e| e.kind() != PermissionDenied, |found| !found.is_dir());
+
+    let directory = explicit_parent(path)?;
+    let is_missing = match directory.metadata() {
+        Ok(metadata) => !metadata.is_dir(),
+        // If permission is denied, the directory may still exist.
+        Err(error) => error.kind() != PermissionDenied,
+    };
     is_missing.then(|| {
         format!(
-            "{place} cannot be opened: there is no directory {}; create it first",
-            folder.display()
+            "{shown_path} cannot be opened: there is no directory {}; create it first",
+            directory.display()
         )
     })
 }
 
 fn cannot_open(path: &Path) -> String {
-    let place = path.display();
-    misplaced(path).unwrap_or_else(|| format!("{place} cannot be opened: {}", not_permitted(path)))
+    let shown_path = path.display();
+    misplaced(path)
+        .unwrap_or_else(|| format!("{shown_path} cannot be opened: {}", not_permitted(path)))
 }
 
 /// Why this user can't read or write a file, with what `ls -l` shows.
 fn not_permitted(path: &Path) -> String {
-    let directory = path
-        .parent()
-        .filter(|directory| !directory.as_os_str().is_empty());
-    let directory = directory.unwrap_or(Path::new("."));
+    let directory = explicit_parent(path).unwrap_or(Path::new("."));
     if is_read_only(directory) {
         return "its file system is mounted read-only: mount it writable, or name another file"
             .to_owned();
     }
+
     // SAFETY: it has no preconditions.
-    let mut seen = format!("it is user {}", unsafe { libc::geteuid() });
-    for (what, metadata) in [
+    let mut ownership = format!("it is user {}", unsafe { libc::geteuid() });
+    for (label, metadata) in [
         ("file", path.metadata()),
         ("directory", directory.metadata()),
     ] {
         if let Ok(metadata) = metadata {
-            seen += &format!(
-                "; {what}: user {}, mode {:04o}",
+            ownership += &format!(
+                "; {label}: user {}, mode {:04o}",
                 metadata.uid(),
                 metadata.mode() & 0o7777
             );
         }
     }
-    let needs = format!(
-        "this user needs read and write permission for the file and its directory ({seen})"
+
+    let advice = format!(
+        "this user needs read and write permission for the file and its directory ({ownership})"
     );
-    // Suggest `chown` if root created the store's file, its `-wal` or its `-shm` in another user's directory.
+    match chown_advice(path) {
+        Some(chown) => format!("{advice}; {chown}"),
+        None => advice,
+    }
+}
+
+/// Suggests `chown` if root created the store's file, its `-wal` or its `-shm` in another user's
+/// directory.
+fn chown_advice(path: &Path) -> Option<String> {
+    let belongs_to_root = |path: &Path| path.metadata().is_ok_and(|metadata| metadata.uid() == 0);
     let file = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let directory = file.parent().unwrap_or(Path::new("/"));
-    let is_of_root = |path: &Path| path.metadata().is_ok_and(|metadata| metadata.uid() == 0);
+
     let files = [file.clone(), beside(&file, "-wal"), beside(&file, "-shm")];
-    match files.iter().find(|file| is_of_root(file)) {
-        Some(of_root) if !is_of_root(directory) => {
-            let (directory, place) = (directory.display(), file.display());
-            format!(
-                "{needs}; {} belongs to root: run `chown --reference={directory} {place}*` as root",
-                of_root.display()
-            )
-        }
-        _ => needs,
+    let root_file = files.iter().find(|file| belongs_to_root(file))?;
+    if belongs_to_root(directory) {
+        return None;
     }
+
+    Some(format!(
+        "{} belongs to root: run `chown --reference={} {}*` as root",
+        root_file.display(),
+        directory.display(),
+        file.display()
+    ))
 }

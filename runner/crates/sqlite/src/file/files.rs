@@ -9,14 +9,23 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The identity of a file: its device, its inode, and its creation time, because inodes are reused.
-pub(crate) type FileId = (u64, u64, Option<SystemTime>);
+/// The identity of a file, whatever its path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FileId {
+    device: u64,
+    inode: u64,
+    /// Distinguishes files that reuse an inode.
+    created: Option<SystemTime>,
+}
 
-/// The file that a path leads to.
-pub(crate) fn file_of(path: &Path) -> Option<FileId> {
-    std::fs::metadata(path)
-        .ok()
-        .map(|file| (file.dev(), file.ino(), file.created().ok()))
+/// The identity of the file that a path leads to.
+fn file_of(path: &Path) -> Option<FileId> {
+    let metadata = std::fs::metadata(path).ok()?;
+    Some(FileId {
+        device: metadata.dev(),
+        inode: metadata.ino(),
+        created: metadata.created().ok(),
+    })
 }
 
 /// The paths of the file and its companions.
@@ -29,7 +38,7 @@ pub(crate) struct Paths {
     index: PathBuf,
 }
 
-/// The files of these paths at one moment.
+/// The identities of the file and its companions at one moment. `None` for a missing file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Files {
     pub(crate) file: Option<FileId>,
@@ -56,15 +65,15 @@ impl Paths {
 
     /// Whether all files of a store in use exist.
     pub(crate) fn are_whole(&self) -> bool {
-        let Files { file, log, index } = self.look();
-        file.is_some() && log.is_some() && index.is_some()
+        let ids = self.look();
+        ids.file.is_some() && ids.log.is_some() && ids.index.is_some()
     }
 
     /// Whether the write-ahead log of `ours` was deleted while the file remains, and no new log has been written since.
     /// Then jobs that are only in the deleted log would be lost without a checkpoint.
     pub(crate) fn miss_the_log(&self, ours: &Files) -> bool {
-        let now = self.look();
-        now.file == ours.file && now.log != ours.log && bytes_of(&self.log) == 0
+        let on_disk = self.look();
+        on_disk.file == ours.file && on_disk.log != ours.log && bytes_of(&self.log) == 0
     }
 }
 
@@ -72,6 +81,7 @@ impl Paths {
 /// becomes its owner. If the directory is setgid and group-writable (mode 2770), the group may write the file.
 pub(crate) fn share(new: &Path) -> io::Result<()> {
     const GROUP_SHARES: u32 = 0o2020;
+
     let directory = new.parent().unwrap_or(Path::new("/")).metadata()?;
     // `O_PATH` does not really open the file, so it affects no locks. `O_NOFOLLOW` guards against another user's symlink.
     let file = File::options()
@@ -79,12 +89,16 @@ pub(crate) fn share(new: &Path) -> io::Result<()> {
         .custom_flags(libc::O_PATH | libc::O_NOFOLLOW)
         .open(new)?;
     let metadata = file.metadata()?;
-    let is_ours = metadata.is_file() && metadata.nlink() == 1 && metadata.len() == 0;
+    let is_our_new_file = metadata.is_file() && metadata.nlink() == 1 && metadata.len() == 0;
+    if !is_our_new_file {
+        return Ok(());
+    }
+
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    if is_ours && directory.mode() & GROUP_SHARES == GROUP_SHARES {
+    if directory.mode() & GROUP_SHARES == GROUP_SHARES {
         std::fs::set_permissions(&path, Permissions::from_mode(0o660))?;
     }
-    if is_ours && metadata.uid() == 0 && directory.uid() != 0 {
+    if metadata.uid() == 0 && directory.uid() != 0 {
         chown(&path, Some(directory.uid()), None)?;
     }
     Ok(())
@@ -94,26 +108,27 @@ pub(crate) fn share(new: &Path) -> io::Result<()> {
 /// versions treated a newline at the end of a setting as part of the name.
 pub(crate) fn has_longer_name(new: &Path) -> Option<String> {
     let name = new.file_name()?.as_encoded_bytes();
-    let directory = new
-        .parent()
-        .filter(|directory| !directory.as_os_str().is_empty());
-    let longer = std::fs::read_dir(directory.unwrap_or(Path::new(".")))
-        .ok()?
-        .flatten()
-        .find(|entry| {
-            let entry = entry.file_name();
-            let rest = entry
-                .as_encoded_bytes()
-                .strip_prefix(name)
-                .unwrap_or_default();
-            !rest.is_empty() && rest.trim_ascii().is_empty()
-        })?;
+    let directory = explicit_parent(new).unwrap_or(Path::new("."));
+
+    let mut entries = std::fs::read_dir(directory).ok()?.flatten();
+    let longer = entries.find(|entry| {
+        let entry_name = entry.file_name();
+        let suffix = entry_name.as_encoded_bytes().strip_prefix(name);
+        suffix.is_some_and(|suffix| !suffix.is_empty() && suffix.trim_ascii().is_empty())
+    })?;
+
     Some(format!(
         "{} does not exist, but {:?} does, with white space at the end of its name, which settings no longer have: stop \
          the programs that use it, and rename it, with its companions (-wal, -shm)",
         new.display(),
         longer.path()
     ))
+}
+
+/// The directory that a path names; `None` for a bare file name.
+pub(crate) fn explicit_parent(path: &Path) -> Option<&Path> {
+    path.parent()
+        .filter(|directory| !directory.as_os_str().is_empty())
 }
 
 /// The size of a file in bytes; 0 if it does not exist.
@@ -133,11 +148,11 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
 /// A path that is the same from every working directory. The file need not exist.
 pub(crate) fn settled(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let folder = path
+    let directory = path
         .parent()
-        .and_then(|folder| std::fs::canonicalize(folder).ok());
-    match (folder, path.file_name()) {
-        (Some(folder), Some(name)) => folder.join(name),
+        .and_then(|directory| std::fs::canonicalize(directory).ok());
+    match (directory, path.file_name()) {
+        (Some(directory), Some(name)) => directory.join(name),
         _ => path,
     }
 }

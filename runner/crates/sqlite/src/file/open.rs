@@ -31,6 +31,8 @@ pub(crate) const MIGRATIONS: [&str; 11] = [
 ];
 /// Prepared statements that a connection keeps.
 const STATEMENTS_KEPT: usize = 160;
+/// The size of a connection's page cache, in pages.
+const CACHE_PAGES: u32 = 8_000;
 /// The size that the write-ahead log shrinks to after a checkpoint, in bytes, so that it does not stay at its peak size.
 const LOG_BYTES_KEPT: u32 = 16 << 20;
 /// The sleeps between retries while another program holds a lock: short at first, then long.
@@ -40,18 +42,18 @@ const NAP_LONG: Duration = Duration::from_millis(2);
 const SHORT_NAPS: i32 = 40;
 
 /// Opens the file, creates it if it does not exist, and migrates it to this version. Waits for other programs up to
-/// `patience`.
+/// `timeout`.
 ///
 /// # Errors
 /// When the file cannot be opened, belongs to another program, or has a newer version.
-pub(crate) fn open(path: &Path, patience: Duration) -> Result<Connection, StoreError> {
-    let until = monotonic() + patience;
+pub(crate) fn open(path: &Path, timeout: Duration) -> Result<Connection, StoreError> {
+    let deadline = monotonic() + timeout;
     loop {
-        match attempt(path, until) {
+        match attempt(path, deadline) {
             // Another program is creating the file. SQLite fails at once where waiting could deadlock, so retry here.
-            Err(StoreError::NotReady(_)) if monotonic() < until => std::thread::sleep(NAP_LONG),
+            Err(StoreError::NotReady(_)) if monotonic() < deadline => std::thread::sleep(NAP_LONG),
             Ok(mut connection) => {
-                wait_for_locks(&mut connection, patience)
+                wait_for_locks(&mut connection, timeout)
                     .map_err(|error| store_error(&error, path))?;
                 return Ok(connection);
             }
@@ -60,8 +62,9 @@ pub(crate) fn open(path: &Path, patience: Duration) -> Result<Connection, StoreE
     }
 }
 
-fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
+fn attempt(path: &Path, deadline: Monotonic) -> Result<Connection, StoreError> {
     let fail = |error: rusqlite::Error| cannot_read(&error, path);
+
     // SQLite treats a one-byte file as empty, and some relative names as special names instead of files.
     if bytes_of(path) == 1 {
         return Err(not_a_database(path));
@@ -70,37 +73,41 @@ fn attempt(path: &Path, until: Monotonic) -> Result<Connection, StoreError> {
     if others_use_deleted(path, &file).map_err(fail)? {
         return Err(deleted(path));
     }
-    let foreign_log = bytes_of(&beside(path, "-wal")) > 0;
+
+    let has_wal = bytes_of(&beside(path, "-wal")) > 0;
+    if !file.exists()
+        && let Some(reason) = has_longer_name(&file)
+    {
+        return Err(StoreError::Refused(reason));
+    }
+
+    make(&file);
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
         | OpenFlags::SQLITE_OPEN_CREATE
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    if !file.exists()
-        && let Some(why) = has_longer_name(&file)
-    {
-        return Err(StoreError::Refused(why));
-    }
-    make(&file);
     let mut connection = Connection::open_with_flags(&file, flags).map_err(fail)?;
-    wait_for_locks(
-        &mut connection,
-        until.saturating_duration_since(monotonic()),
-    )
-    .map_err(fail)?;
+
+    let time_left = deadline.saturating_duration_since(monotonic());
+    wait_for_locks(&mut connection, time_left).map_err(fail)?;
     connection.set_prepared_statement_cache_capacity(STATEMENTS_KEPT);
     // Without this, SQLite prepares some statements again on each call, in case other parameter values need another query plan.
     connection
         .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)
         .map_err(fail)?;
+
     // Don't checkpoint an existing log on close until the file is known to be ours: it may belong to another program.
-    let set_aside = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
+    let skip_checkpoint_on_close = DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE;
     connection
-        .set_db_config(set_aside, foreign_log)
+        .set_db_config(skip_checkpoint_on_close, has_wal)
         .map_err(fail)?;
     // In one snapshot, because another program may be creating the tables.
     let snapshot = connection.unchecked_transaction().map_err(fail)?;
     let version = version_of(&snapshot, path, APPLICATION_ID, MIGRATIONS.len())?;
     drop(snapshot);
-    connection.set_db_config(set_aside, false).map_err(fail)?;
+    connection
+        .set_db_config(skip_checkpoint_on_close, false)
+        .map_err(fail)?;
+
     prepare(&mut connection, path, version)?;
     // Read once, so that SQLite creates `-wal` and `-shm` now, and they are recorded as this connection's files.
     connection
@@ -152,22 +159,24 @@ fn deleted(path: &Path) -> StoreError {
     ))
 }
 
-/// Whether other programs still use a deleted `-wal` or `-shm`. They would not see what this program writes to new
-/// ones. They checkpoint the deleted log with their next call (see `Shared::leave`), and this program waits until then.
-/// If one of the two files is missing, SQLite gets an exclusive lock only when no other program has the store open.
+/// Whether other programs still use a deleted `-wal` or `-shm`. They would not see what this
+/// program writes to new ones. They checkpoint the deleted log with their next call, and this
+/// program waits until then. If one of the two files is missing, SQLite gets an exclusive lock only
+/// when no other program has the store open.
 fn others_use_deleted(path: &Path, file: &Path) -> rusqlite::Result<bool> {
     if bytes_of(path) == 0 || Paths::of(path).are_whole() {
         return Ok(false);
     }
+
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let probe = Connection::open_with_flags(file, flags)?;
     probe.busy_timeout(Duration::ZERO)?;
     probe.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     probe.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
-    let looked = probe.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
-    let busy = |error: rusqlite::Error| error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy);
+
+    let read = probe.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()));
     // Other problems show when the file is opened.
-    Ok(looked.is_err_and(busy))
+    Ok(read.is_err_and(|error| error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)))
 }
 
 /// Creates an empty file with mode 0660 if there is none, without opening it (see `files`). SQLite would make it
@@ -179,28 +188,32 @@ pub(crate) fn make(path: &Path) {
     };
     // SAFETY: a terminated string that outlives the call. If it fails, opening the file fails too, and reports the
     // error.
-    if unsafe { libc::mknod(name.as_ptr(), libc::S_IFREG | 0o660, 0) } == 0 {
+    let is_created = unsafe { libc::mknod(name.as_ptr(), libc::S_IFREG | 0o660, 0) } == 0;
+    if is_created {
         // If this fails, the file keeps its creator's ownership and mode.
         let _ = share(path);
     }
 }
 
-/// Installs a busy handler that retries after short sleeps for up to `patience`, so that it notices a released lock quickly.
+/// Installs a busy handler that retries for up to `timeout`. Its sleeps are short, so that it
+/// notices a released lock quickly.
 pub(crate) fn wait_for_locks(
     connection: &mut Connection,
-    patience: Duration,
+    timeout: Duration,
 ) -> rusqlite::Result<()> {
-    let mut until = monotonic();
-    connection.busy_handler(Some(move |times: i32| {
-        if times == 0 {
-            until = monotonic() + patience;
+    let mut deadline = monotonic();
+    connection.busy_handler(Some(move |retries: i32| {
+        if retries == 0 {
+            deadline = monotonic() + timeout;
         }
-        std::thread::sleep(if times < SHORT_NAPS {
+
+        let delay = if retries < SHORT_NAPS {
             NAP_SHORT
         } else {
             NAP_LONG
-        });
-        monotonic() < until
+        };
+        std::thread::sleep(delay);
+        monotonic() < deadline
     }))
 }
 
@@ -212,6 +225,7 @@ fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(
             .pragma_update(None, "auto_vacuum", "INCREMENTAL")
             .map_err(fail)?;
     }
+
     let mode: String = connection
         .pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))
         .map_err(fail)?;
@@ -221,9 +235,10 @@ fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(
             path.display()
         )));
     }
+
     for (name, value) in [
         ("journal_size_limit", LOG_BYTES_KEPT),
-        ("cache_size", 8_000),
+        ("cache_size", CACHE_PAGES),
         ("foreign_keys", 0),
     ] {
         connection.pragma_update(None, name, value).map_err(fail)?;
@@ -235,9 +250,11 @@ fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(
     connection
         .pragma_update(None, "synchronous", "NORMAL")
         .map_err(fail)?;
+
     if version == MIGRATIONS.len() {
         return Ok(());
     }
+
     migrate(connection, path)?;
     // Write the application id to the main file now, so that the file is recognised even if its log is deleted.
     connection
@@ -245,36 +262,40 @@ fn prepare(connection: &mut Connection, path: &Path, version: usize) -> Result<(
         .map_err(fail)
 }
 
-/// The schema version of a database with the application id `mark`; 0 if it is empty. A version above `known` is an
-/// error. Must run in a transaction.
+/// The schema version of a database with this `application_id`; 0 if it is empty. A version above
+/// `max_version` is an error. Must run in a transaction.
 pub(crate) fn version_of(
     connection: &Connection,
     path: &Path,
-    mark: i32,
-    known: usize,
+    application_id: i32,
+    max_version: usize,
 ) -> Result<usize, StoreError> {
-    let number = |name: &str| {
+    let read_pragma = |name: &str| {
         connection
             .pragma_query_value(None, name, |row| row.get::<_, i32>(0))
             .map_err(|error| cannot_read(&error, path))
     };
-    let (ours, version) = (number("application_id")?, number("user_version")?);
-    let place = path.display();
-    if ours != mark {
+    let stored_id = read_pragma("application_id")?;
+    let version = read_pragma("user_version")?;
+
+    let shown_path = path.display();
+    if stored_id != application_id {
         let tables: u32 = connection
             .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
             .map_err(|error| cannot_read(&error, path))?;
-        if ours != 0 || version != 0 || tables > 0 {
+        let is_empty = stored_id == 0 && version == 0 && tables == 0;
+        if !is_empty {
             return Err(StoreError::Refused(format!(
-                "{place} is a database of another program: name another file"
+                "{shown_path} is a database of another program: name another file"
             )));
         }
         return Ok(0);
     }
+
     match usize::try_from(version) {
-        Ok(version) if version <= known => Ok(version),
+        Ok(version) if version <= max_version => Ok(version),
         _ => Err(StoreError::Refused(format!(
-            "{place} is of version {version}, and this Hourhand knows versions up to {known}: use a newer Hourhand"
+            "{shown_path} is of version {version}, and this Hourhand knows versions up to {max_version}: use a newer Hourhand"
         ))),
     }
 }
@@ -284,11 +305,13 @@ fn migrate(connection: &mut Connection, path: &Path) -> Result<(), StoreError> {
     let transaction = connection
         .transaction_with_behavior(TransactionBehavior::Immediate)
         .map_err(fail)?;
+
     // Another program may have migrated it meanwhile.
     let version = version_of(&transaction, path, APPLICATION_ID, MIGRATIONS.len())?;
-    for step in &MIGRATIONS[version..] {
-        transaction.execute_batch(step).map_err(fail)?;
+    for migration in &MIGRATIONS[version..] {
+        transaction.execute_batch(migration).map_err(fail)?;
     }
+
     transaction
         .pragma_update(None, "application_id", APPLICATION_ID)
         .map_err(fail)?;

@@ -14,9 +14,41 @@ use rusqlite::{Connection, OptionalExtension};
 const TOLERANCE_US: u64 = 1_000_000;
 /// How long a larger difference must last before the clock is corrected, in microseconds.
 const BELIEVED_AFTER_US: u64 = 60_000_000;
-/// Readings of the two clocks at most this far apart count as simultaneous, in microseconds. `READINGS` limits the tries.
+/// Readings of the two clocks at most this far apart count as simultaneous, in microseconds.
 const APART_US: u64 = 50;
+/// How often the clocks are read at most to get simultaneous readings.
 const READINGS: usize = 8;
+
+/// Whether a caller may change the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AccessMode {
+    Read,
+    Write,
+}
+
+/// Both clocks of the machine at nearly the same moment. The most exact sample sorts first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct HostClockSample {
+    /// How long taking the sample took.
+    spread_us: u64,
+    since_boot_us: u64,
+    wall_us: u64,
+}
+
+impl HostClockSample {
+    fn take(clock: &dyn HostClock) -> Self {
+        let before_us = clock.boot_us();
+        let wall_us = clock.wall_us();
+        let after_us = clock.boot_us();
+
+        let spread_us = after_us.saturating_sub(before_us);
+        Self {
+            spread_us,
+            since_boot_us: before_us + spread_us / 2,
+            wall_us,
+        }
+    }
+}
 
 /// Reads the store's clock.
 pub(crate) struct StoreTime {
@@ -63,110 +95,125 @@ impl StoreTime {
             .saturating_add_signed(self.offset_us.load(Relaxed))
     }
 
-    /// Reads the clock within a transaction. One that writes may set a new anchor.
-    pub(crate) fn read(&self, connection: &Connection, writing: bool) -> rusqlite::Result<Reading> {
-        let (boot_us, wall_us) = self.both();
-        let known = known(connection)?;
-        let (anchor, moving) = known
-            .as_ref()
-            .map_or((0, false), |known| (known.anchor, known.moving));
-        let anchored = known.filter(|known| known.boot == self.clock.boot_id());
-        let anchored_us = anchored.map(|known| boot_us.saturating_add_signed(known.offset_us));
+    /// Reads the clock within a transaction. With write access, this may set a new anchor.
+    pub(crate) fn read(
+        &self,
+        connection: &Connection,
+        access: AccessMode,
+    ) -> rusqlite::Result<Reading> {
+        let sample = self.both();
+        let stored = known(connection)?;
+        let mut anchor = stored.as_ref().map_or(0, |stored| stored.anchor);
+        let was_correcting = stored.as_ref().is_some_and(|stored| stored.moving);
+
+        // An offset from an earlier boot is meaningless.
+        let anchored_us = stored
+            .filter(|stored| stored.boot == self.clock.boot_id())
+            .map(|stored| sample.since_boot_us.saturating_add_signed(stored.offset_us));
+
         // An unfinished correction ends before the next one.
-        let corrects = |now_us: &u64| {
-            writing && anchor > 0 && !moving && self.is_wrong(*now_us, wall_us, boot_us)
+        let may_write = access == AccessMode::Write;
+        let may_correct = may_write && anchor > 0 && !was_correcting;
+        let mut wrong_now_us = None;
+        let now_us = match anchored_us {
+            Some(anchored_us) if may_correct && self.is_wrong(anchored_us, sample) => {
+                wrong_now_us = Some(anchored_us);
+                sample.wall_us
+            }
+            Some(anchored_us) => anchored_us,
+            None => sample.wall_us,
         };
-        let corrected_us = anchored_us.filter(corrects);
-        let now_us = anchored_us
-            .filter(|_| corrected_us.is_none())
-            .unwrap_or(wall_us);
-        let mut reading = Reading {
+        let offset_us = now_us as i64 - sample.since_boot_us as i64;
+
+        let needs_new_anchor = anchor == 0 || anchored_us.is_none() || wrong_now_us.is_some();
+        if may_write && needs_new_anchor {
+            let sql = "INSERT OR REPLACE INTO clock (one, boot, offset_us) VALUES (1, ?1, ?2)";
+            connection
+                .prepare_cached(sql)?
+                .execute((self.clock.boot_id(), offset_us))?;
+            anchor = match wrong_now_us {
+                Some(wrong_now_us) => start_correction(connection, now_us, wrong_now_us)?,
+                None => start_anchor(connection, now_us)?,
+            };
+        }
+
+        self.offset_us.store(offset_us, Relaxed);
+        Ok(Reading {
             now_us,
             anchor,
-            moving: moving || corrected_us.is_some(),
-        };
-        if writing && (anchor == 0 || anchored_us.is_none() || corrected_us.is_some()) {
-            connection
-                .prepare_cached(
-                    "INSERT OR REPLACE INTO clock (one, boot, offset_us) VALUES (1, ?1, ?2)",
-                )?
-                .execute((self.clock.boot_id(), now_us as i64 - boot_us as i64))?;
-            reading.anchor = take_anchor(connection, now_us, corrected_us)?;
-        }
-        self.offset_us
-            .store(now_us as i64 - boot_us as i64, Relaxed);
-        Ok(reading)
+            moving: was_correcting || wrong_now_us.is_some(),
+        })
     }
 
     /// Reads the boot clock and the wall clock as close together as possible. A pause between them would skew the
     /// anchor for good.
-    fn both(&self) -> (u64, u64) {
-        let reading = || {
-            let (before, wall_us, after) = (
-                self.clock.boot_us(),
-                self.clock.wall_us(),
-                self.clock.boot_us(),
-            );
-            let apart_us = after.saturating_sub(before);
-            (apart_us, before + apart_us / 2, wall_us)
-        };
-        let mut best = reading();
+    fn both(&self) -> HostClockSample {
+        let mut best = HostClockSample::take(&*self.clock);
         for _ in 1..READINGS {
-            if best.0 <= APART_US {
+            if best.spread_us <= APART_US {
                 break;
             }
-            best = best.min(reading());
+            best = best.min(HostClockSample::take(&*self.clock));
         }
-        (best.1, best.2)
+        best
     }
 
-    /// Whether the wall clock has differed for long enough.
-    fn is_wrong(&self, now_us: u64, wall_us: u64, boot_us: u64) -> bool {
+    /// Whether the store's clock has differed from the wall clock for long enough.
+    fn is_wrong(&self, store_now_us: u64, sample: HostClockSample) -> bool {
         let mut since = self.disagrees_since.lock();
-        if now_us.abs_diff(wall_us) <= TOLERANCE_US {
+        if store_now_us.abs_diff(sample.wall_us) <= TOLERANCE_US {
             *since = None;
             return false;
         }
-        let began = *since.get_or_insert(boot_us);
-        if boot_us.saturating_sub(began) < BELIEVED_AFTER_US {
+
+        let began_us = *since.get_or_insert(sample.since_boot_us);
+        let disagreed_for_us = sample.since_boot_us.saturating_sub(began_us);
+        if disagreed_for_us < BELIEVED_AFTER_US {
             return false;
         }
+
         *since = None;
         true
     }
 }
 
 fn known(connection: &Connection) -> rusqlite::Result<Option<Known>> {
+    let sql = "SELECT boot, offset_us, ifnull(anchor, 0), moving IS NOT NULL FROM clock LEFT JOIN anchors USING (one) WHERE one = 1";
     connection
-        .prepare_cached(
-            "SELECT boot, offset_us, ifnull(anchor, 0), moving IS NOT NULL FROM clock LEFT JOIN anchors USING (one) WHERE one = 1",
-        )?
+        .prepare_cached(sql)?
         .query_row([], |row| {
-            Ok(Known { boot: row.get(0)?, offset_us: row.get(1)?, anchor: row.get(2)?, moving: row.get(3)? })
+            Ok(Known {
+                boot: row.get(0)?,
+                offset_us: row.get(1)?,
+                anchor: row.get(2)?,
+                moving: row.get(3)?,
+            })
         })
         .optional()
 }
 
-/// Starts the next anchor and returns its number. For a correction, `corrected_us` is the current time by the old,
-/// wrong clock: deadlines are then shifted by the difference.
-fn take_anchor(
+/// Starts the next anchor without shifting deadlines, and returns its number.
+fn start_anchor(connection: &Connection, now_us: u64) -> rusqlite::Result<i64> {
+    let sql = "INSERT INTO anchors (one, anchor, since_ms) VALUES (1, 1, ?1) \
+               ON CONFLICT DO UPDATE SET anchor = anchor + 1, since_ms = ?1 RETURNING anchor";
+    connection
+        .prepare_cached(sql)?
+        .query_row([now_us / 1_000], |row| row.get(0))
+}
+
+/// Starts the next anchor, and returns its number. `wrong_now_us` is the current time by the old
+/// anchor: deadlines are then shifted by the difference.
+fn start_correction(
     connection: &Connection,
     now_us: u64,
-    corrected_us: Option<u64>,
+    wrong_now_us: u64,
 ) -> rusqlite::Result<i64> {
-    let Some(until_us) = corrected_us else {
-        let next = "INSERT INTO anchors (one, anchor, since_ms) VALUES (1, 1, ?1) \
-                    ON CONFLICT DO UPDATE SET anchor = anchor + 1, since_ms = ?1 RETURNING anchor";
-        return connection
-            .prepare_cached(next)?
-            .query_row([now_us / 1_000], |row| row.get(0));
-    };
     // Rounded up to a whole millisecond, so that no job is early.
-    let by_ms = -(until_us as i64 - now_us as i64).div_euclid(1_000);
-    let next = "UPDATE anchors SET moving = anchor, anchor = anchor + 1, by_ms = ?1, until_ms = ?2, record = 0 RETURNING anchor";
+    let by_ms = -(wrong_now_us as i64 - now_us as i64).div_euclid(1_000);
+    let sql = "UPDATE anchors SET moving = anchor, anchor = anchor + 1, by_ms = ?1, until_ms = ?2, record = 0 RETURNING anchor";
     connection
-        .prepare_cached(next)?
-        .query_row((by_ms, until_us / 1_000), |row| row.get(0))
+        .prepare_cached(sql)?
+        .query_row((by_ms, wrong_now_us / 1_000), |row| row.get(0))
 }
 
 #[cfg(test)]
@@ -177,14 +224,17 @@ mod tests {
 
     /// A fake clock that tests set: wall clock and time since boot, in microseconds.
     #[derive(Default)]
-    struct Hands(AtomicU64, AtomicU64);
+    struct Hands {
+        wall_us: AtomicU64,
+        boot_us: AtomicU64,
+    }
 
     impl HostClock for Hands {
         fn wall_us(&self) -> u64 {
-            self.0.load(Relaxed)
+            self.wall_us.load(Relaxed)
         }
         fn boot_us(&self) -> u64 {
-            self.1.load(Relaxed)
+            self.boot_us.load(Relaxed)
         }
         fn boot_id(&self) -> &str {
             "this boot"
@@ -201,14 +251,18 @@ mod tests {
 
     #[test]
     fn a_step_of_the_wall_clock_counts_only_after_a_minute() {
-        let hands = Arc::new(Hands::default());
+        let clock = Arc::new(Hands::default());
         let set = |wall: u64, boot: u64| {
-            hands.0.store(wall * 1_000_000, Relaxed);
-            hands.1.store(boot * 1_000_000, Relaxed);
+            clock.wall_us.store(wall * 1_000_000, Relaxed);
+            clock.boot_us.store(boot * 1_000_000, Relaxed);
         };
         let connection = tables();
-        let time = StoreTime::new(hands.clone());
-        let now = || time.read(&connection, true).expect("a time").now_us / 1_000_000;
+        let time = StoreTime::new(clock.clone());
+        let now = || {
+            let reading = time.read(&connection, AccessMode::Write).expect("a time");
+            reading.now_us / 1_000_000
+        };
+
         set(1_000, 10);
         assert_eq!(now(), 1_000);
         set(5_000, 20);
@@ -217,19 +271,19 @@ mod tests {
         assert_eq!(now(), 1_060, "not for a minute yet");
         set(1_065, 75);
         assert_eq!(now(), 1_065, "and back");
+
         set(500, 80);
         assert_eq!(now(), 1_070, "stepped back");
         set(559, 139);
         assert_eq!(now(), 1_129);
         set(561, 141);
         assert_eq!(now(), 561, "for over a minute");
-        let other = StoreTime::new(hands.clone());
+
+        let other = StoreTime::new(clock.clone());
         set(9_000, 150);
-        assert_eq!(
-            other.read(&connection, false).expect("a time").now_us / 1_000_000,
-            570,
-            "the anchor is shared"
-        );
+        let reading = other.read(&connection, AccessMode::Read).expect("a time");
+        assert_eq!(reading.now_us / 1_000_000, 570, "the anchor is shared");
+
         connection
             .execute("UPDATE clock SET boot = 'another'", [])
             .expect("written");
@@ -263,7 +317,7 @@ mod tests {
     fn a_machine_that_is_busy_does_not_move_the_anchor() {
         let connection = tables();
         StoreTime::new(Arc::new(Busy::default()))
-            .read(&connection, true)
+            .read(&connection, AccessMode::Write)
             .expect("a time");
         let offset: u64 = connection
             .query_row("SELECT offset_us FROM clock", [], |row| row.get(0))

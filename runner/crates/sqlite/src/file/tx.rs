@@ -7,15 +7,28 @@ use std::path::Path;
 use hourhand_core::job::Due;
 use hourhand_core::names::Name;
 use hourhand_store::checks::random_text;
-use hourhand_store::{IdMemory, Lane, Lease, SessionId, StoreError};
+use hourhand_store::{IdMemory, Lane, Lease, StoreError};
 use rusqlite::{Connection, OptionalExtension, Params, Row};
 
 use super::errors::store_error;
-use super::time::Reading;
+use super::time::{AccessMode, Reading};
 use crate::{SqlEdit, SqliteOptions};
 
 /// The length of the random identity of a store and namespace.
 pub(crate) const IDENTITY_LENGTH: usize = 20;
+/// The largest integer that SQLite stores. Queries use it for "no upper bound".
+pub(crate) const SQL_INTEGER_MAX: u64 = i64::MAX as u64;
+
+/// Whether the lane with this row id is for jobs with keys: see schema_8.sql.
+pub(crate) fn is_keyed_lane(row_id: i64) -> bool {
+    row_id < 0
+}
+
+/// The row after which the next page starts; `None` if this page is not full, and so is the last.
+pub(crate) fn last_of_full_page<T>(rows: &[T], page_size: u64) -> Option<&T> {
+    let is_full = rows.len() as u64 == page_size;
+    if is_full { rows.last() } else { None }
+}
 
 /// Cached ids of rows that are never deleted. A connection keeps them until a transaction fails.
 #[derive(Debug, Default)]
@@ -31,7 +44,7 @@ pub(crate) struct LaneNumbers {
     pub(crate) queue: i64,
 }
 
-/// The context of a call.
+/// The transaction that a call runs in, with the call's namespace and time.
 pub(crate) struct Tx<'a> {
     connection: &'a Connection,
     path: &'a Path,
@@ -56,34 +69,28 @@ pub(crate) struct Tx<'a> {
 }
 
 impl<'a> Tx<'a> {
-    /// Creates the context of a transaction. `enter` selects the namespace afterwards.
+    /// Creates the handle of a transaction. [`Self::enter`] selects the namespace afterwards.
     pub(crate) fn new(
         connection: &'a Connection,
-        (path, log): (&'a Path, &'a Path),
+        path: &'a Path,
+        wal_path: &'a Path,
         options: &'a SqliteOptions,
         cache: &'a RefCell<RowCache>,
-        Reading {
-            now_us,
-            anchor,
-            moving: correcting,
-        }: Reading,
+        clock: Reading,
     ) -> Self {
-        let (edits, id_memory) = (&options.sql_edits, options.id_memory);
-        let now_ms = now_us / 1_000;
-        let signalled = Cell::new(false);
         Self {
             connection,
             path,
-            log,
-            edits,
+            log: wal_path,
+            edits: &options.sql_edits,
             cache,
-            id_memory,
+            id_memory: options.id_memory,
             ns: 0,
-            now_us,
-            now_ms,
-            anchor,
-            correcting,
-            signalled,
+            now_us: clock.now_us,
+            now_ms: clock.now_us / 1_000,
+            anchor: clock.anchor,
+            correcting: clock.moving,
+            signalled: Cell::new(false),
             uses_gates: Cell::default(),
             waiting: RefCell::default(),
         }
@@ -91,7 +98,8 @@ impl<'a> Tx<'a> {
 
     /// Sets the time of the next call, in microseconds since 1970.
     pub(crate) fn tell_time(&mut self, now_us: u64) {
-        (self.now_us, self.now_ms) = (now_us, now_us / 1_000);
+        self.now_us = now_us;
+        self.now_ms = now_us / 1_000;
     }
 
     /// The anchor to store with a due time: 0 for an absolute time that has not passed, otherwise the clock's anchor.
@@ -102,15 +110,16 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Selects the namespace; `writing` creates it if there is none.
-    pub(crate) fn enter(&mut self, namespace: &Name, writing: bool) -> Result<(), StoreError> {
+    /// Selects the namespace. With write access, creates it if there is none.
+    pub(crate) fn enter(&mut self, namespace: &Name, access: AccessMode) -> Result<(), StoreError> {
         if let Some(ns) = self.cache.borrow().namespaces.get(namespace) {
             self.ns = *ns;
             return Ok(());
         }
+
         let find = "SELECT ns FROM namespaces WHERE name = ?1";
         let mut found = self.row(find, [namespace.as_str()], |row| row.get(0))?;
-        if found.is_none() && writing {
+        if found.is_none() && access == AccessMode::Write {
             let identity = random_text(IDENTITY_LENGTH)?;
             self.exec(
                 "INSERT INTO namespaces (name, identity) VALUES (?1, ?2)",
@@ -118,6 +127,7 @@ impl<'a> Tx<'a> {
             )?;
             found = self.row(find, [namespace.as_str()], |row| row.get(0))?;
         }
+
         self.ns = found.unwrap_or(0);
         if self.ns > 0 {
             self.cache
@@ -149,7 +159,7 @@ impl<'a> Tx<'a> {
     pub(crate) fn exec(&self, sql: &str, params: impl Params) -> Result<usize, StoreError> {
         self.prepare(sql)
             .and_then(|mut statement| statement.execute(params))
-            .map_err(|e| self.error(&e))
+            .map_err(|error| self.error(&error))
     }
 
     /// The first row, if there is one.
@@ -161,17 +171,26 @@ impl<'a> Tx<'a> {
     ) -> Result<Option<T>, StoreError> {
         self.prepare(sql)
             .and_then(|mut statement| statement.query_row(params, read).optional())
-            .map_err(|e| self.error(&e))
+            .map_err(|error| self.error(&error))
+    }
+
+    /// Whether the query returns a row.
+    pub(crate) fn exists(&self, sql: &str, params: impl Params) -> Result<bool, StoreError> {
+        Ok(self.row(sql, params, |_| Ok(()))?.is_some())
+    }
+
+    /// The random identity of the store and namespace, if it has been generated.
+    pub(crate) fn store_identity(&self) -> Result<Option<String>, StoreError> {
+        let sql = "SELECT identity FROM namespaces WHERE ns = ?1";
+        Ok(self.row(sql, [self.ns], |row| row.get(0))?.flatten())
     }
 
     /// Whether a runner still has this lease.
     pub(crate) fn has_lease(&self, lease: &Lease) -> Result<bool, StoreError> {
-        let found = self.row(
+        self.exists(
             "SELECT 1 FROM leases WHERE record = ?1 AND ns = ?2 AND session = ?3 AND token = ?4",
             (lease.record, self.ns, &*lease.session.0, lease.token),
-            |_| Ok(()),
-        )?;
-        Ok(found.is_some())
+        )
     }
 
     /// All rows.
@@ -183,17 +202,16 @@ impl<'a> Tx<'a> {
     ) -> Result<Vec<T>, StoreError> {
         self.prepare(sql)
             .and_then(|mut statement| statement.query_map(params, read)?.collect())
-            .map_err(|e| self.error(&e))
+            .map_err(|error| self.error(&error))
     }
 
     /// A single number; 0 when there is no row.
     pub(crate) fn number(&self, sql: &str, params: impl Params) -> Result<u64, StoreError> {
-        Ok(self
-            .row(sql, params, |row| row.get::<_, Option<u64>>(0))?
-            .flatten()
-            .unwrap_or(0))
+        let number = self.row(sql, params, |row| row.get::<_, Option<u64>>(0))?;
+        Ok(number.flatten().unwrap_or(0))
     }
 
+    /// Prepares a cached statement, with the first matching fault of a mutation test applied.
     fn prepare(&self, sql: &str) -> rusqlite::Result<rusqlite::CachedStatement<'a>> {
         let edit = self.edits.iter().find(|edit| sql.contains(&edit.find));
         match edit {
@@ -211,6 +229,7 @@ impl<'a> Tx<'a> {
         if let Some(row) = self.cache.borrow().lanes.get(&key) {
             return Ok(Some(*row));
         }
+
         let found = self.row(
             "SELECT lane, queue FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 AND kind = ?3",
             (self.ns, lane.queue.as_str(), lane.kind.as_str()),
@@ -228,13 +247,24 @@ impl<'a> Tx<'a> {
         &self,
         lanes: impl Iterator<Item = &'l Lane> + Clone,
     ) -> Result<Vec<(usize, LaneNumbers)>, StoreError> {
-        let (mut found, uses_gates) = (Vec::new(), self.uses_gates()?);
-        let named: Vec<&Lane> = lanes.clone().filter(|lane| lane.is_for_keys()).collect();
-        for (place, lane) in lanes.enumerate() {
-            found.extend(self.find_lane(lane)?.map(|row| (place, row)));
-            let for_keys = (uses_gates && !lane.is_for_keys()).then(|| lane.for_keys());
-            if let Some(lane) = for_keys.filter(|lane| !named.contains(&lane)) {
-                found.extend(self.find_lane(&lane)?.map(|row| (place, row)));
+        let uses_gates = self.uses_gates()?;
+        let listed_keyed_lanes: Vec<&Lane> =
+            lanes.clone().filter(|lane| lane.is_for_keys()).collect();
+
+        let mut found = Vec::new();
+        for (index, lane) in lanes.enumerate() {
+            if let Some(row_ids) = self.find_lane(lane)? {
+                found.push((index, row_ids));
+            }
+            if !uses_gates || lane.is_for_keys() {
+                continue;
+            }
+
+            let keyed_lane = lane.for_keys();
+            if !listed_keyed_lanes.contains(&&keyed_lane)
+                && let Some(row_ids) = self.find_lane(&keyed_lane)?
+            {
+                found.push((index, row_ids));
             }
         }
         Ok(found)
@@ -245,17 +275,19 @@ impl<'a> Tx<'a> {
         if let Some(found) = self.find_lane(lane)? {
             return Ok(found);
         }
+
         let queue = self.make_queue(&lane.queue)?;
         // Numbers below 0 are for jobs with keys: see schema_8.sql.
-        let number = if lane.is_for_keys() {
+        let row_id_sql = if lane.is_for_keys() {
             "(SELECT min(ifnull(min(lane), 0), 0) - 1 FROM lanes)"
         } else {
             "NULL"
         };
         self.exec(
-            &format!("INSERT INTO lanes (lane, queue, kind) VALUES ({number}, ?1, ?2)"),
+            &format!("INSERT INTO lanes (lane, queue, kind) VALUES ({row_id_sql}, ?1, ?2)"),
             (queue, lane.kind.as_str()),
         )?;
+
         self.find_lane(lane)?
             .ok_or_else(|| StoreError::Refused("a lane that was made is not there".to_owned()))
     }
@@ -279,7 +311,12 @@ impl<'a> Tx<'a> {
         )
     }
 
-    /// The next record id or place.
+    /// The last number that the sequence has issued.
+    pub(crate) fn last_sequence_number(&self) -> Result<u64, StoreError> {
+        self.number("SELECT last FROM sequence", [])
+    }
+
+    /// Issues the next number of the sequence, for a record id, a place or a version.
     pub(crate) fn next_number(&self) -> Result<u64, StoreError> {
         self.number(
             "UPDATE sequence SET last = last + 1 WHERE one = 1 RETURNING last",
@@ -287,12 +324,12 @@ impl<'a> Tx<'a> {
         )
     }
 
-    /// Adds `more`, which may be negative, to a lane's count of waiting jobs.
-    pub(crate) fn count_waiting(&self, lane: i64, more: i64) {
-        if lane < 0 {
+    /// Adds `delta` to a lane's count of waiting jobs.
+    pub(crate) fn count_waiting(&self, lane: i64, delta: i64) {
+        if is_keyed_lane(lane) {
             self.note_gates();
         }
-        *self.waiting.borrow_mut().entry(lane).or_default() += more;
+        *self.waiting.borrow_mut().entry(lane).or_default() += delta;
     }
 
     /// Takes this call's changes to the counts of waiting jobs. The writer applies them before the commit, or drops
@@ -307,23 +344,32 @@ impl<'a> Tx<'a> {
         self.signalled.set(true);
     }
 
-    /// Does what the triggers of gates have left to the end of a call.
+    /// Stamps the batches that this call has changed. Triggers can't read the store's clock.
     pub(crate) fn end_call(&self) -> Result<(), StoreError> {
         let has_changed_gates = self.signalled.get() && self.uses_gates.get() == Some(true);
         if has_changed_gates {
-            crate::tables::batches::note_time(self)
-        } else {
-            Ok(())
+            self.stamp_changed_batches()?;
         }
+        Ok(())
+    }
+
+    /// Writes the current time into the batches that triggers have changed.
+    pub(crate) fn stamp_changed_batches(&self) -> Result<(), StoreError> {
+        self.exec(
+            "UPDATE batches SET changed_ms = ?1 WHERE changed_ms = 0",
+            [self.now_ms],
+        )
+        .map(drop)
     }
 
     /// Whether any job has a key or a batch.
     pub(crate) fn uses_gates(&self) -> Result<bool, StoreError> {
-        if let Some(known) = self.uses_gates.get() {
-            return Ok(known);
+        if let Some(cached) = self.uses_gates.get() {
+            return Ok(cached);
         }
-        let any = "SELECT 1 FROM lanes WHERE lane < 0 UNION ALL SELECT 1 FROM members WHERE record > 0 LIMIT 1";
-        let found = self.number(any, [])? > 0;
+
+        let sql = "SELECT 1 FROM lanes WHERE lane < 0 UNION ALL SELECT 1 FROM members WHERE record > 0 LIMIT 1";
+        let found = self.number(sql, [])? > 0;
         self.uses_gates.set(Some(found));
         Ok(found)
     }
@@ -333,10 +379,8 @@ impl<'a> Tx<'a> {
         if !self.uses_gates()? {
             return Ok(());
         }
-        let of_batch = self.row("SELECT 1 FROM members WHERE record = ?1", [record], |_| {
-            Ok(())
-        })?;
-        if of_batch.is_some() {
+
+        if self.exists("SELECT 1 FROM members WHERE record = ?1", [record])? {
             self.note_gates();
             self.exec("INSERT INTO ended_members VALUES (?1, ?2)", (record, state))?;
         }
@@ -352,9 +396,10 @@ impl<'a> Tx<'a> {
         if !self.uses_gates()? {
             return Ok(());
         }
+
         for record in first..=last {
-            let known = "SELECT 1 FROM keyed WHERE record = ?1 UNION ALL SELECT 1 FROM members WHERE record = ?1";
-            if self.row(known, [record], |_| Ok(()))?.is_some() {
+            let has_key_or_batch = "SELECT 1 FROM keyed WHERE record = ?1 UNION ALL SELECT 1 FROM members WHERE record = ?1";
+            if self.exists(has_key_or_batch, [record])? {
                 self.note_gates();
                 self.exec("INSERT INTO gone_jobs VALUES (?1)", [record])?;
             }
@@ -373,11 +418,11 @@ impl<'a> Tx<'a> {
     }
 
     /// Signals that a recall waits for a session.
-    pub(crate) fn wake_session(&self, session: &SessionId) -> Result<(), StoreError> {
+    pub(crate) fn wake_session(&self, session: &str) -> Result<(), StoreError> {
         self.signalled.set(true);
         self.exec(
             "INSERT INTO wakes (ns, session) VALUES (?1, ?2)",
-            (self.ns, &*session.0),
+            (self.ns, session),
         )
         .map(drop)
     }

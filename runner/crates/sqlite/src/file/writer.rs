@@ -20,6 +20,7 @@ use super::database::{Durable, Opened, Shared};
 use super::errors::{is_broken, store_error};
 use super::files::bytes_of;
 use super::open::wait_for_locks;
+use super::time::AccessMode;
 use super::tx::Tx;
 use crate::Durability;
 use crate::work::subscriber::touch;
@@ -91,6 +92,7 @@ impl Iterator for Batch<'_> {
         if self.taken > CALLS_MAX || self.left_over.is_some() || monotonic() > self.until {
             return None;
         }
+
         let call = self.calls.try_recv().ok()?;
         if self.takes_all || call.durable == Durable::No {
             return Some(call);
@@ -103,15 +105,15 @@ impl Iterator for Batch<'_> {
 /// The one thread that writes.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
-    /// The earliest time for the next truncation of the log, unless the log reaches `log_grown` bytes first.
+    /// The earliest time for the next truncation of the log, unless that becomes urgent.
     log_after: Monotonic,
     log_grown: u64,
 }
 
 impl Writer {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(pool: Arc<Shared>) -> Self {
         Self {
-            shared,
+            shared: pool,
             log_after: monotonic(),
             log_grown: LOG_BYTES_URGENT,
         }
@@ -123,84 +125,100 @@ impl Writer {
         while let Some(first) = next.take() {
             // A panic here drops the connection, which rolls back the transaction. The callers get an error.
             let transacted = catch_unwind(AssertUnwindSafe(|| self.transact(first, calls)));
-            next = transacted.unwrap_or(None).or_else(|| calls.recv().ok());
+            next = match transacted {
+                Ok(Some(deferred_call)) => Some(deferred_call),
+                Ok(None) | Err(_) => calls.recv().ok(),
+            };
         }
     }
 
     /// Runs one transaction. Returns a call that must wait for the next one.
     fn transact(&mut self, first: Call, calls: &mpsc::Receiver<Call>) -> Option<Call> {
-        let by_power = self.shared.options.durability == Durability::Full;
-        let full = by_power && first.durable == Durable::Yes;
-        let mut opened = match self.begin(full) {
+        let has_full_durability = self.shared.options.durability == Durability::Full;
+        let syncs_commit = has_full_durability && first.durable == Durable::Yes;
+        let mut opened = match self.begin(syncs_commit) {
             Ok(opened) => opened,
             Err(error) => {
                 first.fail(&error);
                 return None;
             }
         };
-        let until = monotonic() + TAKING_CALLS;
-        let takes_all = full || !by_power;
+
         let mut batch = Batch {
             first: Some(first),
             calls,
-            takes_all,
+            takes_all: syncs_commit || !has_full_durability,
             taken: 0,
-            until,
+            until: monotonic() + TAKING_CALLS,
             left_over: None,
         };
-        let mut deliveries = Vec::new();
-        let worked = work(&self.shared, &opened, &mut batch, &mut deliveries);
-        let committed = worked.and_then(|worked| match worked {
-            Worked::Undone => Ok(false),
-            Worked::Done { signalled } => {
-                run(&opened, &self.shared.path, "COMMIT").map(|()| signalled)
-            }
-        });
-        let mut whole = true;
-        if let Err(error) = &committed {
-            // The cached rows may have been rolled back.
-            opened.cache.take();
-            whole = !is_broken(error)
-                && (opened.connection.is_autocommit()
-                    || run(&opened, &self.shared.path, "ROLLBACK").is_ok());
+        let mut replies = Vec::new();
+        let outcome = work(&self.shared, &opened, &mut batch, &mut replies);
+
+        let has_signalled = matches!(outcome, Ok(Worked::Done { signalled: true }));
+        let committed = match outcome {
+            Ok(Worked::Done { .. }) => run(&opened, &self.shared.path, "COMMIT"),
+            Ok(Worked::Undone) => Ok(()),
+            Err(error) => Err(error),
+        };
+        let is_reusable = match &committed {
+            Ok(()) => true,
+            Err(error) => self.roll_back(&opened, error),
+        };
+
+        for reply in replies {
+            reply(committed.clone());
         }
-        let answer = committed.clone().map(drop);
-        for deliver in deliveries {
-            deliver(answer.clone());
-        }
-        if committed == Ok(true) {
+        if committed.is_ok() && has_signalled {
             self.shared.poke_listeners();
             touch(&opened.paths.log);
         }
-        if whole {
+
+        if is_reusable {
             self.keep_log_short(&mut opened);
             self.shared.keep_writer(opened);
         }
         batch.left_over
     }
 
-    /// Takes the file's write lock.
-    fn begin(&mut self, full: bool) -> Result<Opened, StoreError> {
-        let shared = &self.shared;
-        let mut opened = match shared.take_writer() {
-            Some(opened) if !opened.is_left() => opened,
-            left => {
-                // Put the outdated connection back: `Shared::leave` needs it to checkpoint a deleted log.
-                left.into_iter().for_each(|left| shared.keep_writer(left));
-                shared.open()?
-            }
-        };
-        if opened.full != full {
-            let level = if full { "FULL" } else { "NORMAL" };
-            let set = opened.connection.pragma_update(None, "synchronous", level);
-            set.map_err(|error| store_error(&error, &shared.path))?;
-            opened.full = full;
+    /// Ends a transaction that failed with `error`. Returns whether the connection can be reused.
+    /// If not, dropping the connection rolls the transaction back.
+    fn roll_back(&self, opened: &Opened, error: &StoreError) -> bool {
+        // The cached rows may have been rolled back.
+        opened.cache.take();
+        if is_broken(error) {
+            return false;
         }
-        match run(&opened, &shared.path, "BEGIN IMMEDIATE") {
+
+        let is_rolled_back = opened.connection.is_autocommit();
+        is_rolled_back || run(opened, &self.shared.path, "ROLLBACK").is_ok()
+    }
+
+    /// Takes the file's write lock.
+    fn begin(&mut self, syncs_commit: bool) -> Result<Opened, StoreError> {
+        let pool = &self.shared;
+        let mut opened = match pool.take_writer() {
+            Some(opened) if !opened.is_left() => opened,
+            Some(outdated) => {
+                // Put the connection back: `open` needs it to checkpoint a deleted log.
+                pool.keep_writer(outdated);
+                pool.open()?
+            }
+            None => pool.open()?,
+        };
+
+        if opened.full != syncs_commit {
+            let level = if syncs_commit { "FULL" } else { "NORMAL" };
+            let set = opened.connection.pragma_update(None, "synchronous", level);
+            set.map_err(|error| store_error(&error, &pool.path))?;
+            opened.full = syncs_commit;
+        }
+
+        match run(&opened, &pool.path, "BEGIN IMMEDIATE") {
             Ok(()) => Ok(opened),
             Err(error) => {
                 if !is_broken(&error) {
-                    shared.keep_writer(opened);
+                    pool.keep_writer(opened);
                 }
                 Err(error)
             }
@@ -214,40 +232,52 @@ impl Writer {
             self.log_grown = LOG_BYTES_URGENT;
             return;
         }
-        let urgent = bytes >= self.log_grown;
-        if !urgent && monotonic() < self.log_after {
+
+        let is_urgent = bytes >= self.log_grown;
+        if !is_urgent && monotonic() < self.log_after {
             return;
         }
+
         let connection = &mut opened.connection;
-        let patience = if urgent {
+        let timeout = if is_urgent {
             LOG_PATIENCE_URGENT
         } else {
             LOG_PATIENCE
         };
         // Try the checkpoint even if this process's readers don't finish in time.
-        let _alone = self.shared.reading.try_write_for(patience);
-        let cut = wait_for_locks(connection, patience).and_then(|()| {
+        let _blocks_readers = self.shared.reading.try_write_for(timeout);
+        let was_blocked = wait_for_locks(connection, timeout).and_then(|()| {
             connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| {
                 row.get::<_, bool>(0)
             })
         });
-        if cut != Ok(false) {
-            tracing::debug!(file = %self.shared.path.display(), ?cut, "the store's log cannot be cut back yet");
+        if was_blocked != Ok(false) {
+            tracing::debug!(
+                file = %self.shared.path.display(),
+                cut = ?was_blocked,
+                "the store's log cannot be cut back yet"
+            );
         }
+
         let restored = wait_for_locks(connection, self.shared.patience());
         if let Err(error) = restored {
             tracing::debug!("the store's patience could not be restored: {error}");
         }
+
         self.log_after = monotonic() + LOG_PAUSE;
-        if urgent {
+        if is_urgent {
             self.log_grown = bytes + bytes / 4;
         }
     }
 }
 
 fn run(opened: &Opened, path: &Path, sql: &str) -> Result<(), StoreError> {
-    let run = || opened.connection.prepare_cached(sql)?.execute([]);
-    run().map(drop).map_err(|error| store_error(&error, path))
+    opened
+        .connection
+        .prepare_cached(sql)
+        .and_then(|mut statement| statement.execute([]))
+        .map(drop)
+        .map_err(|error| store_error(&error, path))
 }
 
 /// What the calls of a transaction have done.
@@ -258,26 +288,42 @@ enum Worked {
     Undone,
 }
 
-/// Runs the calls in the open transaction, and collects their replies in `deliveries` for after the commit. After an
-/// error, the whole transaction must be rolled back.
+/// Prepares the open transaction for calls: reads the clock, selects the namespace, and continues
+/// an unfinished clock correction.
+fn prepare_transaction<'a>(pool: &'a Shared, opened: &'a Opened) -> Result<Tx<'a>, StoreError> {
+    let reading = pool
+        .time
+        .read(&opened.connection, AccessMode::Write)
+        .map_err(|error| store_error(&error, &pool.path))?;
+
+    let mut tx = pool.tx(opened, reading);
+    tx.enter(&pool.namespace, AccessMode::Write)?;
+    if tx.correcting {
+        tx.correcting = clock_correction::go_on(&tx)?;
+    }
+    Ok(tx)
+}
+
+/// Advances the transaction's time for a call that may have arrived after the transaction began.
+fn refresh_time(pool: &Shared, tx: &mut Tx<'_>) -> Result<(), StoreError> {
+    let reading = pool
+        .time
+        .read(tx.connection(), AccessMode::Read)
+        .map_err(|error| tx.error(&error))?;
+    tx.tell_time(reading.now_us);
+    Ok(())
+}
+
+/// Runs the calls in the open transaction, and collects their `replies` for after the commit.
+/// After an error, the whole transaction must be rolled back.
 fn work(
-    shared: &Shared,
+    pool: &Shared,
     opened: &Opened,
     batch: &mut Batch<'_>,
-    deliveries: &mut Vec<Deliver>,
+    replies: &mut Vec<Deliver>,
 ) -> Result<Worked, StoreError> {
-    let changes = opened.connection.total_changes();
-    let entered = shared
-        .time
-        .read(&opened.connection, true)
-        .map_err(|error| store_error(&error, &shared.path))
-        .and_then(|reading| {
-            let mut tx = shared.tx(opened, reading);
-            tx.enter(&shared.namespace, true)?;
-            tx.correcting = tx.correcting && clock_correction::go_on(&tx)?;
-            Ok(tx)
-        });
-    let mut tx = match entered {
+    let changes_at_begin = opened.connection.total_changes();
+    let mut tx = match prepare_transaction(pool, opened) {
         Ok(tx) => tx,
         Err(error) => {
             if let Some(first) = batch.first.take() {
@@ -286,67 +332,67 @@ fn work(
             return Err(error);
         }
     };
-    let mut waiting: HashMap<i64, i64> = HashMap::new();
-    for (place, call) in batch.enumerate() {
-        // A call may have arrived after the transaction began, so it gets its own time.
-        let read = match place {
-            0 => Ok(tx.now_us),
-            _ => {
-                let read = shared
-                    .time
-                    .read(&opened.connection, false)
-                    .map(|reading| reading.now_us);
-                read.map_err(|e| store_error(&e, &shared.path))
-            }
-        };
-        // Most transactions have one call. It needs no savepoint, which would make SQLite copy each page before changing it.
-        let is_first = place == 0 && opened.connection.total_changes() == changes;
-        let begun = read.map(|now_us| tx.tell_time(now_us));
-        let saved = begun.and_then(|()| {
-            if is_first {
-                Ok(())
-            } else {
-                run(opened, &shared.path, "SAVEPOINT call")
-            }
-        });
-        if let Err(error) = saved {
+
+    let mut waiting_deltas: HashMap<i64, i64> = HashMap::new();
+    for (index, call) in batch.enumerate() {
+        if index > 0
+            && let Err(error) = refresh_time(pool, &mut tx)
+        {
             call.fail(&error);
             return Err(error);
         }
+
+        // Most transactions have one call. It needs no savepoint, which would make SQLite copy each
+        // page before changing it.
+        let needs_savepoint = index > 0 || opened.connection.total_changes() != changes_at_begin;
+        if needs_savepoint && let Err(error) = run(opened, &pool.path, "SAVEPOINT call") {
+            call.fail(&error);
+            return Err(error);
+        }
+
         match (call.run)(Ok(&tx)) {
-            Ran::Done(deliver) => {
-                tx.take_waiting()
-                    .into_iter()
-                    .for_each(|(lane, more)| *waiting.entry(lane).or_default() += more);
-                deliveries.push(deliver);
+            Ran::Done(reply) => {
+                for (lane, delta) in tx.take_waiting() {
+                    *waiting_deltas.entry(lane).or_default() += delta;
+                }
+                replies.push(reply);
             }
-            Ran::Failed(error, deliver) => {
+            Ran::Failed(error, reply) => {
                 tx.take_waiting();
                 // The cached rows may have been rolled back.
                 opened.cache.take();
-                // Some errors, such as a full disk, end the whole transaction.
-                let undone = match opened.connection.is_autocommit() {
-                    true => Err(error),
-                    false if is_first => run(opened, &shared.path, "ROLLBACK"),
-                    false => run(opened, &shared.path, "ROLLBACK TO call"),
+
+                let rolled_back = if opened.connection.is_autocommit() {
+                    // Some errors, such as a full disk, end the whole transaction.
+                    Err(error)
+                } else if needs_savepoint {
+                    run(opened, &pool.path, "ROLLBACK TO call")
+                } else {
+                    run(opened, &pool.path, "ROLLBACK")
                 };
-                deliver(Ok(()));
-                undone?;
-                if is_first {
+                // A failed call replies with its own error, whatever the argument is.
+                reply(Ok(()));
+                rolled_back?;
+
+                if !needs_savepoint {
                     return Ok(Worked::Undone);
                 }
             }
             Ran::Gone => {}
         }
-        if !is_first {
-            run(opened, &shared.path, "RELEASE call")?;
+
+        if needs_savepoint {
+            run(opened, &pool.path, "RELEASE call")?;
         }
     }
-    for (lane, more) in waiting.into_iter().filter(|(_, more)| *more != 0) {
-        tx.exec(
-            "UPDATE lanes SET jobs = jobs + ?2 WHERE lane = ?1",
-            (lane, more),
-        )?;
+
+    for (lane, delta) in waiting_deltas {
+        if delta != 0 {
+            tx.exec(
+                "UPDATE lanes SET jobs = jobs + ?2 WHERE lane = ?1",
+                (lane, delta),
+            )?;
+        }
     }
     Ok(Worked::Done {
         signalled: tx.has_signalled(),
@@ -367,19 +413,19 @@ mod tests {
     use hourhand_core::names::Name;
 
     fn database(options: SqliteOptions) -> (TempDir, Database) {
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a folder");
         let database = Database::new(
-            folder.path().join("jobs.db"),
+            directory.path().join("jobs.db"),
             Name::new("n").expect("a name"),
             options,
         );
-        (folder, database)
+        (directory, database)
     }
 
-    async fn keep(database: &Database, word: &'static str) -> Result<usize, StoreError> {
+    async fn keep(database: &Database, name: &'static str) -> Result<usize, StoreError> {
         database
             .write(Durable::Yes, move |tx| {
-                tx.exec("INSERT INTO queues (ns, name) VALUES (1, ?1)", [word])
+                tx.exec("INSERT INTO queues (ns, name) VALUES (1, ?1)", [name])
             })
             .await
     }
@@ -404,8 +450,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_fault_in_a_call_fails_that_call_alone() {
-        let (_folder, database) = database(SqliteOptions::default());
+        let (_directory, database) = database(SqliteOptions::default());
         assert_eq!(keep(&database, "a").await, Ok(1));
+
         let client = hold(&database);
         let faulty = database.write::<()>(Durable::Yes, |tx| {
             tx.exec("DELETE FROM queues", [])?;
@@ -415,8 +462,10 @@ mod tests {
             tokio::join!(keep(&database, "b"), faulty, keep(&database, "c"), async {
                 client.execute_batch("ROLLBACK")
             });
+
         assert_eq!((before, after), (Ok(1), Ok(1)));
         assert!(matches!(&failed, Err(StoreError::Refused(_))), "{failed:?}");
+
         let read = database.read::<()>(|_| panic!("on purpose")).await;
         assert!(matches!(&read, Err(StoreError::Refused(_))), "{read:?}");
         assert_eq!(kept(&database).await, ["a", "b", "c"]);
@@ -442,11 +491,12 @@ mod tests {
     #[tokio::test]
     async fn a_fault_outside_of_the_calls_does_not_end_the_writer() {
         let clock = Arc::<Faulty>::default();
-        let (_folder, database) = database(SqliteOptions {
+        let (_directory, database) = database(SqliteOptions {
             clock: clock.clone(),
             ..SqliteOptions::default()
         });
         assert_eq!(keep(&database, "a").await, Ok(1));
+
         clock.0.store(true, Relaxed);
         for _ in 0..2 {
             let failed = keep(&database, "b").await;
@@ -455,6 +505,7 @@ mod tests {
                 "{failed:?}"
             );
         }
+
         clock.0.store(false, Relaxed);
         assert_eq!(keep(&database, "c").await, Ok(1));
         assert_eq!(kept(&database).await, ["a", "c"]);
@@ -462,7 +513,7 @@ mod tests {
 
     #[tokio::test]
     async fn calls_that_share_a_transaction_with_one_that_finds_no_room_are_told_so() {
-        let (_folder, database) = database(SqliteOptions::default());
+        let (_directory, database) = database(SqliteOptions::default());
         assert_eq!(keep(&database, "a").await, Ok(1));
         let limit = |pages: u32| {
             database.write(Durable::No, move |tx| {
@@ -470,6 +521,7 @@ mod tests {
             })
         };
         limit(40).await.expect("set");
+
         let client = hold(&database);
         let large = database.write(Durable::Yes, |tx| {
             tx.exec("INSERT INTO logs VALUES (1, 1, hex(zeroblob(1000000)))", [])
@@ -478,11 +530,13 @@ mod tests {
             tokio::join!(keep(&database, "b"), large, keep(&database, "c"), async {
                 client.execute_batch("ROLLBACK")
             });
+
         for answer in [before, failed] {
             assert!(matches!(&answer, Err(StoreError::Full(_))), "{answer:?}");
         }
         assert_eq!(after, Ok(1), "it comes in the next transaction");
         assert_eq!(kept(&database).await, ["a", "c"]);
+
         limit(1_000_000).await.expect("set");
         assert_eq!(keep(&database, "d").await, Ok(1));
     }

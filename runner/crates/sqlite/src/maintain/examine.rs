@@ -20,41 +20,45 @@ use crate::{Durability, SqliteStore};
 
 mod judge;
 
-/// The latency targets for a write transaction, in milliseconds: for durability `full`, which waits for the disk, and `normal`.
-const WRITE_MS_MAX: (f64, f64) = (50.0, 10.0);
+/// The latency target for a write transaction that waits for the disk, in milliseconds.
+const FULL_WRITE_MS_MAX: f64 = 50.0;
+/// The same target with durability `normal`.
+const NORMAL_WRITE_MS_MAX: f64 = 10.0;
 /// The advice when the latency target is missed.
 const SLOW_DISK: &str = "put the file on a faster local disk, or choose --durability normal, which survives a crash but not a power cut";
 
 #[async_trait]
 impl ExamineStore for SqliteStore {
     async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError> {
-        let seen = self.look_at_file().await?.0;
-        Ok(set_up(&seen))
+        let (file, _) = self.look_at_file().await?;
+        Ok(set_up(&file))
     }
 
     async fn examine(&self) -> Result<Examination, StoreError> {
-        let shared = &self.database.shared;
-        let (seen, inside) = self.look_at_file().await?;
+        let pool = &self.database.shared;
+        let (file, database) = self.look_at_file().await?;
+
         let mut examination = Examination::default();
         let facts = &mut examination.facts;
-        facts.add("store", seen.place.as_str());
-        facts.add("namespace", shared.namespace.as_str());
-        inside.tell(facts);
-        facts.add("durability", shared.options.durability.as_str());
-        seen.tell(facts);
-        examination.findings = set_up(&seen);
-        let write_ms_max = match shared.options.durability {
-            Durability::Full => WRITE_MS_MAX.0,
-            Durability::Normal => WRITE_MS_MAX.1,
+        facts.add("store", file.place.as_str());
+        facts.add("namespace", pool.namespace.as_str());
+        database.tell(facts);
+        facts.add("durability", pool.options.durability.as_str());
+        file.tell(facts);
+        examination.findings = set_up(&file);
+
+        let write_ms_max = match pool.options.durability {
+            Durability::Full => FULL_WRITE_MS_MAX,
+            Durability::Normal => NORMAL_WRITE_MS_MAX,
         };
-        match self.measure(inside.clock).await {
+        match self.measure(database.clock).await {
             Ok(measures) => {
                 measures.tell(&mut examination.facts);
                 examination
                     .findings
-                    .extend(measures.judge(&seen.place, write_ms_max, SLOW_DISK));
+                    .extend(measures.judge(&file.place, write_ms_max, SLOW_DISK));
             }
-            Err(error) => examination.explain(error, "writes are refused", &seen.place)?,
+            Err(error) => examination.explain(error, "writes are refused", &file.place)?,
         }
         Ok(examination)
     }
@@ -64,42 +68,39 @@ impl SqliteStore {
     /// Collects the values that need no write.
     async fn look_at_file(&self) -> Result<(FileSeen, Inside), StoreError> {
         let clock = Arc::clone(&self.database.shared.options.clock);
-        let inside = self.database.read({
+        let read_stats = {
             let clock = Arc::clone(&clock);
-            move |tx| Inside::look(tx, &*clock)
-        });
-        let inside = inside.await?;
-        let ahead_us = inside.now_us as f64 - clock.wall_us() as f64;
-        // The store's clock was read earlier, up to this long ago.
-        let since_us = clock.boot_us().saturating_sub(inside.boot_us) as f64;
-        let seen = ClockSeen {
-            ahead_ms: (ahead_us + since_us) / 1_000.0,
-            uncertainty_ms: since_us / 1_000.0,
+            move |tx: &Tx<'_>| Inside::look(tx, &*clock)
         };
-        Ok((
-            look(&self.database.shared),
-            Inside {
-                clock: seen,
-                ..inside
-            },
-        ))
+        let mut stats = self.database.read(read_stats).await?;
+
+        let ahead_us = stats.now_us as f64 - clock.wall_us() as f64;
+        // The store's clock was read earlier, up to this long ago.
+        let elapsed_us = clock.boot_us().saturating_sub(stats.boot_us) as f64;
+        stats.clock = ClockSeen {
+            ahead_ms: (ahead_us + elapsed_us) / 1_000.0,
+            uncertainty_ms: elapsed_us / 1_000.0,
+        };
+
+        Ok((look(&self.database.shared), stats))
     }
 
     /// Measures latencies. The round trip is a write transaction that changes no value.
     async fn measure(&self, clock: ClockSeen) -> Result<Measures, StoreError> {
-        let mut took = Vec::with_capacity(CALLS_TIMED);
+        let mut round_trips = Vec::with_capacity(CALLS_TIMED);
         for _ in 0..CALLS_TIMED {
-            let asked = monotonic();
+            let started = monotonic();
             let write = |tx: &Tx<'_>| {
                 tx.exec("UPDATE sequence SET last = last WHERE one = 1", [])
                     .map(drop)
             };
             self.database.write(Durable::Yes, write).await?;
-            took.push(monotonic().saturating_duration_since(asked));
+            round_trips.push(monotonic().saturating_duration_since(started));
         }
+
         Ok(Measures {
             clock,
-            round_trip: Spread::of(took),
+            round_trip: Spread::of(round_trips),
             claim: time_claims(self).await?,
         })
     }
@@ -139,10 +140,9 @@ impl Inside {
         facts.add("version", format!("SQLite {}", self.version));
         facts.add("schema", self.schema);
         facts.add("journal", self.journal.as_str());
-        facts.add(
-            "used_bytes",
-            self.page_bytes * self.pages.saturating_sub(self.free_pages),
-        );
+
+        let used_pages = self.pages.saturating_sub(self.free_pages);
+        facts.add("used_bytes", self.page_bytes * used_pages);
         facts.add("unused_bytes", self.page_bytes * self.free_pages);
     }
 }
@@ -152,16 +152,18 @@ fn pragma<T: rusqlite::types::FromSql>(connection: &Connection, name: &str) -> r
 }
 
 /// What the file system reports about the file.
-fn look(shared: &Shared) -> FileSeen {
-    let path = &shared.path;
-    let (room, log) = (room(path), beside(path, "-wal"));
+fn look(pool: &Shared) -> FileSeen {
+    let path = &pool.path;
+    let space = room(path);
+    let wal = beside(path, "-wal");
+
     FileSeen {
         place: path.display().to_string(),
         bytes: bytes_of(path),
-        log_bytes: bytes_of(&log),
-        needed_bytes: needed_bytes(&log, 0),
-        free_bytes: room.map(|room| room.free_bytes),
-        disk_bytes: room.map(|room| room.all_bytes),
+        log_bytes: bytes_of(&wal),
+        needed_bytes: needed_bytes(&wal, 0),
+        free_bytes: space.map(|space| space.free_bytes),
+        disk_bytes: space.map(|space| space.all_bytes),
         file_system: file_system(path),
         mode: std::fs::metadata(path)
             .ok()

@@ -8,7 +8,7 @@ use hourhand_store::maintain::copy::{
     CopyNotes, ExportedJob, ExportedState, JobEnd, Origin, RememberedId, marks_of,
 };
 use hourhand_store::operate::listing::invalid_cursor;
-use hourhand_store::{AttemptLog, ExportJobs, Exported, JobRef, Page, StoreError};
+use hourhand_store::{ExportJobs, Exported, JobRef, Page, StoreError};
 
 use crate::SqliteStore;
 use crate::file::tx::Tx;
@@ -16,7 +16,7 @@ use crate::operate::view::{load_own, locate};
 use crate::tables::gates::move_out;
 use crate::tables::rows::{LeaseRow, PastRow};
 use crate::work::heartbeat::runner_of;
-use crate::work::logs::progress;
+use crate::work::logs::{load_logs, progress};
 
 /// A page ends at this many jobs, or at about `PAGE_BYTES` bytes.
 const PAGE_JOBS: u64 = 250;
@@ -32,14 +32,9 @@ impl ExportJobs for SqliteStore {
         let marks = marks_of(&self.copy_note("", "").await?.unwrap_or_default());
         self.database
             .read(|tx| {
-                let name = tx.row(
-                    "SELECT identity FROM namespaces WHERE ns = ?1",
-                    [tx.ns],
-                    |row| row.get(0),
-                )?;
                 Ok(Origin {
-                    name: name.flatten(),
-                    last: tx.number("SELECT last FROM sequence", [])?,
+                    name: tx.store_identity()?,
+                    last: tx.last_sequence_number()?,
                     marks,
                 })
             })
@@ -50,7 +45,10 @@ impl ExportJobs for SqliteStore {
         let jobs = jobs.to_vec();
         let read = move |tx: &Tx<'_>| {
             jobs.iter()
-                .map(|name| locate(tx, name)?.map_or(Ok(None), |record| job(tx, record)))
+                .map(|job_ref| match locate(tx, job_ref)? {
+                    Some(record) => job(tx, record),
+                    None => Ok(None),
+                })
                 .collect()
         };
         self.database.read(read).await
@@ -59,34 +57,32 @@ impl ExportJobs for SqliteStore {
     async fn export(&self, cursor: Option<String>) -> Result<Page<Exported>, StoreError> {
         let cursor = cursor.unwrap_or_else(|| "queues:".to_owned());
         let invalid = || invalid_cursor(&cursor);
-        let (what, at) = cursor.split_once(':').ok_or_else(invalid)?;
-        match what {
-            "jobs" => {
-                let after: u64 = at.parse().map_err(|_| invalid())?;
-                self.database.read(move |tx| jobs(tx, after)).await
-            }
-            "ids" => {
-                let (queue, id) = at.split_once(':').unwrap_or(("0", ""));
-                let after = (queue.parse::<i64>().map_err(|_| invalid())?, id.to_owned());
-                self.database.read(move |tx| ids(tx, after)).await
-            }
+        let (section, position) = cursor.split_once(':').ok_or_else(invalid)?;
+
+        // The last page of each section returns the cursor of the next section.
+        match section {
             "queues" => {
-                let items = self
-                    .counts()
-                    .await?
-                    .queues
-                    .into_iter()
-                    .map(Exported::from)
-                    .collect();
+                let queues = self.counts().await?.queues;
                 Ok(Page {
-                    items,
+                    items: queues.into_iter().map(Exported::from).collect(),
                     cursor: Some("state::".to_owned()),
                 })
             }
             "state" => {
-                let (bucket, key) = at.split_once(':').unwrap_or_default();
-                let after = (bucket.to_owned(), key.to_owned());
-                self.database.read(move |tx| state(tx, after)).await
+                let (bucket, key) = position.split_once(':').unwrap_or_default();
+                let bucket = bucket.to_owned();
+                let key = key.to_owned();
+                self.database.read(move |tx| state(tx, &bucket, &key)).await
+            }
+            "ids" => {
+                let (queue, id) = position.split_once(':').unwrap_or(("0", ""));
+                let queue: i64 = queue.parse().map_err(|_| invalid())?;
+                let id = id.to_owned();
+                self.database.read(move |tx| ids(tx, queue, &id)).await
+            }
+            "jobs" => {
+                let after: u64 = position.parse().map_err(|_| invalid())?;
+                self.database.read(move |tx| jobs(tx, after)).await
             }
             _ => Err(invalid()),
         }
@@ -100,12 +96,16 @@ fn jobs(tx: &Tx<'_>, after: u64) -> Result<Page<Exported>, StoreError> {
         (after, tx.ns, PAGE_JOBS),
         |row| row.get::<_, u64>(0),
     )?;
-    let (mut items, mut bytes, mut last) = (Vec::with_capacity(records.len()), 0, None);
+
+    let mut items = Vec::with_capacity(records.len());
+    let mut bytes = 0;
+    let mut last_record = None;
     for record in records {
-        last = Some(record);
+        last_record = Some(record);
         let Some(job) = job(tx, record)? else {
             continue;
         };
+
         let item = Exported::Job(Box::new(job));
         bytes += item.bytes();
         items.push(item);
@@ -113,23 +113,28 @@ fn jobs(tx: &Tx<'_>, after: u64) -> Result<Page<Exported>, StoreError> {
             break;
         }
     }
+
     Ok(Page {
         items,
-        cursor: last.map(|record| format!("jobs:{record}")),
+        cursor: last_record.map(|record| format!("jobs:{record}")),
     })
 }
 
-/// A job; `None` if it is damaged, which the doctor reports.
+/// Exports a job; `None` if it is damaged, which the doctor reports. A leased job is exported as if
+/// its runner was lost.
 fn job(tx: &Tx<'_>, record: u64) -> Result<Option<ExportedJob>, StoreError> {
-    let Some((job, due_ms, has_id)) = load_own(tx, record)? else {
+    let Some(loaded) = load_own(tx, record)? else {
         return Ok(None);
     };
-    let logs = tx.rows(
-        "SELECT attempt, text FROM logs WHERE record = ?1 ORDER BY attempt",
-        [record],
-        |row| Ok(AttemptLog::kept(row.get(0)?, row.get(1)?)),
-    )?;
-    let mut exported = ExportedJob::untouched(record, job, has_id, due_ms, logs);
+    let logs = load_logs(tx, record)?;
+    let mut exported = ExportedJob::untouched(
+        record,
+        loaded.job,
+        loaded.owns_id,
+        loaded.first_due_ms,
+        logs,
+    );
+
     let mut owner = None;
     if let Some(mut past) = PastRow::load(tx, record)? {
         owner = past
@@ -138,28 +143,30 @@ fn job(tx: &Tx<'_>, record: u64) -> Result<Option<ExportedJob>, StoreError> {
             .map(|(session, token)| Owner { session, token });
         add_past(&mut exported, past);
     }
-    let lease = LeaseRow::load(tx, record)?;
-    if let Some(lease) = &lease {
-        exported.take_back(
-            &lease.lost(&runner_of(tx, &lease.session)?),
-            tx.id_memory,
-            tx.now_us,
-        );
+    if let Some(lease) = LeaseRow::load(tx, record)? {
+        let runner = runner_of(tx, &lease.session)?;
+        exported.take_back(&lease.lost(&runner), tx.id_memory, tx.now_us);
         owner = Some(Owner {
-            session: lease.session.clone(),
+            session: lease.session,
             token: lease.token,
         });
     }
+
     exported.add_progress(progress(tx, record)?, owner.as_ref());
     move_out(tx, &mut exported)?;
     Ok(Some(exported))
 }
 
 fn add_past(job: &mut ExportedJob, past: PastRow) {
-    (job.attempt, job.max_attempts, job.crashes) = (past.attempt, past.max_attempts, past.crashes);
-    (job.due_ms, job.place) = (past.due_ms, past.place);
+    job.attempt = past.attempt;
+    job.max_attempts = past.max_attempts;
+    job.crashes = past.crashes;
+    job.due_ms = past.due_ms;
+    job.place = past.place;
     job.result = past.result.unwrap_or_default().into();
-    (job.events, job.history) = (past.events, past.history.into());
+    job.events = past.events;
+    job.history = past.history.into();
+
     job.end = finished_state(&past.state)
         .zip(past.end)
         .map(|(state, end)| JobEnd {
@@ -170,35 +177,57 @@ fn add_past(job: &mut ExportedJob, past: PastRow) {
         });
 }
 
-fn ids(tx: &Tx<'_>, (queue, id): (i64, String)) -> Result<Page<Exported>, StoreError> {
+/// A row of `ids`, with its key for the cursor.
+struct ExportedIdRow {
+    queue: i64,
+    id: String,
+    /// `None` if the id belongs to a stored job, or the row is damaged.
+    remembered: Option<RememberedId>,
+}
+
+impl ExportedIdRow {
+    fn from_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
+        let queue = row.get(0)?;
+        let id: String = row.get(1)?;
+        let queue_name: String = row.get(2)?;
+        let state: Option<String> = row.get(3)?;
+        let due_ms: Option<u64> = row.get(4)?;
+        let forget_ms: Option<u64> = row.get(5)?;
+        let is_remembered: bool = row.get(6)?;
+
+        let parse = || {
+            Some(RememberedId {
+                queue: Name::new(&queue_name).ok()?,
+                id: JobId::new(&id).ok()?,
+                state: finished_state(state.as_deref()?)?,
+                due_ms: due_ms?,
+                forget_ms: forget_ms?,
+            })
+        };
+        let remembered = if is_remembered { parse() } else { None };
+        Ok(Self {
+            queue,
+            id,
+            remembered,
+        })
+    }
+}
+
+fn ids(tx: &Tx<'_>, after_queue: i64, after_id: &str) -> Result<Page<Exported>, StoreError> {
     let rows = tx.rows(
         "SELECT ids.queue, id, name, state, due_ms, forget_ms, record IS NULL FROM ids JOIN queues USING (queue) \
          WHERE (ids.queue, id) > (?1, ?2) AND queues.ns = ?3 ORDER BY ids.queue, id LIMIT ?4",
-        (queue, id, tx.ns, PAGE_IDS),
-        |row| {
-            let at: (i64, String) = (row.get(0)?, row.get(1)?);
-            let (name, state) = (row.get::<_, String>(2)?, row.get::<_, Option<String>>(3)?);
-            let times = (row.get::<_, Option<u64>>(4)?, row.get::<_, Option<u64>>(5)?);
-            let remembered: bool = row.get(6)?;
-            let read = || {
-                Some(RememberedId {
-                    queue: Name::new(&name).ok()?,
-                    id: JobId::new(&at.1).ok()?,
-                    state: finished_state(state.as_deref()?)?,
-                    due_ms: times.0?,
-                    forget_ms: times.1?,
-                })
-            };
-            Ok((read().filter(|_| remembered), at))
-        },
+        (after_queue, after_id, tx.ns, PAGE_IDS),
+        ExportedIdRow::from_row,
     )?;
+
     let cursor = match rows.last() {
-        Some((_, (queue, id))) => format!("ids:{queue}:{id}"),
+        Some(last) => format!("ids:{}:{}", last.queue, last.id),
         None => "jobs:0".to_owned(),
     };
     let items = rows
         .into_iter()
-        .filter_map(|(remembered, _)| remembered)
+        .filter_map(|row| row.remembered)
         .map(Exported::Id)
         .collect();
     Ok(Page {
@@ -207,15 +236,17 @@ fn ids(tx: &Tx<'_>, (queue, id): (i64, String)) -> Result<Page<Exported>, StoreE
     })
 }
 
-fn state(tx: &Tx<'_>, (bucket, key): (String, String)) -> Result<Page<Exported>, StoreError> {
+fn state(tx: &Tx<'_>, after_bucket: &str, after_key: &str) -> Result<Page<Exported>, StoreError> {
     let rows = tx.rows(
         "SELECT bucket, key, value, version FROM state WHERE ns = ?1 AND (bucket, key) > (?2, ?3) ORDER BY bucket, key LIMIT ?4",
-        (tx.ns, bucket, key, PAGE_ENTRIES),
+        (tx.ns, after_bucket, after_key, PAGE_ENTRIES),
         |row| {
-            let found = StateValue { value: row.get::<_, Vec<u8>>(2)?.into(), version: row.get(3)? };
+            let value = row.get::<_, Vec<u8>>(2)?.into();
+            let found = StateValue { value, version: row.get(3)? };
             Ok((row.get::<_, String>(0)?, StateEntry { key: row.get(1)?, found }))
         },
     )?;
+
     let cursor = match rows.last() {
         Some((bucket, entry)) => format!("state:{bucket}:{}", entry.key),
         None => "ids:0:".to_owned(),

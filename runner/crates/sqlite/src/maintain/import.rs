@@ -1,32 +1,34 @@
 //! The writes of a copy from another store, and the notes about copies.
 
 use async_trait::async_trait;
-use hourhand_store::history::{Owner as OwnerOfLease, ReportedProgress, letter_of, netstring};
+use hourhand_store::history::{Owner as OwnerOfLease, ReportedProgress, letter_of};
 use hourhand_store::maintain::copy::{
-    self, CopyNotes, ExportedJob, ExportedQueue, JobEnd, Put, RememberedId,
+    self, CopyNotes, ExportedJob, ExportedQueue, Put, RememberedId,
 };
 use hourhand_store::{Exported, ImportJobs, Imported, Lane, Source, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::disk::check_room;
-use crate::file::tx::{LaneNumbers, Tx};
+use crate::file::tx::{LaneNumbers, Tx, is_keyed_lane};
 use crate::operate::ids::{Owner, bind_id, note_lookalike, owner};
-use crate::records::state::{Held, entry};
+use crate::records::state::{Held, state_version};
 use crate::tables::batches;
 use crate::tables::finish::{PAST_COST, count_kept, count_remembered, drop_record, forget};
 use crate::tables::gates::move_in;
 use crate::tables::lane_heads::Heads;
-use crate::tables::rows::{End, JobRow, PastRow, Waiting, insert_record, part_of};
+use crate::tables::rows::{End, JobRow, PastRow, STATE_WAITING, Waiting, insert_record, part_of};
 use crate::work::logs::save_progress;
 
 #[async_trait]
 impl CopyNotes for SqliteStore {
     async fn copy_note(&self, line: &str, what: &str) -> Result<Option<String>, StoreError> {
-        let (line, what) = (line.to_owned(), what.to_owned());
-        let note = "SELECT numbers FROM copies WHERE ns = ?1 AND source = ?2 AND what = ?3";
+        let line = line.to_owned();
+        let what = what.to_owned();
+
+        let sql = "SELECT numbers FROM copies WHERE ns = ?1 AND source = ?2 AND what = ?3";
         self.database
-            .read(move |tx| tx.row(note, (tx.ns, line, what), |row| row.get(0)))
+            .read(move |tx| tx.row(sql, (tx.ns, line, what), |row| row.get(0)))
             .await
     }
 
@@ -36,7 +38,10 @@ impl CopyNotes for SqliteStore {
         what: &str,
         text: Option<&str>,
     ) -> Result<(), StoreError> {
-        let (line, what, text) = (line.to_owned(), what.to_owned(), text.map(str::to_owned));
+        let line = line.to_owned();
+        let what = what.to_owned();
+        let text = text.map(str::to_owned);
+
         let write = move |tx: &Tx<'_>| match text {
             Some(text) => tx.exec(
                 "INSERT OR REPLACE INTO copies VALUES (?1, ?2, ?3, ?4)",
@@ -68,13 +73,14 @@ impl ImportJobs for SqliteStore {
         self.database
             .write(Durable::Yes, move |tx| {
                 check_room(tx, items.iter().map(|item| item.bytes() as u64).sum())?;
-                let mut heads = Heads::default();
-                let done = items
+
+                let mut inserter = Heads::default();
+                let written = items
                     .iter()
-                    .map(|item| put(tx, item, &mut heads))
+                    .map(|item| put(tx, item, &mut inserter))
                     .collect::<Result<_, _>>()?;
-                heads.signal(tx)?;
-                Ok(done)
+                inserter.signal(tx)?;
+                Ok(written)
             })
             .await
     }
@@ -88,14 +94,15 @@ impl ImportJobs for SqliteStore {
     }
 }
 
-fn put(tx: &Tx<'_>, item: &Put, heads: &mut Heads) -> Result<bool, StoreError> {
+/// Writes one item of a copy. Returns false if the store does not hold what the item expects.
+fn put(tx: &Tx<'_>, item: &Put, inserter: &mut Heads) -> Result<bool, StoreError> {
     match item {
         Put::Job { job, over, id_from } => {
             let lane = tx.lane(&Lane::from(&job.job))?;
             if !make_way(tx, job, lane, over.as_deref(), *id_from)? {
                 return Ok(false);
             }
-            put_job(tx, job, lane, heads)?;
+            put_job(tx, job, lane, inserter)?;
         }
         Put::Id(id) => return put_id(tx, id),
         Put::Queue(ExportedQueue {
@@ -110,10 +117,12 @@ fn put(tx: &Tx<'_>, item: &Put, heads: &mut Heads) -> Result<bool, StoreError> {
                     kind: kind.clone(),
                 })?;
             }
+
+            let [enqueued, completed, failed, dropped] = totals;
             tx.exec(
                 "UPDATE queues SET enqueued = enqueued + ?2, completed = completed + ?3, failed = failed + ?4, \
                  dropped = dropped + ?5 WHERE queue = ?1",
-                (tx.make_queue(queue)?, totals[0], totals[1], totals[2], totals[3]),
+                (tx.make_queue(queue)?, enqueued, completed, failed, dropped),
             )?;
         }
         Put::State {
@@ -121,66 +130,67 @@ fn put(tx: &Tx<'_>, item: &Put, heads: &mut Heads) -> Result<bool, StoreError> {
             key,
             value,
             version,
-            over,
+            over: expected_version,
         } => {
-            if entry(tx, bucket, key)?.map_or(0, |there| there.version) != *over {
+            if state_version(tx, bucket, key)? != *expected_version {
                 return Ok(false);
             }
-            let mut held = Held::load(tx, bucket)?;
-            held.put(tx, key, value.as_deref(), *version)?;
-            held.save(tx)?;
+
+            let mut usage = Held::load(tx, bucket)?;
+            usage.put(tx, key, value.as_deref(), *version)?;
+            usage.save(tx)?;
         }
         Put::Batch(name, state, numbers) => batches::set(tx, name, *state, *numbers)?,
     }
     Ok(true)
 }
 
-/// Removes the job that has the record, if record and id are as expected.
+/// Frees the record for an imported job, and returns whether the job may be written.
+///
+/// With `expected_last_event`, the record must have an unleased job whose history ends with that
+/// event, and that job is deleted. Without, the record must be free. The id may be taken from the
+/// record `id_from`, but from no other unfinished job.
 fn make_way(
     tx: &Tx<'_>,
     new: &ExportedJob,
     lane: LaneNumbers,
-    over: Option<&[u8]>,
+    expected_last_event: Option<&[u8]>,
     id_from: u64,
 ) -> Result<bool, StoreError> {
     if new.has_id
-        && let Some(ref owner @ Owner::Job { ref job, .. }) = owner(tx, lane.queue, &new.job.id)?
-        && owner.until_ms().is_none()
+        && let Some(holder) = owner(tx, lane.queue, &new.job.id)?
+        && let Owner::Job { job, .. } = &holder
+        && holder.until_ms().is_none()
         && ![id_from, new.record].contains(&job.row.record)
     {
         return Ok(false);
     }
-    let (old, last_event) = match (JobRow::load(tx, new.record)?, over) {
+
+    let (old, last_event) = match (JobRow::load(tx, new.record)?, expected_last_event) {
         (Some(old), Some(last_event)) => (old, last_event),
-        (old, over) => return Ok(old.is_none() && over.is_none()),
+        (None, None) => return Ok(true),
+        _ => return Ok(false),
     };
     let history = old.past.as_ref().map_or(&[][..], |past| &past.history);
-    if old.lease.is_some()
-        || !history.ends_with(last_event)
-        || history.is_empty() != last_event.is_empty()
-    {
+    let is_unchanged = history.ends_with(last_event) && history.is_empty() == last_event.is_empty();
+    if old.lease.is_some() || !is_unchanged {
         return Ok(false);
     }
-    match old
-        .past
-        .as_ref()
-        .and_then(|past| Some((past, past.end.as_ref()?)))
+
+    if let Some(past) = &old.past
+        && let Some(end) = &past.end
     {
-        Some((past, end)) => count_kept(tx, end.lane, &past.state, -1, -(end.bytes as i64))?,
-        None => old.waiting().delete(tx)?,
+        count_kept(tx, end.lane, &past.state, -1, -(end.bytes as i64))?;
+    } else {
+        old.waiting().delete(tx)?;
     }
-    // As at a replace, it stays in its batch under another number until its new state is written.
+
+    // The job stays in its batch under its negated number until its new state is written.
     tx.exec(
         "UPDATE members SET record = -record WHERE record = ?1",
         [old.record],
     )?;
-    drop_record(
-        tx,
-        old.record,
-        old.queue,
-        old.given.then_some(&*old.id),
-        None,
-    )?;
+    drop_record(tx, old.record, old.queue, old.given_id(), None)?;
     Ok(true)
 }
 
@@ -188,83 +198,89 @@ fn put_job(
     tx: &Tx<'_>,
     exported: &ExportedJob,
     lane: LaneNumbers,
-    heads: &mut Heads,
+    inserter: &mut Heads,
 ) -> Result<(), StoreError> {
-    let ExportedJob {
-        job,
+    let job = &exported.job;
+    let record = exported.record;
+    // Even a generated id contains a record number of the other store.
+    let has_given_id = true;
+    insert_record(
+        tx,
         record,
-        place,
-        due_ms,
-        attempt,
-        crashes,
-        ..
-    } = exported;
-    let record = *record;
-    insert_record(tx, record, lane.lane, job, exported.first_due_ms, true)?;
+        lane.lane,
+        job,
+        exported.first_due_ms,
+        has_given_id,
+    )?;
+
     if let Some(batch) = job.batch() {
         tx.note_gates();
         if exported.is_member {
             batches::join(tx, record, batch)?;
         }
-        let state = exported.end.map_or("w", |end| letter_of(end.state));
+        // End the membership that an overwritten job has left under its negated number.
+        let state = exported
+            .end
+            .map_or(STATE_WAITING, |end| letter_of(end.state));
         tx.exec(
             "INSERT INTO ended_members VALUES (-?1, ?2)",
             (record, state),
         )?;
     }
+
     if exported.has_id {
         bind_id(tx, lane, &job.id, record)?;
     }
-    for log in &exported.logs {
-        tx.exec(
-            "INSERT OR REPLACE INTO logs VALUES (?1, ?2, ?3)",
-            (record, log.number(), &log.text),
-        )?;
-    }
-    if let Some(seen) = &exported.progress {
-        // The progress belongs to no lease here. Its attempt number distinguishes it from that of a later attempt.
-        let by = OwnerOfLease {
-            session: "-".to_owned(),
-            token: 0,
-        };
-        save_progress(
-            tx,
-            record,
-            &ReportedProgress {
-                by,
-                seen: seen.clone(),
-            },
-        )?;
-    }
+    import_logs_and_progress(tx, exported)?;
+
     if !exported.is_fresh() {
         put_past(tx, exported, lane)?;
     }
-    if lane.lane < 0 {
+    if is_keyed_lane(lane.lane) {
         move_in(tx, exported)?;
     }
     if exported.end.is_some() {
         return Ok(());
     }
-    let (lane, part) = (lane.lane, part_of(job.priority, *crashes));
-    let (due_ms, place, attempt, crashes) = (*due_ms, *place, *attempt, *crashes);
-    heads.put(
-        tx,
-        &Waiting {
-            lane,
-            part,
-            due_ms,
-            place,
-            record,
-            attempt,
-            crashes,
-            anchor: 0,
-        },
-    )
+
+    let entry = Waiting {
+        lane: lane.lane,
+        part: part_of(job.priority, exported.crashes),
+        due_ms: exported.due_ms,
+        place: exported.place,
+        record,
+        attempt: exported.attempt,
+        crashes: exported.crashes,
+        anchor: 0,
+    };
+    inserter.put(tx, &entry)
+}
+
+fn import_logs_and_progress(tx: &Tx<'_>, exported: &ExportedJob) -> Result<(), StoreError> {
+    for log in &exported.logs {
+        tx.exec(
+            "INSERT OR REPLACE INTO logs VALUES (?1, ?2, ?3)",
+            (exported.record, log.number(), &log.text),
+        )?;
+    }
+
+    if let Some(progress) = &exported.progress {
+        // The progress belongs to no lease here. Its attempt number distinguishes it from that of a
+        // later attempt.
+        let no_lease = OwnerOfLease {
+            session: "-".to_owned(),
+            token: 0,
+        };
+        let reported = ReportedProgress {
+            by: no_lease,
+            seen: progress.clone(),
+        };
+        save_progress(tx, exported.record, &reported)?;
+    }
+    Ok(())
 }
 
 fn put_past(tx: &Tx<'_>, exported: &ExportedJob, lane: LaneNumbers) -> Result<(), StoreError> {
-    let mut rest = &exported.history[..];
-    let events = std::iter::from_fn(|| netstring(&mut rest)).count();
     let mut past = PastRow::fresh(
         exported.max_attempts,
         exported.crashes,
@@ -272,32 +288,33 @@ fn put_past(tx: &Tx<'_>, exported: &ExportedJob, lane: LaneNumbers) -> Result<()
         exported.place,
     );
     past.attempt = exported.attempt;
-    past.result = Some(exported.result.to_vec()).filter(|result| !result.is_empty());
-    (past.events, past.history) = (events as u32, exported.history.to_vec());
+    if !exported.result.is_empty() {
+        past.result = Some(exported.result.to_vec());
+    }
+    past.history = exported.history.to_vec();
+    past.events = past.raw_events().count() as u32;
     past.mark_by_history();
-    if let Some(JobEnd {
-        state,
-        at_ms,
-        expires_ms,
-        forget_ms,
-    }) = exported.end
-    {
-        let letter = letter_of(state);
-        let weight = JobRow::load_unleased(tx, exported.record, lane)?.map_or(0, |job| job.bytes);
-        let bytes = (weight + exported.past_bytes() + PAST_COST) as u64;
+
+    if let Some(end) = exported.end {
+        let letter = letter_of(end.state);
+        let row = JobRow::load_unleased(tx, exported.record, lane)?;
+        let record_bytes = row.map_or(0, |row| row.bytes);
+        let bytes = (record_bytes + exported.past_bytes() + PAST_COST) as u64;
+
         past.state = letter.to_owned();
         past.end = Some(End {
             lane: lane.lane,
-            ended_ms: at_ms,
+            ended_ms: end.at_ms,
             bytes,
-            expire_ms: expires_ms,
-            forget_ms,
+            expire_ms: end.expires_ms,
+            forget_ms: end.forget_ms,
         });
         count_kept(tx, lane.lane, letter, 1, bytes as i64)?;
     }
     past.save(tx, exported.record)
 }
 
+/// Reserves the id of a removed job. Returns false if a stored job holds that id.
 fn put_id(tx: &Tx<'_>, remembered: &RememberedId) -> Result<bool, StoreError> {
     let RememberedId {
         queue,
@@ -307,16 +324,18 @@ fn put_id(tx: &Tx<'_>, remembered: &RememberedId) -> Result<bool, StoreError> {
         forget_ms,
     } = remembered;
     let queue = tx.make_queue(queue)?;
-    if owner(tx, queue, id)?
-        .is_some_and(|owner| matches!(owner, Owner::Job { .. }) && !owner.has_left(tx))
+    if let Some(holder @ Owner::Job { .. }) = owner(tx, queue, id)?
+        && !holder.has_left(tx)
     {
         return Ok(false);
     }
+
     forget(tx, queue, id.as_str())?;
     tx.exec(
         "INSERT OR REPLACE INTO ids (queue, id, ns, state, due_ms, forget_ms) VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
         (queue, id.as_str(), tx.ns, letter_of(*state), due_ms, forget_ms),
     )?;
     note_lookalike(tx, id)?;
-    count_remembered(tx, 1, id.as_str()).map(|()| true)
+    count_remembered(tx, 1, id.as_str())?;
+    Ok(true)
 }

@@ -1,7 +1,6 @@
 //! Lists, shows and deletes batches.
 
 use async_trait::async_trait;
-use hourhand_store::checks::lasting_name;
 use hourhand_store::{
     BatchDeleted, BatchQuery, BatchSeen, BatchState, Batches, JobRef, LAST_JOBS_SHOWN, Page,
     StoreError,
@@ -11,23 +10,22 @@ use super::view::load_own;
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::tx::Tx;
+use crate::tables::batches::batch_gate;
 
-/// What a cursor has before the last name of its page.
+/// A cursor is this prefix, followed by the last name of its page.
 const CURSOR: &str = "n";
 
 #[async_trait]
 impl Batches for SqliteStore {
     async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSeen>, StoreError> {
         query.check()?;
-        let after = query
-            .cursor
-            .as_deref()
-            .unwrap_or(CURSOR)
-            .strip_prefix(CURSOR);
-        let (after, query) = (
-            after.ok_or_else(|| query.invalid_cursor())?.to_owned(),
-            query.clone(),
-        );
+        let cursor = query.cursor.as_deref().unwrap_or(CURSOR);
+        let Some(after) = cursor.strip_prefix(CURSOR) else {
+            return Err(query.invalid_cursor());
+        };
+
+        let after = after.to_owned();
+        let query = query.clone();
         self.database.read(move |tx| page(tx, &query, &after)).await
     }
 
@@ -44,7 +42,10 @@ impl Batches for SqliteStore {
                 Ok(BatchDeleted::InUse(batch))
             }
             Some(_) => {
-                tx.exec("DELETE FROM batches WHERE gate = ?1", [gate_of(tx, &name)])?;
+                tx.exec(
+                    "DELETE FROM batches WHERE gate = ?1",
+                    [batch_gate(tx, &name)],
+                )?;
                 Ok(BatchDeleted::Done)
             }
         };
@@ -52,18 +53,15 @@ impl Batches for SqliteStore {
     }
 }
 
-fn gate_of(tx: &Tx<'_>, name: &str) -> String {
-    format!("b{}/{name}", tx.ns)
-}
-
 fn page(tx: &Tx<'_>, query: &BatchQuery, after: &str) -> Result<Page<BatchSeen>, StoreError> {
     let names = tx.rows(
         "SELECT name FROM (SELECT gate, substr(gate, instr(gate, '/') + 1) AS name FROM batches) \
          WHERE gate >= max(?1, ?2) AND gate <> ?2 AND gate < ?1 || X'FF' AND substr(name, -length(?3), length(?3)) = ?3 \
          ORDER BY gate LIMIT ?4",
-        (gate_of(tx, &query.prefix), gate_of(tx, after), &query.suffix, query.limit),
+        (batch_gate(tx, &query.prefix), batch_gate(tx, after), &query.suffix, query.limit),
         |row| row.get::<_, String>(0),
     )?;
+
     let cursor = names
         .get(query.limit - 1)
         .map(|last| format!("{CURSOR}{last}"));
@@ -75,7 +73,7 @@ fn page(tx: &Tx<'_>, query: &BatchQuery, after: &str) -> Result<Page<BatchSeen>,
 }
 
 fn seen(tx: &Tx<'_>, name: &str) -> Result<Option<BatchSeen>, StoreError> {
-    let gate = gate_of(tx, name);
+    let gate = batch_gate(tx, name);
     let batch = tx.row(
         "SELECT state, changed_ms, completed, dead, cancelled, (SELECT count(*) FROM members WHERE gate = ?1) \
          FROM batches WHERE gate = ?1",
@@ -96,18 +94,16 @@ fn seen(tx: &Tx<'_>, name: &str) -> Result<Option<BatchSeen>, StoreError> {
     let Some(mut batch) = batch else {
         return Ok(None);
     };
+
     let waiting = "SELECT record FROM lines WHERE gate = ?1 ORDER BY later, due_ms, place LIMIT ?2";
     for record in tx.rows(waiting, (&gate, LAST_JOBS_SHOWN), |row| row.get(0))? {
-        batch
-            .last_jobs
-            .extend(load_own(tx, record)?.map(|(job, _, has_id)| JobRef {
-                id: if has_id {
-                    job.id
-                } else {
-                    lasting_name(&job.id, record)
-                },
+        if let Some(loaded) = load_own(tx, record)? {
+            let job = loaded.into_addressable_job();
+            batch.last_jobs.push(JobRef {
                 queue: job.queue,
-            }));
+                id: job.id,
+            });
+        }
     }
     Ok(Some(batch))
 }

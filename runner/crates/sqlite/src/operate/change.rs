@@ -7,20 +7,21 @@ use hourhand_core::job::{DELAY_MS_MAX, Due, Key, State};
 use hourhand_store::history::letter_of;
 use hourhand_store::operate::change::{CANCELLING, message_of};
 use hourhand_store::{
-    Amendment, BATCH_MAX, Change, ChangeJobs, JobRef, Retention, SessionId, StoreError, Verdict,
+    Amendment, BATCH_MAX, Change, ChangeJobs, JobRef, RecallAction, Retention, StoreError, Verdict,
 };
 
 use super::edit;
 use super::ids::memory_of;
-use super::view::{load_own, locate};
+use super::view::{LoadedJob, load_own, locate};
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::disk::check_room;
 use crate::file::tx::Tx;
-use crate::tables::finish::{Finished, Gone, Old, Policy, drop_record};
+use crate::tables::batches;
+use crate::tables::finish::{Finished, Gone, Old, Policy, count_kept, drop_record};
 use crate::tables::holders::Holder;
 use crate::tables::lane_heads::Heads;
-use crate::tables::rows::{JobRow, LeaseRow, Waiting};
+use crate::tables::rows::{JobRow, LeaseRow, STATE_WAITING, Waiting};
 use crate::work::logs::{drop_progress, open_life};
 
 #[async_trait]
@@ -32,11 +33,13 @@ impl ChangeJobs for SqliteStore {
         by: &str,
     ) -> Result<Vec<Verdict>, StoreError> {
         let message = message_of(by)?;
+
         let mut verdicts = Vec::with_capacity(jobs.len());
-        for step in jobs.chunks(BATCH_MAX) {
-            let (step, message) = (step.to_vec(), message.clone());
+        for chunk in jobs.chunks(BATCH_MAX) {
+            let chunk = chunk.to_vec();
+            let message = message.clone();
             let work = move |tx: &Tx<'_>| {
-                Acting::new(tx, &message).on_each(&step, |acting, job| acting.act(&job, change))
+                Acting::new(tx, &message).on_each(&chunk, |changer, job| changer.act(&job, change))
             };
             verdicts.extend(self.database.write(Durable::Yes, work).await?);
         }
@@ -45,15 +48,14 @@ impl ChangeJobs for SqliteStore {
 
     async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
         edit.check()?;
-        let (jobs, edit, message) = ([job.clone()], edit.clone(), message_of(by)?);
+        let jobs = [job.clone()];
+        let edit = edit.clone();
+        let message = message_of(by)?;
+
         let work = move |tx: &Tx<'_>| {
-            check_room(
-                tx,
-                edit.payload
-                    .as_ref()
-                    .map_or(0, |payload| payload.len() as u64),
-            )?;
-            Acting::new(tx, &message).on_each(&jobs, |acting, job| acting.edit(job, &edit))
+            let payload_bytes = edit.payload.as_ref().map_or(0, |payload| payload.len());
+            check_room(tx, payload_bytes as u64)?;
+            Acting::new(tx, &message).on_each(&jobs, |changer, job| changer.edit(job, &edit))
         };
         Ok(self.database.write(Durable::Yes, work).await?[0])
     }
@@ -61,52 +63,41 @@ impl ChangeJobs for SqliteStore {
     async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError> {
         let jobs = [job.clone()];
         let work = move |tx: &Tx<'_>| {
-            Acting::new(tx, "").on_each(&jobs, |acting, job| {
-                job.lease
-                    .map_or(Ok(Verdict::Done), |lease| acting.give_back(&lease))
+            Acting::new(tx, "").on_each(&jobs, |changer, job| match job.lease {
+                Some(lease) => changer.give_back(&lease),
+                None => Ok(Verdict::Done),
             })
         };
         Ok(self.database.write(Durable::No, work).await?[0])
     }
 }
 
-/// Makes a change to one job, in a step that does more.
+/// Applies a change to one job, within a transaction that the caller has begun.
 pub(crate) fn change_one(
     tx: &Tx<'_>,
     job: &JobRef,
     change: Change,
     message: &str,
 ) -> Result<Verdict, StoreError> {
-    let verdicts = Acting::new(tx, message).on_each(std::slice::from_ref(job), |acting, job| {
-        acting.act(&job, change)
-    })?;
+    let verdicts = Acting::new(tx, message)
+        .on_each(std::slice::from_ref(job), |changer, job| {
+            changer.act(&job, change)
+        })?;
     Ok(verdicts[0])
 }
 
 /// Whether a job was a dead letter at `until_ms`, and still is.
 fn has_died(job: &JobRow, until_ms: u64) -> bool {
-    let past = job
-        .past
-        .as_ref()
-        .filter(|past| job.lease.is_none() && past.state == letter_of(State::Dead));
-    past.and_then(|past| past.end.as_ref())
-        .is_some_and(|end| end.ended_ms <= until_ms)
-}
+    let Some(past) = &job.past else { return false };
+    let is_dead = job.lease.is_none() && past.state == letter_of(State::Dead);
 
-/// Asks the runner that has the job to stop it (c), or to release it if it has not started (r). A later request does not
-/// replace a cancel. The caller signals the runner.
-pub(crate) fn ask(tx: &Tx<'_>, lease: &LeaseRow, action: &str) -> Result<(), StoreError> {
-    tx.exec(
-        "UPDATE leases SET recall = ?2 WHERE record = ?1 AND ifnull(recall, '') <> 'c'",
-        (lease.record, action),
-    )
-    .map(drop)
+    is_dead && job.end().is_some_and(|end| end.ended_ms <= until_ms)
 }
 
 /// The state of one call that applies a change to jobs.
 struct Acting<'a> {
     tx: &'a Tx<'a>,
-    /// The message of its events.
+    /// The message for the history events that the change adds.
     message: &'a str,
     heads: Heads,
     finished: Finished,
@@ -126,36 +117,35 @@ impl<'a> Acting<'a> {
         }
     }
 
+    /// Runs `act` once for each distinct job, and then writes the counters and signals. A job that
+    /// is listed twice gets its first verdict again.
     fn on_each(
         mut self,
         jobs: &[JobRef],
         act: impl Fn(&mut Self, JobRow) -> Result<Verdict, StoreError>,
     ) -> Result<Vec<Verdict>, StoreError> {
         let tx = self.tx;
-        let mut seen: HashMap<&JobRef, Verdict> = HashMap::new();
+        let mut verdict_by_job: HashMap<&JobRef, Verdict> = HashMap::new();
         let mut verdicts = Vec::with_capacity(jobs.len());
         for job in jobs {
-            let verdict = match seen.get(job) {
-                Some(verdict) => *verdict,
-                None => {
-                    match locate(tx, job)?
-                        .map(|record| JobRow::load(tx, record))
-                        .transpose()?
-                        .flatten()
-                    {
-                        Some(row) => act(&mut self, row)?,
-                        None => Verdict::NotFound,
-                    }
-                }
+            let verdict = if let Some(verdict) = verdict_by_job.get(job) {
+                *verdict
+            } else if let Some(record) = locate(tx, job)?
+                && let Some(row) = JobRow::load(tx, record)?
+            {
+                act(&mut self, row)?
+            } else {
+                Verdict::NotFound
             };
-            seen.insert(job, verdict);
+            verdict_by_job.insert(job, verdict);
             verdicts.push(verdict);
         }
+
         self.finished.retain(tx)?;
         self.gone.count(tx)?;
         self.heads.signal(tx)?;
         for session in self.recalled {
-            tx.wake_session(&SessionId(session.into()))?;
+            tx.wake_session(&session)?;
         }
         Ok(verdicts)
     }
@@ -177,8 +167,8 @@ impl<'a> Acting<'a> {
         }
     }
 
-    fn recall(&mut self, lease: &LeaseRow, action: &str) -> Result<Verdict, StoreError> {
-        ask(self.tx, lease, action)?;
+    fn recall(&mut self, lease: &LeaseRow, action: RecallAction) -> Result<Verdict, StoreError> {
+        lease.request_recall(self.tx, action)?;
         self.recalled.insert(lease.session.clone());
         Ok(Verdict::Asked)
     }
@@ -186,7 +176,7 @@ impl<'a> Acting<'a> {
     /// Recalls a prefetched job; a running job is a conflict.
     fn give_back(&mut self, lease: &LeaseRow) -> Result<Verdict, StoreError> {
         if lease.is_held(self.tx) {
-            self.recall(lease, "r")
+            self.recall(lease, RecallAction::Release)
         } else {
             Ok(Verdict::Conflict(State::Running))
         }
@@ -195,18 +185,24 @@ impl<'a> Acting<'a> {
     /// Cancels the earlier jobs of the same id and kind, if this job has the id. Those of a batch's last job belong to other batches.
     fn cancel_earlier(&mut self, job: &JobRow, retention: Retention) -> Result<(), StoreError> {
         let tx = self.tx;
-        let has_id = "SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3";
-        if !matches!(job.state(tx), State::Completed | State::Dead)
-            && tx.number(has_id, (job.queue, &job.id, job.record))? > 0
-            && let Some(holder) = Holder::load(tx, job.record)?
-            && !matches!(holder.job.key(), Some(Key::AfterBatch(_)))
-        {
-            for other in holder
-                .earlier_jobs(tx)?
-                .iter()
-                .filter(|other| other.job.kind == holder.job.kind)
-            {
-                self.cancel(&other.row, retention)?;
+        if matches!(job.state(tx), State::Completed | State::Dead) {
+            return Ok(());
+        }
+        let owns_id = "SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3";
+        if !tx.exists(owns_id, (job.queue, &job.id, job.record))? {
+            return Ok(());
+        }
+
+        let Some(holder) = Holder::load(tx, job.record)? else {
+            return Ok(());
+        };
+        if matches!(holder.job.key(), Some(Key::AfterBatch(_))) {
+            return Ok(());
+        }
+
+        for earlier in holder.earlier_jobs(tx)? {
+            if earlier.job.kind == holder.job.kind {
+                self.cancel(&earlier.row, retention)?;
             }
         }
         Ok(())
@@ -217,16 +213,18 @@ impl<'a> Acting<'a> {
             if !self.message.is_empty() && !lease.wants_cancel() {
                 self.note_request(job, lease)?;
             }
-            return self.recall(lease, "c");
+            return self.recall(lease, RecallAction::Cancel);
         }
         match job.state(self.tx) {
             State::Cancelled => return Ok(Verdict::Done),
             state if state.is_finished() => return Ok(Verdict::Conflict(state)),
             _ => {}
         }
+
         job.waiting().delete(self.tx)?;
         let mut past = job.past_or_fresh();
-        past.note(self.tx, "cancelled", "", "", self.message);
+        past.note(self.tx, "cancelled", self.message);
+
         let policy = Policy {
             retention,
             memory: memory_of(self.tx, job.record, self.tx.id_memory.untrimmed())?,
@@ -240,9 +238,9 @@ impl<'a> Acting<'a> {
     /// number, but the stored attempt count is unchanged.
     fn note_request(&self, job: &JobRow, lease: &LeaseRow) -> Result<(), StoreError> {
         let mut past = job.past_or_fresh();
-        let before = std::mem::replace(&mut past.attempt, lease.attempt);
-        past.note(self.tx, CANCELLING, "", "", self.message);
-        past.attempt = before;
+        let stored_attempt = std::mem::replace(&mut past.attempt, lease.attempt);
+        past.note(self.tx, CANCELLING, self.message);
+        past.attempt = stored_attempt;
         past.save(self.tx, job.record)
     }
 
@@ -258,54 +256,56 @@ impl<'a> Acting<'a> {
                 "due time {due_ms} ms: expected at most 100 years ahead"
             )));
         }
+
         if let Some(lease) = &job.lease {
             return self.give_back(lease);
         }
         if !job.is_waiting() {
             return Ok(Verdict::Conflict(job.state(tx)));
         }
+
         let entry = job.waiting();
         entry.delete(tx)?;
         let mut past = job.past_or_fresh();
         past.due_ms = due_ms;
-        past.note(tx, "rescheduled", "", "", self.message);
+        past.note(tx, "rescheduled", self.message);
         past.save(tx, job.record)?;
-        self.heads.put(
-            tx,
-            &Waiting {
-                due_ms,
-                anchor: tx.anchor_of(due),
-                ..entry
-            },
-        )?;
+
+        let new_entry = Waiting {
+            due_ms,
+            anchor: tx.anchor_of(due),
+            ..entry
+        };
+        self.heads.put(tx, &new_entry)?;
         Ok(Verdict::Done)
     }
 
+    /// Makes a finished or scheduled job due now, with all its attempts, at the end of its lane.
     fn requeue(&mut self, job: &JobRow) -> Result<Verdict, StoreError> {
         let tx = self.tx;
         if let Some(lease) = &job.lease {
             return self.give_back(lease);
         }
+
         let mut past = job.past_or_fresh();
         match past.end.take() {
             Some(end) => {
-                crate::tables::batches::rejoin(tx, job.record, job.state(tx))?;
-                crate::tables::finish::count_kept(
-                    tx,
-                    end.lane,
-                    &past.state,
-                    -1,
-                    -(end.bytes as i64),
-                )?
+                batches::rejoin(tx, job.record, job.state(tx))?;
+                count_kept(tx, end.lane, &past.state, -1, -(end.bytes as i64))?;
             }
             None if job.due_ms() <= tx.now_ms => return Ok(Verdict::Conflict(State::Ready)),
             None => job.waiting().delete(tx)?,
         }
         edit::store_completion(tx, job.record, &past)?;
-        past.state = "w".to_owned();
-        (past.attempt, past.crashes, past.result) = (0, 0, None);
-        (past.due_ms, past.place) = (tx.now_ms, tx.next_number()?);
-        past.note(tx, "requeued", "", "", self.message);
+
+        past.state = STATE_WAITING.to_owned();
+        past.attempt = 0;
+        past.crashes = 0;
+        past.result = None;
+        past.due_ms = tx.now_ms;
+        past.place = tx.next_number()?;
+        past.note(tx, "requeued", self.message);
+
         drop_progress(tx, job.record)?;
         open_life(tx, job.record)?;
         past.save(tx, job.record)?;
@@ -314,13 +314,14 @@ impl<'a> Acting<'a> {
     }
 
     fn edit(&mut self, row: JobRow, edit: &Amendment) -> Result<Verdict, StoreError> {
-        let Some((job, ..)) = load_own(self.tx, row.record)? else {
+        let Some(LoadedJob { job, .. }) = load_own(self.tx, row.record)? else {
             return Ok(Verdict::NotFound);
         };
         edit::check_editable(&job, edit)?;
         if let Some(lease) = &row.lease {
             return self.give_back(lease);
         }
+
         let row = edit::write(self.tx, row, job, edit, self.message)?;
         if edit.requeue && row.state(self.tx) != State::Ready {
             self.requeue(&row)
@@ -335,17 +336,12 @@ impl<'a> Acting<'a> {
         if let Some(lease) = &job.lease {
             return self.give_back(lease);
         }
+
         match Old::of(job) {
-            Some(old) => self.gone.drop(tx, vec![old])?,
+            Some(finished) => self.gone.drop(tx, vec![finished])?,
             None => {
                 job.waiting().delete(tx)?;
-                drop_record(
-                    tx,
-                    job.record,
-                    job.queue,
-                    job.given.then_some(&*job.id),
-                    None,
-                )?;
+                drop_record(tx, job.record, job.queue, job.given_id(), None)?;
             }
         }
         Ok(Verdict::Done)

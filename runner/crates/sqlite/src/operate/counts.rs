@@ -6,15 +6,17 @@ use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_store::operate::counts::{NEW_DEAD_MS, OVERDUE_MS};
 use hourhand_store::{
-    Backlog, Backlogs, CountJobs, Counted, Counts, Lane, LaneCounts, Pile, QueueCounts, StoreError,
+    Backlog, Backlogs, CountJobs, Counted, Counts, LaneCounts, Pile, QueueCounts, StoreError,
     WaitingJobs,
 };
 use rusqlite::ToSql;
 
 use crate::SqliteStore;
 use crate::file::disk::check_room;
-use crate::file::tx::Tx;
+use crate::file::tx::{Tx, is_keyed_lane};
+use crate::tables::lane_heads::earlier_of;
 use crate::tables::lanes::{all_lanes, busy_lanes, has_many_lanes, named, read_lane};
+use crate::tables::rows::{LANE_PARTS, QuarantineReason};
 
 #[async_trait]
 impl CountJobs for SqliteStore {
@@ -24,14 +26,14 @@ impl CountJobs for SqliteStore {
     }
 
     async fn count_lanes(&self, which: Counted<'_>) -> Result<LaneCounts, StoreError> {
-        let (all, wanted) = match which {
-            Counted::All => (true, Wanted::All),
-            Counted::Busy => (true, Wanted::Busy),
-            Counted::One(queue) => (true, Wanted::One(queue.clone())),
-            Counted::None => (false, Wanted::All),
+        let selection = match which {
+            Counted::All => Some(Wanted::All),
+            Counted::Busy => Some(Wanted::Busy),
+            Counted::One(queue) => Some(Wanted::One(queue.clone())),
+            Counted::None => None,
         };
         self.database
-            .read(move |tx| count(tx, all.then_some(&wanted)))
+            .read(move |tx| count(tx, selection.as_ref()))
             .await
     }
 
@@ -49,18 +51,18 @@ enum Wanted {
 
 /// Counts the wanted queues. With `None`, returns only the namespace-wide counts.
 fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError> {
-    let aside = |what: &str| {
+    let count_quarantined = |reason: QuarantineReason| {
         tx.number(
             "SELECT count(*) FROM aside WHERE ns = ?1 AND what = ?2",
-            (tx.ns, what),
+            (tx.ns, reason.as_str()),
         )
     };
     let mut counts = Counts {
         queues: Vec::new(),
         now_ms: tx.now_ms,
         stale_total: tx.number("SELECT stale FROM namespaces WHERE ns = ?1", [tx.ns])?,
-        orphans: aside("orphan")?,
-        quarantined: aside("dirt")?,
+        orphans: count_quarantined(QuarantineReason::Orphan)?,
+        quarantined: count_quarantined(QuarantineReason::InvalidValues)?,
         left_out: false,
     };
     let mut backlogs = Backlogs::default();
@@ -73,50 +75,57 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError>
             waiting,
         });
     };
-    let (lanes, one) = match wanted {
+
+    let mut only_queue = None;
+    let lanes = match wanted {
         Wanted::Busy if has_many_lanes(tx)? => {
             counts.left_out = true;
-            (named(tx, &busy_lanes(tx)?)?, None)
+            named(tx, &busy_lanes(tx)?)?
         }
-        Wanted::All | Wanted::Busy => (all_lanes(tx)?, None),
+        Wanted::All | Wanted::Busy => all_lanes(tx)?,
         Wanted::One(queue) => {
-            let of_queue = "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 ORDER BY kind";
-            (
-                tx.rows(of_queue, (tx.ns, queue.as_str()), read_lane)?,
-                Some(queue),
-            )
+            only_queue = Some(queue);
+            let sql = "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1 AND name = ?2 ORDER BY kind";
+            tx.rows(sql, (tx.ns, queue.as_str()), read_lane)?
         }
     };
-    let leases = leases(tx)?;
-    let mut queues = queues(tx, one)?;
-    for (lane, queue, kind) in lanes {
-        let (Ok(queue), Ok(kind)) = (Name::new(&queue), Name::new(&kind)) else {
+    let leases_by_lane = leases(tx)?;
+    let mut queues = queues(tx, only_queue)?;
+
+    for row in lanes {
+        let Some(lane) = row.to_lane() else {
             continue;
         };
-        let Some(counts) = queues.get_mut(&queue) else {
+        let Some(queue_counts) = queues.get_mut(&lane.queue) else {
             continue;
         };
-        counts.add_kind(&kind);
-        let jobs = tx.number("SELECT max(jobs, 0) FROM lanes WHERE lane = ?1", [lane])?;
-        let (overdue, blocked) = count_lane(tx, lane, jobs, counts)?;
-        let new_dead = count_finished(tx, lane, counts)?;
-        let named = Lane { queue, kind };
-        waiting.add(&named, jobs);
+        queue_counts.add_kind(&lane.kind);
+
+        let jobs = tx.number(
+            "SELECT max(jobs, 0) FROM lanes WHERE lane = ?1",
+            [row.row_id],
+        )?;
+        let (overdue, blocked) = count_lane(tx, row.row_id, jobs, queue_counts)?;
+        let new_dead = count_finished(tx, row.row_id, queue_counts)?;
+        waiting.add(&lane, jobs);
         backlogs.add(
-            &named,
+            &lane,
             Backlog {
                 overdue,
                 blocked,
                 new_dead,
             },
         );
-        let (held, running) = leases.get(&lane).copied().unwrap_or_default();
-        counts.scheduled += held;
-        counts.running += running;
+
+        if let Some(leased) = leases_by_lane.get(&row.row_id) {
+            queue_counts.scheduled += leased.prefetched;
+            queue_counts.running += leased.running;
+        }
     }
+
     counts.queues = queues
         .into_values()
-        .filter(|q| q.paused || !q.kinds.is_empty())
+        .filter(|queue| queue.paused || !queue.kinds.is_empty())
         .collect();
     Ok(LaneCounts {
         counts,
@@ -126,17 +135,21 @@ fn count(tx: &Tx<'_>, wanted: Option<&Wanted>) -> Result<LaneCounts, StoreError>
 }
 
 /// The totals of all queues, or of one.
-fn queues(tx: &Tx<'_>, one: Option<&Name>) -> Result<BTreeMap<Name, QueueCounts>, StoreError> {
-    let which = if one.is_some() {
+fn queues(
+    tx: &Tx<'_>,
+    only_queue: Option<&Name>,
+) -> Result<BTreeMap<Name, QueueCounts>, StoreError> {
+    let condition = if only_queue.is_some() {
         "name = ?2"
     } else {
         "?2 IS NULL"
     };
+
     let rows = tx.rows(
         &format!(
-            "SELECT name, paused, enqueued, completed, failed, dropped FROM queues WHERE ns = ?1 AND {which}"
+            "SELECT name, paused, enqueued, completed, failed, dropped FROM queues WHERE ns = ?1 AND {condition}"
         ),
-        (tx.ns, one.map(Name::as_str)),
+        (tx.ns, only_queue.map(Name::as_str)),
         |row| {
             let Ok(queue) = Name::new(&row.get::<_, String>(0)?) else { return Ok(None) };
             let counts = QueueCounts {
@@ -153,94 +166,101 @@ fn queues(tx: &Tx<'_>, one: Option<&Name>) -> Result<BTreeMap<Name, QueueCounts>
     Ok(rows.into_iter().flatten().collect())
 }
 
-/// Adds the waiting jobs of a lane. Returns its overdue and its blocked ones.
+/// Adds the `waiting` jobs of a lane to `counts`. Returns its overdue and its blocked jobs.
 fn count_lane(
     tx: &Tx<'_>,
     lane: i64,
     waiting: u64,
     counts: &mut QueueCounts,
 ) -> Result<(Pile, Pile), StoreError> {
-    let (mut due, mut late, mut blocked) = (0, Pile::default(), Pile::default());
-    // A job with a key is ready only if it is in `openings`. The other due jobs of such a lane are blocked.
-    let (table, time) = if lane < 0 {
+    // A job with a key is ready only if it is in `openings`. Other due jobs with keys are blocked.
+    let is_keyed = is_keyed_lane(lane);
+    let (table, time_column) = if is_keyed {
         ("openings", "at_ms")
     } else {
         ("waiting", "due_ms")
     };
-    for part in 1..=4 {
+
+    let mut ready = 0;
+    let mut overdue = Pile::default();
+    let mut blocked = Pile::default();
+    for part in LANE_PARTS {
         // Only jobs that are due are counted one by one.
-        let (ready, overdue) = tx
-            .row(
-                &format!(
-                    "SELECT count(*), ifnull(sum({time} <= ?4), 0) FROM {table} WHERE lane = ?1 AND part = ?2 AND {time} <= ?3"
-                ),
-                (lane, part, tx.now_ms, tx.now_ms.saturating_sub(OVERDUE_MS)),
-                |row| Ok((row.get::<_, u64>(0)?, row.get::<_, u64>(1)?)),
-            )?
-            .unwrap_or_default();
-        due += ready;
-        let oldest_in = |table, time| {
-            due_since(
-                tx,
-                time,
-                &format!("FROM {table} WHERE lane = ?1 AND part = ?2"),
-                (lane, part),
-            )
+        let sql = format!(
+            "SELECT count(*), ifnull(sum({time_column} <= ?4), 0) FROM {table} WHERE lane = ?1 AND part = ?2 AND {time_column} <= ?3"
+        );
+        let params = (lane, part, tx.now_ms, tx.now_ms.saturating_sub(OVERDUE_MS));
+        let counted = tx.row(&sql, params, |row| Ok((row.get(0)?, row.get(1)?)))?;
+        let (ready_in_part, overdue_in_part): (u64, u64) = counted.unwrap_or_default();
+        ready += ready_in_part;
+
+        let oldest_in = |table, time_column| {
+            let from = format!("FROM {table} WHERE lane = ?1 AND part = ?2");
+            due_since(tx, time_column, &from, [&lane, &part])
         };
-        let oldest = oldest_in(table, time)?;
-        if lane < 0 {
+        let oldest_ms = oldest_in(table, time_column)?;
+        if is_keyed {
             blocked.add(Pile {
                 jobs: 0,
                 since_ms: oldest_in("waiting", "due_ms")?,
             });
         }
-        counts.oldest_due_ms = [counts.oldest_due_ms, oldest].into_iter().flatten().min();
-        late.add(Pile::new(overdue, oldest));
+        counts.oldest_due_ms = earlier_of(counts.oldest_due_ms, oldest_ms);
+        overdue.add(Pile::new(overdue_in_part, oldest_ms));
     }
-    if late.since_ms.is_some_and(|ms| ms + OVERDUE_MS > tx.now_ms) {
-        late = Pile::default();
+
+    // Jobs that were just enqueued with a past due time are not overdue yet.
+    if overdue
+        .since_ms
+        .is_some_and(|ms| ms + OVERDUE_MS > tx.now_ms)
+    {
+        overdue = Pile::default();
     }
-    counts.overdue += late.jobs;
-    counts.ready += due;
-    if lane < 0 {
-        let all = tx.number(
+    if is_keyed {
+        let due = tx.number(
             "SELECT count(*) FROM waiting WHERE lane = ?1 AND due_ms <= ?2",
             (lane, tx.now_ms),
         )?;
-        blocked = Pile::new(all.saturating_sub(due), blocked.since_ms);
-        counts.blocked += blocked.jobs;
-        due += blocked.jobs;
+        blocked = Pile::new(due.saturating_sub(ready), blocked.since_ms);
     }
-    counts.scheduled += waiting.saturating_sub(due);
-    Ok((late, blocked))
+
+    counts.overdue += overdue.jobs;
+    counts.ready += ready;
+    counts.blocked += blocked.jobs;
+    counts.scheduled += waiting.saturating_sub(ready + blocked.jobs);
+    Ok((overdue, blocked))
 }
 
-/// The earliest `time` of some waiting jobs, where none counts as due before its enqueue. `from` selects them with two
-/// parameters. Of many jobs that were enqueued with a past time, it reads the 1,000 that were stored first.
+/// The earliest `time_column` of some waiting jobs, where none counts as due before its enqueue.
+/// The clause `from` selects them with `params`. Of many jobs that were enqueued with a past time,
+/// this reads the 1,000 that were stored first.
 pub(super) fn due_since(
     tx: &Tx<'_>,
-    time: &str,
+    time_column: &str,
     from: &str,
-    of: (impl ToSql, u64),
+    params: [&dyn ToSql; 2],
 ) -> Result<Option<u64>, StoreError> {
-    // A job is enqueued in the future if the clock was set back since.
-    let earliest = |which: &str| {
-        let query = format!(
+    // Returns the earliest time as it is stored, and the earliest time not before its job's
+    // enqueue. An enqueue in the future is ignored: the clock was set back since.
+    let earliest = |selection: &str| {
+        let sql = format!(
             "SELECT min(ms), min(max(ms, iif(enqueued_ms <= ?3, enqueued_ms, ms))) \
-             FROM (SELECT {time} AS ms, record {from} {which}) LEFT JOIN jobs USING (record)"
+             FROM (SELECT {time_column} AS ms, record {from} {selection}) LEFT JOIN jobs USING (record)"
         );
-        let times =
-            |row: &rusqlite::Row<'_>| Ok((row.get::<_, u64>(0).ok(), row.get::<_, u64>(1).ok()));
-        tx.row(&query, (&of.0, of.1, tx.now_ms), times)
-            .map(Option::unwrap_or_default)
+        tx.row(&sql, (params[0], params[1], tx.now_ms), |row| {
+            Ok((row.get::<_, u64>(0).ok(), row.get::<_, u64>(1).ok()))
+        })
+        .map(Option::unwrap_or_default)
     };
+
     match earliest("ORDER BY ms LIMIT 1")? {
-        // This goes through entries that are due, as their count does.
-        (Some(due_ms), Some(since_ms)) if due_ms < since_ms => Ok(earliest(&format!(
-            "AND ms < {since_ms} ORDER BY record LIMIT 1000"
-        ))?
-        .1
-        .min(Some(since_ms))),
+        // The first job is backdated, so another one may have waited longer. This reads only due
+        // entries, as their count does.
+        (Some(due_ms), Some(since_ms)) if due_ms < since_ms => {
+            let selection = format!("AND ms < {since_ms} ORDER BY record LIMIT 1000");
+            let (_, others_since_ms) = earliest(&selection)?;
+            Ok(others_since_ms.min(Some(since_ms)))
+        }
         (_, since_ms) => Ok(since_ms),
     }
 }
@@ -260,22 +280,34 @@ fn count_finished(tx: &Tx<'_>, lane: i64, counts: &mut QueueCounts) -> Result<Pi
             _ => counts.dead += jobs,
         }
     }
+
     if counts.dead == dead_before {
         return Ok(Pile::default());
     }
-    let new = "SELECT count(*), min(ended_ms) FROM past WHERE lane = ?1 AND state = 'd' AND ended_ms >= ?2";
-    let of = (lane, tx.now_ms.saturating_sub(NEW_DEAD_MS));
-    Ok(tx
-        .row(new, of, |row| Ok(Pile::new(row.get(0)?, row.get(1)?)))?
-        .unwrap_or_default())
+    let sql = "SELECT count(*), min(ended_ms) FROM past WHERE lane = ?1 AND state = 'd' AND ended_ms >= ?2";
+    let params = (lane, tx.now_ms.saturating_sub(NEW_DEAD_MS));
+    let new_dead = tx.row(sql, params, |row| Ok(Pile::new(row.get(0)?, row.get(1)?)))?;
+    Ok(new_dead.unwrap_or_default())
 }
 
-/// The prefetched and the running jobs of each lane.
-fn leases(tx: &Tx<'_>) -> Result<HashMap<i64, (u64, u64)>, StoreError> {
+struct LeaseCounts {
+    prefetched: u64,
+    running: u64,
+}
+
+/// Counts the leased jobs of each lane.
+fn leases(tx: &Tx<'_>) -> Result<HashMap<i64, LeaseCounts>, StoreError> {
     let rows = tx.rows(
         "SELECT lane, sum(due_ms > ?2), sum(due_ms <= ?2) FROM leases WHERE ns = ?1 GROUP BY lane",
         (tx.ns, tx.now_ms),
-        |row| Ok((row.get(0)?, (row.get(1)?, row.get(2)?))),
+        |row| {
+            let lane = row.get(0)?;
+            let counts = LeaseCounts {
+                prefetched: row.get(1)?,
+                running: row.get(2)?,
+            };
+            Ok((lane, counts))
+        },
     )?;
     Ok(rows.into_iter().collect())
 }

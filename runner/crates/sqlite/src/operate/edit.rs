@@ -11,17 +11,17 @@ use hourhand_store::{Amendment, StoreError};
 use crate::file::tx::Tx;
 use crate::tables::finish::count_again;
 use crate::tables::holders::Holder;
-use crate::tables::rows::{JobRow, PastRow};
+use crate::tables::rows::{JobRow, PastRow, meta_json};
 
 /// Refuses a payload for the last job of a batch.
 pub(super) fn check_editable(job: &Job, edit: &Amendment) -> Result<(), StoreError> {
-    match job.facts().after_batch().and(edit.payload.as_ref()) {
-        None => Ok(()),
-        Some(_) => Err(StoreError::Invalid(
+    if job.facts().after_batch().is_some() && edit.payload.is_some() {
+        return Err(StoreError::Invalid(
             "the last job of a batch cannot be edited: its payload has the numbers of the batch"
                 .to_owned(),
-        )),
+        ));
     }
+    Ok(())
 }
 
 /// Writes the new payload and the event, unless the edit changes nothing. `row` and `job` are the same job, which has no
@@ -38,11 +38,13 @@ pub(super) fn write(
     if meta.is_none() && job.payload == *payload {
         return Ok(row);
     }
+
     let update = "UPDATE jobs SET payload = ?2, meta = ifnull(?3, meta) WHERE record = ?1";
     tx.exec(update, (row.record, &payload[..], meta))?;
     let mut row = JobRow::load_unleased(tx, row.record, row.numbers())?.unwrap_or(row);
+
     let mut past = row.past_or_fresh();
-    past.note(tx, EDITED, "", "", message);
+    past.note(tx, EDITED, message);
     if past.end.is_none() {
         past.save(tx, row.record)?;
     } else {
@@ -51,6 +53,7 @@ pub(super) fn write(
         tx.exec(update, (row.record, past.events, &past.history))?;
         count_again(tx, &row, &mut past)?;
     }
+
     row.past = Some(past);
     Ok(row)
 }
@@ -65,20 +68,23 @@ pub(super) fn store_completion(tx: &Tx<'_>, record: u64, past: &PastRow) -> Resu
     let meta: Meta = text
         .and_then(|text| serde_json::from_str(&text).ok())
         .unwrap_or_default();
-    let stored = Facts::of(&meta).completed_us();
-    let (last_us, may_be_dropped) = past.last_completion();
+
+    let stored_us = Facts::of(&meta).completed_us();
+    let last = past.last_completion();
     let is_completed = past.state == letter_of(State::Completed);
-    let (key, at_us) = if is_completed && (may_be_dropped || last_us <= stored.unwrap_or(0)) {
+    let history_lacks_completion = last.may_be_outdated || last.at_us <= stored_us.unwrap_or(0);
+
+    let (key, at_us) = if is_completed && history_lacks_completion {
         // Edits have pushed the completion out of the history.
         (META_COMPLETED, tx.now_us)
-    } else if may_be_dropped && past.requeued && !has_life(&meta) {
+    } else if last.may_be_outdated && past.requeued && !has_life(&meta) {
         (META_UNSURE, tx.now_us)
-    } else if Some(last_us) > stored {
-        (META_COMPLETED, last_us)
+    } else if stored_us.is_none_or(|stored_us| last.at_us > stored_us) {
+        (META_COMPLETED, last.at_us)
     } else {
         return Ok(());
     };
-    store_time(tx, record, meta, (key, at_us))
+    store_time(tx, record, meta, key, at_us)
 }
 
 /// Stores the time of a run's first step.
@@ -86,10 +92,11 @@ pub(crate) fn mark_stepped(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
     let Some(run) = Holder::load(tx, record)?.filter(|run| !run.job.has_stepped()) else {
         return Ok(());
     };
-    let at_us = tx
-        .now_us
-        .max(run.job.completed_us(&[], 0).saturating_add(1));
-    store_time(tx, record, run.job.meta, (META_STEPPED, at_us))
+
+    // The step must count as later than the job's last completion, whatever the clock shows.
+    let last_completion_us = run.job.completed_us(&[], 0);
+    let at_us = tx.now_us.max(last_completion_us.saturating_add(1));
+    store_time(tx, record, run.job.meta, META_STEPPED, at_us)
 }
 
 type Meta = Vec<(String, String)>;
@@ -98,12 +105,13 @@ fn store_time(
     tx: &Tx<'_>,
     record: u64,
     mut meta: Meta,
-    (key, at_us): (&str, u64),
+    key: &str,
+    at_us: u64,
 ) -> Result<(), StoreError> {
     meta.retain(|(name, _)| name != key);
     meta.push((key.to_owned(), at_us.to_string()));
-    let text =
-        serde_json::to_string(&meta).map_err(|error| StoreError::Invalid(error.to_string()))?;
+
+    let text = meta_json(&meta)?;
     tx.exec(
         "UPDATE jobs SET meta = ?2 WHERE record = ?1",
         (record, text),
@@ -112,13 +120,11 @@ fn store_time(
 }
 
 /// The stored text of the job's metadata after the edit; `None` if the edit leaves it as it is.
-fn new_meta(
-    mut meta: Vec<(String, String)>,
-    edit: &Amendment,
-) -> Result<Option<String>, StoreError> {
+fn new_meta(mut meta: Meta, edit: &Amendment) -> Result<Option<String>, StoreError> {
     if edit.meta.iter().all(|pair| meta.contains(pair)) {
         return Ok(None);
     }
+
     meta.retain(|(name, _)| value(&edit.meta, name).is_none());
     meta.extend_from_slice(&edit.meta);
     let bytes = shown_bytes(&meta);
@@ -127,7 +133,6 @@ fn new_meta(
             "meta of {bytes} bytes: expected at most {META_BYTES_MAX}"
         )));
     }
-    serde_json::to_string(&meta)
-        .map(Some)
-        .map_err(|error| StoreError::Invalid(error.to_string()))
+
+    meta_json(&meta).map(Some)
 }

@@ -13,22 +13,25 @@ use hourhand_store::{IdMemory, JobIds, JobRef, KeptId, StoreError};
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::tx::{LaneNumbers, Tx};
-use crate::tables::finish::{count_remembered, forget};
+use crate::tables::finish::forget;
 use crate::tables::holders::Holder;
 
 #[async_trait]
 impl JobIds for SqliteStore {
     async fn kept_ids(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<KeptId>, StoreError> {
-        let (queue, id) = (queue.cloned(), id.clone());
+        let queue = queue.cloned();
+        let id = id.clone();
+
         self.database
             .read(move |tx| {
                 let mut kept = Vec::new();
                 for queue in super::view::queues(tx, queue.as_ref())? {
-                    let Some(number) = tx.find_queue(&queue)? else {
-                        continue;
-                    };
-                    let owner = owner(tx, number, &id)?.filter(|owner| !owner.has_left(tx));
-                    kept.extend(owner.and_then(|owner| owner.kept(tx, queue)));
+                    if let Some(queue_id) = tx.find_queue(&queue)?
+                        && let Some(holder) = owner(tx, queue_id, &id)?
+                        && !holder.has_left(tx)
+                    {
+                        kept.extend(holder.kept(tx, queue));
+                    }
                 }
                 Ok(kept)
             })
@@ -39,44 +42,53 @@ impl JobIds for SqliteStore {
         let ids = ids.to_vec();
         self.database
             .write(Durable::Yes, move |tx| {
-                let mut freed = Vec::with_capacity(ids.len());
-                for JobRef { queue, id } in &ids {
-                    let queue = tx.find_queue(queue)?;
-                    let lead = queue.map(|queue| lead(tx, queue, id)).transpose()?.flatten();
-                    let remembered =
-                        matches!(lead, Some(Lead::Remembered { until_ms, .. }) if until_ms > tx.now_ms);
-                    if let Some(queue) = queue {
-                        forget(tx, queue, id.as_str())?;
-                    }
-                    freed.push(remembered);
-                }
-                Ok(freed)
+                ids.iter().map(|job| free_remembered_id(tx, job)).collect()
             })
             .await
     }
 }
 
-/// How long to remember the id of a job that ends without a runner: by the job's `id_until`, or else `usual`.
-pub(crate) fn memory_of(tx: &Tx<'_>, record: u64, usual: IdMemory) -> Result<IdMemory, StoreError> {
-    let said =
+/// Forgets the id of a removed job. Returns whether the id was still reserved.
+fn free_remembered_id(tx: &Tx<'_>, job: &JobRef) -> Result<bool, StoreError> {
+    let Some(queue) = tx.find_queue(&job.queue)? else {
+        return Ok(false);
+    };
+
+    let was_reserved = match lead(tx, queue, &job.id)? {
+        Some(Lead::Remembered { until_ms, .. }) => until_ms > tx.now_ms,
+        _ => false,
+    };
+    forget(tx, queue, job.id.as_str())?;
+    Ok(was_reserved)
+}
+
+/// How long to remember the id of a job that ends without a runner: by the job's `id_until`, or
+/// else `fallback`.
+pub(crate) fn memory_of(
+    tx: &Tx<'_>,
+    record: u64,
+    fallback: IdMemory,
+) -> Result<IdMemory, StoreError> {
+    let sql =
         "SELECT meta, enqueued_ms FROM jobs WHERE record = ?1 AND meta LIKE '%hourhand.id_until%'";
-    let known = tx.row(said, [record], |row| {
+    let stored = tx.row(sql, [record], |row| {
         Ok((row.get::<_, String>(0)?, row.get::<_, u64>(1)?))
     })?;
-    let Some((meta, enqueued_ms)) = known else {
-        return Ok(usual);
+    let Some((meta, enqueued_ms)) = stored else {
+        return Ok(fallback);
     };
+
     let meta: Vec<(String, String)> = serde_json::from_str(&meta).unwrap_or_default();
     let age_ms = id_until(&meta).map(|until| until.stays_ms(enqueued_ms, tx.now_ms));
     Ok(IdMemory {
-        age_ms: age_ms.unwrap_or(usual.age_ms),
-        ..usual
+        age_ms: age_ms.unwrap_or(fallback.age_ms),
+        ..fallback
     })
 }
 
 /// What an id resolves to.
 pub(crate) enum Lead {
-    /// A record. `lasting` is true if the id is the job's lasting name, `<id>~<record>`.
+    /// A stored job. The flag is true if the id is the job's lasting name, `<id>~<record>`.
     Record { record: u64, lasting: bool },
     /// A finished job whose record is gone.
     Remembered {
@@ -88,35 +100,42 @@ pub(crate) enum Lead {
 
 /// Resolves an id in a queue.
 pub(crate) fn lead(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Lead>, StoreError> {
-    let found = tx.row(
-        "SELECT record, state, due_ms, forget_ms FROM ids WHERE queue = ?1 AND id = ?2",
-        (queue, id.as_str()),
-        |row| {
-            let state = row.get::<_, Option<String>>(1)?;
-            Ok((
-                row.get::<_, Option<u64>>(0)?,
-                state,
-                row.get(2)?,
-                row.get(3)?,
-            ))
-        },
-    )?;
-    if let Some((record, state, due_ms, until_ms)) = found {
-        let state = state.as_deref().and_then(finished_state);
-        return Ok(match (record, state, due_ms, until_ms) {
-            (Some(record), ..) => Some(Lead::Record {
-                record,
-                lasting: false,
-            }),
-            (None, Some(state), Some(due_ms), Some(until_ms)) => Some(Lead::Remembered {
-                state,
-                due_ms,
-                until_ms,
-            }),
-            _ => None,
-        });
+    let sql = "SELECT record, state, due_ms, forget_ms FROM ids WHERE queue = ?1 AND id = ?2";
+    match tx.row(sql, (queue, id.as_str()), read_id_row)? {
+        Some(resolved) => Ok(resolved),
+        None => resolve_by_record_number(tx, queue, id),
     }
-    // Generated ids and lasting names have no entry in `ids`. They contain the record's number.
+}
+
+/// Reads a row of `ids`; `None` if it is damaged.
+fn read_id_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<Lead>> {
+    let letter: Option<String> = row.get(1)?;
+    let state = letter.as_deref().and_then(finished_state);
+    let record = row.get(0)?;
+    let due_ms = row.get(2)?;
+    let until_ms = row.get(3)?;
+
+    Ok(match (record, state, due_ms, until_ms) {
+        (Some(record), ..) => Some(Lead::Record {
+            record,
+            lasting: false,
+        }),
+        (None, Some(state), Some(due_ms), Some(until_ms)) => Some(Lead::Remembered {
+            state,
+            due_ms,
+            until_ms,
+        }),
+        _ => None,
+    })
+}
+
+/// Resolves a generated id or a lasting name. They have no row in `ids`, but contain the record's
+/// number.
+fn resolve_by_record_number(
+    tx: &Tx<'_>,
+    queue: i64,
+    id: &JobId,
+) -> Result<Option<Lead>, StoreError> {
     let Some(record) = named_record(id) else {
         return Ok(None);
     };
@@ -125,11 +144,20 @@ pub(crate) fn lead(tx: &Tx<'_>, queue: i64, id: &JobId) -> Result<Option<Lead>, 
         (record, queue),
         |row| Ok((row.get::<_, String>(0)?, row.get::<_, bool>(1)?)),
     )?;
-    let Some((own, given)) = job else {
+    let Some((stored_id, is_given)) = job else {
         return Ok(None);
     };
-    let lasting = JobId::new(&own).is_ok_and(|own| lasting_name(&own, record) == *id);
-    Ok((lasting || !given && own == id.as_str()).then_some(Lead::Record { record, lasting }))
+
+    let is_lasting_name =
+        JobId::new(&stored_id).is_ok_and(|stored_id| lasting_name(&stored_id, record) == *id);
+    let is_generated_id = !is_given && stored_id == id.as_str();
+    if !is_lasting_name && !is_generated_id {
+        return Ok(None);
+    }
+    Ok(Some(Lead::Record {
+        record,
+        lasting: is_lasting_name,
+    }))
 }
 
 /// The job that has an id, or had it last.
@@ -169,36 +197,48 @@ impl Owner {
     pub(crate) fn until_ms(&self) -> Option<u64> {
         match self {
             Self::Job { lasting: true, .. } => None,
-            Self::Job { job, .. } => Some(job.row.past.as_ref()?.end.as_ref()?.forget_ms),
+            Self::Job { job, .. } => Some(job.row.end()?.forget_ms),
             Self::Remembered { until_ms, .. } => Some(*until_ms),
         }
     }
 
     /// Whether the id is free now.
     pub(crate) fn has_left(&self, tx: &Tx<'_>) -> bool {
-        matches!(self, Self::Job { job, lasting: false } if job.frees_id(tx))
-            || self
-                .until_ms()
-                .is_some_and(|until_ms| until_ms <= tx.now_ms)
+        if let Self::Job {
+            job,
+            lasting: false,
+        } = self
+            && job.frees_id(tx)
+        {
+            return true;
+        }
+        self.until_ms()
+            .is_some_and(|until_ms| until_ms <= tx.now_ms)
     }
 
+    pub(crate) fn state(&self, tx: &Tx<'_>) -> State {
+        match self {
+            Self::Job { job, .. } => job.row.state(tx),
+            Self::Remembered { state, .. } => *state,
+        }
+    }
+
+    pub(crate) fn due_ms(&self) -> u64 {
+        match self {
+            Self::Job { job, .. } => job.row.due_ms(),
+            Self::Remembered { due_ms, .. } => *due_ms,
+        }
+    }
+
+    /// Describes the reservation of the id; `None` unless a finished job reserves it.
     fn kept(self, tx: &Tx<'_>, queue: Name) -> Option<KeptId> {
         let until_ms = self.until_ms()?;
-        Some(match self {
-            Self::Job { job, .. } => KeptId {
-                queue,
-                state: job.row.state(tx),
-                due_ms: job.row.due_ms(),
-                until_ms,
-                has_record: true,
-            },
-            Self::Remembered { state, due_ms, .. } => KeptId {
-                queue,
-                state,
-                due_ms,
-                until_ms,
-                has_record: false,
-            },
+        Some(KeptId {
+            queue,
+            state: self.state(tx),
+            due_ms: self.due_ms(),
+            until_ms,
+            has_record: matches!(self, Self::Job { .. }),
         })
     }
 }
@@ -210,11 +250,7 @@ pub(crate) fn bind_id(
     id: &JobId,
     record: u64,
 ) -> Result<bool, StoreError> {
-    let forgotten = tx.exec(
-        "DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record IS NULL",
-        (lane.queue, id.as_str()),
-    )?;
-    count_remembered(tx, -(forgotten as i64), id.as_str())?;
+    forget(tx, lane.queue, id.as_str())?;
     tx.exec(
         "INSERT OR REPLACE INTO ids (queue, id, record, ns) VALUES (?1, ?2, ?3, ?4)",
         (lane.queue, id.as_str(), record, tx.ns),
@@ -222,14 +258,15 @@ pub(crate) fn bind_id(
     note_lookalike(tx, id)
 }
 
-/// Notes that a chosen id looks like a generated one. Returns whether it does.
+/// Flags the namespace if a chosen id looks like a generated one, so that generated ids are checked
+/// for collisions. Returns whether the id looks so.
 pub(crate) fn note_lookalike(tx: &Tx<'_>, id: &JobId) -> Result<bool, StoreError> {
-    let lookalike = generated_record(id).is_some();
-    if lookalike {
+    let looks_generated = generated_record(id).is_some();
+    if looks_generated {
         tx.exec(
             "UPDATE namespaces SET lookalikes = 1 WHERE ns = ?1",
             [tx.ns],
         )?;
     }
-    Ok(lookalike)
+    Ok(looks_generated)
 }

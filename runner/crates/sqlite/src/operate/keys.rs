@@ -10,6 +10,7 @@ use super::counts::due_since;
 use super::view::view_job;
 use crate::SqliteStore;
 use crate::file::tx::Tx;
+use crate::tables::lanes::parse_lane;
 
 /// The due jobs of the gate ?1 at the time ?2, as the end of a query.
 const DUE: &str = "FROM lines WHERE gate = ?1 AND later IN (0, 1) AND due_ms <= ?2";
@@ -20,6 +21,7 @@ impl JobKeys for SqliteStore {
         if names.is_empty() {
             return Ok(Vec::new());
         }
+
         let names = names.to_vec();
         self.database
             .read(|tx| {
@@ -51,7 +53,8 @@ impl JobKeys for SqliteStore {
         queue: Option<&Name>,
         cursor: &str,
     ) -> Result<Page<KeyRef>, StoreError> {
-        let (queue, from) = (queue.cloned(), format!("o{cursor}"));
+        let queue = queue.cloned();
+        let from = format!("o{cursor}");
         self.database
             .read(move |tx| held(tx, queue.as_ref(), from))
             .await
@@ -63,14 +66,16 @@ impl JobKeys for SqliteStore {
         cursor: &str,
         samples: Option<usize>,
     ) -> Result<BacklogStep, StoreError> {
-        let (queue, from) = (queue.cloned(), cursor.to_owned());
+        let queue = queue.cloned();
+        let from = cursor.to_owned();
         self.database
             .read(move |tx| backlog(tx, queue.as_ref(), from, samples))
             .await
     }
 }
 
-/// `None` if the key's queue or lane does not exist.
+/// The gate of an ordering key (`o…`) or a limit key (`l…`). `None` if the key's queue or lane does
+/// not exist.
 fn gate_of(
     tx: &Tx<'_>,
     KeyRef { queue, kind, key }: &KeyRef,
@@ -78,72 +83,76 @@ fn gate_of(
     let Some(kind) = kind else {
         return Ok(tx.find_queue(queue)?.map(|queue| format!("o{queue}/{key}")));
     };
-    let lane = tx.find_lane(
-        &Lane {
-            queue: queue.clone(),
-            kind: kind.clone(),
-        }
-        .for_keys(),
-    )?;
-    Ok(lane.map(|numbers| format!("l{}/{key}", numbers.lane)))
+
+    let lane = Lane {
+        queue: queue.clone(),
+        kind: kind.clone(),
+    };
+    let row_ids = tx.find_lane(&lane.for_keys())?;
+    Ok(row_ids.map(|row_ids| format!("l{}/{key}", row_ids.lane)))
 }
 
 /// The key of a gate with a job in this lane. `None` if that is of another namespace.
 fn key_of(tx: &Tx<'_>, gate: &str, lane: i64) -> Result<Option<KeyRef>, StoreError> {
-    let names =
-        "SELECT name, kind FROM lanes JOIN queues USING (queue) WHERE lane = ?1 AND ns = ?2";
-    let names = tx.row(names, (lane, tx.ns), |row| {
+    let sql = "SELECT name, kind FROM lanes JOIN queues USING (queue) WHERE lane = ?1 AND ns = ?2";
+    let names = tx.row(sql, (lane, tx.ns), |row| {
         Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?))
     })?;
-    Ok(names.and_then(|(queue, kind)| {
-        let kind = gate
-            .starts_with('l')
-            .then_some(served_kind(&Name::new(&kind).ok()?).into_owned());
-        Some(KeyRef {
-            queue: Name::new(&queue).ok()?,
-            kind,
-            key: gate.split_once('/')?.1.to_owned(),
-        })
+    let Some(lane) = names.and_then(|(queue, kind)| parse_lane(&queue, &kind)) else {
+        return Ok(None);
+    };
+    let Some((_, key)) = gate.split_once('/') else {
+        return Ok(None);
+    };
+
+    let is_limit_key = gate.starts_with('l');
+    Ok(Some(KeyRef {
+        queue: lane.queue,
+        kind: is_limit_key.then(|| served_kind(&lane.kind).into_owned()),
+        key: key.to_owned(),
     }))
 }
 
-/// The jobs with a place in a gate, then those of its line.
+/// The jobs that hold a gate's key, then those that wait for it.
 fn first_records(tx: &Tx<'_>, gate: &str, limit: usize) -> Result<Vec<u64>, StoreError> {
     let mut records = tx.rows(
         "SELECT record FROM places WHERE gate = ?1 LIMIT ?2",
         (gate, limit),
         |row| row.get(0),
     )?;
+
     let line = "SELECT record FROM lines WHERE gate = ?1 ORDER BY later, due_ms, place LIMIT ?2";
-    records.extend(tx.rows(line, (gate, limit - records.len()), |row| {
-        row.get::<_, u64>(0)
-    })?);
+    let remaining = limit - records.len();
+    records.extend(tx.rows(line, (gate, remaining), |row| row.get::<_, u64>(0))?);
     Ok(records)
 }
 
+/// The counts of a key's jobs, and its first job. `None` if the key has no jobs.
 fn seen(tx: &Tx<'_>, name: KeyRef) -> Result<Option<KeySeen>, StoreError> {
     let Some(gate) = gate_of(tx, &name)? else {
         return Ok(None);
     };
-    let opening = "SELECT record, at_ms > max(due_ms, ?2) FROM openings WHERE gate = ?1";
-    let first = match tx.row(opening, (&gate, tx.now_ms), |row| {
+
+    let sql = "SELECT record, at_ms > max(due_ms, ?2) FROM openings WHERE gate = ?1";
+    let opening = tx.row(sql, (&gate, tx.now_ms), |row| {
         Ok((row.get(0)?, row.get(1)?))
-    })? {
-        None => first_records(tx, &gate, 1)?
-            .first()
-            .map(|record| (*record, false)),
-        open => open,
-    };
-    let Some((record, is_over_rate)) = first else {
-        return Ok(None);
+    })?;
+    let (record, is_over_rate) = match opening {
+        Some(opening) => opening,
+        None => match first_records(tx, &gate, 1)?.first() {
+            Some(&record) => (record, false),
+            None => return Ok(None),
+        },
     };
     let Some(JobView { job, state, .. }) = view_job(tx, record)? else {
         return Ok(None);
     };
-    let has_run = tx.number("SELECT 1 FROM jobs_that_ran WHERE record = ?1", [record])? > 0;
+
+    let has_run = tx.exists("SELECT 1 FROM jobs_that_ran WHERE record = ?1", [record])?;
     let waiting = tx.number("SELECT count(*) FROM lines WHERE gate = ?1", [&gate])?;
     let due = tx.number(&format!("SELECT count(*) {DUE}"), (&gate, tx.now_ms))?;
-    let oldest_due_ms = due_since(tx, "due_ms", DUE, (&gate, tx.now_ms))?;
+    let oldest_due_ms = due_since(tx, "due_ms", DUE, [&gate, &tx.now_ms])?;
+
     let first = FirstJob {
         id: job.id,
         kind: job.kind,
@@ -160,112 +169,123 @@ fn seen(tx: &Tx<'_>, name: KeyRef) -> Result<Option<KeySeen>, StoreError> {
     }))
 }
 
-/// What the gates of one queue, or of all, begin with, in order. Those of ordering keys come last.
+/// The sorted prefixes of the gates of one queue, or of all. That of ordering keys comes last.
 fn starts_of(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<String>, StoreError> {
     let Some(queue) = queue else {
         return Ok(vec!["l".to_owned(), "o".to_owned()]);
     };
+
     let starts = "SELECT 'l' || lane || '/' FROM lanes WHERE queue = ?1 AND lane < 0 \
                   UNION SELECT 'o' || queue || '/' FROM queues WHERE queue = ?1 ORDER BY 1";
     tx.rows(starts, [tx.find_queue(queue)?], |row| row.get(0))
 }
 
-/// The gate, lane and record of a waiting job: `skip` jobs after `from`, among the gates that begin with `start`.
+/// A row of `lines`.
+struct JobWaitingForKey {
+    gate: String,
+    lane: i64,
+    record: u64,
+}
+
+/// The waiting job `skip` jobs after the gate `from`, among the gates that begin with `prefix`.
 fn line_at(
     tx: &Tx<'_>,
-    start: &str,
+    prefix: &str,
     from: &str,
     skip: u64,
-) -> Result<Option<(String, i64, u64)>, StoreError> {
+) -> Result<Option<JobWaitingForKey>, StoreError> {
     let line = "SELECT gate, lane, record FROM lines WHERE gate >= max(?1, ?2) AND gate < ?1 || X'FF' \
                 ORDER BY gate LIMIT 1 OFFSET ?3";
-    tx.row(line, (start, from, skip), |row| {
-        Ok((row.get(0)?, row.get(1)?, row.get(2)?))
+    tx.row(line, (prefix, from, skip), |row| {
+        Ok(JobWaitingForKey {
+            gate: row.get(0)?,
+            lane: row.get(1)?,
+            record: row.get(2)?,
+        })
     })
 }
 
+/// A page of the ordering keys whose due jobs wait behind a job that is not running.
 fn held(tx: &Tx<'_>, queue: Option<&Name>, mut from: String) -> Result<Page<KeyRef>, StoreError> {
     let mut page = Page {
         items: Vec::new(),
         cursor: None,
     };
-    let Some(start) = starts_of(tx, queue)?.pop() else {
+    let Some(prefix) = starts_of(tx, queue)?.pop() else {
         return Ok(page);
     };
-    let place = "SELECT gate, record FROM places WHERE gate >= max(?1, ?2) AND gate < ?1 || X'FF' ORDER BY gate LIMIT 1";
-    let is_held = format!(
+    let next_holder = "SELECT gate, record FROM places WHERE gate >= max(?1, ?2) AND gate < ?1 || X'FF' ORDER BY gate LIMIT 1";
+    let is_held_sql = format!(
         "SELECT 1 {DUE} AND NOT EXISTS (SELECT 1 FROM leases WHERE leases.record = ?3) LIMIT 1"
     );
-    // Places and lines take turns, and each skips the keys that only the other has.
+
+    // A merge join of `places` and `lines`: each skips the keys that only the other has.
     for _ in 0..HELD_STEP {
-        let holder = tx.row(place, (&start, &from), |row| {
+        let holder = tx.row(next_holder, (&prefix, &from), |row| {
             Ok((row.get::<_, String>(0)?, row.get::<_, u64>(1)?))
         })?;
         let Some((gate, record)) = holder else {
             return Ok(page);
         };
-        let Some((waiting, lane, _)) = line_at(tx, &start, &gate, 0)? else {
+        let Some(waiting) = line_at(tx, &prefix, &gate, 0)? else {
             return Ok(page);
         };
-        if waiting == gate && tx.number(&is_held, (&gate, tx.now_ms, record))? > 0 {
-            page.items.extend(key_of(tx, &gate, lane)?);
+        if waiting.gate != gate {
+            from = waiting.gate;
+            continue;
         }
-        from = if waiting == gate {
-            after(&gate)
-        } else {
-            waiting
-        };
+
+        if tx.exists(&is_held_sql, (&gate, tx.now_ms, record))? {
+            page.items.extend(key_of(tx, &gate, waiting.lane)?);
+        }
+        from = after(&gate);
     }
+
     page.cursor = from.strip_prefix('o').map(str::to_owned);
     Ok(page)
 }
 
+/// A page of keys with their numbers of due jobs. With `samples`, it visits only the key of every
+/// n-th waiting job, so that about that many keys are read in all.
 fn backlog(
     tx: &Tx<'_>,
     queue: Option<&Name>,
     mut from: String,
     samples: Option<usize>,
 ) -> Result<BacklogStep, StoreError> {
-    let jobs = "SELECT ifnull(sum(max(jobs, 0)), 0) FROM lanes WHERE lane < 0 AND queue = ifnull(?1, queue)";
-    let jobs = tx.number(
-        jobs,
-        [queue
-            .map(|queue| tx.find_queue(queue))
-            .transpose()?
-            .flatten()],
-    )?;
-    let stride = samples.map_or(1, |samples| jobs.div_ceil(samples as u64).max(1));
-    let (mut items, mut left) = (Vec::new(), BACKLOG_STEP);
-    for start in starts_of(tx, queue)? {
-        while let Some((gate, lane, record)) = line_at(tx, &start, &from, stride - 1)? {
-            if left == 0 {
-                return Ok(BacklogStep {
-                    page: Page {
-                        items,
-                        cursor: Some(from),
-                    },
-                    stride,
-                });
+    let queue_id = match queue {
+        Some(queue) => tx.find_queue(queue)?,
+        None => None,
+    };
+    let sql = "SELECT ifnull(sum(max(jobs, 0)), 0) FROM lanes WHERE lane < 0 AND queue = ifnull(?1, queue)";
+    let keyed_jobs = tx.number(sql, [queue_id])?;
+    let stride = samples.map_or(1, |samples| keyed_jobs.div_ceil(samples as u64).max(1));
+
+    let mut page = Page {
+        items: Vec::new(),
+        cursor: None,
+    };
+    let mut keys_left = BACKLOG_STEP;
+    for prefix in starts_of(tx, queue)? {
+        while let Some(job) = line_at(tx, &prefix, &from, stride - 1)? {
+            if keys_left == 0 {
+                page.cursor = Some(from);
+                return Ok(BacklogStep { page, stride });
             }
+
             // A job without a key may have a gate of its own.
-            if let Some(name) =
-                key_of(tx, &gate, lane)?.filter(|name| name.key != format!("~{record}"))
+            if let Some(name) = key_of(tx, &job.gate, job.lane)?
+                && name.key != format!("~{}", job.record)
             {
-                items.push((
-                    name,
-                    tx.number(&format!("SELECT count(*) {DUE}"), (&gate, tx.now_ms))?,
-                ));
+                let due = tx.number(&format!("SELECT count(*) {DUE}"), (&job.gate, tx.now_ms))?;
+                page.items.push((name, due));
             }
-            (from, left) = (after(&gate), left - 1);
+
+            from = after(&job.gate);
+            keys_left -= 1;
         }
     }
-    Ok(BacklogStep {
-        page: Page {
-            items,
-            cursor: None,
-        },
-        stride,
-    })
+    Ok(BacklogStep { page, stride })
 }
 
 /// The first text after a gate: a key has no control characters.

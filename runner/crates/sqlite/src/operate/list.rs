@@ -15,8 +15,9 @@ use hourhand_store::{FindJobs, JobRef, Life, ListQuery, Page, StoreError};
 
 use super::view::{locate, queues, view_job};
 use crate::SqliteStore;
-use crate::file::tx::Tx;
-use crate::tables::rows::PastRow;
+use crate::file::tx::{SQL_INTEGER_MAX, Tx};
+use crate::tables::lanes::read_lane;
+use crate::tables::rows::{LANE_PARTS, PastRow};
 
 /// Most entries that are read from one source at a time.
 const CHUNK_MAX: usize = 256;
@@ -44,7 +45,9 @@ struct Step {
 #[async_trait]
 impl FindJobs for SqliteStore {
     async fn find(&self, queue: Option<&Name>, id: &JobId) -> Result<Vec<JobView>, StoreError> {
-        let (queue, id) = (queue.cloned(), id.clone());
+        let queue = queue.cloned();
+        let id = id.clone();
+
         self.database
             .read(move |tx| {
                 let mut found = Vec::new();
@@ -63,30 +66,34 @@ impl FindJobs for SqliteStore {
     }
 
     async fn list(&self, query: &ListQuery) -> Result<Page<JobView>, StoreError> {
-        let Some(from) = begin(query, exact_number)? else {
+        let Some((phase, after)) = begin(query, exact_number)? else {
             return Ok(Page {
                 items: Vec::new(),
                 cursor: None,
             });
         };
+
         let query = query.clone();
-        self.database.read(move |tx| page(tx, &query, from)).await
+        self.database
+            .read(move |tx| page(tx, &query, phase, after))
+            .await
     }
 
     async fn life(&self, job: &JobRef) -> Result<Option<Life>, StoreError> {
         let job = job.clone();
-        let marks = |past: PastRow| Life {
-            has_run: past.started,
-            was_requeued: past.requeued,
-        };
         self.database
             .read(move |tx| {
                 let Some(record) = locate(tx, &job)? else {
                     return Ok(None);
                 };
-                Ok(Some(
-                    PastRow::load(tx, record)?.map(marks).unwrap_or_default(),
-                ))
+                let life = match PastRow::load(tx, record)? {
+                    Some(past) => Life {
+                        has_run: past.started,
+                        was_requeued: past.requeued,
+                    },
+                    None => Life::default(),
+                };
+                Ok(Some(life))
             })
             .await
     }
@@ -95,52 +102,59 @@ impl FindJobs for SqliteStore {
 fn page(
     tx: &Tx<'_>,
     query: &ListQuery,
-    (phase, after): (Phase, Option<Position>),
+    phase: Phase,
+    after: Option<Position>,
 ) -> Result<Page<JobView>, StoreError> {
-    let step = match phase {
+    let chunk = match phase {
         Phase::Waiting => waiting_step(tx, query, after)?,
         Phase::Running => running_step(tx, query, after)?,
         Phase::Finished => finished_step(tx, query, after)?,
     };
-    let (mut items, mut bytes, mut looked) = (Vec::new(), 0, 0_usize);
-    for entry in &step.entries {
+
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let mut visited = 0;
+    for entry in &chunk.entries {
         if bytes >= PAGE_BYTES || items.len() == query.limit {
             break;
         }
-        looked += 1;
+        visited += 1;
+
         let Some(view) = view_job(tx, entry.record)? else {
             continue;
         };
         bytes += view.job.payload.len();
-        items.extend(Some(view).filter(|view| wanted(view, query)));
+        if wanted(&view, query) {
+            items.push(view);
+        }
     }
-    let has_more = step.more || looked < step.entries.len();
-    let last = looked
-        .checked_sub(1)
-        .filter(|_| has_more)
-        .map(|last| step.entries[last].position);
-    let cursor = cursor_behind(phase, last, query);
+
+    let has_more = chunk.more || visited < chunk.entries.len();
+    let resume_after = match chunk.entries[..visited].last() {
+        Some(last) if has_more => Some(last.position),
+        _ => None,
+    };
+    let cursor = cursor_behind(phase, resume_after, query);
     Ok(Page { items, cursor })
 }
 
-/// The lanes that the query wants.
+/// The row ids of the lanes that match the query.
 fn lanes(tx: &Tx<'_>, query: &ListQuery) -> Result<Vec<i64>, StoreError> {
     let rows = tx.rows(
         "SELECT lane, name, kind FROM queues JOIN lanes USING (queue) WHERE ns = ?1",
         [tx.ns],
-        |row| {
-            Ok((
-                row.get(0)?,
-                row.get::<_, String>(1)?,
-                row.get::<_, String>(2)?,
-            ))
-        },
+        read_lane,
     )?;
-    let fits = |(lane, queue, kind): (i64, String, String)| {
-        let (queue, kind) = (Name::new(&queue).ok()?, Name::new(&kind).ok()?);
-        lane_wanted(&queue, &kind, query).then_some(lane)
-    };
-    Ok(rows.into_iter().filter_map(fits).collect())
+
+    let mut matching = Vec::new();
+    for row in rows {
+        if let Some(lane) = row.to_lane()
+            && lane_wanted(&lane.queue, &lane.kind, query)
+        {
+            matching.push(row.row_id);
+        }
+    }
+    Ok(matching)
 }
 
 fn waiting_step(
@@ -153,26 +167,28 @@ fn waiting_step(
     let first = if wants(State::Ready) {
         (0, 0)
     } else {
-        (tx.now_ms, u64::MAX >> 1)
+        (tx.now_ms, SQL_INTEGER_MAX)
     };
-    let to_ms = if wants(State::Scheduled) {
-        u64::MAX >> 1
+    let until_ms = if wants(State::Scheduled) {
+        SQL_INTEGER_MAX
     } else {
         tx.now_ms
     };
     let from = after.unwrap_or(first).max(first);
+
     let lanes = lanes(tx, query)?;
     let sources: Vec<(i64, u8)> = lanes
         .iter()
-        .flat_map(|lane| (1..=4).map(|part| (*lane, part)))
+        .flat_map(|lane| LANE_PARTS.map(|part| (*lane, part)))
         .collect();
-    let every = if skips_untried(query) { MILESTONE } else { 1 };
+
+    let untried_stride = if skips_untried(query) { MILESTONE } else { 1 };
     let read = |(lane, part): (i64, u8), (due_ms, place): Position, limit: usize| {
         tx.rows(
             "SELECT due_ms, place, record FROM waiting \
              WHERE lane = ?1 AND part = ?2 AND (due_ms, place) > (?3, ?4) AND due_ms <= ?5 \
              AND (attempt > 0 OR record % ?7 = 0) ORDER BY due_ms, place LIMIT ?6",
-            (lane, part, due_ms, place, to_ms, limit, every),
+            (lane, part, due_ms, place, until_ms, limit, untried_stride),
             |row| {
                 Ok(Entry {
                     position: (row.get(0)?, row.get(1)?),
@@ -181,13 +197,9 @@ fn waiting_step(
             },
         )
     };
-    merged(
-        &sources,
-        from,
-        entries_of(Phase::Waiting, query),
-        Reverse,
-        read,
-    )
+
+    let limit = entries_of(Phase::Waiting, query);
+    merged(&sources, from, limit, Reverse, read)
 }
 
 fn finished_step(
@@ -204,7 +216,8 @@ fn finished_step(
         .iter()
         .flat_map(|lane| states.iter().map(|state| (*lane, *state)))
         .collect();
-    let since_ms = query.since_ms.unwrap_or(0).min(u64::MAX >> 1);
+
+    let since_ms = query.since_ms.unwrap_or(0).min(SQL_INTEGER_MAX);
     let read = |(lane, state): (i64, &str), (ended_ms, record): Position, limit: usize| {
         tx.rows(
             "SELECT ended_ms, record FROM past \
@@ -219,14 +232,10 @@ fn finished_step(
             },
         )
     };
-    let from = after.unwrap_or((u64::MAX >> 1, u64::MAX >> 1));
-    merged(
-        &sources,
-        from,
-        entries_of(Phase::Finished, query),
-        |entry| entry,
-        read,
-    )
+
+    let from = after.unwrap_or((SQL_INTEGER_MAX, SQL_INTEGER_MAX));
+    let limit = entries_of(Phase::Finished, query);
+    merged(&sources, from, limit, |entry| entry, read)
 }
 
 /// Lists leased jobs by record. It can read all leases at once, because the runners' slots bound their number.
@@ -237,11 +246,13 @@ fn running_step(
 ) -> Result<Step, StoreError> {
     let lanes = lanes(tx, query)?;
     let limit = entries_of(Phase::Running, query);
+    let (after_record, _) = after.unwrap_or_default();
     let rows = tx.rows(
         "SELECT record, lane FROM leases WHERE ns = ?1 AND record > ?2 ORDER BY record",
-        (tx.ns, after.unwrap_or((0, 0)).0),
+        (tx.ns, after_record),
         |row| Ok((row.get::<_, u64>(0)?, row.get::<_, i64>(1)?)),
     )?;
+
     let mut entries: Vec<Entry> = rows
         .into_iter()
         .filter(|(_, lane)| lanes.contains(lane))
@@ -250,12 +261,15 @@ fn running_step(
             record,
         })
         .collect();
-    let more = entries.len() > limit;
+    let has_more = entries.len() > limit;
     entries.truncate(limit);
-    Ok(Step { entries, more })
+    Ok(Step {
+        entries,
+        more: has_more,
+    })
 }
 
-/// A source, and how far it is read.
+/// A buffered reader of one sorted source of a merge.
 struct Reading<S> {
     source: S,
     ahead: VecDeque<Entry>,
@@ -275,7 +289,7 @@ fn merged<S: Copy, K: Ord>(
     mut read: impl FnMut(S, Position, usize) -> Result<Vec<Entry>, StoreError>,
 ) -> Result<Step, StoreError> {
     let first_chunk = (limit / sources.len().max(1) + 1).min(CHUNK_MAX);
-    let mut readings: Vec<Reading<S>> = sources
+    let mut readers: Vec<Reading<S>> = sources
         .iter()
         .map(|source| Reading {
             source: *source,
@@ -285,21 +299,24 @@ fn merged<S: Copy, K: Ord>(
             at_end: false,
         })
         .collect();
+
     let mut heap = BinaryHeap::new();
-    for (of, reading) in readings.iter_mut().enumerate() {
-        if let Some(entry) = reading.next(&mut read)? {
-            heap.push((rank(entry), of, entry));
+    for (index, reader) in readers.iter_mut().enumerate() {
+        if let Some(entry) = reader.next(&mut read)? {
+            heap.push((rank(entry), index, entry));
         }
     }
+
     let mut entries = Vec::new();
     while entries.len() < limit
-        && let Some((_, of, entry)) = heap.pop()
+        && let Some((_, index, entry)) = heap.pop()
     {
         entries.push(entry);
-        if let Some(next) = readings[of].next(&mut read)? {
-            heap.push((rank(next), of, next));
+        if let Some(next) = readers[index].next(&mut read)? {
+            heap.push((rank(next), index, next));
         }
     }
+
     Ok(Step {
         entries,
         more: !heap.is_empty(),
@@ -307,6 +324,7 @@ fn merged<S: Copy, K: Ord>(
 }
 
 impl<S: Copy> Reading<S> {
+    /// The source's next entry. Refills an empty buffer with `read`.
     fn next(
         &mut self,
         read: &mut impl FnMut(S, Position, usize) -> Result<Vec<Entry>, StoreError>,

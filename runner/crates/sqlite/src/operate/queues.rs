@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{ManageQueues, Purged, SessionId, StoreError};
+use hourhand_store::{ManageQueues, Purged, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::Durable;
-use crate::file::tx::Tx;
+use crate::file::tx::{SQL_INTEGER_MAX, Tx};
 use crate::tables::finish::drop_record;
 use crate::tables::lane_heads::head;
+use crate::tables::rows::{LANE_PARTS, PositionInLane, delete_waiting};
 
 /// Most jobs that one purge deletes.
 const PURGE_JOBS: u64 = 500;
@@ -21,9 +22,9 @@ impl ManageQueues for SqliteStore {
         let queue = queue.clone();
         self.database
             .write(Durable::Yes, move |tx| {
-                let number = tx.make_queue(&queue)?;
-                tx.exec("UPDATE queues SET paused = 1 WHERE queue = ?1", [number])?;
-                recall_held(tx, number, u64::MAX >> 1).map(drop)
+                let queue_id = tx.make_queue(&queue)?;
+                tx.exec("UPDATE queues SET paused = 1 WHERE queue = ?1", [queue_id])?;
+                recall_held(tx, queue_id, SQL_INTEGER_MAX).map(drop)
             })
             .await
     }
@@ -32,12 +33,13 @@ impl ManageQueues for SqliteStore {
         let queue = queue.clone();
         self.database
             .write(Durable::Yes, move |tx| {
-                let Some(number) = tx.find_queue(&queue)? else {
+                let Some(queue_id) = tx.find_queue(&queue)? else {
                     return Ok(());
                 };
-                tx.exec("UPDATE queues SET paused = 0 WHERE queue = ?1", [number])?;
-                for lane in lanes_of(tx, number)? {
-                    for part in 1..=4 {
+                tx.exec("UPDATE queues SET paused = 0 WHERE queue = ?1", [queue_id])?;
+
+                for lane in lanes_of(tx, queue_id)? {
+                    for part in LANE_PARTS {
                         if let Some(due_ms) = head(tx, lane, part)? {
                             tx.wake_lane(lane, due_ms)?;
                         }
@@ -54,7 +56,7 @@ impl ManageQueues for SqliteStore {
             .write(Durable::Yes, move |tx| {
                 let mark = match mark {
                     Some(mark) => mark,
-                    None => last_place(tx)?,
+                    None => tx.last_sequence_number()?,
                 };
                 purge(tx, &queue, mark)
             })
@@ -62,12 +64,10 @@ impl ManageQueues for SqliteStore {
     }
 
     async fn purge_mark(&self, _: &Name) -> Result<u64, StoreError> {
-        self.database.write(Durable::Yes, last_place).await
+        self.database
+            .write(Durable::Yes, |tx| tx.last_sequence_number())
+            .await
     }
-}
-
-fn last_place(tx: &Tx<'_>) -> Result<u64, StoreError> {
-    tx.number("SELECT last FROM sequence", [])
 }
 
 fn lanes_of(tx: &Tx<'_>, queue: i64) -> Result<Vec<i64>, StoreError> {
@@ -78,27 +78,33 @@ fn lanes_of(tx: &Tx<'_>, queue: i64) -> Result<Vec<i64>, StoreError> {
 
 /// Recalls the prefetched jobs of a queue with a place up to `mark`. Returns their number.
 fn recall_held(tx: &Tx<'_>, queue: i64, mark: u64) -> Result<u64, StoreError> {
-    let held = "ns = ?1 AND (due_ms > ?2 OR for_key) AND lane IN (SELECT lane FROM lanes WHERE queue = ?3) AND place <= ?4";
+    let is_prefetched = "ns = ?1 AND (due_ms > ?2 OR for_key) AND lane IN (SELECT lane FROM lanes WHERE queue = ?3) AND place <= ?4";
+    let params = (tx.ns, tx.now_ms, queue, mark);
+
     let sessions = tx.rows(
-        &format!("SELECT DISTINCT session FROM leases WHERE {held} AND recall IS NULL"),
-        (tx.ns, tx.now_ms, queue, mark),
+        &format!("SELECT DISTINCT session FROM leases WHERE {is_prefetched} AND recall IS NULL"),
+        params,
         |row| row.get::<_, String>(0),
     )?;
     tx.exec(
-        &format!("UPDATE leases SET recall = 'r' WHERE {held} AND recall IS NULL"),
-        (tx.ns, tx.now_ms, queue, mark),
+        &format!("UPDATE leases SET recall = 'r' WHERE {is_prefetched} AND recall IS NULL"),
+        params,
     )?;
     for session in sessions {
-        tx.wake_session(&SessionId(session.into()))?;
+        tx.wake_session(&session)?;
     }
+
     tx.number(
-        &format!("SELECT count(*) FROM leases WHERE {held}"),
-        (tx.ns, tx.now_ms, queue, mark),
+        &format!("SELECT count(*) FROM leases WHERE {is_prefetched}"),
+        params,
     )
 }
 
-/// A waiting job: lane, part, due time, place and record.
-type Entry = (i64, i64, i64, i64, i64);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    position: PositionInLane,
+    record: i64,
+}
 
 /// Where a purge looks for jobs, in this order. A job without a key may still get one from its handler.
 const PURGED_FROM: [&str; 3] = [
@@ -117,37 +123,45 @@ const LAST_JOBS: &str = "lines CROSS JOIN lanes USING (lane) \
 /// No step lets a job start that a later step would delete. The line of an ordering key is deleted from its end, and the last
 /// jobs of a batch go with its first member.
 fn purge(tx: &Tx<'_>, queue: &Name, mark: u64) -> Result<Purged, StoreError> {
-    let Some(number) = tx.find_queue(queue)? else {
+    let Some(queue_id) = tx.find_queue(queue)? else {
         return Ok(Purged {
             jobs: 0,
             more: false,
             mark,
         });
     };
-    let select = |from: &str, value: i64| {
+    let select = |from: &str, limit_or_record: i64| {
         let sql = format!("SELECT lane, part, due_ms, place, record FROM {from}");
-        tx.rows(&sql, (number, mark, value), |row| Entry::try_from(row))
+        tx.rows(&sql, (queue_id, mark, limit_or_record), |row| {
+            Ok(Entry {
+                position: PositionInLane::from_row(row)?,
+                record: row.get(4)?,
+            })
+        })
     };
+
     let mut purged = 0;
     for from in PURGED_FROM {
-        let mut entries =
-            BTreeSet::from_iter(select(from, PURGE_JOBS.saturating_sub(purged) as i64)?);
-        while let Some((lane, part, due_ms, place, record)) = entries.pop_first() {
+        let limit = PURGE_JOBS.saturating_sub(purged) as i64;
+        let mut entries = BTreeSet::from_iter(select(from, limit)?);
+        while let Some(Entry { position, record }) = entries.pop_first() {
             if tx.uses_gates()? {
                 entries.extend(select(LAST_JOBS, record)?);
             }
-            crate::tables::rows::delete_waiting(tx, lane, part, due_ms, place)?;
-            let id: Option<String> = tx.row(
+
+            delete_waiting(tx, position)?;
+            let given_id: Option<String> = tx.row(
                 "SELECT id FROM jobs WHERE record = ?1 AND given = 1",
                 [record],
                 |row| row.get(0),
             )?;
-            drop_record(tx, record as u64, number, id.as_deref(), None)?;
+            drop_record(tx, record as u64, queue_id, given_id.as_deref(), None)?;
             purged += 1;
         }
     }
+
     // Prefetched jobs count as scheduled. They return when their runners have released them, and are deleted then.
-    let more = purged > 0 || recall_held(tx, number, mark)? > 0;
+    let more = purged > 0 || recall_held(tx, queue_id, mark)? > 0;
     Ok(Purged {
         jobs: purged,
         more,

@@ -4,12 +4,13 @@ use hourhand_core::job::{Blocked, Job, JobView, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::history::{
-    History, LeaseFacts, Owner, StoredJob, finished_state, netstring, read_event, view,
+    History, LeaseFacts, Owner, StoredJob, finished_state, read_event, view,
 };
-use hourhand_store::{JobRef, Lane, StoreError};
+use hourhand_store::{JobRef, StoreError};
 
 use super::ids::{Lead, lead};
 use crate::file::tx::Tx;
+use crate::tables::lanes::parse_lane;
 use crate::tables::rows::{JOB_COLUMNS, LeaseRow, PastRow, read_job};
 use crate::work::heartbeat::runner_of;
 use crate::work::logs::progress;
@@ -23,6 +24,7 @@ pub(crate) fn queues(tx: &Tx<'_>, queue: Option<&Name>) -> Result<Vec<Name>, Sto
     if let Some(queue) = queue {
         return Ok(vec![queue.clone()]);
     }
+
     let names = tx.rows(
         "SELECT name FROM queues WHERE ns = ?1 ORDER BY name",
         [tx.ns],
@@ -45,63 +47,95 @@ pub(crate) fn locate(tx: &Tx<'_>, job: &JobRef) -> Result<Option<u64>, StoreErro
     })
 }
 
-/// Loads a job and its first due time. `None` if it does not exist or is damaged. If a newer job has taken over its id,
-/// the job is returned under its lasting name, `<id>~<record>`.
-fn load_job(tx: &Tx<'_>, record: u64) -> Result<Option<(Job, u64)>, StoreError> {
-    Ok(load_own(tx, record)?.map(|(mut job, due_ms, has_id)| {
-        if !has_id {
-            job.id = lasting_name(&job.id, record);
-        }
-        (job, due_ms)
-    }))
+/// A job with its payload, under its original id.
+pub(crate) struct LoadedJob {
+    pub(crate) job: Job,
+    pub(crate) first_due_ms: u64,
+    /// False if a newer job has taken over the id.
+    pub(crate) owns_id: bool,
+    record: u64,
 }
 
-/// Like `load_job`, but keeps the original id, and also returns whether the job still owns that id.
-pub(crate) fn load_own(tx: &Tx<'_>, record: u64) -> Result<Option<(Job, u64, bool)>, StoreError> {
+impl LoadedJob {
+    /// The job under an id that resolves to it: its own, or else its lasting name, `<id>~<record>`.
+    pub(crate) fn into_addressable_job(mut self) -> Job {
+        if !self.owns_id {
+            self.job.id = lasting_name(&self.job.id, self.record);
+        }
+        self.job
+    }
+}
+
+/// Loads a job. `None` if it does not exist or is damaged.
+pub(crate) fn load_own(tx: &Tx<'_>, record: u64) -> Result<Option<LoadedJob>, StoreError> {
     let sql = format!(
         "SELECT {JOB_COLUMNS}, name, kind, {HAS_LOST_ID} \
          FROM jobs JOIN lanes USING (lane) JOIN queues USING (queue) WHERE record = ?1 AND ns = ?2"
     );
     let read = |row: &rusqlite::Row<'_>| {
-        let (queue, kind) = (row.get::<_, String>(10)?, row.get::<_, String>(11)?);
-        let (Ok(queue), Ok(kind)) = (Name::new(&queue), Name::new(&kind)) else {
+        let queue: String = row.get(10)?;
+        let kind: String = row.get(11)?;
+        let Some(lane) = parse_lane(&queue, &kind) else {
             return Ok(None);
         };
-        let (read, has_lost_id) = (read_job(row, Lane { queue, kind }), row.get::<_, bool>(12)?);
-        Ok(read.map(|(job, due_ms)| (job, due_ms, !has_lost_id)))
+
+        let has_lost_id: bool = row.get(12)?;
+        Ok(read_job(row, lane).map(|(job, first_due_ms)| LoadedJob {
+            job,
+            first_due_ms,
+            owns_id: !has_lost_id,
+            record,
+        }))
     };
     Ok(tx.row(&sql, (record, tx.ns), read)?.flatten())
 }
 
 /// Everything about a job, if it exists.
 pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, StoreError> {
-    let Some((job, due_ms)) = load_job(tx, record)? else {
+    let Some(loaded) = load_own(tx, record)? else {
         return Ok(None);
     };
-    let past = PastRow::load(tx, record)?.map(|past| {
-        let mut rest = &past.history[..];
-        let events = std::iter::from_fn(|| netstring(&mut rest))
-            .filter_map(read_event)
-            .collect();
-        History {
-            state: finished_state(&past.state),
-            attempt: past.attempt,
-            max_attempts: past.max_attempts,
-            crashes: past.crashes,
-            due_ms: past.due_ms,
-            settled: past
-                .settled
-                .map(|(session, token)| Owner { session, token }),
-            result: past.result.unwrap_or_default().into(),
-            events,
-        }
-    });
+    let past = PastRow::load(tx, record)?;
     let lease = LeaseRow::load(tx, record)?;
     let runner = match &lease {
         Some(lease) => runner_of(tx, &lease.session)?,
         None => String::new(),
     };
-    let lease = lease.map(|lease| LeaseFacts {
+    let stored = StoredJob {
+        due_ms: loaded.first_due_ms,
+        job: loaded.into_addressable_job(),
+        past: past.map(to_history),
+        lease: lease.map(to_lease_facts),
+        runner: &runner,
+        reported: progress(tx, record)?,
+    };
+
+    let mut view = view(stored, tx.now_ms);
+    if view.state == State::Ready && view.job.key().is_some() {
+        view.blocked = blocked(tx, record)?;
+    }
+    Ok(Some(view))
+}
+
+fn to_history(past: PastRow) -> History {
+    let events = past.raw_events().filter_map(read_event).collect();
+
+    History {
+        state: finished_state(&past.state),
+        attempt: past.attempt,
+        max_attempts: past.max_attempts,
+        crashes: past.crashes,
+        due_ms: past.due_ms,
+        settled: past
+            .settled
+            .map(|(session, token)| Owner { session, token }),
+        result: past.result.unwrap_or_default().into(),
+        events,
+    }
+}
+
+fn to_lease_facts(lease: LeaseRow) -> LeaseFacts {
+    LeaseFacts {
         owner: Owner {
             session: lease.session,
             token: lease.token,
@@ -112,23 +146,7 @@ pub(crate) fn view_job(tx: &Tx<'_>, record: u64) -> Result<Option<JobView>, Stor
         claimed_ms: lease.claimed_ms,
         for_key: lease.for_key,
         due_ms: lease.due_ms,
-    });
-    let reported = progress(tx, record)?;
-    let mut view = view(
-        StoredJob {
-            job,
-            due_ms,
-            past,
-            lease,
-            runner: &runner,
-            reported,
-        },
-        tx.now_ms,
-    );
-    if view.state == State::Ready && view.job.key().is_some() {
-        view.blocked = blocked(tx, record)?;
     }
-    Ok(Some(view))
 }
 
 /// Whether a due job is blocked by its key, and by which job.
@@ -139,14 +157,16 @@ fn blocked(tx: &Tx<'_>, record: u64) -> Result<Option<Blocked>, StoreError> {
         |row| row.get::<_, String>(0),
     )?;
     let Some(gate) = gate else { return Ok(None) };
+
     // The gate of a batch lets several jobs through.
     let opening =
         "SELECT record, at_ms FROM openings WHERE gate = ?1 ORDER BY record <> ?2 LIMIT 1";
     let first = tx.row(opening, (&gate, record), |row| {
         Ok((row.get::<_, u64>(0)?, row.get::<_, u64>(1)?))
     })?;
-    let by = match first {
+    let blocking_record = match first {
         Some((first, at_ms)) if first == record && at_ms <= tx.now_ms => return Ok(None),
+        // Only the key's rate limit delays the job.
         Some((first, _)) if first == record => None,
         Some((first, _)) => Some(first),
         None => tx.row(
@@ -155,26 +175,28 @@ fn blocked(tx: &Tx<'_>, record: u64) -> Result<Option<Blocked>, StoreError> {
             |row| row.get(0),
         )?,
     };
-    Ok(Some(Blocked {
-        by: by.map(|by| name_of(tx, by)).transpose()?.flatten(),
-    }))
+
+    let by = match blocking_record {
+        Some(record) => name_of(tx, record)?,
+        None => None,
+    };
+    Ok(Some(Blocked { by }))
 }
 
-/// The name that leads to a job.
+/// The id that resolves to a job: its own, or else its lasting name.
 fn name_of(tx: &Tx<'_>, record: u64) -> Result<Option<JobId>, StoreError> {
     let sql =
         format!("SELECT id, {HAS_LOST_ID} FROM jobs JOIN lanes USING (lane) WHERE record = ?1");
-    let Some((id, has_lost_id)) = tx.row(&sql, [record], |row| {
+    let stored = tx.row(&sql, [record], |row| {
         Ok((row.get::<_, String>(0)?, row.get(1)?))
-    })?
-    else {
+    })?;
+    let Some((id, has_lost_id)) = stored else {
         return Ok(None);
     };
-    Ok(JobId::new(&id).ok().map(|id| {
-        if has_lost_id {
-            lasting_name(&id, record)
-        } else {
-            id
-        }
-    }))
+
+    Ok(match JobId::new(&id) {
+        Ok(id) if has_lost_id => Some(lasting_name(&id, record)),
+        Ok(id) => Some(id),
+        Err(_) => None,
+    })
 }

@@ -37,12 +37,16 @@ fn read(tx: &Tx<'_>) -> Result<StoredCanaries, StoreError> {
     Ok(stored.unwrap_or_default())
 }
 
+/// Replaces the record if it still has `version`, and returns the new version. Repeating a
+/// successful call succeeds again.
 fn change(tx: &Tx<'_>, version: u64, record: &str) -> Result<Option<u64>, StoreError> {
-    let known = read(tx)?;
-    if known.version == version + 1 && known.record == record {
-        return Ok(Some(known.version));
+    let stored = read(tx)?;
+    let is_repeat = stored.version == version + 1 && stored.record == record;
+    if is_repeat {
+        return Ok(Some(stored.version));
     }
-    // It may use the disk's reserve, because an abort or a rollback must work in a full store.
+
+    // This may use the disk's reserve, because an abort or a rollback must work in a full store.
     let changed = tx.exec(
         "UPDATE namespaces SET canaries = ?3, canaries_version = ?2 + 1 WHERE ns = ?1 AND canaries_version = ?2",
         (tx.ns, version, record),

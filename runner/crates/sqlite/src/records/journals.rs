@@ -33,12 +33,15 @@ impl Journals for SqliteStore {
         job: &JobRef,
         journal: &StoredJournal,
     ) -> Result<bool, StoreError> {
-        let (job, journal) = (job.clone(), journal.clone());
+        let job = job.clone();
+        let journal = journal.clone();
+
         self.database
             .write(Durable::No, move |tx| {
                 let Some(record) = locate(tx, &job)? else {
                     return Ok(false);
                 };
+
                 insert(tx, record, &journal)?;
                 if let Some(job) = JobRow::load(tx, record)? {
                     count_again(tx, &job, &mut job.past_or_fresh())?;
@@ -55,53 +58,53 @@ impl Journals for SqliteStore {
     ) -> Result<Option<StoredJournal>, StoreError> {
         let job = job.clone();
         self.database
-            .read(move |tx| {
-                let Some(record) = locate(tx, &job)? else { return Ok(None) };
-                tx.row(
-                    "SELECT attempt, at_ms, journal FROM journals WHERE record = ?1 AND attempt = ifnull(?2, attempt) \
-                     AND at_ms > ?3 ORDER BY at_ms DESC, attempt DESC LIMIT 1",
-                    (record, attempt, tx.now_ms.saturating_sub(JOURNAL_MS_MAX)),
-                    |row| {
-                        let journal = Bytes::from(row.get::<_, Vec<u8>>(2)?);
-                        Ok(StoredJournal { attempt: row.get(0)?, at_ms: row.get(1)?, journal })
-                    },
-                )
+            .read(move |tx| match locate(tx, &job)? {
+                Some(record) => load_journal(tx, record, attempt),
+                None => Ok(None),
             })
             .await
     }
 }
 
+/// The journal of this attempt, or the latest one, unless it has expired.
+fn load_journal(
+    tx: &Tx<'_>,
+    record: u64,
+    attempt: Option<u32>,
+) -> Result<Option<StoredJournal>, StoreError> {
+    let sql = "SELECT attempt, at_ms, journal FROM journals WHERE record = ?1 AND attempt = ifnull(?2, attempt) \
+               AND at_ms > ?3 ORDER BY at_ms DESC, attempt DESC LIMIT 1";
+    let cutoff_ms = tx.now_ms.saturating_sub(JOURNAL_MS_MAX);
+
+    tx.row(sql, (record, attempt, cutoff_ms), |row| {
+        let journal = Bytes::from(row.get::<_, Vec<u8>>(2)?);
+        Ok(StoredJournal {
+            attempt: row.get(0)?,
+            at_ms: row.get(1)?,
+            journal,
+        })
+    })
+}
+
 fn put(tx: &Tx<'_>, write: &JournalWrite) -> Result<Settled, StoreError> {
-    let JournalWrite {
-        lease,
-        attempt,
-        journal,
-    } = write;
-    if !tx.has_lease(lease)? {
+    if !tx.has_lease(&write.lease)? {
         return Ok(Settled::Stale);
     }
-    let written = StoredJournal {
-        attempt: *attempt,
+
+    let stored = StoredJournal {
+        attempt: write.attempt,
         at_ms: tx.now_ms,
-        journal: journal.clone(),
+        journal: write.journal.clone(),
     };
-    insert(tx, lease.record, &written)?;
+    insert(tx, write.lease.record, &stored)?;
     Ok(Settled::Done)
 }
 
-fn insert(
-    tx: &Tx<'_>,
-    record: u64,
-    StoredJournal {
-        attempt,
-        at_ms,
-        journal,
-    }: &StoredJournal,
-) -> Result<(), StoreError> {
-    check_room(tx, journal.len() as u64)?;
+fn insert(tx: &Tx<'_>, record: u64, stored: &StoredJournal) -> Result<(), StoreError> {
+    check_room(tx, stored.journal.len() as u64)?;
     tx.exec(
         "INSERT OR REPLACE INTO journals VALUES (?1, ?2, ?3, ?4)",
-        (record, attempt, at_ms, &journal[..]),
+        (record, stored.attempt, stored.at_ms, &stored.journal[..]),
     )
     .map(drop)
 }

@@ -23,11 +23,11 @@ impl MinuteCounts for SqliteStore {
         if minutes.is_empty() {
             return Ok(());
         }
-        let (session, minutes) = (session.clone(), minutes.to_vec());
+
+        let session = session.clone();
+        let minutes = minutes.to_vec();
         self.database
-            .write(Durable::No, move |tx| {
-                count(tx, (&session, number), &minutes)
-            })
+            .write(Durable::No, move |tx| count(tx, &session, number, &minutes))
             .await
     }
 
@@ -41,26 +41,36 @@ fn this_minute(tx: &Tx<'_>) -> u64 {
     tx.now_ms / 60_000
 }
 
-fn count(tx: &Tx<'_>, report: (&SessionId, u64), counts: &[KindMinute]) -> Result<(), StoreError> {
+/// Adds a runner's counts to the stored minutes. A minute ignores a report that it already has.
+fn count(
+    tx: &Tx<'_>,
+    session: &SessionId,
+    report_number: u64,
+    counts: &[KindMinute],
+) -> Result<(), StoreError> {
     let now = this_minute(tx);
     // Delete expired minutes, and future ones, which are from before the clock was set back.
     tx.exec(
         "DELETE FROM minutes WHERE ns = ?1 AND (minute <= ?2 OR minute > ?3)",
         (tx.ns, now.saturating_sub(MINUTES_KEPT), now + 1),
     )?;
+
     let reported: BTreeSet<u64> = counts
         .iter()
         .map(|kind| kind.minute)
         .filter(|minute| is_kept(*minute, now))
         .collect();
     for minute in reported {
-        let known = tx.row(
+        let stored = tx.row(
             "SELECT counts FROM minutes WHERE ns = ?1 AND minute = ?2",
             (tx.ns, minute),
             |row| row.get::<_, String>(0),
         )?;
-        let mut merged = Minute::read(minute, &known.unwrap_or_default());
-        if merged.add(report, counts.iter().filter(|kind| kind.minute == minute)) {
+        let mut merged = Minute::read(minute, &stored.unwrap_or_default());
+
+        let of_minute = counts.iter().filter(|kind| kind.minute == minute);
+        let has_changed = merged.add((session, report_number), of_minute);
+        if has_changed {
             let text = merged.text();
             check_room(tx, text.len() as u64)?;
             tx.exec(
@@ -78,6 +88,7 @@ fn since(tx: &Tx<'_>, minute: u64) -> Result<Vec<KindMinute>, StoreError> {
     if first > now {
         return Ok(Vec::new());
     }
+
     let minutes = tx.rows(
         "SELECT minute, counts FROM minutes WHERE ns = ?1 AND minute BETWEEN ?2 AND ?3 ORDER BY minute",
         (tx.ns, first, now),

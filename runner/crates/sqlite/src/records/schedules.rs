@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::records::schedules::{SCHEDULES_MAX, check_changes, too_many_schedules};
 use hourhand_store::{
-    BATCH_MAX, Lane, Page, ScheduleChange, ScheduleChanged, Schedules, SessionId, StoreError,
+    BATCH_MAX, Lane, Page, RecallAction, ScheduleChange, ScheduleChanged, Schedules, StoreError,
     StoredSchedule,
 };
 use rusqlite::Row;
@@ -12,15 +12,14 @@ use rusqlite::Row;
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::disk::check_room;
-use crate::file::tx::Tx;
-use crate::operate::change::ask;
+use crate::file::tx::{Tx, last_of_full_page};
 use crate::operate::ids::{Lead, lead};
 use crate::tables::finish::drop_record;
 use crate::tables::rows::JobRow;
 use crate::work::enqueue::enqueue_slots;
 
 /// Schedules of a page.
-const PAGE: usize = 1_000;
+const PAGE: u64 = 1_000;
 const COLUMNS: &str = "name, version, wake_ms, record";
 
 #[async_trait]
@@ -28,17 +27,7 @@ impl Schedules for SqliteStore {
     async fn schedules(&self, cursor: Option<String>) -> Result<Page<StoredSchedule>, StoreError> {
         let after = cursor.unwrap_or_default();
         self.database
-            .read(move |tx| {
-                let rows = tx.rows(
-                    &format!(
-                        "SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND name > ?2 ORDER BY name LIMIT ?3"
-                    ),
-                    (tx.ns, &after, PAGE as u64),
-                    |row| Ok((row.get::<_, String>(0)?, read(row)?)),
-                )?;
-                let cursor = rows.last().filter(|_| rows.len() == PAGE).map(|(name, _)| name.clone());
-                Ok(Page { items: rows.into_iter().filter_map(|(_, schedule)| schedule).collect(), cursor })
-            })
+            .read(move |tx| schedule_page(tx, &after))
             .await
     }
 
@@ -46,16 +35,11 @@ impl Schedules for SqliteStore {
         let names = names.to_vec();
         self.database
             .read(move |tx| {
+                let sql = format!("SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND name = ?2");
                 let mut found = Vec::with_capacity(names.len());
                 for name in &names {
-                    found.extend(
-                        tx.row(
-                            &format!("SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND name = ?2"),
-                            (tx.ns, name.as_str()),
-                            read,
-                        )?
-                        .flatten(),
-                    );
+                    let schedule = tx.row(&sql, (tx.ns, name.as_str()), read)?;
+                    found.extend(schedule.flatten());
                 }
                 Ok(found)
             })
@@ -63,18 +47,7 @@ impl Schedules for SqliteStore {
     }
 
     async fn schedules_due(&self) -> Result<Vec<StoredSchedule>, StoreError> {
-        self.database
-            .read(|tx| {
-                let due = tx.rows(
-                    &format!(
-                        "SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND wake_ms <= ?2 ORDER BY wake_ms LIMIT ?3"
-                    ),
-                    (tx.ns, tx.now_ms, BATCH_MAX as u64),
-                    read,
-                )?;
-                Ok(due.into_iter().flatten().collect())
-            })
-            .await
+        self.database.read(due_schedules).await
     }
 
     async fn change_schedules(
@@ -84,34 +57,70 @@ impl Schedules for SqliteStore {
         check_changes(changes)?;
         let changes = changes.to_vec();
         self.database
-            .write(Durable::Yes, move |tx| {
-                let bytes: usize = changes.iter().map(ScheduleChange::bytes).sum();
-                // A full store still accepts changes that enqueue no jobs.
-                if changes.iter().any(|change| !change.jobs.is_empty()) {
-                    check_room(tx, bytes as u64)?;
-                }
-                let answers: Result<Vec<_>, _> =
-                    changes.iter().map(|change| make(tx, change)).collect();
-                let answers = answers?;
-                let grown = changes
-                    .iter()
-                    .any(|change| change.version == 0 && change.becomes.is_some());
-                if grown
-                    && tx.number("SELECT count(*) FROM schedules WHERE ns = ?1", [tx.ns])?
-                        > SCHEDULES_MAX as u64
-                {
-                    return Err(too_many_schedules());
-                }
-                Ok(answers)
-            })
+            .write(Durable::Yes, move |tx| apply_changes(tx, &changes))
             .await
     }
+}
+
+fn schedule_page(tx: &Tx<'_>, after: &str) -> Result<Page<StoredSchedule>, StoreError> {
+    let sql = format!(
+        "SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND name > ?2 ORDER BY name LIMIT ?3"
+    );
+    let rows = tx.rows(&sql, (tx.ns, after, PAGE), |row| {
+        Ok((row.get::<_, String>(0)?, read(row)?))
+    })?;
+
+    let cursor = last_of_full_page(&rows, PAGE).map(|(name, _)| name.clone());
+    let items = rows
+        .into_iter()
+        .filter_map(|(_, schedule)| schedule)
+        .collect();
+    Ok(Page { items, cursor })
+}
+
+fn due_schedules(tx: &Tx<'_>) -> Result<Vec<StoredSchedule>, StoreError> {
+    let sql = format!(
+        "SELECT {COLUMNS} FROM schedules WHERE ns = ?1 AND wake_ms <= ?2 ORDER BY wake_ms LIMIT ?3"
+    );
+    let due = tx.rows(&sql, (tx.ns, tx.now_ms, BATCH_MAX as u64), read)?;
+    Ok(due.into_iter().flatten().collect())
+}
+
+/// Applies all changes, or none if the namespace would have too many schedules.
+fn apply_changes(
+    tx: &Tx<'_>,
+    changes: &[ScheduleChange],
+) -> Result<Vec<ScheduleChanged>, StoreError> {
+    // A full store still accepts changes that enqueue no jobs.
+    if changes.iter().any(|change| !change.jobs.is_empty()) {
+        let bytes: usize = changes.iter().map(ScheduleChange::bytes).sum();
+        check_room(tx, bytes as u64)?;
+    }
+
+    let mut replies = Vec::with_capacity(changes.len());
+    for change in changes {
+        replies.push(make(tx, change)?);
+    }
+
+    let adds_schedule = changes
+        .iter()
+        .any(|change| change.version == 0 && change.becomes.is_some());
+    if adds_schedule {
+        let schedules = tx.number("SELECT count(*) FROM schedules WHERE ns = ?1", [tx.ns])?;
+        if schedules > SCHEDULES_MAX as u64 {
+            return Err(too_many_schedules());
+        }
+    }
+    Ok(replies)
 }
 
 /// Reads a row. `None` if its name is invalid after a manual edit: no command could refer to that schedule.
 fn read(row: &Row<'_>) -> rusqlite::Result<Option<StoredSchedule>> {
     let name = Name::new(&row.get::<_, String>(0)?).ok();
-    let (version, wake_ms, record) = (row.get(1)?, row.get(2)?, row.get(3)?);
+    let version = row.get(1)?;
+    let wake_ms = row.get(2)?;
+    let record = row.get(3)?;
+
     Ok(name.map(|name| StoredSchedule {
         name,
         version,
@@ -120,37 +129,40 @@ fn read(row: &Row<'_>) -> rusqlite::Result<Option<StoredSchedule>> {
     }))
 }
 
+/// Withdraws and enqueues a schedule's jobs, and writes or deletes the schedule. If a job to
+/// withdraw is prefetched, this only recalls it.
 fn make(tx: &Tx<'_>, change: &ScheduleChange) -> Result<ScheduleChanged, StoreError> {
     let name = change.name.as_str();
     let version = tx.number(
         "SELECT version FROM schedules WHERE ns = ?1 AND name = ?2",
         (tx.ns, name),
     )?;
-    if version != change.version
-        || change
-            .before_ms
-            .is_some_and(|before_ms| tx.now_ms >= before_ms)
-    {
+    let is_too_late = change.before_ms.is_some_and(|ms| tx.now_ms >= ms);
+    if version != change.version || is_too_late {
         return Ok(ScheduleChanged::Stale);
     }
+
     let mut withdrawn = Vec::new();
     for (lane, id) in &change.withdrawn {
         withdrawn.extend(not_started(tx, lane, id)?);
     }
-    let mut held = false;
+
+    let mut has_prefetched_job = false;
     for lease in withdrawn.iter().filter_map(|job| job.lease.as_ref()) {
-        ask(tx, lease, "r")?;
-        tx.wake_session(&SessionId(lease.session.as_str().into()))?;
-        held = true;
+        lease.request_recall(tx, RecallAction::Release)?;
+        tx.wake_session(&lease.session)?;
+        has_prefetched_job = true;
     }
-    if held {
+    if has_prefetched_job {
         return Ok(ScheduleChanged::Held);
     }
+
     for job in withdrawn {
         job.waiting().delete(tx)?;
         drop_record(tx, job.record, job.queue, Some(&job.id), None)?;
     }
     enqueue_slots(tx, &change.jobs)?;
+
     match &change.becomes {
         None => tx.exec("DELETE FROM schedules WHERE ns = ?1 AND name = ?2", (tx.ns, name))?,
         Some(text) => tx.exec(
@@ -176,13 +188,18 @@ fn not_started(tx: &Tx<'_>, lane: &Lane, id: &JobId) -> Result<Option<JobRow>, S
     let Some(job) = JobRow::load(tx, record)? else {
         return Ok(None);
     };
-    let is_in = |lane: &Lane| {
-        Ok::<_, StoreError>(tx.find_lane(lane)?.is_some_and(|of| of.lane == job.lane))
+
+    let awaits_start = match &job.lease {
+        Some(lease) => lease.is_held(tx),
+        None => job.is_waiting(),
     };
-    let waits = job
-        .lease
-        .as_ref()
-        .map_or_else(|| job.is_waiting(), |lease| lease.is_held(tx));
-    let has_run = job.past.as_ref().is_some_and(|past| past.started);
-    Ok((waits && !has_run && (is_in(lane)? || is_in(&lane.for_keys())?)).then_some(job))
+    if !awaits_start || job.has_started_before() {
+        return Ok(None);
+    }
+
+    let is_in = |lane: &Lane| -> Result<bool, StoreError> {
+        Ok(tx.find_lane(lane)?.is_some_and(|ids| ids.lane == job.lane))
+    };
+    let is_in_lane = is_in(lane)? || is_in(&lane.for_keys())?;
+    Ok(is_in_lane.then_some(job))
 }

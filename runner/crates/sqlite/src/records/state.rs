@@ -10,7 +10,7 @@ use hourhand_store::{HandlerState, Page, StoreError};
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::disk::check_room;
-use crate::file::tx::Tx;
+use crate::file::tx::{Tx, last_of_full_page};
 use crate::work::commit::commit_state;
 
 /// Buckets of a page.
@@ -24,18 +24,20 @@ const DELETE_STEP: u64 = 500;
 impl HandlerState for SqliteStore {
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError> {
         check_state_keys(keys)?;
-        let (bucket, keys) = (bucket.clone(), keys.to_vec());
+        let bucket = bucket.clone();
+        let keys = keys.to_vec();
+
         self.database
             .read(move |tx| {
                 let values = keys
                     .iter()
                     .map(|key| entry(tx, &bucket, key))
                     .collect::<Result<_, _>>()?;
-                let held = Held::load(tx, &bucket)?;
+                let size = Held::load(tx, &bucket)?.size;
                 Ok(StateFound {
                     values,
-                    entries: held.entries,
-                    bytes: held.bytes,
+                    entries: size.entries,
+                    bytes: size.bytes,
                 })
             })
             .await
@@ -59,14 +61,9 @@ impl HandlerState for SqliteStore {
         let bucket = bucket.clone();
         self.database
             .read(move |tx| {
-                let items = entries(
-                    tx,
-                    &bucket,
-                    cursor.as_deref().unwrap_or_default(),
-                    PAGE_ENTRIES,
-                )?;
-                let full = items.len() as u64 == PAGE_ENTRIES;
-                let cursor = items.last().filter(|_| full).map(|entry| entry.key.clone());
+                let after = cursor.as_deref().unwrap_or_default();
+                let items = entries(tx, &bucket, after, PAGE_ENTRIES)?;
+                let cursor = last_of_full_page(&items, PAGE_ENTRIES).map(|entry| entry.key.clone());
                 Ok(Page { items, cursor })
             })
             .await
@@ -74,14 +71,18 @@ impl HandlerState for SqliteStore {
 
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError> {
         check_state_entry(key, value)?;
-        let (bucket, key, value) = (bucket.clone(), key.to_owned(), value.to_vec());
+        let bucket = bucket.clone();
+        let key = key.to_owned();
+        let value = value.to_vec();
+
         self.database
             .write(Durable::Yes, move |tx| {
                 check_room(tx, (key.len() + value.len()) as u64)?;
                 let version = tx.next_number()?;
-                let mut held = Held::load(tx, &bucket)?;
-                held.put(tx, &key, Some(&value), version)?;
-                held.save(tx)?;
+
+                let mut writer = Held::load(tx, &bucket)?;
+                writer.put(tx, &key, Some(&value), version)?;
+                writer.save(tx)?;
                 Ok(version)
             })
             .await
@@ -97,13 +98,15 @@ impl HandlerState for SqliteStore {
 
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {
         check_state_keys(&[key])?;
-        let (bucket, key) = (bucket.clone(), key.to_owned());
+        let bucket = bucket.clone();
+        let key = key.to_owned();
+
         self.database
             .write(Durable::Yes, move |tx| {
-                let mut held = Held::load(tx, &bucket)?;
-                let there = held.put(tx, &key, None, 0)?;
-                held.save(tx)?;
-                Ok(there)
+                let mut writer = Held::load(tx, &bucket)?;
+                let existed = writer.put(tx, &key, None, 0)?;
+                writer.save(tx)?;
+                Ok(existed)
             })
             .await
     }
@@ -117,17 +120,18 @@ impl HandlerState for SqliteStore {
                     (tx.ns, bucket.as_str(), DELETE_STEP),
                     |row| row.get::<_, String>(0),
                 )?;
-                let mut held = Held::load(tx, &bucket)?;
+
+                let mut writer = Held::load(tx, &bucket)?;
                 for key in &keys {
-                    held.put(tx, key, None, 0)?;
+                    writer.put(tx, key, None, 0)?;
                 }
-                held.save(tx)?;
-                let left = tx.row(
+                writer.save(tx)?;
+
+                let has_more = tx.exists(
                     "SELECT 1 FROM state WHERE ns = ?1 AND bucket = ?2 LIMIT 1",
                     (tx.ns, bucket.as_str()),
-                    |_| Ok(()),
                 )?;
-                Ok((keys.len() as u64, left.is_some()))
+                Ok((keys.len() as u64, has_more))
             })
             .await
     }
@@ -151,6 +155,11 @@ pub(crate) fn entry(
     )
 }
 
+/// The version of an entry; 0 if it does not exist.
+pub(crate) fn state_version(tx: &Tx<'_>, bucket: &Name, key: &str) -> Result<u64, StoreError> {
+    Ok(entry(tx, bucket, key)?.map_or(0, |stored| stored.version))
+}
+
 /// The buckets after a name, in order.
 pub(crate) fn buckets(tx: &Tx<'_>, after: &str) -> Result<Page<BucketSeen>, StoreError> {
     let rows = tx.rows(
@@ -158,22 +167,19 @@ pub(crate) fn buckets(tx: &Tx<'_>, after: &str) -> Result<Page<BucketSeen>, Stor
         (tx.ns, after, PAGE_BUCKETS),
         |row| Ok((row.get::<_, String>(0)?, row.get(1)?, row.get(2)?)),
     )?;
-    let full = rows.len() as u64 == PAGE_BUCKETS;
-    let cursor = rows
-        .last()
-        .filter(|_| full)
-        .map(|(bucket, ..)| bucket.clone());
-    let seen = |(bucket, entries, bytes): (String, u64, u64)| {
-        Some(BucketSeen {
-            bucket: Name::new(&bucket).ok()?,
-            entries,
-            bytes,
-        })
-    };
-    Ok(Page {
-        items: rows.into_iter().filter_map(seen).collect(),
-        cursor,
-    })
+    let cursor = last_of_full_page(&rows, PAGE_BUCKETS).map(|(bucket, ..)| bucket.clone());
+
+    let mut items = Vec::new();
+    for (name, entries, bytes) in rows {
+        if let Ok(bucket) = Name::new(&name) {
+            items.push(BucketSeen {
+                bucket,
+                entries,
+                bytes,
+            });
+        }
+    }
+    Ok(Page { items, cursor })
 }
 
 /// The entries of a bucket after a key.
@@ -193,26 +199,33 @@ pub(crate) fn entries(
     )
 }
 
-/// The size of a bucket while a call changes it.
-#[derive(Debug)]
-pub(crate) struct Held {
-    bucket: Name,
+/// The number of a bucket's entries, and the bytes of their keys and values.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StateBucketSize {
     pub(crate) entries: u64,
     pub(crate) bytes: u64,
 }
 
+/// Changes the entries of a bucket, and tracks its size until [`Self::save`].
+#[derive(Debug)]
+pub(crate) struct Held {
+    bucket: Name,
+    pub(crate) size: StateBucketSize,
+}
+
 impl Held {
     pub(crate) fn load(tx: &Tx<'_>, bucket: &Name) -> Result<Self, StoreError> {
-        let held = tx.row(
-            "SELECT entries, bytes FROM buckets WHERE ns = ?1 AND bucket = ?2",
-            (tx.ns, bucket.as_str()),
-            |row| Ok((row.get(0)?, row.get(1)?)),
-        )?;
-        let (entries, bytes) = held.unwrap_or_default();
+        let sql = "SELECT entries, bytes FROM buckets WHERE ns = ?1 AND bucket = ?2";
+        let size = tx.row(sql, (tx.ns, bucket.as_str()), |row| {
+            Ok(StateBucketSize {
+                entries: row.get(0)?,
+                bytes: row.get(1)?,
+            })
+        })?;
+
         Ok(Self {
             bucket: bucket.clone(),
-            entries,
-            bytes,
+            size: size.unwrap_or_default(),
         })
     }
 
@@ -224,9 +237,9 @@ impl Held {
         value: Option<&[u8]>,
         version: u64,
     ) -> Result<bool, StoreError> {
-        let there = self.count(tx, key, value)?;
+        let existed = self.count(tx, key, value)?;
         self.write(tx, key, value, version)?;
-        Ok(there)
+        Ok(existed)
     }
 
     /// Updates the size as if an entry was set or deleted. Returns whether there is one.
@@ -236,23 +249,24 @@ impl Held {
         key: &str,
         value: Option<&[u8]>,
     ) -> Result<bool, StoreError> {
-        let old = tx.row(
+        let old_bytes = tx.row(
             "SELECT length(value) FROM state WHERE ns = ?1 AND bucket = ?2 AND key = ?3",
             (tx.ns, self.bucket.as_str(), key),
             |row| row.get::<_, u64>(0),
         )?;
-        if let Some(bytes) = old {
-            self.entries = self.entries.saturating_sub(1);
-            self.bytes = self.bytes.saturating_sub(key.len() as u64 + bytes);
+
+        if let Some(bytes) = old_bytes {
+            self.size.entries = self.size.entries.saturating_sub(1);
+            self.size.bytes = self.size.bytes.saturating_sub(key.len() as u64 + bytes);
         }
         if let Some(value) = value {
-            self.entries += 1;
-            self.bytes += (key.len() + value.len()) as u64;
+            self.size.entries += 1;
+            self.size.bytes += (key.len() + value.len()) as u64;
         }
-        Ok(old.is_some())
+        Ok(old_bytes.is_some())
     }
 
-    /// Writes or deletes an entry. The caller has already updated the size with `count`.
+    /// Writes or deletes an entry. The caller has already called [`Self::count`].
     pub(crate) fn write(
         &self,
         tx: &Tx<'_>,
@@ -275,19 +289,21 @@ impl Held {
 
     /// An error message if the bucket has grown from `before` to over its limits. A bucket over its limits may shrink
     /// or stay as it is.
-    pub(crate) fn outgrown(&self, before: (u64, u64), max: (u64, u64)) -> Option<String> {
-        let over = |what: &str, before: u64, now: u64, max: u64| {
-            (now > before && now > max).then(|| {
-                let bucket = &self.bucket;
-                format!("bucket {bucket} would have {now} {what}, and may have {max}")
-            })
+    pub(crate) fn outgrown(&self, before: StateBucketSize, max: StateBucketSize) -> Option<String> {
+        let bucket = &self.bucket;
+        let violation = |unit: &str, before: u64, now: u64, max: u64| {
+            let has_outgrown = now > before && now > max;
+            has_outgrown
+                .then(|| format!("bucket {bucket} would have {now} {unit}, and may have {max}"))
         };
-        over("entries", before.0, self.entries, max.0)
-            .or_else(|| over("bytes", before.1, self.bytes, max.1))
+
+        violation("entries", before.entries, self.size.entries, max.entries)
+            .or_else(|| violation("bytes", before.bytes, self.size.bytes, max.bytes))
     }
 
+    /// Writes the bucket's size. An empty bucket has no row.
     pub(crate) fn save(self, tx: &Tx<'_>) -> Result<(), StoreError> {
-        if self.entries == 0 {
+        if self.size.entries == 0 {
             return tx
                 .exec(
                     "DELETE FROM buckets WHERE ns = ?1 AND bucket = ?2",
@@ -295,9 +311,15 @@ impl Held {
                 )
                 .map(drop);
         }
+
         tx.exec(
             "INSERT OR REPLACE INTO buckets (ns, bucket, entries, bytes) VALUES (?1, ?2, ?3, ?4)",
-            (tx.ns, self.bucket.as_str(), self.entries, self.bytes),
+            (
+                tx.ns,
+                self.bucket.as_str(),
+                self.size.entries,
+                self.size.bytes,
+            ),
         )
         .map(drop)
     }

@@ -28,11 +28,11 @@ impl ApiTokens for SqliteStore {
         let name = name.clone();
         self.database
             .write(Durable::Yes, move |tx| {
-                let gone = tx.exec(
+                let deleted = tx.exec(
                     "DELETE FROM tokens WHERE ns = ?1 AND name = ?2",
                     (tx.ns, name.as_str()),
                 )?;
-                Ok(gone > 0)
+                Ok(deleted > 0)
             })
             .await
     }
@@ -44,6 +44,7 @@ fn all(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
         [tx.ns],
         |row| Ok((row.get::<_, String>(0)?, row.get(1)?)),
     )?;
+
     // Skip tokens with an invalid name: the API could not refer to such a token, so it must not accept it either.
     let token = |(name, record): (String, String)| {
         Some(StoredToken {
@@ -54,20 +55,25 @@ fn all(tx: &Tx<'_>) -> Result<Vec<StoredToken>, StoreError> {
     Ok(rows.into_iter().filter_map(token).collect())
 }
 
+/// Stores a token. Returns false if another token has its name. Repeating a call succeeds again.
 fn add(tx: &Tx<'_>, token: &StoredToken) -> Result<bool, StoreError> {
-    let (name, record) = (token.name.as_str(), &token.record);
-    let known = tx.row(
+    let name = token.name.as_str();
+    let record = &token.record;
+    let stored = tx.row(
         "SELECT record FROM tokens WHERE ns = ?1 AND name = ?2",
         (tx.ns, name),
         |row| row.get::<_, String>(0),
     )?;
-    if let Some(known) = known {
-        return Ok(known == *record);
+    if let Some(stored) = stored {
+        return Ok(stored == *record);
     }
-    if tx.number("SELECT count(*) FROM tokens WHERE ns = ?1", [tx.ns])? >= TOKENS_MAX as u64 {
+
+    let token_count = tx.number("SELECT count(*) FROM tokens WHERE ns = ?1", [tx.ns])?;
+    if token_count >= TOKENS_MAX as u64 {
         return Err(too_many_tokens());
     }
     check_room(tx, record.len() as u64)?;
+
     tx.exec(
         "INSERT INTO tokens (ns, name, record) VALUES (?1, ?2, ?3)",
         (tx.ns, name, record),

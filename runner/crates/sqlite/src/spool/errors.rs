@@ -22,20 +22,20 @@ pub enum SpoolError {
     Unusable(String),
 }
 
-/// As [`of`], for the file of a spool.
+/// A function for `map_err` that converts SQLite errors on the file of `spool`.
 pub(super) fn sql(spool: &Spool) -> impl Fn(rusqlite::Error) -> SpoolError + '_ {
     |error| of(&error, &spool.path())
 }
 
 /// Converts an SQLite error on the spool's file.
 pub(super) fn of(error: &rusqlite::Error, path: &Path) -> SpoolError {
-    let place = path.display();
+    let shown_path = path.display();
     match error.sqlite_error_code() {
         Some(ErrorCode::NotADatabase) => SpoolError::Unusable(format!(
-            "{place} is not an SQLite database: move it away, and another is made, or name another directory with --spool-dir"
+            "{shown_path} is not an SQLite database: move it away, and another is made, or name another directory with --spool-dir"
         )),
         Some(ErrorCode::DatabaseCorrupt) => SpoolError::Unusable(format!(
-            "{place} is damaged ({error}): move it away and keep it, for jobs in it may not be in the store; `sqlite3 FILE .recover` \
+            "{shown_path} is damaged ({error}): move it away and keep it, for jobs in it may not be in the store; `sqlite3 FILE .recover` \
              shows what can be read"
         )),
         _ => store_error(error, path).into(),

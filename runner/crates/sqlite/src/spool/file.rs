@@ -29,6 +29,7 @@ pub(super) fn open(path: &Path) -> Result<Connection, SpoolError> {
             path.display()
         )));
     }
+
     make(&file);
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(&file, flags).map_err(fail)?;
@@ -37,27 +38,36 @@ pub(super) fn open(path: &Path) -> Result<Connection, SpoolError> {
     connection
         .pragma_update(None, "synchronous", "EXTRA")
         .map_err(fail)?;
+
     // In one snapshot, because another program may be creating the tables.
     let snapshot = connection.unchecked_transaction().map_err(fail)?;
     let version = version_of(&snapshot, path, APPLICATION_ID, VERSION)?;
     drop(snapshot);
+
     if version == 0 {
-        // Return free pages to the disk. This setting takes effect only in an empty file.
-        connection
-            .pragma_update(None, "auto_vacuum", "FULL")
-            .map_err(fail)?;
-        let tx = connection
-            .transaction_with_behavior(TransactionBehavior::Immediate)
-            .map_err(fail)?;
-        // Another program may have created them meanwhile.
-        if version_of(&tx, path, APPLICATION_ID, VERSION)? == 0 {
-            tx.execute_batch(include_str!("schema.sql")).map_err(fail)?;
-            tx.pragma_update(None, "application_id", APPLICATION_ID)
-                .map_err(fail)?;
-            tx.pragma_update(None, "user_version", VERSION as u32)
-                .map_err(fail)?;
-        }
-        tx.commit().map_err(fail)?;
+        create_tables(&mut connection, path)?;
     }
     Ok(connection)
+}
+
+fn create_tables(connection: &mut Connection, path: &Path) -> Result<(), SpoolError> {
+    let fail = |error: rusqlite::Error| of(&error, path);
+
+    // Return free pages to the disk. This setting takes effect only in an empty file.
+    connection
+        .pragma_update(None, "auto_vacuum", "FULL")
+        .map_err(fail)?;
+
+    let tx = connection
+        .transaction_with_behavior(TransactionBehavior::Immediate)
+        .map_err(fail)?;
+    // Another program may have created the tables meanwhile.
+    if version_of(&tx, path, APPLICATION_ID, VERSION)? == 0 {
+        tx.execute_batch(include_str!("schema.sql")).map_err(fail)?;
+        tx.pragma_update(None, "application_id", APPLICATION_ID)
+            .map_err(fail)?;
+        tx.pragma_update(None, "user_version", VERSION as u32)
+            .map_err(fail)?;
+    }
+    tx.commit().map_err(fail)
 }

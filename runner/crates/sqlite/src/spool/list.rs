@@ -1,9 +1,11 @@
 //! Lists and deletes spooled jobs, for operator commands.
 
-use super::errors::sql;
-use super::{Spool, SpoolError};
+use rusqlite::Transaction;
 
-/// A job in the spool, for people.
+use super::errors::sql;
+use super::{IfFileMissing, Spool, SpoolError};
+
+/// A spooled job, as listings show it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpoolEntry {
     /// Its place in the order, as a cursor.
@@ -64,6 +66,7 @@ impl Spool {
                      FROM jobs WHERE place > ?1 ORDER BY place LIMIT ?2",
                 )
                 .map_err(sql(self))?;
+
             let rows = statement.query_map((after, limit), |row| {
                 Ok(SpoolEntry {
                     place: row.get(0)?,
@@ -87,27 +90,8 @@ impl Spool {
     /// # Errors
     /// When the file cannot be read.
     pub fn rest(&self, store: &str) -> Result<SpoolRest, SpoolError> {
-        let found = self.read(|tx| {
-            let mut rest = SpoolRest {
-                aside: tx
-                    .query_row("SELECT count(*) FROM jobs WHERE aside IS NOT NULL", [], |row| row.get(0))
-                    .map_err(sql(self))?,
-                ..SpoolRest::default()
-            };
-            let mut statement = tx
-                .prepare("SELECT store, count(*) FROM jobs WHERE aside IS NULL GROUP BY store ORDER BY store")
-                .map_err(sql(self))?;
-            let stores = statement.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get::<_, u64>(1)?)));
-            for found in stores.map_err(sql(self))? {
-                let (of, jobs) = found.map_err(sql(self))?;
-                match of == store {
-                    true => rest.waiting = jobs,
-                    false => rest.others.push((of, jobs)),
-                }
-            }
-            Ok(rest)
-        });
-        found.map(Option::unwrap_or_default)
+        let counts = self.read(|tx| count_jobs(tx, store).map_err(sql(self)))?;
+        Ok(counts.unwrap_or_default())
     }
 
     /// Deletes the quarantined job with this id; with `waiting`, also one that waits.
@@ -121,7 +105,8 @@ impl Spool {
         waiting: bool,
     ) -> Result<SpoolDeleted, SpoolError> {
         const OF: &str = "id = ?1 AND (?2 IS NULL OR queue = ?2)";
-        let done = self.write(false, |tx| {
+
+        let outcome = self.write(IfFileMissing::Skip, |tx| {
             let mut statement = tx
                 .prepare(&format!(
                     "SELECT DISTINCT queue FROM jobs WHERE {OF} ORDER BY queue"
@@ -136,16 +121,40 @@ impl Spool {
                 1 => {}
                 _ => return Ok(SpoolDeleted::Ambiguous(queues)),
             }
-            let aside = if waiting { "1" } else { "aside IS NOT NULL" };
-            let gone = tx.execute(
-                &format!("DELETE FROM jobs WHERE {OF} AND {aside}"),
+
+            let is_deletable = if waiting { "1" } else { "aside IS NOT NULL" };
+            let deleted = tx.execute(
+                &format!("DELETE FROM jobs WHERE {OF} AND {is_deletable}"),
                 (id, queue),
             );
-            match gone.map_err(sql(self))? {
+            match deleted.map_err(sql(self))? {
                 0 => Ok(SpoolDeleted::Waiting),
-                gone => Ok(SpoolDeleted::Deleted(gone as u64)),
+                deleted => Ok(SpoolDeleted::Deleted(deleted as u64)),
             }
         });
-        done.map(|done| done.unwrap_or(SpoolDeleted::NotFound))
+        Ok(outcome?.unwrap_or(SpoolDeleted::NotFound))
     }
+}
+
+fn count_jobs(tx: &Transaction<'_>, own_store: &str) -> rusqlite::Result<SpoolRest> {
+    let quarantined = "SELECT count(*) FROM jobs WHERE aside IS NOT NULL";
+    let mut counts = SpoolRest {
+        aside: tx.query_row(quarantined, [], |row| row.get(0))?,
+        ..SpoolRest::default()
+    };
+
+    let mut statement = tx.prepare(
+        "SELECT store, count(*) FROM jobs WHERE aside IS NULL GROUP BY store ORDER BY store",
+    )?;
+    let mut rows = statement.query([])?;
+    while let Some(row) = rows.next()? {
+        let store: String = row.get(0)?;
+        let jobs: u64 = row.get(1)?;
+        if store == own_store {
+            counts.waiting = jobs;
+        } else {
+            counts.others.push((store, jobs));
+        }
+    }
+    Ok(counts)
 }

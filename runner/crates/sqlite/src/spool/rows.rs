@@ -1,13 +1,11 @@
 //! Converts a job to a row of the spool, and back.
 
-use std::fmt::Write as _;
-
 use hourhand_core::clock::HostClock;
 use hourhand_core::job::{AGE_MS_MAX, Due, NewJob, OnConflict, facts};
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::BATCH_MAX;
 use hourhand_store::batch::CallSize;
-use rusqlite::{OptionalExtension, Row, Transaction, params_from_iter};
+use rusqlite::{OptionalExtension, Row, ToSql, Transaction, params_from_iter};
 
 /// The overhead counted for a job in addition to its payload and texts, in bytes.
 const ROW_COST: usize = 256;
@@ -35,8 +33,14 @@ impl RowKey {
     }
 
     /// The parameters of [`IS_ROW`].
-    pub(super) fn params(&self) -> (u64, &str, &str, &str, &str) {
-        (self.place, &self.store, &self.queue, &self.id, &self.source)
+    pub(super) fn params(&self) -> [&dyn ToSql; 5] {
+        [
+            &self.place,
+            &self.store,
+            &self.queue,
+            &self.id,
+            &self.source,
+        ]
     }
 }
 
@@ -56,18 +60,19 @@ pub struct Waiting {
 
 /// The size of a job for the limit, in bytes.
 pub(super) fn cost(job: &NewJob) -> u64 {
-    let meta: usize = job
+    let meta_bytes: usize = job
         .meta
         .iter()
         .map(|(key, value)| key.len() + value.len())
         .sum();
-    let id = job.id.as_ref().map_or(0, |id| id.as_str().len());
-    let texts = id
+    let id_bytes = job.id.as_ref().map_or(0, |id| id.as_str().len());
+    let text_bytes = id_bytes
         + job.queue.as_str().len()
         + job.kind.as_str().len()
         + job.source.len()
         + job.traceparent.as_deref().map_or(0, str::len);
-    (ROW_COST + job.payload.len() + meta + texts) as u64
+
+    (ROW_COST + job.payload.len() + meta_bytes + text_bytes) as u64
 }
 
 pub(super) fn insert(
@@ -82,6 +87,7 @@ pub(super) fn insert(
         Due::At(ms) => (None, Some(ms)),
     };
     let meta = (!job.meta.is_empty()).then(|| serde_json::to_string(&job.meta).unwrap_or_default());
+
     tx.prepare_cached(
         "INSERT INTO jobs (store, queue, kind, id, priority, delay_ms, at_ms, max_attempts, timeout_ms, meta, traceparent, \
          source, on_conflict, boot, boot_us, wall_ms, age_ms, unsure, bytes, payload) \
@@ -112,35 +118,30 @@ pub(super) fn insert(
     .map(drop)
 }
 
-/// The next jobs for these stores after a position: at most `most`, and no more than fit into one store call. No job has
-/// waited longer than the job before it, because the store computes due times from that, and sorts by them.
+/// The next jobs for these stores after a position: up to `limit`, and no more than fit into one
+/// store call. No job has waited longer than the job before it, because the store computes due
+/// times from that, and sorts by them.
 pub(super) fn next(
     tx: &Transaction<'_>,
     stores: &[String],
     after: u64,
-    most: usize,
+    limit: usize,
     clock: &dyn HostClock,
 ) -> rusqlite::Result<Vec<Waiting>> {
     // For one store, an index provides the order. For several, `+` disables that index, and SQLite scans the table in order.
-    let mut of = if stores.len() == 1 {
-        "store IN (?"
-    } else {
-        "+store IN (?"
-    }
-    .to_owned();
-    for _ in 1..stores.len() {
-        of.push_str(", ?");
-    }
-    let most = most.min(BATCH_MAX);
-    // Writing to a string does not fail.
-    let _ = write!(
-        of,
-        ") AND aside IS NULL AND place > {after} ORDER BY place LIMIT {most}"
-    );
-    let mut statement = tx.prepare(&format!("SELECT * FROM jobs WHERE {of}"))?;
+    let store_column = if stores.len() == 1 { "store" } else { "+store" };
+    let more_placeholders = ", ?".repeat(stores.len().saturating_sub(1));
+    let limit = limit.min(BATCH_MAX);
+    let mut statement = tx.prepare(&format!(
+        "SELECT * FROM jobs WHERE {store_column} IN (?{more_placeholders}) \
+         AND aside IS NULL AND place > {after} ORDER BY place LIMIT {limit}"
+    ))?;
     let mut rows = statement.query(params_from_iter(stores))?;
-    let (mut batch, mut call) = (Vec::new(), CallSize::default());
-    let (now, mut waited_ms) = (Stamp::now(clock), u64::MAX);
+
+    let now = Stamp::now(clock);
+    let mut batch = Vec::new();
+    let mut call_size = CallSize::default();
+    let mut waited_ms = u64::MAX;
     while let Some(row) = rows.next()? {
         waited_ms = waited_ms.min(now.ms_since(&Stamp::of(row)?));
         let key = RowKey {
@@ -151,10 +152,18 @@ pub(super) fn next(
             source: row.get("source")?,
             waited_ms,
         };
-        let job = job_of(row, waited_ms)?;
-        if !call.add(1, job.as_ref().map_or(0, |job| job.payload.len())) {
+
+        let job = match job_of(row, waited_ms) {
+            Ok(job) => Ok(job),
+            Err(SpoolRowError::InvalidJob(problem)) => Err(problem),
+            Err(SpoolRowError::Sqlite(error)) => return Err(error),
+        };
+        let payload_bytes = job.as_ref().map_or(0, |job| job.payload.len());
+        let fits_into_call = call_size.add(1, payload_bytes);
+        if !fits_into_call {
             break;
         }
+
         let later = match &job {
             Ok(job) if job.on_conflict != OnConflict::Keep => later(tx, &key)?,
             _ => Vec::new(),
@@ -181,57 +190,84 @@ fn later(tx: &Transaction<'_>, key: &RowKey) -> rusqlite::Result<Vec<String>> {
     rows.collect()
 }
 
-/// Reads the job of a row. The inner error describes an invalid row, such as after a manual edit.
-fn job_of(row: &Row<'_>, waited_ms: u64) -> rusqlite::Result<Result<NewJob, String>> {
-    let text = |name: &str| row.get::<_, String>(name);
-    let (delay_ms, at_ms): (Option<u64>, Option<u64>) = (row.get("delay_ms")?, row.get("at_ms")?);
-    let (kind, queue, id) = (text("kind")?, text("queue")?, text("id")?);
-    let (priority, on_conflict) = (text("priority")?, text("on_conflict")?);
+/// Why a row of the spool yields no job.
+enum SpoolRowError {
+    /// A column can't be read, which fails the whole call.
+    Sqlite(rusqlite::Error),
+    /// The values are not a valid job, such as after a manual edit. Other rows are not affected.
+    InvalidJob(String),
+}
+
+impl SpoolRowError {
+    fn invalid(problem: impl ToString) -> Self {
+        Self::InvalidJob(problem.to_string())
+    }
+}
+
+impl From<rusqlite::Error> for SpoolRowError {
+    fn from(error: rusqlite::Error) -> Self {
+        Self::Sqlite(error)
+    }
+}
+
+/// Reads the job of a row, and adds its time in the spool to its age.
+fn job_of(row: &Row<'_>, waited_ms: u64) -> Result<NewJob, SpoolRowError> {
+    let delay_ms: Option<u64> = row.get("delay_ms")?;
+    let at_ms: Option<u64> = row.get("at_ms")?;
+    let kind: String = row.get("kind")?;
+    let queue: String = row.get("queue")?;
+    let id: String = row.get("id")?;
+    let priority: String = row.get("priority")?;
+    let on_conflict: String = row.get("on_conflict")?;
     let meta: Option<String> = row.get("meta")?;
-    let parts = || -> Result<NewJob, String> {
-        let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
-        let kind = name(&kind)?;
-        Ok(NewJob {
-            id: Some(JobId::new(&id).map_err(|error| error.to_string())?),
-            queue: name(&queue)?,
-            priority: priority.parse()?,
-            due: match (delay_ms, at_ms) {
-                (Some(ms), None) => Due::In(ms),
-                (None, Some(ms)) => Due::At(ms),
-                _ => return Err("expected either a delay or an instant".to_owned()),
-            },
-            on_conflict: on_conflict.parse()?,
-            meta: match &meta {
-                Some(meta) => {
-                    serde_json::from_str(meta).map_err(|error| format!("meta: {error}"))?
-                }
-                None => Vec::new(),
-            },
-            ..NewJob::new(kind)
-        })
-    };
     let age_ms = waited_ms.saturating_add(row.get("age_ms")?);
-    let mut facts = NewJob {
+
+    let mut job = NewJob {
         age_ms: age_ms.min(AGE_MS_MAX),
         payload: row.get::<_, Vec<u8>>("payload")?.into(),
         max_attempts: row.get("max_attempts")?,
         timeout_ms: row.get("timeout_ms")?,
         traceparent: row.get("traceparent")?,
-        source: text("source")?,
-        ..match parts() {
-            Ok(job) => job,
-            Err(problem) => return Ok(Err(problem)),
+        source: row.get("source")?,
+        ..NewJob::new(Name::new(&kind).map_err(SpoolRowError::invalid)?)
+    };
+    job.id = Some(JobId::new(&id).map_err(SpoolRowError::invalid)?);
+    job.queue = Name::new(&queue).map_err(SpoolRowError::invalid)?;
+    job.priority = priority.parse().map_err(SpoolRowError::invalid)?;
+    job.due = match (delay_ms, at_ms) {
+        (Some(ms), None) => Due::In(ms),
+        (None, Some(ms)) => Due::At(ms),
+        _ => {
+            return Err(SpoolRowError::invalid(
+                "expected either a delay or an instant",
+            ));
         }
     };
-    if let Some((_, text)) = facts
+    job.on_conflict = on_conflict.parse().map_err(SpoolRowError::invalid)?;
+    job.meta = match &meta {
+        Some(meta) => serde_json::from_str(meta)
+            .map_err(|error| SpoolRowError::InvalidJob(format!("meta: {error}")))?,
+        None => Vec::new(),
+    };
+
+    // Capping the age must not extend a deadline that counts from the enqueue.
+    let excess_age_ms = age_ms - job.age_ms;
+    shorten_relative_deadline(&mut job, excess_age_ms);
+
+    job.validate().map_err(SpoolRowError::invalid)?;
+    Ok(job)
+}
+
+fn shorten_relative_deadline(job: &mut NewJob, by_ms: u64) {
+    let deadline = job
         .meta
         .iter_mut()
-        .find(|(key, _)| key == facts::META_DEADLINE)
+        .find(|(key, _)| key == facts::META_DEADLINE);
+    if let Some((_, text)) = deadline
         && let Ok(ms) = text.parse::<u64>()
     {
-        *text = ms.saturating_sub(age_ms - facts.age_ms).to_string();
+        *text = ms.saturating_sub(by_ms).to_string();
     }
-    Ok(facts.validate().map(|()| facts))
 }
 
 /// Keeps the jobs after `sent` from overtaking it. The store subtracts a job's age from its own clock, so the time that a
@@ -243,32 +279,29 @@ pub(super) fn follow(
     clock: &dyn HostClock,
 ) -> rusqlite::Result<()> {
     let now = Stamp::now(clock);
-    // A time before this boot is measured with the wall clock.
-    let (boot, boot_us) = match now
-        .boot_us
-        .checked_sub(sent.waited_ms.saturating_mul(1_000))
-    {
+    let wall_ms = now.wall_ms.saturating_sub(sent.waited_ms);
+    let waited_us = sent.waited_ms.saturating_mul(1_000);
+    let (boot_id, boot_us) = match now.boot_us.checked_sub(waited_us) {
         Some(boot_us) => (&*now.boot, boot_us),
+        // A time before this boot is measured with the wall clock.
         None => ("", 0),
     };
+
     let first = "SELECT place, boot, boot_us, wall_ms FROM jobs WHERE store = ?1 AND aside IS NULL AND place > ?2 \
                  ORDER BY place LIMIT 1";
     for store in stores {
         let next = tx.query_row(first, (store, sent.place), |row| {
             Ok((row.get::<_, u64>(0)?, Stamp::of(row)?))
         });
-        if let Some((place, _)) = next
-            .optional()?
-            .filter(|(_, stamp)| now.ms_since(stamp) > sent.waited_ms)
-        {
+        let Some((place, spooled_at)) = next.optional()? else {
+            continue;
+        };
+
+        let would_overtake = now.ms_since(&spooled_at) > sent.waited_ms;
+        if would_overtake {
             tx.execute(
                 "UPDATE jobs SET boot = ?2, boot_us = ?3, wall_ms = ?4 WHERE place = ?1",
-                (
-                    place,
-                    boot,
-                    boot_us,
-                    now.wall_ms.saturating_sub(sent.waited_ms),
-                ),
+                (place, boot_id, boot_us, wall_ms),
             )?;
         }
     }
@@ -303,9 +336,10 @@ impl Stamp {
     /// Measures with the monotonic boot clock. After a reboot it falls back to the wall clock, which may have been set
     /// back.
     fn ms_since(&self, earlier: &Self) -> u64 {
-        match self.boot == earlier.boot {
-            true => self.boot_us.saturating_sub(earlier.boot_us) / 1_000,
-            false => self.wall_ms.saturating_sub(earlier.wall_ms),
+        if self.boot == earlier.boot {
+            self.boot_us.saturating_sub(earlier.boot_us) / 1_000
+        } else {
+            self.wall_ms.saturating_sub(earlier.wall_ms)
         }
     }
 }

@@ -39,7 +39,7 @@ fn ids(spool: &Spool, store: &str) -> Vec<String> {
     let drainer = spool.drainer(store).expect("a lock").expect("free");
     let next = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     next.into_iter()
-        .map(|w| w.job.expect("whole").id.expect("an id").to_string())
+        .map(|spooled| spooled.job.expect("whole").id.expect("an id").to_string())
         .collect()
 }
 
@@ -66,10 +66,12 @@ fn a_job_comes_out_as_it_went_in() {
         due: Due::In(5),
         ..job("p", b"")
     };
+
     assert_eq!(
         spool.append("s", &[full.clone(), plain.clone()], true, false),
         Ok(2)
     );
+
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let mut out = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     for waiting in &mut out {
@@ -78,7 +80,7 @@ fn a_job_comes_out_as_it_went_in() {
     }
     assert_eq!(
         out.into_iter()
-            .map(|w| w.job.expect("whole"))
+            .map(|spooled| spooled.job.expect("whole"))
             .collect::<Vec<_>>(),
         [full, plain]
     );
@@ -96,6 +98,7 @@ fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
     spool
         .append("s", &[job("1", b""), job("2", b"")], false, false)
         .expect("room");
+
     let over = spool
         .append("s", &[job("3", b""), job("4", b"")], false, false)
         .expect_err("no room");
@@ -107,6 +110,7 @@ fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
         .append("s", &[job("3", &[0; 4_000])], false, false)
         .expect_err("no room");
     assert!(matches!(heavy, SpoolError::Full(_)), "{heavy}");
+
     assert_eq!(
         spool.append("other", &[job("3", b"")], false, false),
         Ok(1),
@@ -114,12 +118,14 @@ fn nothing_is_taken_over_the_bounds_and_what_is_settled_makes_room() {
     );
     assert!(spool.append("s", &[job("4", b"")], false, false).is_err());
     assert_eq!(ids(&spool, "s"), ["1", "2"]);
+
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let first = spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0]
         .key
         .clone();
     spool.settle(&drainer, &[first], &[]).expect("settled");
     assert_eq!(spool.append("s", &[job("4", b"")], false, false), Ok(2));
+
     // Another process, with more room.
     let other = Spool::new(dir.path(), SpoolOptions::default());
     assert_eq!(other.append("s", &[job("5", b"")], false, false), Ok(3));
@@ -137,6 +143,7 @@ fn the_file_gives_its_room_back() {
     spool.append("s", &jobs, false, false).expect("room");
     let size = || std::fs::metadata(spool.path()).expect("a file").len();
     assert!(size() > 2_000_000);
+
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     loop {
         let batch = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
@@ -144,7 +151,7 @@ fn the_file_gives_its_room_back() {
         if batch.is_empty() {
             break;
         }
-        let keys: Vec<RowKey> = batch.into_iter().map(|w| w.key).collect();
+        let keys: Vec<RowKey> = batch.into_iter().map(|spooled| spooled.key).collect();
         spool.settle(&drainer, &keys, &[]).expect("settled");
     }
     assert!(size() < 100_000, "{}", size());
@@ -153,7 +160,7 @@ fn the_file_gives_its_room_back() {
 #[test]
 fn the_time_of_a_call_makes_no_job_older_than_the_one_sent_before() {
     let dir = tempfile::tempdir().expect("a folder");
-    let hands = Arc::new(Hands {
+    let clock = Arc::new(Hands {
         wall: 1_000_000.into(),
         boot: 50_000.into(),
         id: Mutex::new("first"),
@@ -161,10 +168,11 @@ fn the_time_of_a_call_makes_no_job_older_than_the_one_sent_before() {
     let spool = Spool::new(
         dir.path(),
         SpoolOptions {
-            clock: hands.clone(),
+            clock: clock.clone(),
             ..SpoolOptions::default()
         },
     );
+
     spool
         .append(
             "s",
@@ -173,15 +181,17 @@ fn the_time_of_a_call_makes_no_job_older_than_the_one_sent_before() {
             false,
         )
         .expect("room");
-    hands.boot.store(52_000, Relaxed);
+    clock.boot.store(52_000, Relaxed);
     spool
         .append("s", &[job("4", b"")], false, false)
         .expect("room");
-    hands.boot.store(53_000, Relaxed);
+
+    clock.boot.store(53_000, Relaxed);
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let sent = spool.next(&drainer, 0, 1).expect("jobs").remove(0);
-    hands.boot.store(53_400, Relaxed);
+    clock.boot.store(53_400, Relaxed);
     spool.settle(&drainer, &[sent.key], &[]).expect("settled");
+
     let rest = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     let ages: Vec<u64> = rest
         .into_iter()
@@ -193,7 +203,7 @@ fn the_time_of_a_call_makes_no_job_older_than_the_one_sent_before() {
 #[test]
 fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero() {
     let dir = tempfile::tempdir().expect("a folder");
-    let hands = std::sync::Arc::new(Hands {
+    let clock = std::sync::Arc::new(Hands {
         wall: 1_000_000.into(),
         boot: 50_000.into(),
         id: Mutex::new("first"),
@@ -201,13 +211,14 @@ fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero()
     let spool = Spool::new(
         dir.path(),
         SpoolOptions {
-            clock: hands.clone(),
+            clock: clock.clone(),
             ..SpoolOptions::default()
         },
     );
     spool
         .append("s", &[job("1", b"")], false, false)
         .expect("room");
+
     let age = || {
         let drainer = spool.drainer("s").expect("a lock").expect("free");
         spool.next(&drainer, 0, BATCH_MAX).expect("jobs")[0]
@@ -217,14 +228,16 @@ fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero()
             .age_ms
     };
     let set = |wall: u64, boot: u64, id| {
-        hands.wall.store(wall, Relaxed);
-        hands.boot.store(boot, Relaxed);
-        *hands.id.lock() = id;
+        clock.wall.store(wall, Relaxed);
+        clock.boot.store(boot, Relaxed);
+        *clock.id.lock() = id;
     };
+
     set(9_000_000, 53_000, "first");
     assert_eq!(age(), 3_000, "a step of the wall clock is none");
     set(1_060_000, 2_000, "second");
     assert_eq!(age(), 60_000);
+
     let older = NewJob {
         age_ms: 7_000,
         ..job("2", b"")
@@ -239,6 +252,7 @@ fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero()
         .age_ms;
     assert_eq!(ages, 8_000, "it was old when it came");
     assert_eq!(spool.list(1, 1).expect("a list")[0].accepted_ms, 1_053_000);
+
     set(400_000, 2_000, "second");
     assert_eq!(age(), 0, "set back");
     set(1_000_000 + AGE_MS_MAX + 5, 2_000, "second");
@@ -248,7 +262,7 @@ fn ages_count_by_the_boot_and_after_another_by_the_wall_clock_never_below_zero()
 #[test]
 fn a_reboot_ends_the_rest_of_a_store_that_did_not_answer() {
     let dir = tempfile::tempdir().expect("a folder");
-    let hands = std::sync::Arc::new(Hands {
+    let clock = std::sync::Arc::new(Hands {
         wall: 0.into(),
         boot: 50_000.into(),
         id: Mutex::new("first"),
@@ -256,10 +270,11 @@ fn a_reboot_ends_the_rest_of_a_store_that_did_not_answer() {
     let spool = Spool::new(
         dir.path(),
         SpoolOptions {
-            clock: hands.clone(),
+            clock: clock.clone(),
             ..SpoolOptions::default()
         },
     );
+
     for n in 0..5 {
         spool
             .append("s", &[job(&n.to_string(), b"")], false, true)
@@ -267,12 +282,14 @@ fn a_reboot_ends_the_rest_of_a_store_that_did_not_answer() {
     }
     assert!(spool.outlook("s").expect("known").resting);
     assert_eq!(spool.outlook("other").expect("known"), Outlook::default());
-    *hands.id.lock() = "second";
+
+    *clock.id.lock() = "second";
     assert!(!spool.outlook("s").expect("known").resting);
     spool
         .append("s", &[job("x", b"")], false, true)
         .expect("room");
     assert_eq!(spool.outlook("s").expect("known").failures, 1);
+
     spool.answered("s").expect("noted");
     assert_eq!(
         spool.outlook("s").expect("known"),
@@ -288,7 +305,7 @@ fn a_file_that_is_no_spool_is_left_as_it_is() {
     let dir = tempfile::tempdir().expect("a folder");
     let spool = Spool::new(dir.path(), SpoolOptions::default());
     let path = spool.path();
-    let refused = |what: &str| {
+    let assert_rejected = |what: &str| {
         let before = std::fs::read(&path).expect("a file");
         for error in [
             spool
@@ -304,22 +321,26 @@ fn a_file_that_is_no_spool_is_left_as_it_is() {
         }
         assert!(std::fs::read(&path).expect("a file") == before, "{what}");
     };
+
     std::fs::write(&path, "x").expect("written");
-    refused("one byte");
+    assert_rejected("one byte");
+
     std::fs::write(
         &path,
         "a text that is no database, and long enough to have a header of a hundred bytes. "
             .repeat(9),
     )
     .expect("written");
-    refused("a text");
+    assert_rejected("a text");
+
     std::fs::remove_file(&path).expect("gone");
     let foreign = Connection::open(&path).expect("a database");
     foreign
         .execute_batch("CREATE TABLE jobs (x); INSERT INTO jobs VALUES (1)")
         .expect("a table");
     drop(foreign);
-    refused("another program's");
+    assert_rejected("another program's");
+
     std::fs::remove_file(&path).expect("gone");
     spool
         .append("s", &[job("1", b"")], false, false)
@@ -328,7 +349,8 @@ fn a_file_that_is_no_spool_is_left_as_it_is() {
         .expect("ours")
         .pragma_update(None, "user_version", 2)
         .expect("newer");
-    refused("a newer version");
+    assert_rejected("a newer version");
+
     std::fs::remove_file(&path).expect("gone");
     std::fs::create_dir(&path).expect("a folder");
     let error = spool
@@ -344,10 +366,12 @@ fn a_row_that_somebody_has_spoilt_is_told_from_the_others() {
     spool
         .append("s", &[job("1", b""), job("2", b"")], false, false)
         .expect("room");
-    let stranger = Connection::open(spool.path()).expect("a database");
-    stranger
+
+    let editor = Connection::open(spool.path()).expect("a database");
+    editor
         .execute("UPDATE jobs SET kind = 'a b' WHERE id = '1'", [])
         .expect("spoilt");
+
     let drainer = spool.drainer("s").expect("a lock").expect("free");
     let next = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     assert!(next[0].job.is_err() && next[1].job.is_ok());
@@ -361,9 +385,11 @@ fn many_at_once_lose_nothing_and_stay_in_bounds() {
         ..SpoolOptions::default()
     };
     let taken = AtomicU64::new(0);
+
     std::thread::scope(|scope| {
         for thread in 0..4 {
-            let (spool, taken) = (Spool::new(dir.path(), options.clone()), &taken);
+            let spool = Spool::new(dir.path(), options.clone());
+            let taken = &taken;
             scope.spawn(move || {
                 for n in 0..20 {
                     match spool.append("s", &[job(&format!("{thread}-{n}"), b"x")], false, false) {
@@ -374,6 +400,7 @@ fn many_at_once_lose_nothing_and_stay_in_bounds() {
             });
         }
     });
+
     assert_eq!(taken.load(Relaxed), 60);
     let spool = Spool::new(dir.path(), options);
     let all = ids(&spool, "s");
@@ -399,8 +426,9 @@ fn what_is_settled_in_a_file_that_was_replaced_is_no_other_job() {
         .next(&drainer, 0, BATCH_MAX)
         .expect("jobs")
         .into_iter()
-        .map(|w| w.key)
+        .map(|spooled| spooled.key)
         .collect();
+
     std::fs::remove_file(spool.path()).expect("gone");
     let marked = NewJob {
         source: "another".to_owned(),
@@ -413,10 +441,12 @@ fn what_is_settled_in_a_file_that_was_replaced_is_no_other_job() {
     spool
         .append("s", &[job("new", b""), marked, elsewhere], false, false)
         .expect("room");
+
     spool.unsure(&drainer, &keys, true).expect("noted");
     spool
         .settle(&drainer, &keys[..2], &[(keys[2].clone(), "no".to_owned())])
         .expect("settled");
+
     let left = spool.next(&drainer, 0, BATCH_MAX).expect("jobs");
     assert_eq!(left.len(), 3);
     assert!(left.iter().all(|waiting| !waiting.unsure));
@@ -432,10 +462,12 @@ fn who_takes_all_out_keeps_others_from_it_and_leaves_what_came_for_a_new_store()
     spool
         .append("s", &[job("2", b"")], false, false)
         .expect("room");
+
     let all = spool.drainer_of_all("s").expect("locks").expect("free");
     for store in ["s", "t"] {
         assert!(spool.drainer(store).expect("a lock").is_none(), "{store}");
     }
+
     spool
         .append("u", &[job("3", b"")], false, false)
         .expect("room");
@@ -445,9 +477,10 @@ fn who_takes_all_out_keeps_others_from_it_and_leaves_what_came_for_a_new_store()
     let next = spool.next(&all, 0, BATCH_MAX).expect("jobs");
     let next: Vec<_> = next
         .into_iter()
-        .map(|w| w.job.expect("whole").id.expect("an id").to_string())
+        .map(|spooled| spooled.job.expect("whole").id.expect("an id").to_string())
         .collect();
     assert_eq!(next, ["1", "2", "4"]);
+
     drop(all);
     let one = spool.drainer("t").expect("a lock").expect("free");
     assert!(spool.drainer_of_all("s").expect("locks").is_none());

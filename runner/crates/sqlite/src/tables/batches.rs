@@ -7,15 +7,22 @@ use crate::file::tx::Tx;
 
 /// How long a batch without open members and last jobs is kept, in milliseconds. lua/enqueue.lua has the same number.
 const KEPT_MS: u64 = 12 * 3_600_000;
-/// Whether a batch has been without them since the time `?1`.
+/// Whether a batch has had no open members and no last jobs since the time `?1`.
 const IS_OVER: &str = "changed_ms BETWEEN 1 AND ?1 AND NOT has_last AND NOT EXISTS (SELECT 1 FROM members WHERE gate = batches.gate)";
 
-/// Adds a job to a batch. A batch that has long been idle makes way for a new one.
+/// The name of a batch's gate, which is its key in the tables.
+pub(crate) fn batch_gate(tx: &Tx<'_>, batch: &str) -> String {
+    format!("b{}/{batch}", tx.ns)
+}
+
+/// Adds a job to a batch. A batch that has long been idle is replaced by a new one.
 pub(crate) fn join(tx: &Tx<'_>, record: u64, batch: &str) -> Result<(), StoreError> {
     tx.note_gates();
-    let gate = format!("b{}/{batch}", tx.ns);
-    let over = format!("DELETE FROM batches WHERE gate = ?2 AND {IS_OVER}");
-    tx.exec(&over, (tx.now_ms.saturating_sub(KEPT_MS), &gate))?;
+    let gate = batch_gate(tx, batch);
+
+    let delete_idle = format!("DELETE FROM batches WHERE gate = ?2 AND {IS_OVER}");
+    tx.exec(&delete_idle, (tx.now_ms.saturating_sub(KEPT_MS), &gate))?;
+
     tx.exec(
         "INSERT OR REPLACE INTO members (record, gate) VALUES (?1, ?2)",
         (record, gate),
@@ -29,11 +36,14 @@ pub(crate) fn moving(
     record: u64,
     rewrite: impl FnOnce() -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
+    // Under its negated number, the old membership keeps the batch open during the rewrite.
     let was_member = tx.exec(
         "UPDATE members SET record = -record WHERE record = ?1",
         [record],
     )? > 0;
+
     rewrite()?;
+
     if was_member {
         tx.note_gates();
         tx.exec("DELETE FROM members WHERE record = -?1", [record])?;
@@ -41,35 +51,39 @@ pub(crate) fn moving(
     Ok(())
 }
 
-/// Takes back the end of a job that is being requeued, if its batch is still open.
+/// Makes a finished job that is being requeued an open member again, if its batch is still open.
 pub(crate) fn rejoin(tx: &Tx<'_>, record: u64, ended: State) -> Result<(), StoreError> {
     let holder = super::holders::Holder::load(tx, record)?;
     let Some(batch) = holder.as_ref().and_then(|holder| holder.job.batch()) else {
         return Ok(());
     };
+
     let uncount = format!(
         "UPDATE batches SET {ended} = {ended} - 1 WHERE gate = ?1 AND state = 'o' AND {ended} > 0"
     );
-    if tx.exec(&uncount, [format!("b{}/{batch}", tx.ns)])? > 0 {
-        join(tx, record, batch)
-    } else {
-        Ok(())
+    let was_counted = tx.exec(&uncount, [batch_gate(tx, batch)])? > 0;
+    if was_counted {
+        join(tx, record, batch)?;
     }
+    Ok(())
 }
 
-/// Gives a batch the stage and the numbers that it has in another store. If it has ended there, its jobs here begin a new one.
+/// Gives a batch the state and the counts that it has in another store. If it has ended there, its
+/// jobs here begin a new batch.
 pub(crate) fn set(
     tx: &Tx<'_>,
     batch: &str,
     state: BatchState,
-    numbers: [u64; 3],
+    [completed, dead, cancelled]: [u64; 3],
 ) -> Result<(), StoreError> {
     tx.note_gates();
-    let gate = format!("b{}/{batch}", tx.ns);
+    let gate = batch_gate(tx, batch);
+    let state_letter = &state.as_str()[..1];
     tx.exec(
         "INSERT OR REPLACE INTO batches (gate, state, completed, dead, cancelled) VALUES (?1, ?2, ?3, ?4, ?5)",
-        (&gate, &state.as_str()[..1], numbers[0], numbers[1], numbers[2]),
+        (&gate, state_letter, completed, dead, cancelled),
     )?;
+
     tx.exec(
         "INSERT INTO growing_batches SELECT gate FROM members WHERE gate = ?1 LIMIT 1",
         [&gate],
@@ -78,20 +92,11 @@ pub(crate) fn set(
         .map(drop)
 }
 
-/// Forgets up to `most` batches that have long been idle.
-pub(super) fn forget_idle(tx: &Tx<'_>, most: u64) -> Result<(), StoreError> {
-    let over = format!(
+/// Deletes up to `limit` batches that have long been idle.
+pub(super) fn forget_idle(tx: &Tx<'_>, limit: u64) -> Result<(), StoreError> {
+    let delete_idle = format!(
         "DELETE FROM batches WHERE gate IN (SELECT gate FROM batches WHERE {IS_OVER} LIMIT ?2)"
     );
-    tx.exec(&over, (tx.now_ms.saturating_sub(KEPT_MS), most))?;
-    note_time(tx)
-}
-
-/// Writes the time into the batches that triggers have changed.
-pub(crate) fn note_time(tx: &Tx<'_>) -> Result<(), StoreError> {
-    tx.exec(
-        "UPDATE batches SET changed_ms = ?1 WHERE changed_ms = 0",
-        [tx.now_ms],
-    )
-    .map(drop)
+    tx.exec(&delete_idle, (tx.now_ms.saturating_sub(KEPT_MS), limit))?;
+    tx.stamp_changed_batches()
 }

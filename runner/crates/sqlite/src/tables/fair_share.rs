@@ -5,53 +5,60 @@ use hourhand_store::StoreError;
 /// Takes up to the given number of jobs from one kind or lane. Returns how many it took.
 type Take<'a, T> = &'a mut dyn FnMut(&mut T, usize) -> Result<usize, StoreError>;
 
-/// Takes up to `want` jobs from the sources in `open` by weighted round robin. An unused share goes to the other
-/// sources, and no source gets a second turn before each has had its first. Returns the number taken. `open` keeps the
-/// sources that may have more, starting with those that had no turn in the last round.
+/// Takes up to `limit` jobs from `sources` by weighted round robin, and returns the number taken.
+///
+/// An unused share goes to the other sources, and no source gets a second turn before each has had
+/// its first. `sources` keeps those that may have more, starting with those that had no turn in the
+/// last round.
 pub(crate) fn share_out<T>(
-    open: &mut Vec<T>,
-    want: usize,
+    sources: &mut Vec<T>,
+    limit: usize,
     weight: fn(&T) -> usize,
     take: Take<'_, T>,
 ) -> Result<usize, StoreError> {
-    let mut got = 0;
-    while got < want && !open.is_empty() {
-        let turns: usize = open.iter().map(weight).sum();
+    let mut total = 0;
+    while total < limit && !sources.is_empty() {
+        let total_weight: usize = sources.iter().map(weight).sum();
         // Rounded down: the next round distributes the remainder.
-        let share = ((want - got) / turns).max(1);
-        let (mut unasked, mut asked) = (Vec::new(), Vec::new());
-        for mut one in open.drain(..) {
-            let ask = (share * weight(&one)).min(want - got);
-            if ask == 0 {
-                unasked.push(one);
+        let share = ((limit - total) / total_weight).max(1);
+
+        let mut skipped = Vec::new();
+        let mut not_exhausted = Vec::new();
+        for mut source in sources.drain(..) {
+            let quota = (share * weight(&source)).min(limit - total);
+            if quota == 0 {
+                skipped.push(source);
                 continue;
             }
-            let taken = take(&mut one, ask)?;
-            got += taken;
-            if taken == ask {
-                asked.push(one);
+
+            let taken = take(&mut source, quota)?;
+            total += taken;
+            if taken == quota {
+                not_exhausted.push(source);
             }
         }
-        unasked.append(&mut asked);
-        *open = unasked;
+
+        *sources = skipped;
+        sources.append(&mut not_exhausted);
     }
-    Ok(got)
+    Ok(total)
 }
 
 /// Interleaves lists by weighted round robin: each turn takes as many items as the list's weight.
 pub(crate) fn in_turns<T>(lists: Vec<(usize, Vec<T>)>) -> Vec<T> {
-    let mut all = Vec::with_capacity(lists.iter().map(|(_, list)| list.len()).sum());
+    let mut interleaved = Vec::with_capacity(lists.iter().map(|(_, list)| list.len()).sum());
     let mut lists: Vec<_> = lists
         .into_iter()
         .map(|(weight, list)| (weight, list.into_iter()))
         .collect();
+
     while !lists.is_empty() {
         lists.retain_mut(|(weight, list)| {
-            all.extend(list.by_ref().take(*weight));
+            interleaved.extend(list.by_ref().take(*weight));
             list.len() > 0
         });
     }
-    all
+    interleaved
 }
 
 #[cfg(test)]
@@ -60,15 +67,21 @@ mod tests {
 
     #[test]
     fn what_one_does_not_use_goes_to_the_others() {
-        let mut open = vec![("a", 2), ("b", 100), ("c", 100)];
+        let mut sources = vec![("a", 2), ("b", 100), ("c", 100)];
         let mut taken = std::collections::BTreeMap::new();
-        let got = share_out(&mut open, 32, |_| 1, &mut |one: &mut (&str, usize), ask| {
-            let some = ask.min(one.1);
-            one.1 -= some;
-            *taken.entry(one.0).or_insert(0) += some;
-            Ok(some)
-        });
-        assert_eq!(got, Ok(32));
+        let total = share_out(
+            &mut sources,
+            32,
+            |_| 1,
+            &mut |source: &mut (&str, usize), quota| {
+                let count = quota.min(source.1);
+                source.1 -= count;
+                *taken.entry(source.0).or_insert(0) += count;
+                Ok(count)
+            },
+        );
+
+        assert_eq!(total, Ok(32));
         assert_eq!(
             taken.into_iter().collect::<Vec<_>>(),
             [("a", 2), ("b", 15), ("c", 15)]
@@ -89,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_turn_is_as_long_as_the_weight_says() {
-        for (want, expected) in [
+        for (limit, expected) in [
             (1, [1, 0]),
             (3, [3, 0]),
             (4, [3, 1]),
@@ -97,16 +110,17 @@ mod tests {
             (9, [7, 2]),
             (40, [30, 10]),
         ] {
-            let mut open = vec![(0, 3, 30), (1, 1, 100)];
+            let mut sources = vec![(0, 3, 30), (1, 1, 100)];
             let mut taken = [0, 0];
-            let weight = |one: &(usize, usize, usize)| one.1;
-            let got = share_out(&mut open, want, weight, &mut |one, ask| {
-                let some = ask.min(one.2);
-                one.2 -= some;
-                taken[one.0] += some;
-                Ok(some)
+            let weight = |source: &(usize, usize, usize)| source.1;
+            let total = share_out(&mut sources, limit, weight, &mut |source, quota| {
+                let count = quota.min(source.2);
+                source.2 -= count;
+                taken[source.0] += count;
+                Ok(count)
             });
-            assert_eq!((got, taken), (Ok(want), expected));
+
+            assert_eq!((total, taken), (Ok(limit), expected));
         }
     }
 }

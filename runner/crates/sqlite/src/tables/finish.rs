@@ -8,10 +8,10 @@ use hourhand_core::names::KEYED;
 use hourhand_store::history::letter_of;
 use hourhand_store::{IdMemory, Retention, StoreError};
 
-pub(crate) use self::old::{Old, expired};
+pub(crate) use self::old::{LaneIdRange, Old, expired};
 use self::old::{oldest, will_be_spared};
 use super::rows::{End, JobRow, PastRow};
-use crate::file::tx::{LaneNumbers, Tx};
+use crate::file::tx::{LaneNumbers, SQL_INTEGER_MAX, Tx};
 use crate::work::logs::drop_progress;
 
 mod old;
@@ -34,12 +34,12 @@ pub(crate) struct Policy {
 
 impl Policy {
     fn keeps_nothing(&self) -> bool {
-        [
-            self.retention.age_ms,
-            self.retention.count,
-            self.retention.bytes,
-        ]
-        .contains(&Some(0))
+        let Retention {
+            age_ms,
+            count,
+            bytes,
+        } = self.retention;
+        age_ms == Some(0) || count == Some(0) || bytes == Some(0)
     }
 }
 
@@ -61,7 +61,7 @@ impl JobRow {
         Ending {
             record: self.record,
             lane: self.numbers(),
-            given_id: self.given.then_some(&*self.id),
+            given_id: self.given_id(),
             bytes: self.bytes,
             has_past: self.past.is_some(),
         }
@@ -76,6 +76,7 @@ pub(crate) struct Finished {
     bare: Range<u64>,
 }
 
+/// Counts the jobs that one call has ended in one lane and state.
 #[derive(Debug)]
 struct Batch {
     added: u64,
@@ -87,7 +88,7 @@ struct Batch {
 }
 
 impl Finished {
-    /// Ends a job.
+    /// Records a job's end, or deletes the job if the policy keeps nothing.
     pub(crate) fn finish(
         &mut self,
         tx: &Tx<'_>,
@@ -98,57 +99,69 @@ impl Finished {
     ) -> Result<(), StoreError> {
         let letter = letter_of(state);
         let forget_ms = tx.now_ms + policy.memory.age_ms.min(FOR_EVER_MS);
-        let fresh = Batch {
+        let tally = self.batches.entry((job.lane, letter)).or_insert(Batch {
             added: 0,
             bytes: 0,
             remembered: 0,
             dropped: 0,
             policy,
-        };
-        let batch = self.batches.entry((job.lane, letter)).or_insert(fresh);
-        batch.policy = policy;
-        if policy.keeps_nothing()
-            && !(state == State::Dead && will_be_spared(tx, job.record, job.lane.lane)?)
-        {
+        });
+        tally.policy = policy;
+
+        let is_dead = state == State::Dead;
+        let is_kept =
+            !policy.keeps_nothing() || (is_dead && will_be_spared(tx, job.record, job.lane.lane)?);
+        if !is_kept {
             tx.end_member(job.record, letter)?;
-            batch.dropped += u64::from(state == State::Dead && policy.retention.age_ms != Some(0));
-            let memory = Memory {
+            if is_dead && policy.retention.age_ms != Some(0) {
+                tally.dropped += 1;
+            }
+
+            let tombstone = Memory {
                 state: letter,
                 due_ms: past.due_ms,
                 forget_ms,
             };
-            batch.remembered +=
-                drop_record(tx, job.record, job.lane.queue, job.given_id, Some(memory))?;
+            tally.remembered += drop_record(
+                tx,
+                job.record,
+                job.lane.queue,
+                job.given_id,
+                Some(tombstone),
+            )?;
             return Ok(());
         }
+
+        // One query covers all following records up to the next one with a log or a journal.
         if !self.bare.contains(&job.record) {
             self.bare = job.record..next_attached(tx, job.record)?;
         }
-        let attached = if self.bare.is_empty() {
+        let has_attachments = self.bare.is_empty();
+        let attached = if has_attachments {
             attached_bytes(tx, job.record)?
         } else {
             0
         };
+
         let mut bytes = own_bytes(job.bytes, past) + attached;
         // A job that is over the limit by itself would push out all others, and then itself.
         if attached > 0 && policy.retention.bytes.is_some_and(|max| bytes > max) {
             drop_logs(tx, job.record)?;
             bytes -= attached;
         }
+
+        let max_age_ms = policy.retention.age_ms.filter(|age| *age < FOR_EVER_MS);
         past.state = letter.to_owned();
         past.end = Some(End {
             lane: job.lane.lane,
             ended_ms: tx.now_ms,
             bytes,
-            expire_ms: policy
-                .retention
-                .age_ms
-                .filter(|age| *age < FOR_EVER_MS)
-                .map(|age| tx.now_ms + age),
+            expire_ms: max_age_ms.map(|age_ms| tx.now_ms + age_ms),
             forget_ms,
         });
-        batch.added += 1;
-        batch.bytes += bytes;
+        tally.added += 1;
+        tally.bytes += bytes;
+
         if job.has_past {
             past.save(tx, job.record)
         } else {
@@ -158,36 +171,40 @@ impl Finished {
 
     /// Counts the ended jobs, and applies the limits of finished jobs and remembered ids.
     pub(crate) fn retain(self, tx: &Tx<'_>) -> Result<(), StoreError> {
-        let (mut remembered, mut memory_bytes) = (0, u64::MAX);
-        for ((lane, letter), batch) in self.batches.iter().filter(|(_, batch)| batch.added > 0) {
-            count_kept(
-                tx,
-                lane.lane,
-                letter,
-                batch.added as i64,
-                batch.bytes as i64,
-            )?;
-        }
-        for ((lane, letter), batch) in self.batches {
-            remembered += batch.remembered;
-            count_dropped(tx, lane.queue, batch.dropped)?;
-            memory_bytes = memory_bytes.min(batch.policy.memory.bytes);
-            if batch.added > 0 {
-                remembered += trim_kept(tx, lane, letter, &batch)?;
+        for ((lane, letter), tally) in &self.batches {
+            if tally.added > 0 {
+                count_kept(
+                    tx,
+                    lane.lane,
+                    letter,
+                    tally.added as i64,
+                    tally.bytes as i64,
+                )?;
             }
         }
-        if remembered > 0 {
-            trim_memory(tx, memory_bytes, remembered)
-        } else {
-            Ok(())
+
+        let mut remembered_ids = 0;
+        let mut id_bytes_max = u64::MAX;
+        for ((lane, letter), tally) in self.batches {
+            remembered_ids += tally.remembered;
+            count_dropped(tx, lane.queue, tally.dropped)?;
+            id_bytes_max = id_bytes_max.min(tally.policy.memory.bytes);
+            if tally.added > 0 {
+                remembered_ids += trim_kept(tx, lane, letter, &tally)?;
+            }
         }
+
+        if remembered_ids > 0 {
+            trim_memory(tx, id_bytes_max, remembered_ids)?;
+        }
+        Ok(())
     }
 }
 
-/// What a finished job counts in the bytes of retention, without its logs and journals.
+/// The size of a finished job for retention, without its logs and journals.
 fn own_bytes(record_bytes: usize, past: &PastRow) -> u64 {
-    (record_bytes + past.history.len() + past.result.as_ref().map_or(0, Vec::len) + PAST_COST)
-        as u64
+    let result_bytes = past.result.as_ref().map_or(0, Vec::len);
+    (record_bytes + past.history.len() + result_bytes + PAST_COST) as u64
 }
 
 /// The first record from this one on that has a log or a journal.
@@ -202,10 +219,8 @@ fn next_attached(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
 fn attached_bytes(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
     let sizes = "SELECT octet_length(text) FROM logs WHERE record = ?1 \
                  UNION ALL SELECT length(journal) FROM journals WHERE record = ?1";
-    Ok(tx
-        .rows(sizes, [record], |row| row.get::<_, u64>(0))?
-        .into_iter()
-        .sum())
+    let sizes = tx.rows(sizes, [record], |row| row.get::<_, u64>(0))?;
+    Ok(sizes.into_iter().sum())
 }
 
 /// Writes the new size of a finished job that has changed. A job that is not finished has none.
@@ -214,14 +229,11 @@ pub(crate) fn count_again(tx: &Tx<'_>, job: &JobRow, past: &mut PastRow) -> Resu
     let Some(end) = &mut past.end else {
         return Ok(());
     };
+
     let bytes = own + attached_bytes(tx, job.record)?;
-    count_kept(
-        tx,
-        end.lane,
-        &past.state,
-        0,
-        bytes as i64 - end.bytes as i64,
-    )?;
+    let growth = bytes as i64 - end.bytes as i64;
+    count_kept(tx, end.lane, &past.state, 0, growth)?;
+
     end.bytes = bytes;
     tx.exec(
         "UPDATE past SET bytes = ?2 WHERE record = ?1",
@@ -242,7 +254,7 @@ fn count_dropped(tx: &Tx<'_>, queue: i64, dropped: u64) -> Result<(), StoreError
     .map(drop)
 }
 
-/// Adds to the counts of a lane and state.
+/// Adds to the number and size of the finished jobs that a lane keeps in one state.
 pub(crate) fn count_kept(
     tx: &Tx<'_>,
     lane: i64,
@@ -258,109 +270,147 @@ pub(crate) fn count_kept(
     .map(drop)
 }
 
-/// Removes the oldest finished jobs of a kind over its limits, which count its ordinary lane and its lane for keys together.
-/// So that a settle stays cheap, it removes at most twice the number added, a few more, and as many jobs of average size as
-/// the bytes are over their limit. Returns the number of newly remembered ids.
-fn trim_kept(
+/// The number and total size of some finished jobs.
+#[derive(Debug, Default, Clone, Copy)]
+struct RetentionUsage {
+    jobs: u64,
+    bytes: u64,
+}
+
+impl RetentionUsage {
+    fn exceeds(self, retention: Retention) -> bool {
+        retention.count.is_some_and(|max| self.jobs > max)
+            || retention.bytes.is_some_and(|max| self.bytes > max)
+    }
+}
+
+/// How many jobs or ids a call may evict after it has added some. The bound keeps the call cheap,
+/// and still lets an excess shrink.
+fn eviction_budget(added: u64) -> u64 {
+    2 * added + 10
+}
+
+/// The finished jobs of one state in both lanes of a kind, by lane: its ordinary lane and its lane
+/// for keys. `lane` is either of them.
+fn usage_by_lane(
     tx: &Tx<'_>,
     lane: LaneNumbers,
     letter: &str,
-    batch: &Batch,
-) -> Result<u64, StoreError> {
-    let retention = batch.policy.retention;
-    let kept = tx.rows(
+) -> Result<Vec<(i64, RetentionUsage)>, StoreError> {
+    tx.rows(
         "SELECT kept_by_lane.lane, kept_by_lane.jobs, bytes FROM lanes AS own \
          CROSS JOIN lanes ON lanes.queue = own.queue \
          AND lanes.kind IN (own.kind, iif(own.lane < 0, substr(own.kind, 1, length(own.kind) - length(?3)), own.kind || ?3)) \
          CROSS JOIN kept_by_lane ON kept_by_lane.lane = lanes.lane AND state = ?2 WHERE own.lane = ?1",
         (lane.lane, letter, KEYED),
-        |row| Ok((row.get::<_, i64>(0)?, row.get::<_, u64>(1)?, row.get::<_, u64>(2)?)),
-    )?;
-    let (mut jobs, mut bytes) = kept
-        .iter()
-        .fold((0, 0), |sum, lane| (sum.0 + lane.1, sum.1 + lane.2));
-    let over = |jobs: u64, bytes: u64| {
-        retention.count.is_some_and(|max| jobs > max)
-            || retention.bytes.is_some_and(|max| bytes > max)
-    };
-    if !over(jobs, bytes) {
+        |row| Ok((row.get(0)?, RetentionUsage { jobs: row.get(1)?, bytes: row.get(2)? })),
+    )
+}
+
+/// Removes the oldest finished jobs of a kind over its limits, which count both of its lanes
+/// together. Returns the number of newly remembered ids.
+fn trim_kept(
+    tx: &Tx<'_>,
+    lane: LaneNumbers,
+    letter: &str,
+    tally: &Batch,
+) -> Result<u64, StoreError> {
+    let retention = tally.policy.retention;
+    let lanes = usage_by_lane(tx, lane, letter)?;
+    let mut total = RetentionUsage::default();
+    for (_, usage) in &lanes {
+        total.jobs += usage.jobs;
+        total.bytes += usage.bytes;
+    }
+    if !total.exceeds(retention) {
         return Ok(0);
     }
-    let mut most = 2 * batch.added + 10;
-    if let Some(max) = retention.bytes.filter(|max| bytes > *max) {
-        most += ((bytes - max).saturating_mul(jobs) / bytes).min(FOR_BYTES_MAX);
-    } else if let Some(max) = retention.count {
-        most = most.min(jobs - max);
+
+    let mut budget = eviction_budget(tally.added);
+    if let Some(max_bytes) = retention.bytes
+        && total.bytes > max_bytes
+    {
+        // As many more jobs of average size as the bytes are over their limit.
+        let excess_jobs = (total.bytes - max_bytes).saturating_mul(total.jobs) / total.bytes;
+        budget += excess_jobs.min(FOR_BYTES_MAX);
+    } else if let Some(max_jobs) = retention.count {
+        budget = budget.min(total.jobs - max_jobs);
     }
+
     let mut candidates = Vec::new();
-    for (number, jobs, _) in kept {
-        candidates.extend(oldest(tx, number, letter, most, jobs)?);
+    for (lane_id, usage) in lanes {
+        candidates.extend(oldest(tx, lane_id, letter, budget, usage.jobs)?);
     }
-    candidates.sort_by_key(|old| (old.ended_ms, old.record));
-    let (mut leaving, mut dropped) = (Vec::new(), 0);
-    for old in candidates.into_iter().take(most as usize) {
-        if !over(jobs, bytes) {
+    candidates.sort_by_key(|job| (job.ended_ms, job.record));
+
+    let mut evicted = Vec::new();
+    let mut dropped_dead_letters = 0;
+    for job in candidates.into_iter().take(budget as usize) {
+        if !total.exceeds(retention) {
             break;
         }
-        (jobs, bytes) = (jobs.saturating_sub(1), bytes.saturating_sub(old.bytes));
-        dropped += u64::from(
-            letter == letter_of(State::Dead) && old.expire_ms.is_none_or(|at| at > tx.now_ms),
-        );
-        leaving.push(old);
+        total.jobs = total.jobs.saturating_sub(1);
+        total.bytes = total.bytes.saturating_sub(job.bytes);
+
+        let has_expired = job.expire_ms.is_some_and(|ms| ms <= tx.now_ms);
+        if letter == letter_of(State::Dead) && !has_expired {
+            dropped_dead_letters += 1;
+        }
+        evicted.push(job);
     }
-    let mut gone = Gone::default();
-    gone.drop(tx, leaving)?;
-    count_dropped(tx, lane.queue, dropped)?;
-    gone.count(tx)
+
+    let mut remover = Gone::default();
+    remover.drop(tx, evicted)?;
+    count_dropped(tx, lane.queue, dropped_dead_letters)?;
+    remover.count(tx)
 }
 
 /// The finished jobs that one call removes.
 #[derive(Debug, Default)]
 pub(crate) struct Gone {
-    kept: HashMap<(i64, String), (i64, i64)>,
+    /// By lane and state.
+    kept: HashMap<(i64, String), RetentionUsage>,
     remembered: u64,
 }
 
 impl Gone {
     /// Removes jobs with all their dependent rows. Consecutive records are deleted in one statement.
     pub(crate) fn drop(&mut self, tx: &Tx<'_>, mut jobs: Vec<Old>) -> Result<(), StoreError> {
-        jobs.sort_unstable_by_key(|old| old.record);
-        for run in jobs.chunk_by(|old, next| old.record + 1 == next.record) {
-            drop_rows(tx, run[0].record, run[run.len() - 1].record)?;
+        jobs.sort_unstable_by_key(|job| job.record);
+        for consecutive in jobs.chunk_by(|job, next| job.record + 1 == next.record) {
+            drop_rows(
+                tx,
+                consecutive[0].record,
+                consecutive[consecutive.len() - 1].record,
+            )?;
         }
-        for Old {
-            record,
-            lane,
-            given_id,
-            state,
-            bytes,
-            due_ms,
-            forget_ms,
-            ..
-        } in jobs
-        {
-            let memory = Memory {
-                state: &state,
-                due_ms,
-                forget_ms,
+
+        for job in jobs {
+            let tombstone = Memory {
+                state: &job.state,
+                due_ms: job.due_ms,
+                forget_ms: job.forget_ms,
             };
-            self.remembered += drop_id(tx, record, lane.queue, given_id.as_deref(), Some(memory))?;
-            let kept = self.kept.entry((lane.lane, state)).or_default();
-            (kept.0, kept.1) = (kept.0 - 1, kept.1 - bytes as i64);
+            let given_id = job.given_id.as_deref();
+            self.remembered += drop_id(tx, job.record, job.lane.queue, given_id, Some(tombstone))?;
+
+            let removed = self.kept.entry((job.lane.lane, job.state)).or_default();
+            removed.jobs += 1;
+            removed.bytes += job.bytes;
         }
         Ok(())
     }
 
     /// Updates the counts. Returns the number of newly remembered ids.
     pub(crate) fn count(self, tx: &Tx<'_>) -> Result<u64, StoreError> {
-        for ((lane, letter), (jobs, bytes)) in self.kept {
-            count_kept(tx, lane, &letter, jobs, bytes)?;
+        for ((lane, letter), RetentionUsage { jobs, bytes }) in self.kept {
+            count_kept(tx, lane, &letter, -(jobs as i64), -(bytes as i64))?;
         }
         Ok(self.remembered)
     }
 }
 
-/// What is remembered of a finished job under its id.
+/// The data that keeps a finished job's id reserved after its record is deleted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Memory<'a> {
     state: &'a str,
@@ -374,10 +424,10 @@ pub(crate) fn drop_record(
     record: u64,
     queue: i64,
     given_id: Option<&str>,
-    memory: Option<Memory<'_>>,
+    tombstone: Option<Memory<'_>>,
 ) -> Result<u64, StoreError> {
     drop_rows(tx, record, record)?;
-    drop_id(tx, record, queue, given_id, memory)
+    drop_id(tx, record, queue, given_id, tombstone)
 }
 
 /// Removes the records from `first` to `last` with their pasts, logs and journals.
@@ -387,14 +437,15 @@ fn drop_rows(tx: &Tx<'_>, first: u64, last: u64) -> Result<(), StoreError> {
         "DELETE FROM past WHERE record BETWEEN ?1 AND ?2",
         (first, last),
     )?;
+
     let with_logs = "SELECT record FROM logs WHERE record BETWEEN ?1 AND ?2 \
                      UNION ALL SELECT record FROM journals WHERE record BETWEEN ?1 AND ?2 \
                      UNION ALL SELECT record FROM progress WHERE record BETWEEN ?1 AND ?2";
-    let with_logs =
-        BTreeSet::from_iter(tx.rows(with_logs, (first, last), |row| row.get::<_, u64>(0))?);
-    with_logs
-        .into_iter()
-        .try_for_each(|record| drop_logs(tx, record))
+    let records = tx.rows(with_logs, (first, last), |row| row.get::<_, u64>(0))?;
+    for record in BTreeSet::from_iter(records) {
+        drop_logs(tx, record)?;
+    }
+    Ok(())
 }
 
 /// Remembers or frees the id of a removed record. Returns the number of newly remembered ids.
@@ -403,31 +454,29 @@ fn drop_id(
     record: u64,
     queue: i64,
     given_id: Option<&str>,
-    memory: Option<Memory<'_>>,
+    tombstone: Option<Memory<'_>>,
 ) -> Result<u64, StoreError> {
     let Some(id) = given_id else { return Ok(0) };
-    match memory.filter(|memory| memory.forget_ms > tx.now_ms) {
-        Some(Memory {
-            state,
-            due_ms,
-            forget_ms,
-        }) => {
-            let changed = tx.exec(
-                "UPDATE ids SET record = NULL, state = ?4, due_ms = ?5, forget_ms = ?6, anchor = ?7 \
-                 WHERE queue = ?1 AND id = ?2 AND record = ?3",
-                (queue, id, record, state, due_ms, forget_ms, tx.anchor),
-            )?;
-            count_remembered(tx, changed as i64, id)?;
-            Ok(changed as u64)
-        }
-        None => {
-            tx.exec(
-                "DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3",
-                (queue, id, record),
-            )?;
-            Ok(0)
-        }
-    }
+    let Some(tombstone) = tombstone.filter(|tombstone| tombstone.forget_ms > tx.now_ms) else {
+        tx.exec(
+            "DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record = ?3",
+            (queue, id, record),
+        )?;
+        return Ok(0);
+    };
+
+    let Memory {
+        state,
+        due_ms,
+        forget_ms,
+    } = tombstone;
+    let changed = tx.exec(
+        "UPDATE ids SET record = NULL, state = ?4, due_ms = ?5, forget_ms = ?6, anchor = ?7 \
+         WHERE queue = ?1 AND id = ?2 AND record = ?3",
+        (queue, id, record, state, due_ms, forget_ms, tx.anchor),
+    )?;
+    count_remembered(tx, changed as i64, id)?;
+    Ok(changed as u64)
 }
 
 /// Removes a job's logs, journals and progress.
@@ -458,22 +507,17 @@ pub(crate) fn count_remembered(tx: &Tx<'_>, sign: i64, id: &str) -> Result<(), S
 /// Evicts remembered ids over the limit in bytes: first client-generated ids, then chosen ones, the oldest first in both groups.
 pub(crate) fn trim_memory(tx: &Tx<'_>, bytes_max: u64, added: u64) -> Result<(), StoreError> {
     let mut bytes = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])?;
-    let made = || {
-        tx.rows(
-            "SELECT queue, id FROM ids WHERE ns = ?1 AND record IS NULL AND id >= 'spool-' AND id < 'spool.' \
-             ORDER BY forget_ms LIMIT ?2",
-            (tx.ns, 2 * added + 10),
-            |row| Ok((row.get(0)?, row.get(1)?)),
-        )
-    };
-    for of_clients in [true, false] {
+    let budget = eviction_budget(added);
+
+    for only_generated in [true, false] {
         if bytes <= bytes_max {
             break;
         }
-        let ids = if of_clients {
-            made()?
+
+        let ids = if only_generated {
+            remembered_generated_ids(tx, budget)?
         } else {
-            remembered(tx, i64::MAX as u64, 2 * added + 10)?
+            remembered(tx, SQL_INTEGER_MAX, budget)?
         };
         for (queue, id) in ids {
             if bytes <= bytes_max {
@@ -486,7 +530,17 @@ pub(crate) fn trim_memory(tx: &Tx<'_>, bytes_max: u64, added: u64) -> Result<(),
     Ok(())
 }
 
-/// Remembered ids that expire by this time, the oldest first.
+/// Remembered ids that clients have generated, with their queues, the oldest first.
+fn remembered_generated_ids(tx: &Tx<'_>, limit: u64) -> Result<Vec<(i64, String)>, StoreError> {
+    tx.rows(
+        "SELECT queue, id FROM ids WHERE ns = ?1 AND record IS NULL AND id >= 'spool-' AND id < 'spool.' \
+         ORDER BY forget_ms LIMIT ?2",
+        (tx.ns, limit),
+        |row| Ok((row.get(0)?, row.get(1)?)),
+    )
+}
+
+/// Remembered ids that expire by this time, with their queues, the oldest first.
 pub(crate) fn remembered(
     tx: &Tx<'_>,
     until_ms: u64,
@@ -501,9 +555,9 @@ pub(crate) fn remembered(
 
 /// Forgets a remembered id.
 pub(crate) fn forget(tx: &Tx<'_>, queue: i64, id: &str) -> Result<(), StoreError> {
-    let gone = tx.exec(
+    let deleted = tx.exec(
         "DELETE FROM ids WHERE queue = ?1 AND id = ?2 AND record IS NULL",
         (queue, id),
     )?;
-    count_remembered(tx, -(gone as i64), id)
+    count_remembered(tx, -(deleted as i64), id)
 }

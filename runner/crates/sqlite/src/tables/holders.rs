@@ -7,10 +7,10 @@ use hourhand_store::{Lane, StoreError};
 use super::rows::{JOB_COLUMNS, JobRow, read_job};
 use crate::file::tx::Tx;
 
-/// A job that has or had an id.
+/// A job's rows and metadata, which is enough to decide whether it holds its id.
 pub(crate) struct Holder {
     pub(crate) row: JobRow,
-    /// It has no payload.
+    /// Its payload is empty.
     pub(crate) job: Job,
 }
 
@@ -23,25 +23,31 @@ impl Holder {
         );
         let job = tx.row(&sql, [record], |row| {
             let name = |column| Name::new(&row.get::<_, String>(column).ok()?).ok();
-            Ok(name(10)
-                .zip(name(11))
-                .and_then(|(queue, kind)| read_job(row, Lane { queue, kind })))
+            let (Some(queue), Some(kind)) = (name(10), name(11)) else {
+                return Ok(None);
+            };
+            Ok(read_job(row, Lane { queue, kind }))
         })?;
-        Ok(JobRow::load(tx, record)?
-            .zip(job.flatten())
-            .map(|(row, (job, _))| Self { row, job }))
+
+        match (JobRow::load(tx, record)?, job.flatten()) {
+            (Some(row), Some((job, _))) => Ok(Some(Self { row, job })),
+            _ => Ok(None),
+        }
     }
 
     pub(crate) fn has_started(&self, tx: &Tx<'_>) -> bool {
-        !matches!(self.row.state(tx), State::Scheduled | State::Ready)
-            || self.row.past.as_ref().is_some_and(|past| past.started)
+        let awaits_start = matches!(self.row.state(tx), State::Scheduled | State::Ready);
+        !awaits_start || self.row.has_started_before()
     }
 
-    /// Whether no further attempt starts. A job that runs goes by the time of its claim.
+    /// Whether the job is past its expiry, so that no further attempt starts. For a running job,
+    /// the time of its claim counts.
     pub(crate) fn has_expired(&self, tx: &Tx<'_>) -> bool {
         let Self { row, job } = self;
-        let running = row.lease.as_ref().filter(|lease| !lease.is_held(tx));
-        let start_ms = running.map_or(tx.now_ms, |lease| lease.claimed_ms);
+        let start_ms = match &row.lease {
+            Some(lease) if !lease.is_held(tx) => lease.claimed_ms,
+            _ => tx.now_ms,
+        };
         let is_untouched = row
             .past
             .as_ref()
@@ -51,13 +57,12 @@ impl Holder {
             .is_some_and(|ms| ms < start_ms)
     }
 
-    /// Whether it has given up its id before the usual time.
+    /// Whether the job's expiry or its `id_until` has freed its id before the usual time.
     ///
     /// An expired job that has started may have written, so only the runner that ends it frees its id.
     pub(crate) fn frees_id(&self, tx: &Tx<'_>) -> bool {
         let state = self.row.state(tx);
-        let may_have_written =
-            self.job.is_run() || self.row.past.as_ref().is_some_and(|past| past.started);
+        let may_have_written = self.job.is_run() || self.row.has_started_before();
         if !state.is_finished() && !may_have_written && self.has_expired(tx) {
             return true;
         }
@@ -72,22 +77,25 @@ impl Holder {
     }
 
     pub(crate) fn may_run(&self, tx: &Tx<'_>) -> bool {
-        self.row.lease.is_some() || self.row.is_waiting() && !self.has_expired(tx)
+        self.row.lease.is_some() || (self.row.is_waiting() && !self.has_expired(tx))
     }
 
     /// The jobs that had its id before it, and may still run.
     pub(crate) fn earlier_jobs(&self, tx: &Tx<'_>) -> Result<Vec<Self>, StoreError> {
-        // After a copy from several shards, the number may be that of another job.
-        let counts = |other: &Self| {
-            (other.row.queue, &other.row.id) == (self.row.queue, &self.row.id) && other.may_run(tx)
-        };
         let mut earlier = Vec::new();
-        for record in self
-            .job
-            .follows()
-            .filter(|record| *record < self.row.record)
-        {
-            earlier.extend(Self::load(tx, record)?.filter(counts));
+        for record in self.job.follows() {
+            if record >= self.row.record {
+                continue;
+            }
+            let Some(other) = Self::load(tx, record)? else {
+                continue;
+            };
+
+            // After a copy from several shards, the number may be that of another job.
+            let has_same_id = other.row.queue == self.row.queue && other.row.id == self.row.id;
+            if has_same_id && other.may_run(tx) {
+                earlier.push(other);
+            }
         }
         Ok(earlier)
     }

@@ -5,29 +5,46 @@ use std::collections::HashMap;
 use hourhand_store::StoreError;
 
 use super::rows::Waiting;
-use crate::file::tx::Tx;
+use crate::file::tx::{Tx, is_keyed_lane};
 
-/// For each lane and part that a call adds jobs to: the earliest due time before the call, and the earliest among the added jobs.
+/// Inserts the jobs of one call into their lanes, and tracks which lanes need a wake-up signal.
 #[derive(Debug, Default)]
-pub(crate) struct Heads(HashMap<(i64, u8), (Option<u64>, u64)>);
+pub(crate) struct Heads {
+    by_lane_and_part: HashMap<(i64, u8), EarliestDueTimes>,
+}
+
+/// The earliest due times in one part of a lane.
+#[derive(Debug)]
+struct EarliestDueTimes {
+    /// Among the jobs that waited before the call.
+    existing_ms: Option<u64>,
+    /// Among the jobs that the call has added.
+    added_ms: u64,
+}
 
 impl Heads {
     /// Puts a job into its lane.
     pub(crate) fn put(&mut self, tx: &Tx<'_>, job: &Waiting) -> Result<(), StoreError> {
         let due_ms = job.due_ms;
-        match self.0.get_mut(&(job.lane, job.part)) {
-            Some((_, first)) => *first = due_ms.min(*first),
+        let key = (job.lane, job.part);
+        match self.by_lane_and_part.get_mut(&key) {
+            Some(times) => times.added_ms = times.added_ms.min(due_ms),
             None => {
-                let before = head(tx, job.lane, job.part)?;
-                self.0.insert((job.lane, job.part), (before, due_ms));
+                let times = EarliestDueTimes {
+                    existing_ms: head(tx, job.lane, job.part)?,
+                    added_ms: due_ms,
+                };
+                self.by_lane_and_part.insert(key, times);
             }
         }
+
         tx.exec(
             "INSERT INTO waiting (lane, part, due_ms, place, record, attempt, crashes, anchor) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
             (job.lane, job.part, due_ms, job.place, job.record, job.attempt, job.crashes, job.anchor),
         )?;
         tx.count_waiting(job.lane, 1);
-        if job.lane < 0 {
+
+        if is_keyed_lane(job.lane) {
             let entry = (job.record, job.lane, job.part, due_ms, job.place);
             tx.exec(
                 "INSERT INTO waiting_jobs VALUES (?1, ?2, ?3, ?4, ?5)",
@@ -39,9 +56,10 @@ impl Heads {
 
     /// Signals lanes whose first job has changed. Runners know when the first job is due, so later ones need no signal.
     pub(crate) fn signal(self, tx: &Tx<'_>) -> Result<(), StoreError> {
-        for ((lane, _), (before, first)) in self.0 {
-            if before.is_none_or(|before| first < before) {
-                tx.wake_lane(lane, first)?;
+        for ((lane, _), times) in self.by_lane_and_part {
+            let has_new_first_job = times.existing_ms.is_none_or(|ms| times.added_ms < ms);
+            if has_new_first_job {
+                tx.wake_lane(lane, times.added_ms)?;
             }
         }
         Ok(())
@@ -50,14 +68,20 @@ impl Heads {
 
 /// When the first job in a part of a lane may start. Damaged entries count as due.
 pub(crate) fn head(tx: &Tx<'_>, lane: i64, part: u8) -> Result<Option<u64>, StoreError> {
-    if lane < 0 {
+    if is_keyed_lane(lane) {
         let first =
             "SELECT at_ms FROM openings WHERE lane = ?1 AND part = ?2 ORDER BY at_ms LIMIT 1";
         return tx.row(first, (lane, part), |row| row.get(0));
     }
+
     tx.row(
         "SELECT max(due_ms, 0) FROM waiting WHERE lane = ?1 AND part = ?2 ORDER BY due_ms LIMIT 1",
         (lane, part),
         |row| row.get(0),
     )
+}
+
+/// The earlier of two times, either of which may be missing.
+pub(crate) fn earlier_of(one_ms: Option<u64>, other_ms: Option<u64>) -> Option<u64> {
+    one_ms.into_iter().chain(other_ms).min()
 }

@@ -14,25 +14,43 @@ pub(crate) fn listed_lanes(tx: &Tx<'_>) -> Result<Vec<Lane>, StoreError> {
     } else {
         all_lanes(tx)?
     };
-    let lane = |(_, queue, kind): NamedLane| {
-        Some(Lane {
-            queue: Name::new(&queue).ok()?,
-            kind: Name::new(&kind).ok()?,
-        })
-    };
+
     let served: BTreeSet<Lane> = lanes
-        .into_iter()
-        .filter_map(lane)
+        .iter()
+        .filter_map(NamedLane::to_lane)
         .map(Lane::served)
         .collect();
     Ok(served.into_iter().collect())
 }
 
-/// A lane's row id, queue and kind.
-pub(crate) type NamedLane = (i64, String, String);
+/// A lane as it is stored. Its names are not validated.
+pub(crate) struct NamedLane {
+    pub(crate) row_id: i64,
+    queue: String,
+    kind: String,
+}
+
+impl NamedLane {
+    /// `None` if a name is invalid.
+    pub(crate) fn to_lane(&self) -> Option<Lane> {
+        parse_lane(&self.queue, &self.kind)
+    }
+}
+
+/// The lane with these names; `None` if one is invalid, as after a manual edit.
+pub(crate) fn parse_lane(queue: &str, kind: &str) -> Option<Lane> {
+    Some(Lane {
+        queue: Name::new(queue).ok()?,
+        kind: Name::new(kind).ok()?,
+    })
+}
 
 pub(crate) fn read_lane(row: &rusqlite::Row<'_>) -> rusqlite::Result<NamedLane> {
-    Ok((row.get(0)?, row.get(1)?, row.get(2)?))
+    Ok(NamedLane {
+        row_id: row.get(0)?,
+        queue: row.get(1)?,
+        kind: row.get(2)?,
+    })
 }
 
 pub(crate) fn all_lanes(tx: &Tx<'_>) -> Result<Vec<NamedLane>, StoreError> {
@@ -45,22 +63,19 @@ pub(crate) fn all_lanes(tx: &Tx<'_>) -> Result<Vec<NamedLane>, StoreError> {
 
 /// Whether there are too many lanes to list idle ones.
 pub(crate) fn has_many_lanes(tx: &Tx<'_>) -> Result<bool, StoreError> {
-    let one_more = tx.row(
+    tx.exists(
         "SELECT 1 FROM queues JOIN lanes USING (queue) WHERE ns = ?1 LIMIT 1 OFFSET ?2",
         (tx.ns, LISTED_MAX),
-        |_| Ok(()),
-    )?;
-    Ok(one_more.is_some())
+    )
 }
 
 /// The lanes with waiting jobs in all namespaces. This reads one row for each lane, and none for its jobs.
 fn waiting_lanes(tx: &Tx<'_>) -> Result<BTreeSet<i64>, StoreError> {
-    let (mut lanes, mut after) = (BTreeSet::new(), i64::MIN);
-    while let Some(lane) = tx.row(
-        "SELECT lane FROM waiting WHERE lane > ?1 ORDER BY lane LIMIT 1",
-        [after],
-        |row| row.get(0),
-    )? {
+    let next_lane = "SELECT lane FROM waiting WHERE lane > ?1 ORDER BY lane LIMIT 1";
+
+    let mut lanes = BTreeSet::new();
+    let mut after = i64::MIN;
+    while let Some(lane) = tx.row(next_lane, [after], |row| row.get(0))? {
         lanes.insert(lane);
         after = lane;
     }
@@ -82,14 +97,15 @@ pub(crate) fn busy_lanes(tx: &Tx<'_>) -> Result<BTreeSet<i64>, StoreError> {
 
 /// Looks up the names of these lanes, sorted by queue and kind. Omits lanes of other namespaces.
 pub(crate) fn named(tx: &Tx<'_>, lanes: &BTreeSet<i64>) -> Result<Vec<NamedLane>, StoreError> {
-    let mut named = Vec::with_capacity(lanes.len());
+    let mut rows = Vec::with_capacity(lanes.len());
     for lane in lanes {
-        named.extend(tx.row(
+        rows.extend(tx.row(
             "SELECT lane, name, kind FROM lanes JOIN queues USING (queue) WHERE lane = ?1 AND ns = ?2",
             (lane, tx.ns),
             read_lane,
         )?);
     }
-    named.sort_unstable_by(|a, b| (&a.1, &a.2).cmp(&(&b.1, &b.2)));
-    Ok(named)
+
+    rows.sort_unstable_by(|a, b| (&a.queue, &a.kind).cmp(&(&b.queue, &b.kind)));
+    Ok(rows)
 }

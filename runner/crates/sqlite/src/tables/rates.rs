@@ -1,15 +1,17 @@
-//! Counts starts against rates. `rests` has for each gate the time at which it has rested from all its starts.
+//! Rate limits as token buckets. For each gate, `rests` has the time at which its bucket is full
+//! again (`rested_us`). Each start moves that time ahead by the rate's interval.
 
 use hourhand_store::{Rate, StoreError};
 
 use super::rows::LeaseRow;
 use crate::file::tx::Tx;
 
-/// When a gate has rested, in microseconds. A time too far ahead is cut for good, so that a new rate applies at once.
+/// When a gate's bucket is full again, in microseconds. A stored time that is too far ahead for
+/// `rate` is lowered, so that a new rate applies at once.
 fn rested_us(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<u64, StoreError> {
-    let known = tx.number("SELECT rested_us FROM rests WHERE gate = ?1", [gate])?;
-    let rested_us = rate.rested_us(known, tx.now_us);
-    if rested_us < known {
+    let stored_us = tx.number("SELECT rested_us FROM rests WHERE gate = ?1", [gate])?;
+    let rested_us = rate.rested_us(stored_us, tx.now_us);
+    if rested_us < stored_us {
         tx.exec(
             "UPDATE rests SET rested_us = ?2 WHERE gate = ?1",
             (gate, rested_us),
@@ -23,38 +25,49 @@ pub(super) fn next_start(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<u64, Sto
     Ok(rate.next_start_us(rested_us(tx, gate, rate)?, tx.now_us))
 }
 
-/// Counts a start. Returns its line for the lease's column `drawn`, which has the time at which the rate has earned it back.
+/// Counts a start against a rate. Returns the [`RateLimitCharge`] as a line for the lease.
 pub(crate) fn draw(tx: &Tx<'_>, gate: &str, rate: Rate) -> Result<String, StoreError> {
     let rested_us = rested_us(tx, gate, rate)? + rate.interval_us;
     tx.exec(
         "INSERT OR REPLACE INTO rests (gate, rested_us) VALUES (?1, ?2)",
         (gate, rested_us),
     )?;
-    let old =
+
+    let delete_full_buckets =
         "DELETE FROM rests WHERE gate IN (SELECT gate FROM rests WHERE rested_us < ?1 LIMIT 10)";
-    tx.exec(old, [tx.now_us])?;
+    tx.exec(delete_full_buckets, [tx.now_us])?;
+
     Ok(format!("{rested_us} {} {gate}\n", rate.interval_us))
 }
 
-/// Gives back the starts of a lease that ends without a run, unless their rates have earned them back already.
+/// Refunds the starts of a lease that ends without a run, unless the buckets have refilled since.
 pub(crate) fn give_back(tx: &Tx<'_>, lease: &LeaseRow) -> Result<(), StoreError> {
     for line in lease.drawn.iter().flat_map(|drawn| drawn.lines()) {
-        let Some((_, interval_us, gate)) =
-            read_draw(line).filter(|(earned_us, ..)| *earned_us > tx.now_us)
+        let Some(RateLimitCharge {
+            refilled_at_us,
+            interval_us,
+            gate,
+        }) = read_draw(line)
         else {
             continue;
         };
+        if refilled_at_us <= tx.now_us {
+            continue;
+        }
+
         tx.note_gates();
         tx.exec(
             "UPDATE rests SET rested_us = rested_us - ?2 WHERE gate = ?1",
             (gate, interval_us),
         )?;
-        // A gate that has rested leaves its job the place of its due time.
+        // Without a row, the gate's next job is ordered by its due time again.
         tx.exec(
             "DELETE FROM rests WHERE gate = ?1 AND rested_us <= ?2",
             (gate, tx.now_us),
         )?;
-        if gate.starts_with('k') {
+
+        let is_kind_gate = gate.starts_with('k');
+        if is_kind_gate {
             tx.exec("INSERT INTO free_places VALUES (?1, ?2)", (tx.ns, gate))?;
         } else {
             tx.exec("INSERT INTO changed_gates VALUES (?1)", [gate])?;
@@ -63,11 +76,19 @@ pub(crate) fn give_back(tx: &Tx<'_>, lease: &LeaseRow) -> Result<(), StoreError>
     Ok(())
 }
 
-fn read_draw(line: &str) -> Option<(u64, u64, &str)> {
+/// A start that was counted against a rate: one line of a lease's column `drawn`.
+struct RateLimitCharge<'a> {
+    /// When the bucket has regained this start.
+    refilled_at_us: u64,
+    interval_us: u64,
+    gate: &'a str,
+}
+
+fn read_draw(line: &str) -> Option<RateLimitCharge<'_>> {
     let mut parts = line.splitn(3, ' ');
-    Some((
-        parts.next()?.parse().ok()?,
-        parts.next()?.parse().ok()?,
-        parts.next()?,
-    ))
+    Some(RateLimitCharge {
+        refilled_at_us: parts.next()?.parse().ok()?,
+        interval_us: parts.next()?.parse().ok()?,
+        gate: parts.next()?,
+    })
 }

@@ -1,5 +1,7 @@
 //! Reads and writes the rows of a job: its record and its entry in a lane. [`JobRow`] joins them with its lease and its history.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use hourhand_core::job::{Job, Priority, State};
 use hourhand_core::names::JobId;
@@ -7,18 +9,22 @@ use hourhand_store::history::finished_state;
 use hourhand_store::{Lane, StoreError};
 use rusqlite::Row;
 
-use crate::file::tx::{LaneNumbers, Tx};
+use crate::file::tx::{LaneNumbers, Tx, is_keyed_lane};
 
 mod lease;
 mod past;
 
 pub(crate) use lease::LeaseRow;
-pub(crate) use past::{End, PastRow};
+pub(crate) use past::{End, PastRow, STATE_WAITING};
 
 /// The overhead counted for a record in addition to its texts and payload, in bytes.
 const RECORD_COST: usize = 64;
-/// The part of a lane for suspects.
+/// The part of a lane for suspects: jobs that may have crashed their runners.
 pub(crate) const SUSPECTS: u8 = 4;
+/// The parts of a lane for the priorities, from high to low.
+pub(crate) const PRIORITY_PARTS: RangeInclusive<u8> = 1..=3;
+/// All parts of a lane.
+pub(crate) const LANE_PARTS: RangeInclusive<u8> = 1..=SUSPECTS;
 /// A job is a suspect after this many crashes.
 const SUSPECT_CRASHES: u32 = 2;
 
@@ -27,7 +33,7 @@ pub(crate) fn part_of(priority: Priority, crashes: u32) -> u8 {
     part_of_number(priority_number(priority), crashes)
 }
 
-/// Like `part_of`, for a priority as it is stored.
+/// Like [`part_of`], for a priority as it is stored.
 pub(crate) fn part_of_number(priority: u8, crashes: u32) -> u8 {
     if crashes >= SUSPECT_CRASHES {
         SUSPECTS
@@ -60,42 +66,112 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
+    pub(crate) fn position(&self) -> PositionInLane {
+        PositionInLane {
+            lane: self.lane,
+            part: i64::from(self.part),
+            due_ms: self.due_ms as i64,
+            place: self.place as i64,
+        }
+    }
+
     pub(crate) fn delete(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
-        delete_waiting(
-            tx,
-            self.lane,
-            i64::from(self.part),
-            self.due_ms as i64,
-            self.place as i64,
-        )
+        delete_waiting(tx, self.position())
+    }
+}
+
+/// The primary key of a row in `waiting`. Its types also fit the values of a damaged row.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PositionInLane {
+    pub(crate) lane: i64,
+    pub(crate) part: i64,
+    pub(crate) due_ms: i64,
+    pub(crate) place: i64,
+}
+
+impl PositionInLane {
+    /// Reads the first four columns of a row.
+    pub(crate) fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
+        Ok(Self {
+            lane: row.get(0)?,
+            part: row.get(1)?,
+            due_ms: row.get(2)?,
+            place: row.get(3)?,
+        })
     }
 }
 
 /// Removes an entry from its lane. The entry may be damaged.
-pub(crate) fn delete_waiting(
-    tx: &Tx<'_>,
-    lane: i64,
-    part: i64,
-    due_ms: i64,
-    place: i64,
-) -> Result<(), StoreError> {
-    let entry = (lane, part, due_ms, place);
-    let record = match lane < 0 {
-        true => {
-            let of_entry = "SELECT record FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4";
-            tx.row(of_entry, entry, |row| row.get::<_, i64>(0))?
-        }
-        false => None,
+pub(crate) fn delete_waiting(tx: &Tx<'_>, position: PositionInLane) -> Result<(), StoreError> {
+    let PositionInLane {
+        lane,
+        part,
+        due_ms,
+        place,
+    } = position;
+    let params = (lane, part, due_ms, place);
+    let keyed_record = if is_keyed_lane(lane) {
+        let sql = "SELECT record FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4";
+        tx.row(sql, params, |row| row.get::<_, i64>(0))?
+    } else {
+        None
     };
-    let gone = tx.exec(
+
+    let deleted = tx.exec(
         "DELETE FROM waiting WHERE lane = ?1 AND part = ?2 AND due_ms = ?3 AND place = ?4",
-        entry,
+        params,
     )?;
-    if let Some(record) = record {
+    if let Some(record) = keyed_record {
         tx.exec("INSERT INTO leaving_jobs VALUES (?1)", [record])?;
     }
-    tx.count_waiting(lane, -(gone as i64));
+    tx.count_waiting(lane, -(deleted as i64));
     Ok(())
+}
+
+/// Why an entry of a lane is quarantined.
+#[derive(Clone, Copy)]
+pub(crate) enum QuarantineReason {
+    /// The entry has values that no version writes.
+    InvalidValues,
+    /// No readable job matches the entry.
+    Orphan,
+}
+
+impl QuarantineReason {
+    /// The value of the column `what` in `aside`.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::InvalidValues => "dirt",
+            Self::Orphan => "orphan",
+        }
+    }
+}
+
+/// Moves a damaged entry from its lane to the table `aside`.
+pub(crate) fn quarantine_waiting(
+    tx: &Tx<'_>,
+    position: PositionInLane,
+    record: i64,
+    reason: QuarantineReason,
+) -> Result<(), StoreError> {
+    delete_waiting(tx, position)?;
+
+    let PositionInLane {
+        lane,
+        part,
+        due_ms,
+        place,
+    } = position;
+    tx.exec(
+        "INSERT INTO aside (ns, what, at_ms, lane, part, due_ms, place, record) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
+        (tx.ns, reason.as_str(), tx.now_ms, lane, part, due_ms, place, record),
+    )
+    .map(drop)
+}
+
+/// A job's metadata as it is stored.
+pub(crate) fn meta_json(meta: &[(String, String)]) -> Result<String, StoreError> {
+    serde_json::to_string(meta).map_err(|error| StoreError::Invalid(error.to_string()))
 }
 
 /// The columns of [`read_job`], in its order.
@@ -113,11 +189,13 @@ fn parse_job(row: &Row<'_>, lane: Lane) -> rusqlite::Result<Option<(Job, u64)>> 
         let bytes = row.get_ref(column)?.as_bytes_or_null()?;
         Ok(bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned()))
     };
+
     // A job with an invalid id could never be found again.
-    let id = std::str::from_utf8(row.get_ref(0)?.as_bytes_or_null()?.unwrap_or_default());
-    let Some(id) = id.ok().and_then(|id| JobId::new(id).ok()) else {
+    let id_bytes = row.get_ref(0)?.as_bytes_or_null()?.unwrap_or_default();
+    let Ok(Ok(id)) = std::str::from_utf8(id_bytes).map(JobId::new) else {
         return Ok(None);
     };
+
     let meta = text(5)?;
     let payload: Vec<u8> = row.get(8)?;
     let job = Job {
@@ -142,18 +220,21 @@ fn parse_job(row: &Row<'_>, lane: Lane) -> rusqlite::Result<Option<(Job, u64)>> 
     Ok(Some((job, row.get(9)?)))
 }
 
-/// Writes the row of a job. `given` is false if the store generated the id from the record number.
+/// Writes the row of a job, and adds the job to its batch. `has_given_id` is false if the store
+/// generated the id from the record number.
 pub(crate) fn insert_job(
     tx: &Tx<'_>,
     record: u64,
     lane: i64,
     job: &Job,
     due_ms: u64,
-    given: bool,
+    has_given_id: bool,
 ) -> Result<(), StoreError> {
-    insert_record(tx, record, lane, job, due_ms, given)?;
-    job.batch()
-        .map_or(Ok(()), |batch| super::batches::join(tx, record, batch))
+    insert_record(tx, record, lane, job, due_ms, has_given_id)?;
+    if let Some(batch) = job.batch() {
+        super::batches::join(tx, record, batch)?;
+    }
+    Ok(())
 }
 
 /// Like `insert_job`, but the job does not join its batch.
@@ -163,14 +244,12 @@ pub(crate) fn insert_record(
     lane: i64,
     job: &Job,
     due_ms: u64,
-    given: bool,
+    has_given_id: bool,
 ) -> Result<(), StoreError> {
-    let meta = match job.meta.is_empty() {
-        true => None,
-        false => Some(
-            serde_json::to_string(&job.meta)
-                .map_err(|error| StoreError::Invalid(error.to_string()))?,
-        ),
+    let meta = if job.meta.is_empty() {
+        None
+    } else {
+        Some(meta_json(&job.meta)?)
     };
     tx.exec(
         "INSERT INTO jobs (record, lane, id, given, priority, enqueued_ms, due_ms, max_attempts, timeout_ms, meta, \
@@ -179,7 +258,7 @@ pub(crate) fn insert_record(
             record,
             lane,
             job.id.as_str(),
-            given,
+            has_given_id,
             priority_number(job.priority),
             job.enqueued_ms,
             due_ms,
@@ -191,7 +270,8 @@ pub(crate) fn insert_record(
             &job.payload[..],
         ],
     )?;
-    if lane < 0 {
+
+    if is_keyed_lane(lane) {
         tx.note_gates();
         tx.exec(
             "INSERT INTO new_keys SELECT record, lane, meta FROM jobs WHERE record = ?1",
@@ -201,15 +281,17 @@ pub(crate) fn insert_record(
     Ok(())
 }
 
-/// A job with everything that belongs to it.
+/// A job's record with its history and its lease, but without its payload and metadata.
 #[derive(Debug)]
 pub(crate) struct JobRow {
     pub(crate) record: u64,
     pub(crate) lane: i64,
     pub(crate) queue: i64,
     pub(crate) id: String,
+    /// Whether the caller chose the id. Only such an id has a row in `ids`.
     pub(crate) given: bool,
     pub(crate) priority: u8,
+    /// The size of the record for retention.
     pub(crate) bytes: usize,
     pub(crate) max_attempts: Option<u32>,
     due_ms: u64,
@@ -225,6 +307,7 @@ impl JobRow {
             |row| Ok(LaneNumbers { lane: row.get(0)?, queue: row.get(1)? }),
         )?;
         let Some(lane) = lane else { return Ok(None) };
+
         let Some(mut job) = Self::load_unleased(tx, record, lane)? else {
             return Ok(None);
         };
@@ -263,15 +346,29 @@ impl JobRow {
         let Some((mut job, has_past)) = row else {
             return Ok(None);
         };
-        job.past = if has_past {
-            PastRow::load(tx, record)?
-        } else {
-            None
-        };
+
+        if has_past {
+            job.past = PastRow::load(tx, record)?;
+        }
         Ok(Some(job))
     }
 
-    /// When it is due.
+    /// The id, if the caller chose it.
+    pub(crate) fn given_id(&self) -> Option<&str> {
+        self.given.then_some(&*self.id)
+    }
+
+    /// The job's end, if it is finished.
+    pub(crate) fn end(&self) -> Option<&End> {
+        self.past.as_ref()?.end.as_ref()
+    }
+
+    /// Whether the history records a start. An attempt that still runs is not in the history.
+    pub(crate) fn has_started_before(&self) -> bool {
+        self.past.as_ref().is_some_and(|past| past.started)
+    }
+
+    /// The current due time.
     pub(crate) fn due_ms(&self) -> u64 {
         match (&self.lease, &self.past) {
             (Some(lease), _) => lease.due_ms,
@@ -290,7 +387,7 @@ impl JobRow {
 
     /// Whether it is in its lane.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.lease.is_none() && self.past.as_ref().is_none_or(|past| past.state == "w")
+        self.lease.is_none() && self.past.as_ref().is_none_or(PastRow::is_unfinished)
     }
 
     /// Its state. A prefetched job is scheduled.
@@ -302,11 +399,9 @@ impl JobRow {
                 State::Running
             };
         }
-        match self
-            .past
-            .as_ref()
-            .and_then(|past| finished_state(&past.state))
-        {
+
+        let past = self.past.as_ref();
+        match past.and_then(|past| finished_state(&past.state)) {
             Some(state) => state,
             None if self.due_ms() <= tx.now_ms => State::Ready,
             None => State::Scheduled,
@@ -315,16 +410,18 @@ impl JobRow {
 
     /// Its entry in its lane, if it waits. The entry's anchor is not known here.
     pub(crate) fn waiting(&self) -> Waiting {
-        let past = self.past.as_ref();
-        let crashes = past.map_or(0, |past| past.crashes);
+        if let Some(past) = &self.past {
+            return self.waiting_with(past, 0);
+        }
+
         Waiting {
             lane: self.lane,
-            part: part_of_number(self.priority, crashes),
-            due_ms: past.map_or(self.due_ms, |past| past.due_ms),
-            place: past.map_or(self.record, |past| past.place),
+            part: part_of_number(self.priority, 0),
+            due_ms: self.due_ms,
+            place: self.record,
             record: self.record,
-            attempt: past.map_or(0, |past| past.attempt),
-            crashes,
+            attempt: 0,
+            crashes: 0,
             anchor: 0,
         }
     }
@@ -343,7 +440,15 @@ impl JobRow {
         }
     }
 
-    /// Its past, or a new one.
+    /// A copy of the job's row in `past`, or a new row with the values of `lease`.
+    pub(crate) fn past_or_from_lease(&self, lease: &LeaseRow) -> PastRow {
+        match &self.past {
+            Some(past) => past.clone(),
+            None => PastRow::fresh(lease.max_attempts, lease.crashes, lease.due_ms, lease.place),
+        }
+    }
+
+    /// A copy of the job's row in `past`, or a new row.
     pub(crate) fn past_or_fresh(&self) -> PastRow {
         self.past.clone().unwrap_or_else(|| {
             PastRow::fresh(

@@ -7,26 +7,34 @@ use std::collections::HashSet;
 
 use async_trait::async_trait;
 use hourhand_core::job::Key;
+use hourhand_core::names::Name;
 use hourhand_store::checks::check_claim;
 use hourhand_store::{
     BATCH_PAYLOAD_BYTES_MAX, ClaimJobs, ClaimRequest, Claimed, ClaimedJob, GetsKey, Lane,
     LaneClaim, LaneHead, Lease, SessionId, StoreError,
 };
 
-use self::fairness::fair;
+use self::fairness::{DueTimeRange, fair};
 use crate::SqliteStore;
 use crate::file::database::Durable;
-use crate::file::tx::Tx;
+use crate::file::tx::{Tx, is_keyed_lane};
 use crate::tables::gates::{KindGate, give_keys, note_limits};
 use crate::tables::holders::Holder;
 use crate::tables::lane_heads::{Heads, head};
 use crate::tables::lanes::listed_lanes;
-use crate::tables::rows::{JOB_COLUMNS, SUSPECTS, delete_waiting, read_job};
+use crate::tables::rows::{
+    JOB_COLUMNS, LANE_PARTS, PRIORITY_PARTS, PositionInLane, QuarantineReason, SUSPECTS,
+    delete_waiting, quarantine_waiting, read_job,
+};
 
 mod fairness;
 
 /// Most damaged entries that are kept in quarantine.
 const SET_ASIDE_MAX: u64 = 10_000;
+/// A postponed job waits for its age divided by this, within the two bounds below.
+const POSTPONE_AGE_DIVISOR: u64 = 10;
+const POSTPONE_MS_MIN: u64 = 100;
+const POSTPONE_MS_MAX: u64 = 30_000;
 
 #[async_trait]
 impl ClaimJobs for SqliteStore {
@@ -69,7 +77,7 @@ struct Open {
     kind: usize,
     /// The first due time of each part.
     heads: [Option<u64>; 4],
-    /// The index in `open` of its lane for keys, if the two are claimed as one.
+    /// The index in `lanes` of its lane for keys, if the two are claimed as one.
     with_keys: Option<usize>,
     /// Whether it is claimed as a part of another lane.
     is_part: bool,
@@ -77,7 +85,7 @@ struct Open {
     for_keys: bool,
 }
 
-/// A kind of these lanes.
+/// The share and the limits of one kind in this claim.
 struct Kind {
     /// The first lane of the request that has this kind and these limits.
     first: usize,
@@ -88,10 +96,10 @@ struct Kind {
     gate: Option<KindGate>,
 }
 
-/// An entry of a lane. It may be damaged.
+/// An entry of a lane that the claim has selected. It may be damaged.
 #[derive(Debug, Clone)]
 struct Entry {
-    /// The index of its lane in `open`.
+    /// The index of its lane in `lanes`.
     of: usize,
     part: u8,
     due_ms: i64,
@@ -106,98 +114,70 @@ struct Entry {
     gate: Option<String>,
 }
 
+impl Entry {
+    fn position_in(&self, lane: &Open) -> PositionInLane {
+        PositionInLane {
+            lane: lane.lane,
+            part: self.part.into(),
+            due_ms: self.due_ms,
+            place: self.place as i64,
+        }
+    }
+
+    fn has_invalid_values(&self) -> bool {
+        self.due_ms <= 0 || self.attempt < 0 || self.crashes < 0
+    }
+
+    fn quarantine(
+        &self,
+        tx: &Tx<'_>,
+        lane: &Open,
+        reason: QuarantineReason,
+    ) -> Result<(), StoreError> {
+        quarantine_waiting(tx, self.position_in(lane), self.record as i64, reason)
+    }
+}
+
+impl Kind {
+    fn new(
+        tx: &Tx<'_>,
+        wanted: &LaneClaim,
+        name: &Name,
+        request_index: usize,
+    ) -> Result<Self, StoreError> {
+        let limiter = wanted.fleet.map(|limits| KindGate::new(tx, name, limits));
+        let mut remaining = wanted.kind_max.map_or(usize::MAX, |max| max as usize);
+        if let Some(limiter) = &limiter {
+            remaining = remaining.min(limiter.room(tx)?);
+        }
+
+        Ok(Self {
+            first: request_index,
+            weight: wanted.weight.max(1) as usize,
+            room: remaining,
+            gate: limiter,
+        })
+    }
+}
+
 fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<Claimed, StoreError> {
-    let beat = beat_of(tx, &request.session)?;
-    if beat < request.beat || tx.correcting {
-        return Ok(Claimed {
-            jobs: Vec::new(),
-            now_us: tx.now_us,
-            answered_us: tx.now_us,
-            // The next call continues the correction of the clock.
-            next_due_ms: tx.correcting.then_some(tx.now_ms),
-            heads: vec![
-                LaneHead {
-                    due_ms: tx.correcting.then_some(tx.now_ms),
-                    suspect_ms: None
-                };
-                request.lanes.len()
-            ],
-            damaged: 0,
-            beat,
-        });
+    let mut beat = beat_of(tx, &request.session)?;
+    let has_lost_writes = beat < request.beat;
+    if has_lost_writes || tx.correcting {
+        return Ok(empty_claim(tx, request, beat));
     }
-    let (mut open, mut kinds) = open_lanes(tx, request)?;
-    let mut entries = Vec::new();
-    let now = tx.now_ms as i64;
-    let mut left = request.due_max;
-    if request.suspect && left > 0 {
-        left -= fair(
-            tx,
-            &open,
-            &mut kinds,
-            SUSPECTS,
-            (i64::MIN, now),
-            1,
-            &mut entries,
-        )?;
+
+    let (mut lanes, mut kinds) = open_lanes(tx, request)?;
+    let candidates = select_candidates(tx, request, &lanes, &mut kinds)?;
+    let (jobs, damaged) = take(tx, request, &lanes, &kinds, &candidates)?;
+
+    let is_registered = beat > 0;
+    if is_registered && !jobs.is_empty() {
+        beat = show_life(tx, request)?;
     }
-    for part in 1..SUSPECTS {
-        left -= fair(
-            tx,
-            &open,
-            &mut kinds,
-            part,
-            (i64::MIN, now),
-            left,
-            &mut entries,
-        )?;
-    }
-    let mut left = request.ahead_max;
-    let horizon = now.saturating_add(i64::try_from(request.look_ahead_ms).unwrap_or(i64::MAX));
-    for part in 1..SUSPECTS {
-        left -= fair(
-            tx,
-            &open,
-            &mut kinds,
-            part,
-            (now, horizon),
-            left,
-            &mut entries,
-        )?;
-    }
-    let (jobs, damaged) = take(tx, request, (&open, &kinds), &entries)?;
-    let beat = if beat > 0 && !jobs.is_empty() {
-        show_life(tx, request)?
-    } else {
-        beat
-    };
-    let touched: HashSet<(usize, u8)> =
-        entries.iter().map(|entry| (entry.of, entry.part)).collect();
-    // A start in one lane for keys may change what another one shows.
-    let of_keys = entries.iter().any(|entry| entry.gate.is_some());
-    for (of, lane) in open.iter_mut().enumerate() {
-        for part in
-            (1..=SUSPECTS).filter(|part| touched.contains(&(of, *part)) || of_keys && lane.lane < 0)
-        {
-            lane.heads[usize::from(part) - 1] = head(tx, lane.lane, part)?;
-        }
-    }
-    let mut heads = vec![LaneHead::default(); request.lanes.len()];
-    for lane in &open {
-        let due_ms = lane.heads[..3].iter().flatten().min().copied();
-        let mut head = LaneHead {
-            due_ms,
-            suspect_ms: lane.heads[3],
-        };
-        if let Some(gate) = &kinds[lane.kind].gate
-            && head != LaneHead::default()
-        {
-            let from_ms = gate.held_back_ms(tx, lane.lane)?;
-            head.due_ms = head.due_ms.map(|due_ms| due_ms.max(from_ms));
-            head.suspect_ms = head.suspect_ms.map(|due_ms| due_ms.max(from_ms));
-        }
-        heads[lane.place] = heads[lane.place].or_earlier(head);
-    }
+
+    refresh_heads(tx, &mut lanes, &candidates)?;
+    let heads = heads_for_reply(tx, request, &lanes, &kinds)?;
     let next_due_ms = request.next_due_ms(&jobs, &heads);
     Ok(Claimed {
         jobs,
@@ -208,6 +188,111 @@ fn claim(tx: &Tx<'_>, request: &ClaimRequest) -> Result<Claimed, StoreError> {
         damaged,
         beat,
     })
+}
+
+/// The reply to a claim that may not take jobs.
+fn empty_claim(tx: &Tx<'_>, request: &ClaimRequest, beat: u64) -> Claimed {
+    // The runner should claim again at once, because each call continues a clock correction.
+    let next_due_ms = tx.correcting.then_some(tx.now_ms);
+    let lane_head = LaneHead {
+        due_ms: next_due_ms,
+        suspect_ms: None,
+    };
+
+    Claimed {
+        jobs: Vec::new(),
+        now_us: tx.now_us,
+        answered_us: tx.now_us,
+        next_due_ms,
+        heads: vec![lane_head; request.lanes.len()],
+        damaged: 0,
+        beat,
+    }
+}
+
+/// Selects the entries to lease: one suspect if the request allows it, then due jobs by priority,
+/// then jobs to prefetch.
+fn select_candidates(
+    tx: &Tx<'_>,
+    request: &ClaimRequest,
+    lanes: &[Open],
+    kinds: &mut [Kind],
+) -> Result<Vec<Entry>, StoreError> {
+    let now_ms = tx.now_ms as i64;
+    let mut candidates = Vec::new();
+    let mut select =
+        |part, range, limit| fair(tx, lanes, kinds, part, range, limit, &mut candidates);
+
+    let due = DueTimeRange {
+        after_ms: i64::MIN,
+        until_ms: now_ms,
+    };
+    let mut due_left = request.due_max;
+    if request.suspect && due_left > 0 {
+        due_left -= select(SUSPECTS, due, 1)?;
+    }
+    for part in PRIORITY_PARTS {
+        due_left -= select(part, due, due_left)?;
+    }
+
+    let look_ahead_ms = i64::try_from(request.look_ahead_ms).unwrap_or(i64::MAX);
+    let upcoming = DueTimeRange {
+        after_ms: now_ms,
+        until_ms: now_ms.saturating_add(look_ahead_ms),
+    };
+    let mut prefetch_left = request.ahead_max;
+    for part in PRIORITY_PARTS {
+        prefetch_left -= select(part, upcoming, prefetch_left)?;
+    }
+
+    Ok(candidates)
+}
+
+/// Reads the first due times again where leasing `candidates` may have changed them.
+fn refresh_heads(tx: &Tx<'_>, lanes: &mut [Open], candidates: &[Entry]) -> Result<(), StoreError> {
+    let touched: HashSet<(usize, u8)> = candidates
+        .iter()
+        .map(|entry| (entry.of, entry.part))
+        .collect();
+    let took_keyed_job = candidates.iter().any(|entry| entry.gate.is_some());
+
+    for (index, lane) in lanes.iter_mut().enumerate() {
+        // A start in one lane for keys may change which jobs may start in another.
+        let may_share_keys = took_keyed_job && is_keyed_lane(lane.lane);
+        for part in LANE_PARTS {
+            if touched.contains(&(index, part)) || may_share_keys {
+                lane.heads[usize::from(part) - 1] = head(tx, lane.lane, part)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// When each lane of the request next has a job that its kind's limits allow to start.
+fn heads_for_reply(
+    tx: &Tx<'_>,
+    request: &ClaimRequest,
+    lanes: &[Open],
+    kinds: &[Kind],
+) -> Result<Vec<LaneHead>, StoreError> {
+    let mut heads = vec![LaneHead::default(); request.lanes.len()];
+    for lane in lanes {
+        let [by_priority @ .., suspect_ms] = lane.heads;
+        let mut head = LaneHead {
+            due_ms: by_priority.into_iter().flatten().min(),
+            suspect_ms,
+        };
+
+        let has_jobs = head != LaneHead::default();
+        if has_jobs && let Some(limiter) = &kinds[lane.kind].gate {
+            let allowed_ms = limiter.held_back_ms(tx, lane.lane)?;
+            head.due_ms = head.due_ms.map(|due_ms| due_ms.max(allowed_ms));
+            head.suspect_ms = head.suspect_ms.map(|due_ms| due_ms.max(allowed_ms));
+        }
+
+        heads[lane.place] = heads[lane.place].or_earlier(head);
+    }
+    Ok(heads)
 }
 
 /// The session's beat; 0 when it is not registered.
@@ -233,77 +318,78 @@ pub(crate) fn is_paused(tx: &Tx<'_>, queue: i64) -> Result<bool, StoreError> {
 
 /// The lanes of the request that exist and are not paused, in its order, and their kinds.
 fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kind>), StoreError> {
-    let (mut open, mut kinds) = (
-        Vec::<Open>::with_capacity(request.lanes.len()),
-        Vec::<Kind>::new(),
-    );
-    for (place, row) in tx.with_keys(request.lanes.iter().map(|wanted| &wanted.lane))? {
-        let wanted = &request.lanes[place];
-        let has_keys = row.lane < 0;
-        // Also in a paused queue. A claim that only looks need not know the limits.
-        if has_keys && request.due_max + request.ahead_max > 0 {
+    let mut lanes = Vec::<Open>::with_capacity(request.lanes.len());
+    let mut kinds = Vec::<Kind>::new();
+
+    for (request_index, row) in tx.with_keys(request.lanes.iter().map(|wanted| &wanted.lane))? {
+        let wanted = &request.lanes[request_index];
+        let is_keyed = is_keyed_lane(row.lane);
+        // Limits are saved for a paused queue too. A claim for zero jobs may come without them.
+        if is_keyed && request.due_max + request.ahead_max > 0 {
             note_limits(tx, row.lane, wanted.fleet)?;
         }
         if is_paused(tx, row.queue)? {
             continue;
         }
+
         let mut heads = [None; 4];
-        for (part, first) in (1..).zip(&mut heads) {
-            *first = head(tx, row.lane, part)?;
+        for (part, first_ms) in LANE_PARTS.zip(&mut heads) {
+            *first_ms = head(tx, row.lane, part)?;
         }
-        let name = wanted.lane.served_kind();
-        let is_same = |other: &LaneClaim| {
-            other.lane.served_kind() == name
-                && (other.fleet, other.kind_max) == (wanted.fleet, wanted.kind_max)
+
+        let kind_name = wanted.lane.served_kind();
+        let shares_quota = |other: &LaneClaim| {
+            other.lane.served_kind() == kind_name
+                && other.fleet == wanted.fleet
+                && other.kind_max == wanted.kind_max
         };
-        let kind = match kinds
+        let known_kind = kinds
             .iter()
-            .position(|kind| is_same(&request.lanes[kind.first]))
-        {
-            Some(kind) => kind,
+            .position(|kind| shares_quota(&request.lanes[kind.first]));
+        let kind_index = match known_kind {
+            Some(index) => index,
             None => {
-                let gate = wanted.fleet.map(|limits| KindGate::new(tx, &name, limits));
-                let room = wanted.kind_max.map_or(usize::MAX, |most| most as usize);
-                let room = room.min(gate.as_ref().map_or(Ok(usize::MAX), |gate| gate.room(tx))?);
-                kinds.push(Kind {
-                    first: place,
-                    weight: wanted.weight.max(1) as usize,
-                    room,
-                    gate,
-                });
+                kinds.push(Kind::new(tx, wanted, &kind_name, request_index)?);
                 kinds.len() - 1
             }
         };
-        let next = open.len();
-        let is_plain = |other: &&mut Open| {
-            has_keys && other.kind == kind && other.name.queue == wanted.lane.queue
+
+        // A lane for keys is claimed together with its ordinary lane if they share a quota.
+        let lane_index = lanes.len();
+        let is_sibling =
+            |other: &&mut Open| other.kind == kind_index && other.name.queue == wanted.lane.queue;
+        let mut is_merged = false;
+        if is_keyed && let Some(ordinary) = lanes.iter_mut().find(is_sibling) {
+            ordinary.with_keys = Some(lane_index);
+            is_merged = true;
+        }
+
+        // If the lane for keys has a quota of its own, the ordinary lane only feeds it.
+        let is_separate_keyed_lane = |other: &LaneClaim| {
+            other.lane.is_for_keys() && !shares_quota(other) && other.lane == wanted.lane.for_keys()
         };
-        let is_part = open
-            .iter_mut()
-            .find(is_plain)
-            .map(|plain| plain.with_keys = Some(next))
-            .is_some();
-        let is_apart = |other: &&LaneClaim| other.lane.is_for_keys() && !is_same(other);
-        let mut apart = request.lanes[place..].iter().filter(is_apart);
-        let for_keys = !has_keys && apart.any(|other| other.lane == wanted.lane.for_keys());
-        open.push(Open {
-            place,
+        let later_lanes = &request.lanes[request_index..];
+        let only_assigns_keys = !is_keyed && later_lanes.iter().any(is_separate_keyed_lane);
+
+        let name = if is_keyed && !wanted.lane.is_for_keys() {
+            wanted.lane.for_keys()
+        } else {
+            wanted.lane.clone()
+        };
+        lanes.push(Open {
+            place: request_index,
             lane: row.lane,
-            name: if has_keys && !wanted.lane.is_for_keys() {
-                wanted.lane.for_keys()
-            } else {
-                wanted.lane.clone()
-            },
+            name,
             max_attempts: wanted.max_attempts,
             attempts_cap: wanted.attempts_cap,
-            kind,
+            kind: kind_index,
             heads,
             with_keys: None,
-            is_part,
-            for_keys,
+            is_part: is_merged,
+            for_keys: only_assigns_keys,
         });
     }
-    Ok((open, kinds))
+    Ok((lanes, kinds))
 }
 
 /// Moves jobs from their lanes into leases, up to a limit in bytes. A larger payload gets a claim of its own. Also
@@ -311,38 +397,51 @@ fn open_lanes(tx: &Tx<'_>, request: &ClaimRequest) -> Result<(Vec<Open>, Vec<Kin
 fn take(
     tx: &Tx<'_>,
     request: &ClaimRequest,
-    (open, kinds): (&[Open], &[Kind]),
-    entries: &[Entry],
+    lanes: &[Open],
+    kinds: &[Kind],
+    candidates: &[Entry],
 ) -> Result<(Vec<ClaimedJob>, u64), StoreError> {
     let sql = format!("SELECT {JOB_COLUMNS} FROM jobs WHERE record = ?1 AND lane = ?2");
-    let (mut jobs, mut bytes, mut damaged) = (Vec::with_capacity(entries.len()), 0, 0);
-    for entry in entries {
-        let lane = &open[entry.of];
-        if entry.due_ms <= 0 || entry.attempt < 0 || entry.crashes < 0 {
-            set_aside(tx, lane, entry, "dirt")?;
+    let mut jobs = Vec::with_capacity(candidates.len());
+    let mut payload_bytes = 0;
+    let mut damaged = 0;
+
+    for entry in candidates {
+        let lane = &lanes[entry.of];
+        if entry.has_invalid_values() {
+            entry.quarantine(tx, lane, QuarantineReason::InvalidValues)?;
             damaged += 1;
             continue;
         }
-        let Some((job, _)) = tx
-            .row(&sql, (entry.record, lane.lane), |row| {
-                Ok(read_job(row, lane.name.clone()))
-            })?
-            .flatten()
-        else {
-            set_aside(tx, lane, entry, "orphan")?;
+
+        let stored = tx.row(&sql, (entry.record, lane.lane), |row| {
+            Ok(read_job(row, lane.name.clone()))
+        })?;
+        let Some((job, _)) = stored.flatten() else {
+            entry.quarantine(tx, lane, QuarantineReason::Orphan)?;
             damaged += 1;
             continue;
         };
-        bytes += job.payload.len();
-        if bytes > BATCH_PAYLOAD_BYTES_MAX && !jobs.is_empty() {
+
+        payload_bytes += job.payload.len();
+        if payload_bytes > BATCH_PAYLOAD_BYTES_MAX && !jobs.is_empty() {
             break;
         }
+
         // A later due time would cost a job its place in an ordering key, and the earlier job may wait behind it.
-        let may_wait =
+        let may_postpone =
             job.follows().next().is_some() && !matches!(job.key(), Some(Key::Ordering(_)));
-        if may_wait && postpone(tx, entry.record, request.look_ahead_ms)? {
+        if may_postpone && postpone(tx, entry.record, request.look_ahead_ms)? {
             continue;
         }
+
+        let max_attempts = job.max_attempts.unwrap_or(lane.max_attempts);
+        let is_prefetched = entry.at_ms > tx.now_ms as i64;
+        let due_ms = if is_prefetched {
+            entry.at_ms
+        } else {
+            entry.due_ms
+        };
         let claimed = ClaimedJob {
             lease: Lease {
                 record: entry.record,
@@ -350,16 +449,9 @@ fn take(
                 token: request.first_token + jobs.len() as u64,
             },
             attempt: entry.attempt as u32 + 1,
-            max_attempts: job
-                .max_attempts
-                .unwrap_or(lane.max_attempts)
-                .min(lane.attempts_cap.unwrap_or(u32::MAX)),
+            max_attempts: max_attempts.min(lane.attempts_cap.unwrap_or(u32::MAX)),
             crashes: entry.crashes as u32,
-            due_ms: if entry.at_ms > tx.now_ms as i64 {
-                entry.at_ms
-            } else {
-                entry.due_ms
-            } as u64,
+            due_ms: due_ms as u64,
             receipt: bytes::Bytes::new(),
             lane: lane.name.clone(),
             job,
@@ -367,6 +459,7 @@ fn take(
         lease(tx, lane, entry, &claimed, kinds[lane.kind].gate.as_ref())?;
         jobs.push(claimed);
     }
+
     if damaged > 0 {
         tx.exec(
             "DELETE FROM aside WHERE ns = ?1 AND aside <= (SELECT max(aside) FROM aside) - ?2",
@@ -385,57 +478,59 @@ fn postpone(tx: &Tx<'_>, record: u64, look_ahead_ms: u64) -> Result<bool, StoreE
     if holder.has_started(tx) || holder.has_expired(tx) || holder.earlier_jobs(tx)?.is_empty() {
         return Ok(false);
     }
+
     let Holder { row, job } = holder;
+    let age_ms = tx.now_ms.saturating_sub(job.enqueued_ms);
+    let wait_ms = (age_ms / POSTPONE_AGE_DIVISOR).clamp(POSTPONE_MS_MIN, POSTPONE_MS_MAX);
+
     row.waiting().delete(tx)?;
     let mut past = row.past_or_fresh();
-    past.due_ms = tx.now_ms
-        + look_ahead_ms
-        + (tx.now_ms.saturating_sub(job.enqueued_ms) / 10).clamp(100, 30_000);
+    past.due_ms = tx.now_ms + look_ahead_ms + wait_ms;
     past.save(tx, record)?;
     Heads::default().put(tx, &row.waiting_with(&past, tx.anchor))?;
     Ok(true)
 }
 
-fn has_expired(tx: &Tx<'_>, job: &ClaimedJob) -> Result<bool, StoreError> {
-    Ok(job
-        .job
-        .start_by_ms(job.due_ms, true)
-        .is_some_and(|ms| ms < tx.now_ms)
-        && Holder::load(tx, job.lease.record)?.is_some_and(|holder| holder.has_expired(tx)))
+fn has_expired(tx: &Tx<'_>, claimed: &ClaimedJob) -> Result<bool, StoreError> {
+    // Assume the strictest case first, which spares most jobs a read of their history.
+    let is_untouched = true;
+    let start_by_ms = claimed.job.start_by_ms(claimed.due_ms, is_untouched);
+    if start_by_ms.is_none_or(|ms| ms >= tx.now_ms) {
+        return Ok(false);
+    }
+
+    let stored = Holder::load(tx, claimed.lease.record)?;
+    Ok(stored.is_some_and(|stored| stored.has_expired(tx)))
 }
 
-/// Leases a job, with a place and a start of its kind's limits. One that has expired only holds its key until it is settled.
+/// Moves a job from its lane into a lease, and counts it against its kind's concurrency and rate
+/// limits. An expired job is not counted: it only holds its key until it is settled.
 fn lease(
     tx: &Tx<'_>,
-    &Open { lane, for_keys, .. }: &Open,
+    lane: &Open,
     entry: &Entry,
     job: &ClaimedJob,
     limits: Option<&KindGate>,
 ) -> Result<(), StoreError> {
-    let (gate, drawn) = match limits {
+    let (gate, rate_charges) = match limits {
         Some(limits) if !has_expired(tx, job)? => {
-            let limit_key = entry
-                .gate
-                .as_deref()
-                .filter(|_| matches!(job.job.key(), Some(Key::Limit(_))));
+            let limit_key = match job.job.key() {
+                Some(Key::Limit(_)) => entry.gate.as_deref(),
+                _ => None,
+            };
             (limits.with_places(), limits.draw(tx, limit_key)?)
         }
         _ => (None, None),
     };
-    delete_waiting(
-        tx,
-        lane,
-        entry.part.into(),
-        entry.due_ms,
-        entry.place as i64,
-    )?;
+
+    delete_waiting(tx, entry.position_in(lane))?;
     tx.exec(
         "INSERT INTO leases (record, ns, lane, session, token, attempt, max_attempts, crashes, due_ms, place, claimed_ms, \
          anchor, gate, drawn, for_key) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15)",
         rusqlite::params![
             entry.record,
             tx.ns,
-            lane,
+            lane.lane,
             &*job.lease.session.0,
             job.lease.token,
             job.attempt,
@@ -446,34 +541,20 @@ fn lease(
             tx.now_ms,
             entry.anchor,
             gate,
-            drawn,
-            for_keys,
+            rate_charges,
+            lane.for_keys,
         ],
     )?;
-    if lane < 0 {
+
+    if is_keyed_lane(lane.lane) {
         tx.exec("INSERT INTO starting_jobs VALUES (?1)", [entry.record])?;
     }
     if matches!(job.job.key(), Some(Key::Ordering(_))) {
-        let keeps = limits.is_some_and(|gate| gate.limits.dead_keeps_key);
+        let dead_keeps_key = limits.is_some_and(|gate| gate.limits.dead_keeps_key);
         tx.exec(
             "UPDATE places SET keeps = ?2 WHERE record = ?1",
-            (entry.record, keeps),
+            (entry.record, dead_keeps_key),
         )?;
     }
     Ok(())
-}
-
-fn set_aside(tx: &Tx<'_>, lane: &Open, entry: &Entry, what: &str) -> Result<(), StoreError> {
-    delete_waiting(
-        tx,
-        lane.lane,
-        entry.part.into(),
-        entry.due_ms,
-        entry.place as i64,
-    )?;
-    tx.exec(
-        "INSERT INTO aside (ns, what, at_ms, lane, part, due_ms, place, record) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)",
-        (tx.ns, what, tx.now_ms, lane.lane, entry.part, entry.due_ms, entry.place, entry.record as i64),
-    )
-    .map(drop)
 }

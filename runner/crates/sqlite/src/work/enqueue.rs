@@ -16,11 +16,15 @@ use crate::file::database::Durable;
 use crate::file::disk::check_room;
 use crate::file::tx::{LaneNumbers, Tx};
 use crate::operate::ids::{Owner, bind_id, owner};
+use crate::tables::batches::batch_gate;
 use crate::tables::holders::Holder;
 use crate::tables::lane_heads::Heads;
 use crate::tables::rows::{Waiting, insert_job, part_of};
 
 mod debounce;
+
+/// The length of the random part of a generated id.
+const ID_SUFFIX_LENGTH: usize = 5;
 
 #[async_trait]
 impl EnqueueJobs for SqliteStore {
@@ -29,21 +33,21 @@ impl EnqueueJobs for SqliteStore {
             return Ok(Vec::new());
         }
         check_batch(jobs)?;
-        let suffix = random_text(5)?;
+
+        let suffix = random_text(ID_SUFFIX_LENGTH)?;
         let jobs = jobs.to_vec();
         let bytes: usize = jobs.iter().map(|job| job.payload.len()).sum();
         self.database
             .write(Durable::Yes, move |tx| {
                 check_room(tx, bytes as u64)?;
+
                 let mut batch = Batch::begin(tx, suffix)?;
-                let taken: Result<_, StoreError> = jobs
-                    .iter()
-                    .enumerate()
-                    .map(|(index, job)| batch.take(index, job))
-                    .collect();
-                let taken = taken?;
+                let mut replies = Vec::with_capacity(jobs.len());
+                for (index, job) in jobs.iter().enumerate() {
+                    replies.push(batch.take(index, job)?);
+                }
                 batch.end()?;
-                Ok(taken)
+                Ok(replies)
             })
             .await
     }
@@ -59,9 +63,12 @@ pub(crate) fn enqueue_children(
     if children.is_empty() {
         return Ok(Vec::new());
     }
+
     // All of these jobs have ids.
     let mut batch = Batch::begin(tx, String::new())?;
-    (batch.completes, batch.is_step) = (Some(parent.lease.record), parent.is_step());
+    batch.completes = Some(parent.lease.record);
+    batch.is_step = parent.is_step();
+
     let mut skipped = Vec::new();
     for (index, child) in children.iter().enumerate() {
         let answer = batch.take(index, child)?;
@@ -69,6 +76,7 @@ pub(crate) fn enqueue_children(
             skipped.push((child.queue.clone(), answer));
         }
     }
+
     batch.end()?;
     Ok(skipped)
 }
@@ -78,13 +86,13 @@ pub(crate) fn enqueue_slots(tx: &Tx<'_>, jobs: &[NewJob]) -> Result<(), StoreErr
     if jobs.is_empty() {
         return Ok(());
     }
+
     let mut batch = Batch::begin(tx, String::new())?;
     for (index, job) in jobs.iter().enumerate() {
         let due_ms = batch.due_ms(index, job)?;
-        if batch
-            .owner(job)?
-            .is_none_or(|owner| owner.until_ms().is_some())
-        {
+        let holder = batch.owner(job)?;
+        let is_id_in_use = holder.is_some_and(|holder| holder.until_ms().is_none());
+        if !is_id_in_use {
             batch.create(job, due_ms)?;
         }
     }
@@ -103,7 +111,6 @@ pub(super) struct Batch<'a> {
     told: HashSet<u64>,
     /// The number of new jobs in each queue.
     counts: HashMap<i64, u64>,
-    /// The last number of the sequence.
     last: u64,
     /// Whether a chosen id looks like a generated one.
     lookalikes: bool,
@@ -121,14 +128,14 @@ impl<'a> Batch<'a> {
             made: HashSet::new(),
             told: HashSet::new(),
             counts: HashMap::new(),
-            last: tx.number("SELECT last FROM sequence", [])?,
+            last: tx.last_sequence_number()?,
             lookalikes: tx.number("SELECT lookalikes FROM namespaces WHERE ns = ?1", [tx.ns])? > 0,
             completes: None,
             is_step: false,
         })
     }
 
-    /// Writes the counts.
+    /// Writes the sequence and the queues' counters, and wakes the lanes.
     pub(super) fn end(self) -> Result<(), StoreError> {
         self.tx.exec("UPDATE sequence SET last = ?1", [self.last])?;
         for (queue, jobs) in self.counts {
@@ -149,7 +156,8 @@ impl<'a> Batch<'a> {
         self.take_with_rule(index, job, None)
     }
 
-    /// `id_rule` is only set for the job of an outbox row.
+    /// Creates a job, or resolves its conflict with the job that has its id. `id_rule` is only set
+    /// for the job of an outbox row.
     pub(super) fn take_with_rule(
         &mut self,
         index: usize,
@@ -157,19 +165,23 @@ impl<'a> Batch<'a> {
         id_rule: Option<IdRule>,
     ) -> Result<Enqueued, StoreError> {
         let due_ms = self.due_ms(index, job)?;
-        let Some((id, owner)) = job.id.as_ref().zip(self.owner(job)?) else {
+        let (Some(id), Some(owner)) = (&job.id, self.owner(job)?) else {
             return self.create(job, due_ms);
         };
+
         if let Owner::Job { job: old, .. } = &owner
             && is_same_row(&old.job.meta, &job.meta)
         {
-            let (state, due_ms) = (old.row.state(self.tx), old.row.due_ms());
             // A row that finds its own job without a recorded result has created that job.
+            let disposition = match id_rule {
+                Some(_) => Disposition::Created,
+                None => Disposition::Kept,
+            };
             return Ok(Enqueued {
                 id: id.clone(),
-                disposition: id_rule.map_or(Disposition::Kept, |_| Disposition::Created),
-                state,
-                due_ms,
+                disposition,
+                state: old.row.state(self.tx),
+                due_ms: old.row.due_ms(),
             });
         }
 
@@ -183,31 +195,41 @@ impl<'a> Batch<'a> {
                     || self.event_takes_id(job, &owner)?
             }
         };
-        if takes_id && id_rule == Some(IdRule::TakeUnordered) {
-            return self.create(job, due_ms);
-        } else if takes_id {
-            return self.create(&self.following(job, &owner)?, due_ms);
-        }
 
-        let (is_same, state, old_ms) = match &owner {
-            Owner::Remembered { state, due_ms, .. } => (true, *state, *due_ms),
-            Owner::Job { job: old, .. } => (
-                old.job.kind == job.kind,
-                old.row.state(self.tx),
-                old.row.due_ms(),
-            ),
+        if !takes_id {
+            self.resolve_conflict(job, id, &owner, due_ms)
+        } else if id_rule == Some(IdRule::TakeUnordered) {
+            self.create(job, due_ms)
+        } else {
+            let successor = self.following(job, &owner)?;
+            self.create(&successor, due_ms)
+        }
+    }
+
+    /// Applies the `on_conflict` of a job whose id stays with `owner`.
+    fn resolve_conflict(
+        &mut self,
+        job: &NewJob,
+        id: &JobId,
+        owner: &Owner,
+        due_ms: u64,
+    ) -> Result<Enqueued, StoreError> {
+        let is_same_kind = match owner {
+            Owner::Job { job: old, .. } => old.job.kind == job.kind,
+            Owner::Remembered { .. } => true,
         };
         if let Owner::Job {
             job: old,
             lasting: false,
-        } = &owner
-            && is_same
+        } = owner
+            && is_same_kind
             && old.row.is_waiting()
-            && let Some(moved) = self.debounce(job, old, due_ms)?
+            && let Some(reply) = self.debounce(job, old, due_ms)?
         {
-            return Ok(moved);
+            return Ok(reply);
         }
-        let is_kept = is_same && job.on_conflict == OnConflict::Keep;
+
+        let is_kept = is_same_kind && job.on_conflict == OnConflict::Keep;
         let disposition = if is_kept {
             Disposition::Kept
         } else {
@@ -216,19 +238,21 @@ impl<'a> Batch<'a> {
         Ok(Enqueued {
             id: id.clone(),
             disposition,
-            state,
-            due_ms: old_ms,
+            state: owner.state(self.tx),
+            due_ms: owner.due_ms(),
         })
     }
 
     fn owner(&self, job: &NewJob) -> Result<Option<Owner>, StoreError> {
         let Some(id) = &job.id else { return Ok(None) };
-        self.tx
-            .find_queue(&job.queue)?
-            .map_or(Ok(None), |queue| owner(self.tx, queue, id))
+        match self.tx.find_queue(&job.queue)? {
+            Some(queue) => owner(self.tx, queue, id),
+            None => Ok(None),
+        }
     }
 
-    /// A job that takes its id from `owner`, with the earlier jobs that it waits for.
+    /// A copy of a job that takes its id from `owner`. Its metadata lists the earlier jobs of that
+    /// id, which it waits for.
     fn following(&self, job: &NewJob, owner: &Owner) -> Result<NewJob, StoreError> {
         let mut job = job.clone();
         let Owner::Job { job: holder, .. } = owner else {
@@ -239,12 +263,12 @@ impl<'a> Batch<'a> {
         }
 
         let earlier = holder.earlier_jobs(self.tx)?;
-        let counts =
+        let must_run_first =
             |other: &&Holder| other.may_run(self.tx) && Some(other.row.record) != self.completes;
         let records: Vec<String> = earlier
             .iter()
             .chain([&**holder])
-            .filter(counts)
+            .filter(must_run_first)
             .map(|other| other.row.record.to_string())
             .collect();
         if !records.is_empty() {
@@ -282,47 +306,55 @@ impl<'a> Batch<'a> {
         let Some(Key::AfterBatch(batch)) = job.key() else {
             return Ok(false);
         };
-        let is_over = match owner {
+
+        let owner_is_done = match owner {
             Owner::Remembered { .. } => true,
             Owner::Job { lasting: true, .. } => false,
+            Owner::Job { job: old, .. } if old.row.state(self.tx).is_finished() => true,
             Owner::Job { job: old, .. } => {
-                old.row.state(self.tx).is_finished()
-                    || (old.has_started(self.tx)
-                        || old.row.past.as_ref().is_some_and(|past| past.ran))
-                        && matches!(old.job.key(), Some(Key::AfterBatch(_)))
+                let has_run =
+                    old.has_started(self.tx) || old.row.past.as_ref().is_some_and(|past| past.ran);
+                has_run && matches!(old.job.key(), Some(Key::AfterBatch(_)))
             }
         };
+        if !owner_is_done {
+            return Ok(false);
+        }
+
         let is_open = "SELECT 1 FROM members WHERE gate = ?1 UNION ALL \
-                       SELECT 1 FROM batches WHERE gate = ?1 AND state <> 'e' AND completed + dead + cancelled > 0 LIMIT 1";
-        Ok(is_over
-            && self
-                .tx
-                .number(is_open, [format!("b{}/{batch}", self.tx.ns)])?
-                > 0)
+            SELECT 1 FROM batches WHERE gate = ?1 AND state <> 'e' AND completed + dead + cancelled > 0 LIMIT 1";
+        self.tx.exists(is_open, [batch_gate(self.tx, batch)])
     }
 
     /// Whether a new job may take over the id of `owner`. It may once the owner has ended and its reservation has
     /// expired. It need not wait for the expiry if it replaces or reschedules. A child job may also reuse the id of the
     /// job that is completing, or of that job's parent.
     fn may_have_id(&self, job: &NewJob, id: &JobId, owner: &Owner) -> Result<bool, StoreError> {
-        if matches!(owner, Owner::Job { job, lasting: false } if Some(job.row.record) == self.completes)
+        if let Owner::Job {
+            job: holder,
+            lasting: false,
+        } = owner
+            && Some(holder.row.record) == self.completes
         {
             return Ok(!self.is_step);
         }
-        if owner.until_ms().is_none() || owner.has_left(self.tx) {
-            return Ok(owner.has_left(self.tx));
+        if owner.has_left(self.tx) {
+            return Ok(true);
         }
-        match self.completes {
-            Some(completes) => {
-                let place = format!("{}/{id}", job.queue);
-                Ok(Holder::load(self.tx, completes)?
-                    .is_some_and(|it| it.job.facts().parent() == Some(&place)))
-            }
-            None => Ok(matches!(
+        let is_in_use = owner.until_ms().is_none();
+        if is_in_use {
+            return Ok(false);
+        }
+
+        let Some(parent_record) = self.completes else {
+            return Ok(matches!(
                 job.on_conflict,
                 OnConflict::Replace | OnConflict::Reschedule
-            )),
-        }
+            ));
+        };
+        let qualified_id = format!("{}/{id}", job.queue);
+        let parent = Holder::load(self.tx, parent_record)?;
+        Ok(parent.is_some_and(|parent| parent.job.facts().parent() == Some(&qualified_id)))
     }
 
     fn due_ms(&self, index: usize, job: &NewJob) -> Result<u64, StoreError> {
@@ -335,6 +367,7 @@ impl<'a> Batch<'a> {
         Ok(due_ms)
     }
 
+    /// Stores a new job and puts it into its lane. Generates an id if the job has none.
     fn create(&mut self, job: &NewJob, due_ms: u64) -> Result<Enqueued, StoreError> {
         let tx = self.tx;
         let lane = tx.lane(&Lane::from(job))?;
@@ -353,14 +386,11 @@ impl<'a> Batch<'a> {
                 record = self.next_number();
             },
         };
-        insert_job(
-            tx,
-            record,
-            lane.lane,
-            &accepted(job, &id, tx.now_ms),
-            due_ms,
-            job.id.is_some(),
-        )?;
+
+        let stored = accepted(job, &id, tx.now_ms);
+        let has_given_id = job.id.is_some();
+        insert_job(tx, record, lane.lane, &stored, due_ms, has_given_id)?;
+
         let entry = Waiting {
             lane: lane.lane,
             part: part_of(job.priority, 0),
@@ -372,6 +402,7 @@ impl<'a> Batch<'a> {
             anchor: tx.anchor_of(job.due),
         };
         self.heads.put(tx, &entry)?;
+
         *self.counts.entry(lane.queue).or_default() += 1;
         self.made.insert(record);
         Ok(self.answer(id, Disposition::Created, due_ms))
@@ -382,14 +413,9 @@ impl<'a> Batch<'a> {
         if !self.lookalikes {
             return Ok(true);
         }
-        Ok(self
-            .tx
-            .row(
-                "SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2",
-                (lane.queue, id),
-                |_| Ok(()),
-            )?
-            .is_none())
+
+        let sql = "SELECT 1 FROM ids WHERE queue = ?1 AND id = ?2";
+        Ok(!self.tx.exists(sql, (lane.queue, id))?)
     }
 
     fn answer(&self, id: JobId, disposition: Disposition, due_ms: u64) -> Enqueued {
@@ -409,12 +435,14 @@ impl<'a> Batch<'a> {
 
 /// A new job as it is stored.
 fn accepted(job: &NewJob, id: &JobId, now_ms: u64) -> Job {
+    let (enqueued_ms, _) = job.times(now_ms);
+
     Job {
         id: id.clone(),
         kind: job.kind.clone(),
         queue: job.queue.clone(),
         priority: job.priority,
-        enqueued_ms: job.times(now_ms).0,
+        enqueued_ms,
         max_attempts: job.max_attempts,
         timeout_ms: job.timeout_ms,
         meta: job.meta.clone(),

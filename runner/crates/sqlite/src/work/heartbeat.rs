@@ -17,9 +17,9 @@ use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::tx::Tx;
 use crate::tables::gates::mend;
-use crate::tables::lane_heads::head;
+use crate::tables::lane_heads::{earlier_of, head};
 use crate::tables::lanes::has_many_lanes;
-use crate::tables::rows::SUSPECTS;
+use crate::tables::rows::LANE_PARTS;
 
 /// How many places in gates one heartbeat checks.
 const PLACES_STEP: u64 = 200;
@@ -36,59 +36,22 @@ impl RunnerSessions for SqliteStore {
         lanes: &[Lane],
     ) -> Result<(Pulse, Reports), StoreError> {
         check_heartbeat(session, lanes)?;
-        let json = said(info, report, self.database.shared.options.lease)?;
-        let (session, name) = (session.clone(), info.name.replace(char::is_control, "?"));
-        let lanes = lanes.to_vec();
-        let (pulse, reports) = self
+        let heartbeat = HeartbeatRequest {
+            info_json: said(info, report, self.database.shared.options.lease)?,
+            session: session.clone(),
+            runner: info.name.replace(char::is_control, "?"),
+            known_beat,
+            lanes: lanes.to_vec(),
+        };
+
+        let (mut pulse, reports) = self
             .database
-            .write(Durable::No, move |tx| {
-                let beat_before = tx.row(
-                    "SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2",
-                    (tx.ns, &*session.0),
-                    |row| row.get::<_, u64>(0),
-                )?;
-                // The first beat is the current time, so a session that was deleted by hand never repeats an earlier
-                // beat. A beat lower than the runner's is not incremented, so that the data loss stays detectable until
-                // a reply has reported it.
-                let beat = beat_before.map_or(tx.now_ms, |beat| if beat < known_beat { beat } else { beat + 1 });
-                tx.exec(
-                    "INSERT INTO sessions (ns, session, beat, beat_ms, runner, info) VALUES (?1, ?2, ?6, ?3, ?4, ?5) \
-                     ON CONFLICT DO UPDATE SET beat = ?6, beat_ms = ?3, runner = ?4, info = ?5",
-                    (tx.ns, &*session.0, tx.now_ms, name, json, beat),
-                )?;
-                let away = note_life(tx)?;
-                mend(tx, PLACES_STEP)?;
-                let Registered { sessions, reports } = pulse_sessions(tx)?;
-                let pulse = Pulse {
-                    now_us: tx.now_us,
-                    beat,
-                    beat_before,
-                    mark: tx.next_number()?,
-                    identity: identity(tx)?,
-                    sessions,
-                    recalls: recalls(tx, &session)?,
-                    next_due_ms: next_due(tx, &lanes)?,
-                    leased: tx.number("SELECT 1 FROM leases WHERE ns = ?1 LIMIT 1", [tx.ns])? > 0,
-                    lanes: lanes_so_far(tx)?,
-                    schedules_ms: tx.row(
-                        "SELECT min(wake_ms) FROM schedules WHERE ns = ?1 AND wake_ms IS NOT NULL",
-                        [tx.ns],
-                        |row| row.get(0),
-                    )?.flatten(),
-                    away,
-                    canaries: tx.number("SELECT canaries_version FROM namespaces WHERE ns = ?1", [tx.ns])?,
-                };
-                Ok((pulse, reports))
-            })
+            .write(Durable::No, move |tx| record_heartbeat(tx, &heartbeat))
             .await?;
+
         // Runners set their clock by this answer, so it is read as late as possible.
-        Ok((
-            Pulse {
-                now_us: self.database.shared.time.latest_us(),
-                ..pulse
-            },
-            reports,
-        ))
+        pulse.now_us = self.database.shared.time.latest_us();
+        Ok((pulse, reports))
     }
 
     async fn end_session(&self, session: &SessionId) -> Result<(), StoreError> {
@@ -113,24 +76,84 @@ impl RunnerSessions for SqliteStore {
     }
 }
 
+/// The values that a runner sends with a heartbeat.
+struct HeartbeatRequest {
+    session: SessionId,
+    runner: String,
+    info_json: String,
+    /// The last beat that the runner has received.
+    known_beat: u64,
+    lanes: Vec<Lane>,
+}
+
+/// Registers or renews a session, repairs some gates, and collects the reply for the runner.
+fn record_heartbeat(
+    tx: &Tx<'_>,
+    heartbeat: &HeartbeatRequest,
+) -> Result<(Pulse, Reports), StoreError> {
+    let session = &*heartbeat.session.0;
+    let beat_before = tx.row(
+        "SELECT beat FROM sessions WHERE ns = ?1 AND session = ?2",
+        (tx.ns, session),
+        |row| row.get::<_, u64>(0),
+    )?;
+    let beat = match beat_before {
+        // Starting at the current time, a session that was deleted by hand never repeats a beat.
+        None => tx.now_ms,
+        // The store has lost data. That must stay detectable until a reply has reported it.
+        Some(beat) if beat < heartbeat.known_beat => beat,
+        Some(beat) => beat + 1,
+    };
+    tx.exec(
+        "INSERT INTO sessions (ns, session, beat, beat_ms, runner, info) VALUES (?1, ?2, ?6, ?3, ?4, ?5) \
+         ON CONFLICT DO UPDATE SET beat = ?6, beat_ms = ?3, runner = ?4, info = ?5",
+        (tx.ns, session, tx.now_ms, &heartbeat.runner, &heartbeat.info_json, beat),
+    )?;
+
+    let away = note_life(tx)?;
+    mend(tx, PLACES_STEP)?;
+
+    let Registered { sessions, reports } = pulse_sessions(tx)?;
+    let pulse = Pulse {
+        now_us: tx.now_us,
+        beat,
+        beat_before,
+        mark: tx.next_number()?,
+        identity: tx.store_identity()?.unwrap_or_default(),
+        sessions,
+        recalls: recalls(tx, &heartbeat.session)?,
+        next_due_ms: next_due(tx, &heartbeat.lanes)?,
+        leased: tx.exists("SELECT 1 FROM leases WHERE ns = ?1 LIMIT 1", [tx.ns])?,
+        lanes: lanes_so_far(tx)?,
+        schedules_ms: next_schedule_wake_ms(tx)?,
+        away,
+        canaries: tx.number(
+            "SELECT canaries_version FROM namespaces WHERE ns = ?1",
+            [tx.ns],
+        )?,
+    };
+    Ok((pulse, reports))
+}
+
+fn next_schedule_wake_ms(tx: &Tx<'_>) -> Result<Option<u64>, StoreError> {
+    let sql = "SELECT min(wake_ms) FROM schedules WHERE ns = ?1 AND wake_ms IS NOT NULL";
+    Ok(tx.row(sql, [tx.ns], |row| row.get(0))?.flatten())
+}
+
 /// Records the time of this heartbeat for the namespace. Returns the latest gap without any runner.
 fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
-    let known = tx.row(
-        "SELECT lived_ms, away_from_ms, away_to_ms FROM namespaces WHERE ns = ?1",
-        [tx.ns],
-        |row| {
-            Ok((
-                row.get::<_, Option<u64>>(0)?,
-                row.get::<_, Option<u64>>(1)?,
-                row.get::<_, Option<u64>>(2)?,
-            ))
-        },
-    )?;
-    let (lived_ms, from_ms, to_ms) = known.unwrap_or_default();
-    let before = from_ms
-        .zip(to_ms)
-        .map(|(from_ms, to_ms)| Away { from_ms, to_ms });
-    let away = away_after(before, lived_ms, tx.now_ms);
+    let sql = "SELECT lived_ms, away_from_ms, away_to_ms FROM namespaces WHERE ns = ?1";
+    let stored = tx.row(sql, [tx.ns], |row| {
+        let last_heartbeat_ms: Option<u64> = row.get(0)?;
+        let last_gap = match (row.get(1)?, row.get(2)?) {
+            (Some(from_ms), Some(to_ms)) => Some(Away { from_ms, to_ms }),
+            _ => None,
+        };
+        Ok((last_heartbeat_ms, last_gap))
+    })?;
+    let (last_heartbeat_ms, last_gap) = stored.unwrap_or_default();
+
+    let away = away_after(last_gap, last_heartbeat_ms, tx.now_ms);
     tx.exec(
         "UPDATE namespaces SET lived_ms = ?2, away_from_ms = ?3, away_to_ms = ?4 WHERE ns = ?1",
         (
@@ -146,26 +169,17 @@ fn note_life(tx: &Tx<'_>) -> Result<Option<Away>, StoreError> {
 /// A number that changes with each new lane: the number of lanes, or with many lanes a value based on the range of lane ids.
 fn lanes_so_far(tx: &Tx<'_>) -> Result<u64, StoreError> {
     if has_many_lanes(tx)? {
-        return Ok(LISTED_MAX
-            + tx.number(
-                "SELECT max(max(lane), 0) - min(min(lane), 0) FROM lanes",
-                [],
-            )?);
+        let id_range = tx.number(
+            "SELECT max(max(lane), 0) - min(min(lane), 0) FROM lanes",
+            [],
+        )?;
+        return Ok(LISTED_MAX + id_range);
     }
+
     tx.number(
         "SELECT count(*) FROM queues JOIN lanes USING (queue) WHERE ns = ?1",
         [tx.ns],
     )
-}
-
-/// The store's identity; empty if none has been generated yet.
-fn identity(tx: &Tx<'_>) -> Result<String, StoreError> {
-    let name = tx.row(
-        "SELECT identity FROM namespaces WHERE ns = ?1",
-        [tx.ns],
-        |row| row.get::<_, Option<String>>(0),
-    )?;
-    Ok(name.flatten().unwrap_or_default())
 }
 
 fn registered(tx: &Tx<'_>) -> Result<Registered, StoreError> {
@@ -174,16 +188,16 @@ fn registered(tx: &Tx<'_>) -> Result<Registered, StoreError> {
         [tx.ns],
         |row| {
             let session = SessionId(Arc::from(row.get::<_, String>(0)?));
-            let said: String = row.get(3)?;
-            Ok((
-                SessionSeen::heard(session, row.get(1)?, row.get(2)?, &said),
-                said,
-            ))
+            let info_json: String = row.get(3)?;
+            let seen = SessionSeen::heard(session, row.get(1)?, row.get(2)?, &info_json);
+            Ok((seen, info_json))
         },
     )?;
+
     let mut all = Registered::default();
-    rows.into_iter()
-        .for_each(|(seen, said)| all.add(seen, &said));
+    for (session, info_json) in rows {
+        all.add(session, &info_json);
+    }
     Ok(all)
 }
 
@@ -195,8 +209,10 @@ fn pulse_sessions(tx: &Tx<'_>) -> Result<Registered, StoreError> {
         [tx.ns],
         |row| row.get::<_, String>(0),
     )?;
+
     for holder in holders {
-        if !all.sessions.iter().any(|seen| *seen.session.0 == holder) {
+        let is_registered = all.sessions.iter().any(|seen| *seen.session.0 == holder);
+        if !is_registered {
             let session = SessionId(Arc::from(holder));
             all.sessions.push(SessionSeen::heard(session, 0, 0, ""));
         }
@@ -206,19 +222,16 @@ fn pulse_sessions(tx: &Tx<'_>) -> Result<Registered, StoreError> {
 
 /// The earliest due time in lanes of queues that are not paused.
 fn next_due(tx: &Tx<'_>, lanes: &[Lane]) -> Result<Option<u64>, StoreError> {
-    let mut next = None;
-    for row in tx.with_keys(lanes.iter())? {
-        if is_paused(tx, row.1.queue)? {
+    let mut earliest_ms = None;
+    for (_, row_ids) in tx.with_keys(lanes.iter())? {
+        if is_paused(tx, row_ids.queue)? {
             continue;
         }
-        for part in 1..=SUSPECTS {
-            next = [next, head(tx, row.1.lane, part)?]
-                .into_iter()
-                .flatten()
-                .min();
+        for part in LANE_PARTS {
+            earliest_ms = earlier_of(earliest_ms, head(tx, row_ids.lane, part)?);
         }
     }
-    Ok(next)
+    Ok(earliest_ms)
 }
 
 fn recalls(tx: &Tx<'_>, session: &SessionId) -> Result<Vec<Recall>, StoreError> {

@@ -23,6 +23,7 @@ impl JobLogs for SqliteStore {
             return Ok(Vec::new());
         }
         check_logs(logs)?;
+
         let logs = logs.to_vec();
         self.database
             .write(Durable::No, move |tx| {
@@ -34,18 +35,21 @@ impl JobLogs for SqliteStore {
     async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
         let job = job.clone();
         self.database
-            .read(move |tx| {
-                let Some(record) = locate(tx, &job)? else {
-                    return Ok(Vec::new());
-                };
-                tx.rows(
-                    "SELECT attempt, text FROM logs WHERE record = ?1 ORDER BY attempt",
-                    [record],
-                    |row| Ok(AttemptLog::kept(row.get(0)?, row.get(1)?)),
-                )
+            .read(move |tx| match locate(tx, &job)? {
+                Some(record) => load_logs(tx, record),
+                None => Ok(Vec::new()),
             })
             .await
     }
+}
+
+/// The logs of a job, the oldest first.
+pub(crate) fn load_logs(tx: &Tx<'_>, record: u64) -> Result<Vec<AttemptLog>, StoreError> {
+    tx.rows(
+        "SELECT attempt, text FROM logs WHERE record = ?1 ORDER BY attempt",
+        [record],
+        |row| Ok(AttemptLog::kept(row.get(0)?, row.get(1)?)),
+    )
 }
 
 /// Writes one log. A write without the lease is rejected, but not counted as stale: the settlement that follows is counted.
@@ -54,15 +58,18 @@ fn write(tx: &Tx<'_>, log: &LogWrite) -> Result<Settled, StoreError> {
     if !tx.has_lease(lease)? {
         return Ok(Settled::Stale);
     }
+
     let latest = latest(tx, lease.record)?;
     let number = number_for(latest, log.attempt);
-    if number > latest && opening_after(latest).is_none() {
-        // The first log after a requeue replaces its mark.
+    let is_first_after_requeue = number > latest && opening_after(latest).is_none();
+    if is_first_after_requeue {
+        // The log replaces the empty row that marks the requeue.
         tx.exec(
             "DELETE FROM logs WHERE record = ?1 AND attempt = ?2",
             (lease.record, latest),
         )?;
     }
+
     tx.exec(
         "INSERT OR REPLACE INTO logs VALUES (?1, ?2, ?3)",
         (lease.record, number, &log.text),
@@ -72,6 +79,7 @@ fn write(tx: &Tx<'_>, log: &LogWrite) -> Result<Settled, StoreError> {
          (SELECT attempt FROM logs WHERE record = ?1 ORDER BY attempt DESC LIMIT 1 OFFSET ?2)",
         (lease.record, ATTEMPTS_KEPT),
     )?;
+
     if let Some(progress) = &log.progress {
         let seen = ProgressSeen {
             percent: progress.percent,
@@ -93,7 +101,7 @@ fn latest(tx: &Tx<'_>, record: u64) -> Result<u64, StoreError> {
     tx.number("SELECT max(attempt) FROM logs WHERE record = ?1", [record])
 }
 
-/// Marks a requeue: later attempts get higher log numbers.
+/// Marks a requeue or a new step with an empty row, so that later attempts get higher log numbers.
 pub(crate) fn open_life(tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
     let Some(opening) = opening_after(latest(tx, record)?) else {
         return Ok(());

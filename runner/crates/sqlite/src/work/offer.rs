@@ -7,9 +7,8 @@ use hourhand_store::{ClaimedJob, Offered, RestoreJobs, StoreError};
 
 use crate::SqliteStore;
 use crate::file::database::Durable;
-use crate::file::tx::{LaneNumbers, Tx};
-use crate::operate::ids::bind_id;
-use crate::operate::ids::{Owner, owner};
+use crate::file::tx::{LaneNumbers, Tx, is_keyed_lane};
+use crate::operate::ids::{Owner, bind_id, owner};
 use crate::tables::rows::{JobRow, LeaseRow, PastRow, insert_job};
 
 #[async_trait]
@@ -19,116 +18,113 @@ impl RestoreJobs for SqliteStore {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
+
         let jobs = jobs.to_vec();
         self.database
             .write(Durable::Yes, move |tx| {
-                let mut call = Offering { tx };
-                jobs.iter().map(|job| call.take(job)).collect()
+                jobs.iter().map(|job| restore_job(tx, job)).collect()
             })
             .await
     }
 }
 
-/// One call's offers.
-struct Offering<'a> {
-    tx: &'a Tx<'a>,
-}
-
 /// The result of looking up an offered job.
 enum Found {
-    /// The job.
     Job(Box<JobRow>),
     /// Another job has its id, or it has ended and its id is remembered.
     Other,
     Nothing,
 }
 
-impl Offering<'_> {
-    fn take(&mut self, claimed: &ClaimedJob) -> Result<Offered, StoreError> {
-        let (tx, lease) = (self.tx, &claimed.lease);
-        if LeaseRow::load(tx, lease.record)?.is_some_and(|found| is_of(&found, claimed)) {
-            return Ok(Offered::Kept {
-                record: lease.record,
-            });
-        }
-        let lane = claimed.lane.clone();
-        let known = tx.find_lane(&lane)?;
-        let job = match find(tx, known, claimed)? {
-            Found::Job(job) => job,
-            Found::Other => return Ok(Offered::Taken),
-            Found::Nothing => return self.make(tx.lane(&lane)?, claimed),
-        };
-        let record = job.record;
-        if let Some(found) = &job.lease {
-            let kept = is_of(found, claimed);
-            return Ok(if kept {
-                Offered::Kept { record }
-            } else {
-                Offered::Taken
-            });
-        }
-        let attempt = job.past.as_ref().map_or(0, |past| past.attempt);
-        if !job.is_waiting() || attempt >= claimed.attempt {
-            return Ok(Offered::Taken);
-        }
-        let entry = job.waiting();
-        entry.delete(tx)?;
-        // Use the stored due time and place: an operator may have changed them since the claim.
-        put_lease(tx, record, job.lane, (entry.due_ms, entry.place), claimed)
+/// Makes sure that the store has a runner's job and its lease, unless the job has moved on.
+fn restore_job(tx: &Tx<'_>, claimed: &ClaimedJob) -> Result<Offered, StoreError> {
+    if LeaseRow::load_matching(tx, &claimed.lease)?.is_some() {
+        return Ok(Offered::Kept {
+            record: claimed.lease.record,
+        });
     }
 
-    /// Recreates a missing job, with its old record number if that is free. The sequence is advanced to that number if needed.
-    fn make(&mut self, lane: LaneNumbers, claimed: &ClaimedJob) -> Result<Offered, StoreError> {
-        let (tx, job) = (self.tx, &claimed.job);
-        let wanted = claimed.lease.record;
-        let (record, place) = if !is_free(tx, wanted)? {
-            let number = tx.next_number()?;
-            (number, number)
-        } else if wanted > tx.number("SELECT last FROM sequence", [])? {
-            tx.exec("UPDATE sequence SET last = max(last, ?1)", [wanted])?;
-            (wanted, wanted)
-        } else {
-            // Places come from the same sequence, so another job may have this one.
-            (wanted, tx.next_number()?)
-        };
-        let made = generated_record(&job.id) == Some(record);
-        insert_job(tx, record, lane.lane, job, claimed.due_ms, !made)?;
-        if !made {
-            bind_id(tx, lane, &job.id, record)?;
-        }
-        let mut past = PastRow::fresh(claimed.max_attempts, claimed.crashes, claimed.due_ms, place);
-        past.attempt = claimed.attempt.saturating_sub(1);
-        past.note(tx, "restored", "", "", "the store had lost it");
-        past.save(tx, record)?;
-        tx.exec(
-            "UPDATE queues SET enqueued = enqueued + 1 WHERE queue = ?1",
-            [lane.queue],
-        )?;
-        put_lease(tx, record, lane.lane, (claimed.due_ms, place), claimed)
+    let lane = tx.find_lane(&claimed.lane)?;
+    let job = match find(tx, lane, claimed)? {
+        Found::Job(job) => job,
+        Found::Other => return Ok(Offered::Taken),
+        Found::Nothing => return recreate_job(tx, tx.lane(&claimed.lane)?, claimed),
+    };
+
+    let record = job.record;
+    match &job.lease {
+        Some(lease) if lease.matches(&claimed.lease) => return Ok(Offered::Kept { record }),
+        Some(_) => return Ok(Offered::Taken),
+        None => {}
     }
+    let attempts_made = job.past.as_ref().map_or(0, |past| past.attempt);
+    if !job.is_waiting() || attempts_made >= claimed.attempt {
+        return Ok(Offered::Taken);
+    }
+
+    let entry = job.waiting();
+    entry.delete(tx)?;
+    // Use the stored due time and place: an operator may have changed them since the claim.
+    put_lease(tx, record, job.lane, entry.due_ms, entry.place, claimed)
 }
 
-/// Whether this is the lease of the offered job.
-fn is_of(found: &LeaseRow, claimed: &ClaimedJob) -> bool {
-    found.session == *claimed.lease.session.0 && found.token == claimed.lease.token
+/// Recreates a missing job, with its old record number if that is free. The sequence is advanced to that number if needed.
+fn recreate_job(
+    tx: &Tx<'_>,
+    lane: LaneNumbers,
+    claimed: &ClaimedJob,
+) -> Result<Offered, StoreError> {
+    let job = &claimed.job;
+    let old_record = claimed.lease.record;
+    let (record, place) = if !is_free(tx, old_record)? {
+        let number = tx.next_number()?;
+        (number, number)
+    } else if old_record > tx.last_sequence_number()? {
+        tx.exec("UPDATE sequence SET last = max(last, ?1)", [old_record])?;
+        (old_record, old_record)
+    } else {
+        // Places come from the same sequence, so another job may have this one.
+        (old_record, tx.next_number()?)
+    };
+
+    let has_given_id = generated_record(&job.id) != Some(record);
+    insert_job(tx, record, lane.lane, job, claimed.due_ms, has_given_id)?;
+    if has_given_id {
+        bind_id(tx, lane, &job.id, record)?;
+    }
+
+    let mut past = PastRow::fresh(claimed.max_attempts, claimed.crashes, claimed.due_ms, place);
+    past.attempt = claimed.attempt.saturating_sub(1);
+    past.note(tx, "restored", "the store had lost it");
+    past.save(tx, record)?;
+
+    tx.exec(
+        "UPDATE queues SET enqueued = enqueued + 1 WHERE queue = ?1",
+        [lane.queue],
+    )?;
+    put_lease(tx, record, lane.lane, claimed.due_ms, place, claimed)
 }
 
 /// Finds the offered job by its queue, kind, id and enqueue time. Its record number is not enough: after a rollback,
 /// the store issues numbers again.
 fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<Found, StoreError> {
-    let (job, offered) = (&claimed.job, claimed.lease.record);
-    let is_same = |record| match lane {
+    let job = &claimed.job;
+    let is_offered_job = |record| match lane {
         Some(lane) => is_same(tx, record, lane, job),
         None => Ok(false),
     };
-    if is_same(offered)? {
-        return load(tx, offered);
+    if is_offered_job(claimed.lease.record)? {
+        return Ok(match JobRow::load(tx, claimed.lease.record)? {
+            Some(row) => Found::Job(Box::new(row)),
+            None => Found::Nothing,
+        });
     }
+
     let Some(queue) = tx.find_queue(&job.queue)? else {
         return Ok(Found::Nothing);
     };
     match owner(tx, queue, &job.id)? {
-        Some(Owner::Job { job, .. }) if is_same(job.row.record)? => {
+        Some(Owner::Job { job, .. }) if is_offered_job(job.row.record)? => {
             Ok(Found::Job(Box::new(job.row)))
         }
         Some(owner) if !came_before(tx, &owner, claimed) => Ok(Found::Other),
@@ -139,29 +135,24 @@ fn find(tx: &Tx<'_>, lane: Option<LaneNumbers>, claimed: &ClaimedJob) -> Result<
 /// Whether the id's owner is a finished job that is older than `later`, or whose remembered id has expired.
 fn came_before(tx: &Tx<'_>, owner: &Owner, later: &ClaimedJob) -> bool {
     match owner {
-        Owner::Job { job, .. } if is_same_row(&job.job.meta, &later.job.meta) => false,
-        Owner::Job { job, .. } if owner.until_ms().is_some() => {
-            job.job.enqueued_ms < later.job.enqueued_ms
+        Owner::Job { job: holder, .. } => {
+            let is_same_outbox_row = is_same_row(&holder.job.meta, &later.job.meta);
+            let is_finished = owner.until_ms().is_some();
+            !is_same_outbox_row && is_finished && holder.job.enqueued_ms < later.job.enqueued_ms
         }
-        Owner::Job { .. } => false,
         Owner::Remembered { due_ms, .. } => {
-            *due_ms < later.job.enqueued_ms && *due_ms != later.due_ms || owner.has_left(tx)
+            let was_due_earlier = *due_ms < later.job.enqueued_ms && *due_ms != later.due_ms;
+            was_due_earlier || owner.has_left(tx)
         }
     }
 }
 
-fn load(tx: &Tx<'_>, record: u64) -> Result<Found, StoreError> {
-    Ok(JobRow::load(tx, record)?.map_or(Found::Nothing, |job| Found::Job(Box::new(job))))
-}
-
 /// Whether the record is this job, by lane, id and time of enqueue.
 fn is_same(tx: &Tx<'_>, record: u64, lane: LaneNumbers, job: &Job) -> Result<bool, StoreError> {
-    let found = tx.row(
+    tx.exists(
         "SELECT 1 FROM jobs WHERE record = ?1 AND lane = ?2 AND id = ?3 AND enqueued_ms = ?4",
         (record, lane.lane, job.id.as_str(), job.enqueued_ms),
-        |_| Ok(()),
-    )?;
-    Ok(found.is_some())
+    )
 }
 
 /// Whether no job in any namespace has this record number.
@@ -178,7 +169,8 @@ fn put_lease(
     tx: &Tx<'_>,
     record: u64,
     lane: i64,
-    (due_ms, place): (u64, u64),
+    due_ms: u64,
+    place: u64,
     claimed: &ClaimedJob,
 ) -> Result<Offered, StoreError> {
     tx.exec(
@@ -198,7 +190,8 @@ fn put_lease(
             tx.now_ms,
         ],
     )?;
-    if lane < 0 {
+
+    if is_keyed_lane(lane) {
         tx.exec("INSERT INTO starting_jobs VALUES (?1)", [record])?;
     }
     Ok(Offered::Restored { record })

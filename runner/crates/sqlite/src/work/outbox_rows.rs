@@ -11,14 +11,14 @@ use hourhand_store::records::own::Bucket;
 use hourhand_store::work::outbox_rows::{
     IdRule, RowAction, RowCall, RowCommand, RowReply, RowTarget, WaitsFor, page_line, read_page,
 };
-use hourhand_store::{Change, Disposition, JobRef, OutboxRows, SessionId, StoreError, Verdict};
+use hourhand_store::{Change, Disposition, JobRef, OutboxRows, RecallAction, StoreError, Verdict};
 
 use super::enqueue::Batch;
 use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::disk::check_room;
 use crate::file::tx::Tx;
-use crate::operate::change::{ask, change_one};
+use crate::operate::change::change_one;
 use crate::operate::view::locate;
 use crate::records::state::{Held, entry};
 use crate::tables::holders::Holder;
@@ -40,7 +40,7 @@ fn apply(tx: &Tx<'_>, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
         check_room(tx, bytes as u64)?;
     }
 
-    let mut applying = Applying {
+    let mut applier = Applying {
         tx,
         call,
         enqueues: None,
@@ -48,14 +48,14 @@ fn apply(tx: &Tx<'_>, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
         changed: HashSet::new(),
         busy: HashSet::new(),
     };
-    let mut answers = Vec::with_capacity(call.rows.len());
+    let mut replies = Vec::with_capacity(call.rows.len());
     for command in &call.rows {
-        answers.push(applying.answer(command)?);
+        replies.push(applier.answer(command)?);
     }
 
-    applying.end_enqueues()?;
-    applying.save_pages()?;
-    Ok(answers)
+    applier.end_enqueues()?;
+    applier.save_pages()?;
+    Ok(replies)
 }
 
 /// The queue and the id of a job.
@@ -70,9 +70,11 @@ struct Applying<'a> {
     pages: HashMap<String, ResultPage>,
     /// The jobs that rows of this call have made or changed.
     changed: HashSet<JobPlace<'a>>,
+    /// The jobs for which a row must wait. Later rows for these jobs wait too, to keep their order.
     busy: HashSet<JobPlace<'a>>,
 }
 
+/// The recorded results of a range of rows, which are stored as one entry of state.
 struct ResultPage {
     text: Vec<u8>,
     results: HashMap<RowId, RowResult>,
@@ -80,40 +82,45 @@ struct ResultPage {
 }
 
 impl<'a> Applying<'a> {
+    /// Applies a row and records its result. A row that was applied before gets its first result,
+    /// unless it is a cancel or reschedule of a job that this call has changed.
     fn answer(&mut self, command: &'a RowCommand) -> Result<RowReply, StoreError> {
-        let place = command.action.place();
+        let job_ref = command.action.place();
         // A busy row may still add a job to the batch.
-        let is_last_job = matches!(&command.action, RowAction::Enqueue(job, _) if job.facts().after_batch().is_some());
-        if self.busy.contains(&place) || is_last_job && !self.busy.is_empty() {
-            self.busy.insert(place);
+        let is_last_job = match &command.action {
+            RowAction::Enqueue(job, _) => job.facts().after_batch().is_some(),
+            _ => false,
+        };
+        if self.busy.contains(&job_ref) || (is_last_job && !self.busy.is_empty()) {
+            self.busy.insert(job_ref);
             return Ok(RowReply::Busy);
         }
 
         let is_enqueue = matches!(command.action, RowAction::Enqueue(..));
         let recorded = self.page(command.row)?.results.get(&command.row).copied();
         if let Some(result) = recorded
-            && (is_enqueue || !self.changed.contains(&place))
+            && (is_enqueue || !self.changed.contains(&job_ref))
         {
             return Ok(RowReply::Result(result));
         }
 
-        let answer = match &command.action {
+        let reply = match &command.action {
             RowAction::Enqueue(job, id_rule) => self.enqueue(command, job, *id_rule)?,
             RowAction::Cancel(target) | RowAction::Reschedule { target, .. } => {
                 self.change(command, target)?
             }
         };
-        match (answer, recorded) {
-            (RowReply::Busy, _) => _ = self.busy.insert(place),
+        match (reply, recorded) {
+            (RowReply::Busy, _) => _ = self.busy.insert(job_ref),
             (RowReply::Result(result), _) if result.has_effect() => {
-                self.changed.insert(place);
+                self.changed.insert(job_ref);
                 self.record(command.row, result)?;
             }
             (_, Some(first)) => return Ok(RowReply::Result(first)),
             (RowReply::Result(result), None) => self.record(command.row, result)?,
             _ => {}
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     fn enqueue(
@@ -135,7 +142,7 @@ impl<'a> Applying<'a> {
             Disposition::Replaced => RowResult::Replaced,
             Disposition::Rescheduled => RowResult::Rescheduled,
             Disposition::Conflict => {
-                let place = JobRef {
+                let job_ref = JobRef {
                     queue: job.queue.clone(),
                     id: enqueued.id,
                 };
@@ -143,7 +150,7 @@ impl<'a> Applying<'a> {
                     job.on_conflict,
                     OnConflict::Replace | OnConflict::Reschedule
                 );
-                if let Some(holder) = self.holder(&place)?
+                if let Some(holder) = self.holder(&job_ref)?
                     && moves_holder
                     && holder.job.kind == job.kind
                     && self.is_busy(command, &holder)?
@@ -201,10 +208,9 @@ impl<'a> Applying<'a> {
         };
 
         let is_finished = holder.row.state(self.tx).is_finished();
-        if let Some(deadline_ms) = holder
-            .job
-            .deadline_ms()
-            .filter(|ms| *ms < due_ms && !is_finished)
+        if let Some(deadline_ms) = holder.job.deadline_ms()
+            && deadline_ms < due_ms
+            && !is_finished
         {
             return Ok(RowReply::PastDeadline(deadline_ms));
         }
@@ -212,14 +218,14 @@ impl<'a> Applying<'a> {
             return Ok(RowReply::Busy);
         }
 
-        let change = Change::Reschedule(if keeps_time { Due::At(due_ms) } else { due });
-        Ok(
-            match change_one(self.tx, job, change, &self.call.message(command)?)? {
-                Verdict::Done => RowReply::Result(RowResult::Rescheduled),
-                Verdict::Asked => RowReply::Conflict(State::Scheduled, holder.row.due_ms()),
-                Verdict::NotFound | Verdict::Conflict(_) => RowReply::Result(RowResult::TooLate),
-            },
-        )
+        let new_due = if keeps_time { Due::At(due_ms) } else { due };
+        let message = self.call.message(command)?;
+        let verdict = change_one(self.tx, job, Change::Reschedule(new_due), &message)?;
+        Ok(match verdict {
+            Verdict::Done => RowReply::Result(RowResult::Rescheduled),
+            Verdict::Asked => RowReply::Conflict(State::Scheduled, holder.row.due_ms()),
+            Verdict::NotFound | Verdict::Conflict(_) => RowReply::Result(RowResult::TooLate),
+        })
     }
 
     /// Whether the row waits for a runner that has this job. Recalls a prefetched job.
@@ -231,9 +237,8 @@ impl<'a> Applying<'a> {
             return Ok(command.waits_for == WaitsFor::AnyLease);
         }
 
-        ask(self.tx, lease, "r")?;
-        self.tx
-            .wake_session(&SessionId(lease.session.as_str().into()))?;
+        lease.request_recall(self.tx, RecallAction::Release)?;
+        self.tx.wake_session(&lease.session)?;
         Ok(command.waits_for != WaitsFor::Nothing)
     }
 
@@ -245,9 +250,13 @@ impl<'a> Applying<'a> {
     }
 
     fn end_enqueues(&mut self) -> Result<(), StoreError> {
-        self.enqueues.take().map_or(Ok(()), Batch::end)
+        match self.enqueues.take() {
+            Some(batch) => batch.end(),
+            None => Ok(()),
+        }
     }
 
+    /// The page that has this row's result. It is loaded on first use.
     fn page(&mut self, row: RowId) -> Result<&mut ResultPage, StoreError> {
         let vacant = match self.pages.entry(self.call.page_key(row)) {
             Entry::Occupied(page) => return Ok(page.into_mut()),

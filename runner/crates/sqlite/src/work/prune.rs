@@ -9,7 +9,8 @@ use crate::SqliteStore;
 use crate::file::database::Durable;
 use crate::file::tx::Tx;
 use crate::records::journals::drop_old_journals;
-use crate::tables::finish::{Gone, expired, forget, remembered, trim_memory};
+use crate::tables::finish::{Gone, LaneIdRange, expired, forget, remembered, trim_memory};
+use crate::tables::lane_heads::earlier_of;
 
 /// Most jobs, and most ids, that one call removes.
 const JOBS: u64 = 500;
@@ -19,6 +20,9 @@ const LANES: u64 = 500;
 const PAGES_GIVEN_BACK: u32 = 500;
 /// Free pages that the file keeps for later use.
 const PAGES_KEPT: u64 = 2_000;
+/// Each call evicts remembered ids as if it had added this many more, so that an excess shrinks in
+/// an idle store too.
+const EXTRA_ID_EVICTIONS: u64 = 100;
 
 /// The progress of the current pass over all lanes.
 #[derive(Debug, Clone, Copy)]
@@ -39,9 +43,6 @@ impl Default for Round {
     }
 }
 
-/// A range of lane ids: the first is exclusive, the second inclusive.
-type Slice = (i64, i64);
-
 #[async_trait]
 impl PruneJobs for SqliteStore {
     async fn prune(&self) -> Result<Pruned, StoreError> {
@@ -56,10 +57,10 @@ impl PruneJobs for SqliteStore {
 }
 
 /// The dead letters that limits have ever removed, by queue.
-fn dead_dropped(tx: &Tx<'_>, (after, last): Slice) -> Result<Vec<(Name, u64)>, StoreError> {
+fn dead_dropped(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Vec<(Name, u64)>, StoreError> {
     let rows = tx.rows(
         "SELECT name, dropped FROM lanes CROSS JOIN queues USING (queue) WHERE lane > ?1 AND lane <= ?2 AND ns = ?3",
-        (after, last, tx.ns),
+        (lanes.after, lanes.last, tx.ns),
         |row| Ok((row.get::<_, String>(0)?, row.get(1)?)),
     )?;
     Ok(rows
@@ -72,85 +73,103 @@ fn dead_dropped(tx: &Tx<'_>, (after, last): Slice) -> Result<Vec<(Name, u64)>, S
 /// continues.
 fn prune(tx: &Tx<'_>, mut round: Round) -> Result<(Pruned, Round), StoreError> {
     if tx.correcting {
-        return Ok((
-            Pruned {
-                more: true,
-                again_ms: Some(0),
-                ..Pruned::default()
-            },
-            round,
-        ));
+        let pruned = Pruned {
+            more: true,
+            again_ms: Some(0),
+            ..Pruned::default()
+        };
+        return Ok((pruned, round));
     }
-    let last = tx.row(
+
+    let last_lane = tx.row(
         "SELECT lane FROM lanes WHERE lane > ?1 ORDER BY lane LIMIT 1 OFFSET ?2",
         (round.after, LANES - 1),
         |row| row.get::<_, i64>(0),
     )?;
-    let lanes = (round.after, last.unwrap_or(i64::MAX));
+    let lanes = LaneIdRange {
+        after: round.after,
+        last: last_lane.unwrap_or(i64::MAX),
+    };
+    let mut pruned = remove_expired(tx, lanes)?;
+    let has_vacuumed = vacuum_if_needed(tx)?;
+
+    if !pruned.more {
+        round.next_end = earlier_of(round.next_end, next_end(tx, lanes)?);
+        round.after = lanes.last;
+        pruned.round = last_lane.is_none();
+        // Where jobs were removed, there are probably more.
+        pruned.more = !pruned.round && pruned.jobs > 0;
+    }
+
+    let is_round_complete = pruned.round;
+    pruned.again_ms = if is_round_complete && !has_vacuumed {
+        round.next_end.map(|at_ms| at_ms.saturating_sub(tx.now_ms))
+    } else {
+        Some(0)
+    };
+    if is_round_complete {
+        round = Round::default();
+    }
+    Ok((pruned, round))
+}
+
+/// Removes expired jobs of these lanes, and old ids, signals and journals, each up to a bound.
+fn remove_expired(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Pruned, StoreError> {
     let mut pruned = Pruned::default();
-    let mut gone = Gone::default();
-    let (old, has_more) = expired(tx, lanes, JOBS)?;
-    pruned.jobs += old.len() as u64;
-    gone.drop(tx, old)?;
-    let newly_remembered = gone.count(tx)?;
+
+    let found = expired(tx, lanes, JOBS)?;
+    pruned.jobs += found.jobs.len() as u64;
+    let mut remover = Gone::default();
+    remover.drop(tx, found.jobs)?;
+    let newly_remembered = remover.count(tx)?;
+
     for (queue, id) in remembered(tx, tx.now_ms, JOBS)? {
         forget(tx, queue, &id)?;
         pruned.ids += 1;
     }
-    trim_memory(tx, tx.id_memory.bytes, newly_remembered + 100)?;
+    trim_memory(
+        tx,
+        tx.id_memory.bytes,
+        newly_remembered + EXTRA_ID_EVICTIONS,
+    )?;
+
     trim_signals(tx)?;
     drop_old_journals(tx)?;
+
     pruned.dead_dropped = dead_dropped(tx, lanes)?;
-    let over =
-        tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])? > tx.id_memory.bytes;
-    pruned.more = has_more || pruned.ids >= JOBS || over;
-    let free = tx
+    let id_bytes = tx.number("SELECT id_bytes FROM namespaces WHERE ns = ?1", [tx.ns])?;
+    pruned.more = found.may_have_more || pruned.ids >= JOBS || id_bytes > tx.id_memory.bytes;
+    Ok(pruned)
+}
+
+/// Returns some free pages to the disk if the file has too many. Returns whether it did.
+fn vacuum_if_needed(tx: &Tx<'_>) -> Result<bool, StoreError> {
+    let free_pages = tx
         .connection()
         .pragma_query_value(None, "freelist_count", |row| row.get::<_, u64>(0))
         .map_err(|error| tx.error(&error))?;
-    if free > PAGES_KEPT {
-        tx.rows(
-            &format!("PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})"),
-            [],
-            |_| Ok(()),
-        )?;
+    if free_pages <= PAGES_KEPT {
+        return Ok(false);
     }
-    if !pruned.more {
-        round.next_end = [round.next_end, next_end(tx, lanes)?]
-            .into_iter()
-            .flatten()
-            .min();
-        round.after = lanes.1;
-        pruned.round = last.is_none();
-        // Where jobs were removed, there are probably more.
-        pruned.more = !pruned.round && pruned.jobs > 0;
-    }
-    let rest = !pruned.round || free > PAGES_KEPT;
-    pruned.again_ms = if rest {
-        Some(0)
-    } else {
-        round.next_end.map(|at| at.saturating_sub(tx.now_ms))
-    };
-    let round = if pruned.round {
-        Round::default()
-    } else {
-        round
-    };
-    Ok((pruned, round))
+
+    let sql = format!("PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})");
+    tx.rows(&sql, [], |_| Ok(()))?;
+    Ok(true)
 }
 
 /// When the next finished job of some lanes expires, or the first remembered id.
-fn next_end(tx: &Tx<'_>, (after, last): Slice) -> Result<Option<u64>, StoreError> {
-    let job = tx.row(
+fn next_end(tx: &Tx<'_>, lanes: LaneIdRange) -> Result<Option<u64>, StoreError> {
+    let job_expiry_ms = tx.row(
         "SELECT min((SELECT expire_ms FROM past WHERE past.lane = lanes.lane AND expire_ms > ?4 \
          ORDER BY expire_ms LIMIT 1)) FROM lanes CROSS JOIN queues USING (queue) WHERE lane > ?1 AND lane <= ?2 AND ns = ?3",
-        (after, last, tx.ns, tx.now_ms),
+        (lanes.after, lanes.last, tx.ns, tx.now_ms),
         |row| row.get::<_, Option<u64>>(0),
     )?;
-    let id = tx.row(
+    let id_expiry_ms = tx.row(
         "SELECT forget_ms FROM ids WHERE ns = ?1 AND record IS NULL ORDER BY forget_ms LIMIT 1",
         [tx.ns],
         |row| row.get::<_, Option<u64>>(0),
     )?;
-    Ok([job.flatten(), id.flatten()].into_iter().flatten().min())
+
+    Ok(earlier_of(job_expiry_ms.flatten(), id_expiry_ms.flatten()))
 }

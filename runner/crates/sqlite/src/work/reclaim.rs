@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hourhand_core::job::State;
-use hourhand_core::names::Name;
 use hourhand_store::checks::too_many;
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::Fate;
 use hourhand_store::{
-    BATCH_MAX, Lane, Lease, LeaseSeen, Page, ReclaimJobs, Reclaimed, Retention, SessionId,
-    StoreError,
+    BATCH_MAX, Lease, LeaseSeen, Page, ReclaimJobs, Reclaimed, Retention, SessionId, StoreError,
 };
 
 use super::claim::beat_of;
@@ -18,13 +16,13 @@ use super::heartbeat::runner_of;
 use super::logs::drop_progress_of_others;
 use crate::SqliteStore;
 use crate::file::database::Durable;
-use crate::file::tx::Tx;
+use crate::file::tx::{Tx, last_of_full_page};
 use crate::operate::ids::memory_of;
 use crate::tables::finish::{Finished, Policy};
 use crate::tables::lane_heads::Heads;
-use crate::tables::rows::{JobRow, LeaseRow, PastRow};
+use crate::tables::lanes::parse_lane;
+use crate::tables::rows::{JobRow, LeaseRow};
 
-/// Leases in one step of an iteration.
 const LEASES_STEP: u64 = 500;
 
 #[async_trait]
@@ -46,19 +44,23 @@ impl ReclaimJobs for SqliteStore {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
         }
+
         let leases = leases.to_vec();
         self.database
             .write(Durable::Yes, move |tx| {
-                let mut call = Reclaim::new(tx, dead);
+                let mut reclaimer = Reclaim::new(tx, dead);
                 for seen in &leases {
-                    match beat {
-                        Some(beat) if beat_of(tx, &seen.lease.session)? != beat => {
-                            call.done.stale += 1
-                        }
-                        _ => call.take(seen)?,
+                    let has_new_heartbeat = match beat {
+                        Some(beat) => beat_of(tx, &seen.lease.session)? != beat,
+                        None => false,
+                    };
+                    if has_new_heartbeat {
+                        reclaimer.done.stale += 1;
+                    } else {
+                        reclaimer.take(seen)?;
                     }
                 }
-                call.end()
+                reclaimer.end()
             })
             .await
     }
@@ -72,33 +74,28 @@ fn lease_step(tx: &Tx<'_>, after: u64) -> Result<Page<LeaseSeen>, StoreError> {
          WHERE leases.ns = ?1 AND record > ?2 ORDER BY record LIMIT ?3",
         (tx.ns, after, LEASES_STEP),
         |row| {
-            let (queue, kind): (String, String) = (row.get(4)?, row.get(5)?);
+            let queue: String = row.get(4)?;
+            let kind: String = row.get(5)?;
             let lease = Lease {
                 record: row.get(0)?,
                 session: SessionId(Arc::from(row.get::<_, String>(1)?)),
                 token: row.get(2)?,
             };
-            let lane = Name::new(&queue).ok().zip(Name::new(&kind).ok());
-            Ok((lease, lane, row.get(3)?))
+            let claimed_ms = row.get(3)?;
+
+            let record = lease.record;
+            let seen = parse_lane(&queue, &kind).map(|lane| LeaseSeen {
+                lease,
+                lane,
+                claimed_ms,
+            });
+            Ok((record, seen))
         },
     )?;
-    let full = rows.len() as u64 == LEASES_STEP;
-    let cursor = rows
-        .last()
-        .filter(|_| full)
-        .map(|(lease, ..)| lease.record.to_string());
-    let seen = |(lease, lane, claimed_ms): (Lease, Option<(Name, Name)>, u64)| {
-        let (queue, kind) = lane?;
-        Some(LeaseSeen {
-            lease,
-            lane: Lane { queue, kind },
-            claimed_ms,
-        })
-    };
-    Ok(Page {
-        items: rows.into_iter().filter_map(seen).collect(),
-        cursor,
-    })
+
+    let cursor = last_of_full_page(&rows, LEASES_STEP).map(|(record, _)| record.to_string());
+    let items = rows.into_iter().filter_map(|(_, seen)| seen).collect();
+    Ok(Page { items, cursor })
 }
 
 /// Takes leases from lost sessions.
@@ -125,17 +122,16 @@ impl<'a> Reclaim<'a> {
 
     fn take(&mut self, seen: &LeaseSeen) -> Result<(), StoreError> {
         let tx = self.tx;
-        let found = LeaseRow::load(tx, seen.lease.record)?.filter(|lease| {
-            lease.session == *seen.lease.session.0 && lease.token == seen.lease.token
-        });
+        let lease = LeaseRow::load_matching(tx, &seen.lease)?;
         let lane = tx.find_lane(&seen.lane)?;
-        let Some((lease, lane)) = found
-            .zip(lane)
-            .filter(|(lease, lane)| lease.lane == lane.lane)
-        else {
-            self.done.stale += 1;
-            return Ok(());
+        let (lease, lane) = match (lease, lane) {
+            (Some(lease), Some(lane)) if lease.lane == lane.lane => (lease, lane),
+            _ => {
+                self.done.stale += 1;
+                return Ok(());
+            }
         };
+
         lease.delete(tx)?;
         let Some(job) = JobRow::load_unleased(tx, lease.record, lane)? else {
             // The record is lost, so there is no job to put back.
@@ -147,10 +143,11 @@ impl<'a> Reclaim<'a> {
 
     fn reclaim(&mut self, lease: &LeaseRow, job: &JobRow) -> Result<(), StoreError> {
         let tx = self.tx;
-        let fresh = PastRow::fresh(lease.max_attempts, lease.crashes, lease.due_ms, lease.place);
-        let mut past = job.past.clone().unwrap_or(fresh);
+        let mut past = job.past_or_from_lease(lease);
         past.settled = None;
-        (past.max_attempts, past.due_ms) = (lease.max_attempts, lease.due_ms);
+        past.max_attempts = lease.max_attempts;
+        past.due_ms = lease.due_ms;
+
         let runner = runner_of(tx, &lease.session)?;
         let Fate {
             attempt,
@@ -158,6 +155,7 @@ impl<'a> Reclaim<'a> {
             events,
             end,
         } = lease.lost(&runner).fate(tx.now_ms);
+
         past.crashes = crashes;
         if let Some(attempt) = attempt {
             past.attempt = attempt;
@@ -167,15 +165,18 @@ impl<'a> Reclaim<'a> {
             )?;
             drop_progress_of_others(tx, job.record, &lease.session, lease.token)?;
         }
-        for (word, runner, reason, message) in events {
-            past.note(tx, word, runner, reason, &message);
+        for (event_name, runner, reason, message) in events {
+            past.append_runner_event(tx, event_name, runner, reason, &message);
         }
+
         if let Some(state) = end {
-            let (done, retention) = match state {
-                State::Dead => (&mut self.done.dead, self.dead),
-                _ => (&mut self.done.cancelled, Retention::FINISHED),
+            let retention = if state == State::Dead {
+                self.done.dead += 1;
+                self.dead
+            } else {
+                self.done.cancelled += 1;
+                Retention::FINISHED
             };
-            *done += 1;
             let policy = Policy {
                 retention,
                 memory: memory_of(tx, job.record, tx.id_memory)?,
@@ -184,6 +185,7 @@ impl<'a> Reclaim<'a> {
                 .finished
                 .finish(tx, job.ending(), &mut past, state, policy);
         }
+
         past.save(tx, job.record)?;
         self.done.ready += 1;
         self.heads.put(tx, &job.waiting_with(&past, lease.anchor))

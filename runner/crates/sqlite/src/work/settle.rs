@@ -29,6 +29,7 @@ impl SettleJobs for SqliteStore {
             return Ok(Vec::new());
         }
         check_settlements(settlements)?;
+
         let settlements = settlements.to_vec();
         self.database
             .write(Durable::Yes, move |tx| settle_all(tx, &settlements))
@@ -40,8 +41,9 @@ impl SettleJobs for SqliteStore {
 enum Worth {
     /// Its lease is held.
     Valid(LeaseRow, LaneNumbers),
-    /// A repeat: an earlier call settled this lease, with this answer. `AsBefore` is a repeat within this call, by index.
+    /// An earlier call settled this lease, with this answer.
     Again(Settled),
+    /// The settlement with this index in the same call has the same lease.
     AsBefore(usize),
     Stale,
 }
@@ -50,62 +52,71 @@ enum Worth {
 const CONFLICTED: char = '\u{1e}';
 /// The wait doubles for this many conflicts after the first: see [`conflict_wait_ms`].
 const CONFLICTS_COUNTED: usize = 10;
+/// Half of the wait after the second conflict in a row, in milliseconds.
+const CONFLICT_BASE_WAIT_MS: u64 = 10;
+/// A prime that spreads consecutive lease tokens over the range of the jitter.
+const JITTER_MULTIPLIER: u64 = 7_919;
 
 fn settle_all(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
-    let mut owners: HashMap<u64, usize> = HashMap::new();
-    let mut worths = Vec::with_capacity(settlements.len());
-    for (index, settlement) in settlements.iter().enumerate() {
-        let worth = match owners.get(&settlement.lease.record) {
-            Some(first) if settlements[*first].lease == settlement.lease => Worth::AsBefore(*first),
-            _ => worth(tx, index, settlement)?,
-        };
-        if matches!(worth, Worth::Valid(..)) {
-            owners.insert(settlement.lease.record, index);
-        }
-        worths.push(worth);
-    }
-    let mut calls = Writing {
+    let validities = check_all_validities(tx, settlements)?;
+
+    let mut writer = Writing {
         tx,
         heads: Heads::default(),
         finished: Finished::default(),
         counts: HashMap::new(),
     };
-    let mut answers: Vec<Settled> = Vec::with_capacity(worths.len());
+    let mut answers: Vec<Settled> = Vec::with_capacity(validities.len());
     let mut stale = 0;
-    for (settlement, worth) in settlements.iter().zip(worths) {
-        answers.push(match worth {
-            Worth::Valid(lease, lane) => calls.settle(settlement, &lease, lane)?,
+    for (settlement, validity) in settlements.iter().zip(validities) {
+        let answer = match validity {
+            Worth::Valid(lease, lane) => writer.settle(settlement, &lease, lane)?,
             Worth::Again(answer) => answer,
             // A conflict is only possible with effects.
             Worth::AsBefore(first) => match (answers[first], settlement.commits()) {
-                (Settled::Conflict, None) => {
-                    stale += 1;
-                    Settled::Stale
-                }
+                (Settled::Conflict, None) => Settled::Stale,
                 (answer, _) => answer,
             },
-            Worth::Stale => {
-                stale += 1;
-                Settled::Stale
-            }
-        });
+            Worth::Stale => Settled::Stale,
+        };
+        if answer == Settled::Stale {
+            stale += 1;
+        }
+        answers.push(answer);
     }
+
     if stale > 0 {
         tx.exec(
             "UPDATE namespaces SET stale = stale + ?2 WHERE ns = ?1",
             (tx.ns, stale),
         )?;
     }
-    calls.end()?;
+    writer.end()?;
     Ok(answers)
 }
 
+/// The validity of each settlement, including whether it repeats an earlier one in the list.
+fn check_all_validities(tx: &Tx<'_>, settlements: &[Settlement]) -> Result<Vec<Worth>, StoreError> {
+    let mut valid_index_by_record: HashMap<u64, usize> = HashMap::new();
+    let mut validities = Vec::with_capacity(settlements.len());
+
+    for (index, settlement) in settlements.iter().enumerate() {
+        let validity = match valid_index_by_record.get(&settlement.lease.record) {
+            Some(&first) if settlements[first].lease == settlement.lease => Worth::AsBefore(first),
+            _ => worth(tx, index, settlement)?,
+        };
+        if matches!(validity, Worth::Valid(..)) {
+            valid_index_by_record.insert(settlement.lease.record, index);
+        }
+        validities.push(validity);
+    }
+    Ok(validities)
+}
+
+/// Compares a settlement's lease with the job's current lease, and then with its last settled one.
 fn worth(tx: &Tx<'_>, index: usize, settlement: &Settlement) -> Result<Worth, StoreError> {
     let lease = &settlement.lease;
-    let found = LeaseRow::load(tx, lease.record)?;
-    if let Some(found) =
-        found.filter(|found| found.session == *lease.session.0 && found.token == lease.token)
-    {
+    if let Some(found) = LeaseRow::load_matching(tx, lease)? {
         return match tx.find_lane(&settlement.lane)? {
             Some(lane) if lane.lane == found.lane => Ok(Worth::Valid(found, lane)),
             _ => Err(StoreError::Invalid(format!(
@@ -113,6 +124,7 @@ fn worth(tx: &Tx<'_>, index: usize, settlement: &Settlement) -> Result<Worth, St
             ))),
         };
     }
+
     let settled = tx.row(
         "SELECT session, token FROM past WHERE record = ?1",
         [lease.record],
@@ -126,25 +138,37 @@ fn worth(tx: &Tx<'_>, index: usize, settlement: &Settlement) -> Result<Worth, St
     let Some((Some(session), Some(token))) = settled else {
         return Ok(Worth::Stale);
     };
-    let conflicted = session.starts_with(CONFLICTED)
+    if token != lease.token {
+        return Ok(Worth::Stale);
+    }
+    if session == *lease.session.0 {
+        return Ok(Worth::Again(Settled::Done));
+    }
+
+    let was_conflict = session.starts_with(CONFLICTED)
         && session.trim_start_matches(CONFLICTED) == &*lease.session.0;
-    Ok(match token == lease.token {
-        true if session == *lease.session.0 => Worth::Again(Settled::Done),
-        true if conflicted && settlement.commits().is_some() => Worth::Again(Settled::Conflict),
-        _ => Worth::Stale,
-    })
+    if was_conflict && settlement.commits().is_some() {
+        return Ok(Worth::Again(Settled::Conflict));
+    }
+    Ok(Worth::Stale)
 }
 
-/// The state of a call while it writes.
+/// Writes the valid settlements of one call.
 struct Writing<'a> {
     tx: &'a Tx<'a>,
     heads: Heads,
     finished: Finished,
-    /// Completed and failed runs by queue.
-    counts: HashMap<i64, (u64, u64)>,
+    counts: HashMap<i64, AttemptCounts>,
+}
+
+#[derive(Default)]
+struct AttemptCounts {
+    completed: u64,
+    failed: u64,
 }
 
 impl Writing<'_> {
+    /// Commits a settlement's effects, deletes its lease, and writes its outcome.
     fn settle(
         &mut self,
         settlement: &Settlement,
@@ -152,71 +176,84 @@ impl Writing<'_> {
         lane: LaneNumbers,
     ) -> Result<Settled, StoreError> {
         let tx = self.tx;
+
         // Commit the effects before the job ends, because its record may be removed then.
-        let committed = settlement
-            .commits()
-            .map(|effects| commit(tx, settlement, effects))
-            .transpose()?;
-        let (conflict, skipped) = match committed {
-            Some(Committed::Conflict(why)) => (Some(why), String::new()),
-            Some(Committed::Done { skipped }) => (None, skipped_children::text(&skipped)),
-            None => (None, String::new()),
-        };
-        if !skipped.is_empty() {
-            skipped_children::log(settlement, &skipped);
+        let mut conflict = None;
+        let mut skipped_note = String::new();
+        if let Some(effects) = settlement.commits() {
+            match commit(tx, settlement, effects)? {
+                Committed::Conflict(reason) => conflict = Some(reason),
+                Committed::Done { skipped } => skipped_note = skipped_children::text(&skipped),
+            }
         }
-        let answer = if conflict.is_some() {
-            Settled::Conflict
-        } else {
-            Settled::Done
+        if !skipped_note.is_empty() {
+            skipped_children::log(settlement, &skipped_note);
+        }
+        let answer = match conflict {
+            Some(_) => Settled::Conflict,
+            None => Settled::Done,
         };
+
         lease.delete(tx)?;
         if settlement.run.is_none() {
             give_back(tx, lease)?;
         }
+
         // If the job's record is lost, deleting the lease is all there is to do.
-        let Some(job) = JobRow::load_unleased(tx, lease.record, lane)? else {
-            return Ok(answer);
-        };
-        let released = conflict.map(|why| Outcome::Released { message: Some(why) });
-        let outcome = released.as_ref().unwrap_or(&settlement.outcome);
-        let counts = self.counts.entry(job.queue).or_default();
+        if let Some(job) = JobRow::load_unleased(tx, lease.record, lane)? {
+            self.write_outcome(settlement, lease, &job, conflict, &skipped_note)?;
+        }
+        Ok(answer)
+    }
+
+    fn count_outcome(&mut self, queue: i64, outcome: &Outcome) {
+        let counts = self.counts.entry(queue).or_default();
         match outcome {
-            Outcome::Completed { .. } => counts.0 += 1,
-            Outcome::Retry { .. } | Outcome::Dead { .. } => counts.1 += 1,
+            Outcome::Completed { .. } => counts.completed += 1,
+            Outcome::Retry { .. } | Outcome::Dead { .. } => counts.failed += 1,
             _ => {}
         }
-        let fresh = PastRow::fresh(lease.max_attempts, lease.crashes, lease.due_ms, lease.place);
-        let mut past = job.past.clone().unwrap_or(fresh);
-        let before = past.settled.as_ref().map_or("", |(session, _)| session);
-        let conflicts = if released.is_some() {
-            conflicts_of(before)
+    }
+
+    /// Adds the outcome to the job's history, and ends the job or returns it to its lane. After a
+    /// `conflict`, the outcome is a release with that message.
+    fn write_outcome(
+        &mut self,
+        settlement: &Settlement,
+        lease: &LeaseRow,
+        job: &JobRow,
+        conflict: Option<String>,
+        skipped_note: &str,
+    ) -> Result<(), StoreError> {
+        let tx = self.tx;
+        let is_conflict = conflict.is_some();
+        let released = conflict.map(|reason| Outcome::Released {
+            message: Some(reason),
+        });
+        let outcome = released.as_ref().unwrap_or(&settlement.outcome);
+        self.count_outcome(job.queue, outcome);
+
+        let mut past = job.past_or_from_lease(lease);
+        let earlier_conflicts = conflicts_of(&past);
+        let conflict_marks = if is_conflict {
+            earlier_conflicts.min(CONFLICTS_COUNTED) + 1
         } else {
             0
         };
-        let marks = if released.is_some() {
-            conflicts.min(CONFLICTS_COUNTED) + 1
-        } else {
-            0
-        };
-        past.settled = Some(("\u{1e}".repeat(marks) + &lease.session, lease.token));
-        past.max_attempts = lease.max_attempts;
-        (past.attempt, past.crashes, past.due_ms) = (lease.attempt, lease.crashes, lease.due_ms);
+        record_settled_lease(&mut past, lease, conflict_marks);
 
         // A job that is cancelled without a run has not made the attempt for which it was claimed.
-        let attempts_made = lease
-            .attempt
-            .saturating_sub(settlement.run.is_none().into());
+        let attempts_made = match settlement.run {
+            Some(_) => lease.attempt,
+            None => lease.attempt.saturating_sub(1),
+        };
         if matches!(outcome, Outcome::Cancelled | Outcome::NotStarted { .. }) {
             past.attempt = attempts_made;
         }
 
-        add_event(tx, &mut past, settlement, outcome, &skipped);
+        add_event(tx, &mut past, settlement, outcome, skipped_note);
         past.started |= settlement.is_start();
-        let policy = Policy {
-            retention: settlement.retention,
-            memory: settlement.id_memory,
-        };
+
         let state = match outcome {
             Outcome::Completed { result } => {
                 past.result = result
@@ -230,7 +267,7 @@ impl Writing<'_> {
             // A job that was cancelled while it ran does not come back.
             _ if lease.wants_cancel() => {
                 past.attempt = attempts_made;
-                past.note(tx, "cancelled", "", "", "");
+                past.note(tx, "cancelled", "");
                 State::Cancelled
             }
             _ => {
@@ -238,20 +275,29 @@ impl Writing<'_> {
                 if !matches!(settlement.outcome, Outcome::Released { .. }) {
                     past.crashes = 0;
                 }
-                let wait_ms = (conflicts > 0).then(|| conflict_wait_ms(conflicts, lease.token));
-                let mut fixed_ms = settlement.fixed_due_ms().filter(|_| released.is_none());
-                if settlement.is_step() && released.is_none() {
+
+                let due_ms = if is_conflict {
+                    // The first conflict is retried at once.
+                    (earlier_conflicts > 0)
+                        .then(|| tx.now_ms + conflict_wait_ms(earlier_conflicts, lease.token))
+                } else if settlement.is_step() {
+                    // The next step has its own logs and attempts.
                     open_life(tx, job.record)?;
-                    (past.attempt, fixed_ms) = (0, fixed_ms.map(|ms| ms.max(tx.now_ms)));
-                }
-                let due_ms = wait_ms.map(|ms| tx.now_ms + ms).or(fixed_ms);
-                self.send_back(&job, lease, past, outcome, due_ms)?;
-                return Ok(answer);
+                    past.attempt = 0;
+                    settlement.fixed_due_ms().map(|ms| ms.max(tx.now_ms))
+                } else {
+                    settlement.fixed_due_ms()
+                };
+                return self.send_back(job, lease, past, outcome, due_ms);
             }
         };
+
+        let policy = Policy {
+            retention: settlement.retention,
+            memory: settlement.id_memory,
+        };
         self.finished
-            .finish(tx, job.ending(), &mut past, state, policy)?;
-        Ok(answer)
+            .finish(tx, job.ending(), &mut past, state, policy)
     }
 
     /// Puts a job back into its lane. Without `due_ms`, a released job keeps its due time.
@@ -264,13 +310,13 @@ impl Writing<'_> {
         due_ms: Option<u64>,
     ) -> Result<(), StoreError> {
         let tx = self.tx;
-        let mut anchor = tx.anchor;
         if !matches!(outcome, Outcome::Retry { .. }) {
             // This attempt doesn't count, nor do those of the crashes that this run has reset.
-            past.attempt = past
-                .attempt
-                .saturating_sub(1 + lease.crashes - past.crashes);
+            let uncounted_attempts = 1 + lease.crashes - past.crashes;
+            past.attempt = past.attempt.saturating_sub(uncounted_attempts);
         }
+
+        let mut anchor = tx.anchor;
         match (due_ms, outcome) {
             (Some(due_ms), _) => past.due_ms = due_ms,
             (None, Outcome::Retry { delay_ms, .. } | Outcome::Snoozed { delay_ms }) => {
@@ -278,13 +324,15 @@ impl Writing<'_> {
             }
             (None, _) => anchor = lease.anchor,
         }
+
         past.save(tx, job.record)?;
         self.heads.put(tx, &job.waiting_with(&past, anchor))
     }
 
+    /// Writes the queues' counters, applies retention, and wakes the lanes.
     fn end(self) -> Result<(), StoreError> {
         let tx = self.tx;
-        for (queue, (completed, failed)) in self.counts {
+        for (queue, AttemptCounts { completed, failed }) in self.counts {
             if completed + failed > 0 {
                 tx.exec(
                     "UPDATE queues SET completed = completed + ?2, failed = failed + ?3 WHERE queue = ?1",
@@ -292,46 +340,62 @@ impl Writing<'_> {
                 )?;
             }
         }
+
         self.finished.retain(tx)?;
         self.heads.signal(tx)
     }
 }
 
-/// The number of conflicts in a row, by the marks before the session.
-fn conflicts_of(session: &str) -> usize {
+/// Copies a settled lease into the job's history row, so that a repeated settlement is recognised.
+fn record_settled_lease(past: &mut PastRow, lease: &LeaseRow, conflict_marks: usize) {
+    let marks: String = std::iter::repeat_n(CONFLICTED, conflict_marks).collect();
+    past.settled = Some((marks + &lease.session, lease.token));
+
+    past.max_attempts = lease.max_attempts;
+    past.attempt = lease.attempt;
+    past.crashes = lease.crashes;
+    past.due_ms = lease.due_ms;
+}
+
+/// The number of conflicts in a row, by the marks before the last settled session.
+fn conflicts_of(past: &PastRow) -> usize {
+    let Some((session, _)) = &past.settled else {
+        return 0;
+    };
     session.chars().take_while(|c| *c == CONFLICTED).count()
 }
 
 /// The backoff after a repeated conflict, in milliseconds: 20 ms, doubling up to 10 s. Jitter adds up to 100 %, so that
 /// the jobs don't collide again. Keep in sync with lua/work/commit.lua.
 fn conflict_wait_ms(conflicts: usize, token: u64) -> u64 {
-    let ms = 10 << conflicts.min(CONFLICTS_COUNTED);
-    ms + token % ms * 7_919 % ms
+    let wait_ms = CONFLICT_BASE_WAIT_MS << conflicts.min(CONFLICTS_COUNTED);
+    let jitter_ms = (token % wait_ms) * JITTER_MULTIPLIER % wait_ms;
+    wait_ms + jitter_ms
 }
 
-/// Adds the settlement's event to the history, and appends `more` to its message.
+/// Adds the settlement's event to the history, and appends `note` to its message.
 fn add_event(
     tx: &Tx<'_>,
     past: &mut PastRow,
     settlement: &Settlement,
     outcome: &Outcome,
-    more: &str,
+    note: &str,
 ) {
     let mut event = event_text(settlement, outcome);
-    let has_note = !event.ends_with('\u{1f}');
-    event += if has_note && !more.is_empty() {
-        "; "
-    } else {
-        ""
-    };
-    event += more;
-    let Some((kind, rest)) = event.split_at_checked(1) else {
+    let has_message = !event.ends_with('\u{1f}');
+    if has_message && !note.is_empty() {
+        event += "; ";
+    }
+    event += note;
+
+    // The attempt follows the event's letter. A run (R) has its own times; other events get ours.
+    let Some((letter, fields)) = event.split_at_checked(1) else {
         return;
     };
     let attempt = past.attempt;
-    if kind == "R" {
-        past.add(&format!("R{attempt}\u{1f}{rest}"));
+    if letter == "R" {
+        past.add(&format!("R{attempt}\u{1f}{fields}"));
     } else {
-        past.add(&format!("E{attempt}\u{1f}{}\u{1f}{rest}", tx.now_us));
+        past.add(&format!("E{attempt}\u{1f}{}\u{1f}{fields}", tx.now_us));
     }
 }

@@ -16,9 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender};
 use std::time::Duration;
 
-use hourhand_core::names::Name;
 use hourhand_core::troubles::Trouble;
-use hourhand_store::{Lane, SessionId, StoreError, Wake, WakeSignals};
+use hourhand_store::{SessionId, StoreError, Wake, WakeSignals};
 use inotify::{EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
 use rusqlite::Connection;
 use tokio::sync::mpsc;
@@ -27,6 +26,8 @@ use tokio::sync::mpsc::error::TrySendError;
 use crate::SqliteStore;
 use crate::file::database::Shared;
 use crate::file::errors::store_error;
+use crate::file::tx::Tx;
+use crate::tables::lanes::parse_lane;
 
 /// The capacity of the channel to the receiver. On overflow, the receiver gets `Wake::Missed` and checks all lanes.
 const WAITING_MAX: usize = 1_024;
@@ -42,10 +43,17 @@ const PAUSE: Duration = Duration::from_millis(500);
 impl WakeSignals for SqliteStore {
     fn wakes(&self) -> mpsc::Receiver<Wake> {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        let shared = Arc::clone(&self.database.shared);
+        let pool = Arc::clone(&self.database.shared);
         let spawned = std::thread::Builder::new()
             .name("sqlite-wakes".to_owned())
-            .spawn(move || Listener { shared, sender }.listen());
+            .spawn(move || {
+                Listener {
+                    shared: pool,
+                    sender,
+                }
+                .listen()
+            });
+
         if let Err(error) = spawned {
             tracing::warn!(
                 "cannot listen to wake-ups, so jobs may start up to a second late: {error}"
@@ -64,47 +72,58 @@ struct Listener {
 impl Listener {
     /// Runs until the receiver is dropped.
     fn listen(self) {
-        let (poke, poked) = self.shared.listen();
+        let (notifier, notifications) = self.shared.listen();
         while !self.sender.is_closed() {
             // If the file cannot be opened, the runner's own calls fail too, and report it.
-            let _ = self.relay(&poke, &poked);
-            if poked.recv_timeout(PAUSE) == Err(RecvTimeoutError::Disconnected) {
+            let _ = self.relay(&notifier, &notifications);
+            if notifications.recv_timeout(PAUSE) == Err(RecvTimeoutError::Disconnected) {
                 std::thread::sleep(PAUSE);
             }
         }
     }
 
     /// Passes signals on until the receiver is dropped or the file is replaced.
-    fn relay(&self, poke: &SyncSender<()>, poked: &Receiver<()>) -> Result<(), StoreError> {
+    fn relay(
+        &self,
+        notifier: &SyncSender<()>,
+        notifications: &Receiver<()>,
+    ) -> Result<(), StoreError> {
         let opened = self.shared.open()?;
-        let heard = Arc::new(AtomicBool::new(false));
-        let _ear = Ear::open(&opened.paths.log, poke.clone(), Arc::clone(&heard));
+        let inotify_works = Arc::new(AtomicBool::new(false));
+        let _watch = Ear::open(
+            &opened.paths.log,
+            notifier.clone(),
+            Arc::clone(&inotify_works),
+        );
         // Test whether inotify reports a touch on this file system.
         touch(&opened.paths.log);
+
         let connection = &opened.connection;
         let fail = |error: rusqlite::Error| store_error(&error, &self.shared.path);
-        let mut last = last_signal(connection).map_err(fail)?;
-        let mut version = None;
+        let mut last_id = last_signal(connection).map_err(fail)?;
+        let mut seen_version = None;
         // Send `Missed` first, even if that blocks: until the receiver has it, other signals don't matter.
         if self.sender.blocking_send(Wake::Missed).is_err() {
             return Ok(());
         }
+
         // Stop when the file is replaced or deleted: the old file gets no more writes.
         while !self.sender.is_closed() && !opened.is_left() {
-            let now = data_version(connection).map_err(fail)?;
-            if version != Some(now) {
-                version = Some(now);
-                let missed = self.hand_on(connection, &mut last).map_err(fail)?;
+            let current_version = data_version(connection).map_err(fail)?;
+            if seen_version != Some(current_version) {
+                seen_version = Some(current_version);
+                let missed = self.hand_on(connection, &mut last_id).map_err(fail)?;
                 if missed && self.sender.blocking_send(Wake::Missed).is_err() {
                     return Ok(());
                 }
             }
-            let every = if heard.load(Ordering::Relaxed) {
+
+            let interval = if inotify_works.load(Ordering::Relaxed) {
                 LOOK_EVERY_HEARD
             } else {
                 LOOK_EVERY
             };
-            match poked.recv_timeout(every) {
+            match notifications.recv_timeout(interval) {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => std::thread::sleep(LOOK_EVERY),
             }
@@ -113,11 +132,12 @@ impl Listener {
     }
 
     /// Forwards new signals. Returns true if some were missed, because the channel was full or they were already deleted.
-    fn hand_on(&self, connection: &Connection, last: &mut i64) -> rusqlite::Result<bool> {
+    fn hand_on(&self, connection: &Connection, last_id: &mut i64) -> rusqlite::Result<bool> {
         // Most writes add no signal.
-        if last_signal(connection)? == *last {
+        if last_signal(connection)? == *last_id {
             return Ok(false);
         }
+
         // Use one snapshot: otherwise a signal written between the two queries would be skipped.
         let _snapshot = connection.unchecked_transaction()?;
         let mut statement = connection.prepare_cached(
@@ -126,23 +146,25 @@ impl Listener {
              LEFT JOIN lanes ON lanes.lane = wakes.lane LEFT JOIN queues ON queues.queue = lanes.queue \
              WHERE wake > ?1 AND namespaces.name = ?2 ORDER BY wake",
         )?;
+
         let mut missed = false;
-        let mut rows = statement.query((*last, self.shared.namespace.as_str()))?;
+        let mut rows = statement.query((*last_id, self.shared.namespace.as_str()))?;
         while let Some(row) = rows.next()? {
-            let wake: i64 = row.get(0)?;
-            *last = wake;
+            *last_id = row.get(0)?;
             let Some(wake) = read_wake(row)? else {
                 continue;
             };
             missed |= matches!(self.sender.try_send(wake), Err(TrySendError::Full(_)));
         }
         drop(rows);
+
         // Advance past the signals of other namespaces too, so that only later signals count as new.
-        let (first, newest): (Option<i64>, Option<i64>) = connection
+        let (oldest_id, newest_id): (Option<i64>, Option<i64>) = connection
             .prepare_cached("SELECT min(wake), max(wake) FROM wakes")?
             .query_row([], |row| Ok((row.get(0)?, row.get(1)?)))?;
-        missed |= first.is_some_and(|first| first > *last + 1 && newest > Some(*last));
-        *last = newest.unwrap_or(*last).max(*last);
+        let has_gap = oldest_id.is_some_and(|oldest_id| oldest_id > *last_id + 1);
+        missed |= has_gap && newest_id > Some(*last_id);
+        *last_id = newest_id.unwrap_or(*last_id).max(*last_id);
         Ok(missed)
     }
 }
@@ -151,13 +173,18 @@ fn read_wake(row: &rusqlite::Row<'_>) -> rusqlite::Result<Option<Wake>> {
     if let Some(session) = row.get::<_, Option<String>>(4)? {
         return Ok(Some(Wake::Recall(SessionId(session.into()))));
     }
-    let (queue, kind): (Option<String>, Option<String>) = (row.get(1)?, row.get(2)?);
-    let name = |text: Option<String>| text.and_then(|text| Name::new(&text).ok());
-    let Some((queue, kind)) = name(queue).zip(name(kind)) else {
+
+    let queue: Option<String> = row.get(1)?;
+    let kind: Option<String> = row.get(2)?;
+    let (Some(queue), Some(kind)) = (queue, kind) else {
         return Ok(None);
     };
+    let Some(lane) = parse_lane(&queue, &kind) else {
+        return Ok(None);
+    };
+
     Ok(Some(Wake::Due {
-        lane: Lane { queue, kind }.served(),
+        lane: lane.served(),
         due_ms: row.get(3)?,
     }))
 }
@@ -182,12 +209,17 @@ struct Ear {
 }
 
 impl Ear {
-    /// Starts the watch. Each touch of the log sends to `poke` and sets `heard`. It watches only attribute changes,
-    /// because an event for every write to the log would slow the writer.
-    fn open(log: &Path, poke: SyncSender<()>, heard: Arc<AtomicBool>) -> io::Result<Self> {
+    /// Starts the watch. Each touch of the log sends to `notifier` and sets `inotify_works`. It
+    /// watches only attribute changes, because an event for every write would slow the writer.
+    fn open(
+        log: &Path,
+        notifier: SyncSender<()>,
+        inotify_works: Arc<AtomicBool>,
+    ) -> io::Result<Self> {
         let mut inotify = Inotify::init()?;
         let mut watches = inotify.watches();
         let log = watches.add(log, WatchMask::ATTRIB)?;
+
         std::thread::Builder::new()
             .name("sqlite-touches".to_owned())
             .spawn(move || {
@@ -197,9 +229,9 @@ impl Ear {
                     if events.any(|event| event.mask.contains(EventMask::IGNORED)) {
                         return;
                     }
-                    heard.store(true, Ordering::Relaxed);
+                    inotify_works.store(true, Ordering::Relaxed);
                     // One waiting message is enough.
-                    let _ = poke.try_send(());
+                    let _ = notifier.try_send(());
                 }
             })?;
         Ok(Self { watches, log })
@@ -223,7 +255,7 @@ pub(crate) fn touch(log: &Path) {
 }
 
 /// Removes signals that every subscriber has had time to read.
-pub(crate) fn trim_signals(tx: &crate::file::tx::Tx<'_>) -> Result<(), StoreError> {
+pub(crate) fn trim_signals(tx: &Tx<'_>) -> Result<(), StoreError> {
     tx.exec(
         "DELETE FROM wakes WHERE wake < (SELECT max(wake) FROM wakes) - ?1",
         [SIGNALS_KEPT],

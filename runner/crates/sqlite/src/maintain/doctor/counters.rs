@@ -2,7 +2,7 @@
 
 use hourhand_store::StoreError;
 
-use super::{Findings, Sight};
+use super::{DoctorMode, Findings, Sight};
 use crate::SqliteStore;
 use crate::file::tx::Tx;
 use crate::tables::finish::ID_COST;
@@ -10,69 +10,69 @@ use crate::tables::finish::ID_COST;
 impl SqliteStore {
     pub(super) async fn look_at_counters(
         &self,
-        repair: bool,
-        all: &mut Findings,
+        mode: DoctorMode,
+        findings: &mut Findings,
     ) -> Result<(), StoreError> {
         // Entries that were found wrong make the number of waiting jobs wrong too.
-        let follows = !all.list.is_empty();
-        // Check on a snapshot first. The recount blocks other calls, so it runs only if something is wrong.
-        let mut seen = Findings {
-            number_max: all.number_max,
+        let has_other_findings = !findings.list.is_empty();
+        let check = move |tx: &Tx<'_>, step: &mut Sight| look(tx, step, has_other_findings);
+
+        // Check on a snapshot first. A recount blocks other calls, so it runs only if needed.
+        let mut on_snapshot = Findings {
+            number_max: findings.number_max,
             ..Findings::default()
         };
-        self.step(false, &mut seen, move |tx, sight| {
-            look(tx, sight, follows).map(|()| None::<()>)
-        })
-        .await?;
-        if !repair || seen.list.is_empty() && !follows {
-            all.add(seen.list);
-            return Ok(());
+        self.step(DoctorMode::Check, &mut on_snapshot, check)
+            .await?;
+
+        let needs_recount = has_other_findings || !on_snapshot.list.is_empty();
+        if mode == DoctorMode::Repair && needs_recount {
+            return self.step(mode, findings, check).await;
         }
-        self.step(true, all, move |tx, sight| {
-            look(tx, sight, follows).map(|()| None::<()>)
-        })
-        .await
-        .map(drop)
+        findings.add(on_snapshot.list);
+        Ok(())
     }
 }
 
-fn look(tx: &Tx<'_>, sight: &mut Sight, follows: bool) -> Result<(), StoreError> {
-    waiting(tx, sight, follows)?;
-    kept(tx, sight)?;
-    buckets(tx, sight)?;
-    remembered(tx, sight)?;
-    totals(tx, sight)?;
-    sequence(tx, sight)
+fn look(tx: &Tx<'_>, step: &mut Sight, has_other_findings: bool) -> Result<(), StoreError> {
+    waiting(tx, step, has_other_findings)?;
+    kept(tx, step)?;
+    buckets(tx, step)?;
+    remembered(tx, step)?;
+    totals(tx, step)?;
+    sequence(tx, step)
 }
 
-/// Checks the number of waiting jobs in each lane. With `follows`, other findings explain a mismatch, so it is not reported.
-fn waiting(tx: &Tx<'_>, sight: &mut Sight, follows: bool) -> Result<(), StoreError> {
-    let wrong = tx.rows(
+/// Checks the number of waiting jobs in each lane. A mismatch is not reported if other findings
+/// explain it.
+fn waiting(tx: &Tx<'_>, step: &mut Sight, has_other_findings: bool) -> Result<(), StoreError> {
+    let mismatches = tx.rows(
         "SELECT lane, jobs, (SELECT count(*) FROM waiting WHERE waiting.lane = lanes.lane) AS there \
          FROM lanes JOIN queues USING (queue) WHERE ns = ?1 AND jobs <> there",
         [tx.ns],
         |row| Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?, row.get::<_, i64>(2)?)),
     )?;
-    for (lane, jobs, there) in wrong {
-        let message = format!("{jobs} waiting jobs: there are {there}");
-        if !follows {
-            sight.found(
+
+    for (lane, jobs, actual) in mismatches {
+        let message = format!("{jobs} waiting jobs: there are {actual}");
+        if !has_other_findings {
+            step.found(
                 "counter",
                 format!("jobs of lane {lane}"),
                 message,
                 "counted again",
             )?;
         }
-        if sight.repair {
-            tx.exec("UPDATE lanes SET jobs = ?2 WHERE lane = ?1", (lane, there))?;
+        if step.repair {
+            tx.exec("UPDATE lanes SET jobs = ?2 WHERE lane = ?1", (lane, actual))?;
         }
     }
     Ok(())
 }
 
-/// The number and size of the finished jobs that each lane keeps.
-fn kept(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
-    let wrong = tx.rows(
+/// Checks the number and size of the finished jobs that each lane keeps.
+fn kept(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+    let mismatches = tx.rows(
         "WITH there AS (SELECT lane, state, count(*) AS jobs, sum(bytes) AS bytes FROM past WHERE lane IS NOT NULL GROUP BY lane, state), \
          both AS (SELECT lane, state FROM there UNION SELECT lane, state FROM kept_by_lane) \
          SELECT lane, state, ifnull(kept_by_lane.jobs, 0), ifnull(kept_by_lane.bytes, 0), ifnull(there.jobs, 0), ifnull(there.bytes, 0) \
@@ -85,28 +85,29 @@ fn kept(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
             Ok((row.get::<_, i64>(0)?, row.get::<_, String>(1)?, counts))
         },
     )?;
-    for (lane, state, [jobs, bytes, jobs_there, bytes_there]) in wrong {
+
+    for (lane, state, [jobs, bytes, actual_jobs, actual_bytes]) in mismatches {
         let message =
-            format!("{jobs} jobs of {bytes} bytes: there are {jobs_there} of {bytes_there}");
-        sight.found(
+            format!("{jobs} jobs of {bytes} bytes: there are {actual_jobs} of {actual_bytes}");
+        step.found(
             "counter",
             format!("kept of lane {lane}, state {state}"),
             message,
             "counted again",
         )?;
-        if sight.repair {
+        if step.repair {
             tx.exec(
                 "INSERT OR REPLACE INTO kept_by_lane (lane, state, jobs, bytes) VALUES (?1, ?2, ?3, ?4)",
-                (lane, state, jobs_there, bytes_there),
+                (lane, state, actual_jobs, actual_bytes),
             )?;
         }
     }
     Ok(())
 }
 
-/// The size of each bucket of state.
-fn buckets(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
-    let wrong = tx.rows(
+/// Checks the size of each bucket of state.
+fn buckets(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+    let mismatches = tx.rows(
         "WITH there AS (SELECT bucket, count(*) AS entries, sum(length(CAST(key AS BLOB)) + length(value)) AS bytes \
          FROM state WHERE ns = ?1 GROUP BY bucket), told AS (SELECT bucket, entries, bytes FROM buckets WHERE ns = ?1), \
          both AS (SELECT bucket FROM there UNION SELECT bucket FROM told) \
@@ -115,24 +116,26 @@ fn buckets(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
          WHERE (told.entries, told.bytes) IS NOT (there.entries, there.bytes)",
         [tx.ns],
         |row| {
-            let told: (Option<i64>, Option<i64>) = (row.get(1)?, row.get(2)?);
-            let there: (i64, i64) = (row.get(3)?, row.get(4)?);
-            Ok((row.get::<_, String>(0)?, told, there))
+            let stored: (Option<i64>, Option<i64>) = (row.get(1)?, row.get(2)?);
+            let actual: (i64, i64) = (row.get(3)?, row.get(4)?);
+            Ok((row.get::<_, String>(0)?, stored, actual))
         },
     )?;
-    for (bucket, told, (entries, bytes)) in wrong {
-        let told = match told {
+
+    for (bucket, stored, (entries, bytes)) in mismatches {
+        let stored = match stored {
             (Some(entries), Some(bytes)) => format!("{entries} entries of {bytes} bytes"),
             _ => "nothing".to_owned(),
         };
-        let message = format!("{told}: there are {entries} of {bytes}");
-        sight.found(
+        let message = format!("{stored}: there are {entries} of {bytes}");
+        step.found(
             "counter",
             format!("bucket {bucket}"),
             message,
             "counted again",
         )?;
-        if sight.repair {
+
+        if step.repair {
             tx.exec(
                 "DELETE FROM buckets WHERE ns = ?1 AND bucket = ?2",
                 (tx.ns, &bucket),
@@ -148,26 +151,28 @@ fn buckets(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The size of the remembered ids.
-fn remembered(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
-    let count = |sql: &str| tx.row(sql, (tx.ns, ID_COST), |row| row.get::<_, i64>(0));
+/// Checks the size of the remembered ids.
+fn remembered(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
     let counted = tx.row(
         "SELECT id_bytes FROM namespaces WHERE ns = ?1",
         [tx.ns],
         |row| row.get::<_, i64>(0),
     )?;
-    let there = count(
+    let actual = tx.row(
         "SELECT ifnull(sum(2 * length(CAST(id AS BLOB)) + ?2), 0) FROM ids WHERE ns = ?1 AND record IS NULL",
+        (tx.ns, ID_COST),
+        |row| row.get::<_, i64>(0),
     )?;
-    if let (Some(counted), Some(there)) = (counted, there)
-        && counted != there
+
+    if let (Some(counted), Some(actual)) = (counted, actual)
+        && counted != actual
     {
-        let message = format!("{counted}: the correct value is {there}");
-        sight.found("counter", "namespace id_bytes", message, "counted again")?;
-        if sight.repair {
+        let message = format!("{counted}: the correct value is {actual}");
+        step.found("counter", "namespace id_bytes", message, "counted again")?;
+        if step.repair {
             tx.exec(
                 "UPDATE namespaces SET id_bytes = ?2 WHERE ns = ?1",
-                (tx.ns, there),
+                (tx.ns, actual),
             )?;
         }
     }
@@ -175,21 +180,22 @@ fn remembered(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
 }
 
 /// Totals cannot be recomputed, so this only checks that they are not negative.
-fn totals(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
-    let wrong = tx.rows(
+fn totals(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+    let mismatches = tx.rows(
         "SELECT name FROM queues WHERE ns = ?1 AND (enqueued < 0 OR completed < 0 OR failed < 0 OR dropped < 0) \
          UNION ALL SELECT '' FROM namespaces WHERE ns = ?1 AND stale < 0",
         [tx.ns],
         |row| row.get::<_, String>(0),
     )?;
-    for queue in wrong {
-        sight.found(
+
+    for queue in mismatches {
+        step.found(
             "counter",
             format!("totals of {queue}"),
             "some is below 0",
             "set to 0",
         )?;
-        if sight.repair {
+        if step.repair {
             tx.exec(
                 "UPDATE queues SET enqueued = max(enqueued, 0), completed = max(completed, 0), failed = max(failed, 0), \
                  dropped = max(dropped, 0) WHERE ns = ?1",
@@ -205,13 +211,14 @@ fn totals(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
 }
 
 /// Checks that the sequence is not behind the record ids and places in use. Otherwise it would issue some twice.
-fn sequence(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
+fn sequence(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
     let last = tx.row("SELECT last FROM sequence", [], |row| row.get::<_, i64>(0))?;
-    let largest = sight.number_max as i64;
+    let largest = step.number_max as i64;
+
     if last.unwrap_or(0) < largest {
         let message = format!("{last:?} is behind the last number in use, {largest}");
-        sight.found("sequence", "sequence", message, "raised to it")?;
-        if sight.repair {
+        step.found("sequence", "sequence", message, "raised to it")?;
+        if step.repair {
             tx.exec("INSERT OR REPLACE INTO sequence VALUES (1, ?1)", [largest])?;
         }
     }
@@ -219,25 +226,27 @@ fn sequence(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
 }
 
 /// Checks that there are as many waiting, leased and finished jobs as records. Runs only if no other error was found.
-pub(super) fn take_census(tx: &Tx<'_>, sight: &mut Sight) -> Result<(), StoreError> {
-    let of_ns = "IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns = ?1)";
-    let records = tx.number(
-        &format!("SELECT count(*) FROM jobs WHERE lane {of_ns}"),
-        [tx.ns],
-    )?;
-    let places = tx.number(
-        &format!("SELECT count(*) FROM waiting WHERE lane {of_ns}"),
-        [tx.ns],
-    )? + tx.number("SELECT count(*) FROM leases WHERE ns = ?1", [tx.ns])?
-        + tx.number(
-            &format!("SELECT count(*) FROM past WHERE lane {of_ns}"),
-            [tx.ns],
-        )?;
+pub(super) fn take_census(tx: &Tx<'_>, step: &mut Sight) -> Result<(), StoreError> {
+    let in_namespace = "IN (SELECT lane FROM lanes JOIN queues USING (queue) WHERE ns = ?1)";
+    let count = |sql: &str| tx.number(sql, [tx.ns]);
+
+    let records = count(&format!(
+        "SELECT count(*) FROM jobs WHERE lane {in_namespace}"
+    ))?;
+    let waiting = count(&format!(
+        "SELECT count(*) FROM waiting WHERE lane {in_namespace}"
+    ))?;
+    let leased = count("SELECT count(*) FROM leases WHERE ns = ?1")?;
+    let finished = count(&format!(
+        "SELECT count(*) FROM past WHERE lane {in_namespace}"
+    ))?;
+
+    let places = waiting + leased + finished;
     if records != places {
         let message = format!(
             "{records} jobs have {places} places in lanes, leases and lists of finished jobs"
         );
-        sight.found("count", "jobs", message, "")?;
+        step.found("count", "jobs", message, "")?;
     }
     Ok(())
 }

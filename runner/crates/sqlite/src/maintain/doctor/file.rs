@@ -24,29 +24,40 @@ const FAULTS_MAX: u32 = 100;
 /// The prefix of quarantined tables.
 const ASIDE: &str = "quarantine_";
 
-/// Checks the file. Returns the findings, and whether its tables can be checked.
+/// The result of the checks of the file as a whole.
+pub(super) struct FileCheckReport {
+    pub(super) findings: Vec<Finding>,
+    /// Whether the doctor can go on to check the rows.
+    pub(super) tables_are_usable: bool,
+}
+
+/// Checks the file. Damage is a finding, not an error.
 pub(super) fn look(
     path: &Path,
     options: &SqliteOptions,
     repair: bool,
-) -> Result<(Vec<Finding>, bool), StoreError> {
+) -> Result<FileCheckReport, StoreError> {
+    let mut findings = Vec::new();
     if !path.exists() {
-        return Ok((Vec::new(), true));
+        return Ok(FileCheckReport {
+            findings,
+            tables_are_usable: true,
+        });
     }
-    let mut found = Vec::new();
-    match examine(path, options.call_timeout, repair, &mut found) {
-        Ok(sound) => Ok((found, sound)),
+
+    let tables_are_usable = match examine(path, options.call_timeout, repair, &mut findings) {
+        Ok(are_usable) => are_usable,
         Err(error) if is_damage(&error) => {
-            found.extend(finding(
-                "integrity",
-                path,
-                format!("{error}: {DAMAGED_FILE}"),
-                None,
-            ));
-            Ok((found, false))
+            let message = format!("{error}: {DAMAGED_FILE}");
+            findings.extend(finding("integrity", path, message, None));
+            false
         }
-        Err(error) => Err(store_error(&error, path)),
-    }
+        Err(error) => return Err(store_error(&error, path)),
+    };
+    Ok(FileCheckReport {
+        findings,
+        tables_are_usable,
+    })
 }
 
 fn is_damage(error: &rusqlite::Error) -> bool {
@@ -60,45 +71,26 @@ fn finding(check: &str, path: &Path, message: String, repaired: Option<String>) 
     Finding::new(check, format!("file {}", path.display()), message, repaired)
 }
 
+/// Checks integrity, SQLite version and schema. Returns whether the tables are usable.
 fn examine(
     path: &Path,
-    patience: Duration,
+    busy_timeout: Duration,
     repair: bool,
-    found: &mut Vec<Finding>,
+    findings: &mut Vec<Finding>,
 ) -> rusqlite::Result<bool> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let mut connection = Connection::open_with_flags(path, flags)?;
-    connection.busy_timeout(patience)?;
+    connection.busy_timeout(busy_timeout)?;
+
     // Read this first: a write by this SQLite would overwrite the version.
-    let written_by = written_by(&connection);
-    let faults = within(LOOK_MAX, &connection, |connection| {
-        connection
-            .prepare(&format!("PRAGMA integrity_check({FAULTS_MAX})"))?
-            .query_map([], |row| row.get(0))?
-            .collect::<rusqlite::Result<Vec<String>>>()
-    })?;
-    let faults = faults.unwrap_or_else(|| {
-        found.push(Finding::around(
-            "not-looked-at",
-            Severity::Warning,
-            format!("file {}", path.display()),
-            format!(
-                "SQLite could not check the whole file within {} s",
-                LOOK_MAX.as_secs()
-            ),
-            "let `PRAGMA integrity_check` look at a copy of it (docs/operate/backup.md)",
-        ));
-        vec!["ok".to_owned()]
-    });
-    if faults != ["ok"] {
-        let all = faults.into_iter().map(|fault| {
-            let place = format!("file {}: {fault}", path.display());
-            Finding::new("integrity", place, DAMAGED_FILE.to_owned(), None)
-        });
-        found.extend(all.flatten());
+    let writer_version = written_by(&connection);
+    if !check_integrity(&connection, path, findings)? {
         return Ok(false);
     }
-    if let Some(version) = written_by.filter(|version| *version < SQLITE_MIN) {
+
+    if let Some(version) = writer_version
+        && version < SQLITE_MIN
+    {
         let message = format!(
             "SQLite {} wrote it: before {} several processes on one file may damage it; update the program that uses it",
             shown(version),
@@ -109,40 +101,88 @@ fn examine(
         } else {
             None
         };
-        found.extend(finding("old-sqlite", path, message, repaired));
+        findings.extend(finding("old-sqlite", path, message, repaired));
     }
-    look_at_tables(&mut connection, repair, found)
+
+    look_at_tables(&mut connection, repair, findings)
 }
 
-/// The result of `work`; `None` if it was stopped after `limit`.
+/// Runs SQLite's integrity check. Returns false if it has found faults.
+fn check_integrity(
+    connection: &Connection,
+    path: &Path,
+    findings: &mut Vec<Finding>,
+) -> rusqlite::Result<bool> {
+    let faults = within(LOOK_MAX, connection, |connection| {
+        connection
+            .prepare(&format!("PRAGMA integrity_check({FAULTS_MAX})"))?
+            .query_map([], |row| row.get(0))?
+            .collect::<rusqlite::Result<Vec<String>>>()
+    })?;
+
+    let Some(faults) = faults else {
+        findings.push(Finding::around(
+            "not-looked-at",
+            Severity::Warning,
+            format!("file {}", path.display()),
+            format!(
+                "SQLite could not check the whole file within {} s",
+                LOOK_MAX.as_secs()
+            ),
+            "let `PRAGMA integrity_check` look at a copy of it (docs/operate/backup.md)",
+        ));
+        return Ok(true);
+    };
+    if faults == ["ok"] {
+        return Ok(true);
+    }
+
+    for fault in faults {
+        let place = format!("file {}: {fault}", path.display());
+        findings.extend(Finding::new(
+            "integrity",
+            place,
+            DAMAGED_FILE.to_owned(),
+            None,
+        ));
+    }
+    Ok(false)
+}
+
+/// The result of `work`; `None` if it was interrupted after `timeout`.
 fn within<T>(
-    limit: Duration,
+    timeout: Duration,
     connection: &Connection,
     work: impl FnOnce(&Connection) -> rusqlite::Result<T>,
 ) -> rusqlite::Result<Option<T>> {
     let interrupt = connection.get_interrupt_handle();
-    let (done, waits) = mpsc::channel::<()>();
-    let worked = std::thread::scope(|scope| {
+    let (done_sender, done_receiver) = mpsc::channel::<()>();
+
+    let result = std::thread::scope(|scope| {
         scope.spawn(move || {
-            if waits.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            if done_receiver.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
                 interrupt.interrupt();
             }
         });
-        let worked = work(connection);
-        drop(done);
-        worked
+        let result = work(connection);
+        drop(done_sender);
+        result
     });
-    match worked {
+
+    match result {
         Err(error) if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) => {
             Ok(None)
         }
-        worked => worked.map(Some),
+        result => result.map(Some),
     }
 }
 
 /// The version of SQLite that last wrote the file. Writes that are still only in the write-ahead log don't count.
 ///
 /// Reads through the connection's own handle: closing another handle on the same file would release this process's locks.
+///
+/// The offset is from "The Database Header" in SQLite's file format. If an upgrade breaks this
+/// read, the test `header_has_the_version_of_this_sqlite` fails.
 fn written_by(connection: &Connection) -> Option<u32> {
     let mut file: *mut ffi::sqlite3_file = std::ptr::null_mut();
     let mut bytes = [0u8; 4];
@@ -150,21 +190,22 @@ fn written_by(connection: &Connection) -> Option<u32> {
     // file object there, whose methods stay valid as long as the connection; xRead fills at most the four bytes that it
     // is given.
     #[allow(unsafe_code, reason = "SQLite tells this by its C interface alone")]
-    let read = unsafe {
-        let asked = ffi::sqlite3_file_control(
+    let read_status = unsafe {
+        let status = ffi::sqlite3_file_control(
             connection.handle(),
             c"main".as_ptr(),
             ffi::SQLITE_FCNTL_FILE_POINTER,
             (&raw mut file).cast(),
         );
-        if asked != ffi::SQLITE_OK || file.is_null() || (*file).pMethods.is_null() {
+        if status != ffi::SQLITE_OK || file.is_null() || (*file).pMethods.is_null() {
             return None;
         }
         let xread = (*(*file).pMethods).xRead?;
         xread(file, bytes.as_mut_ptr().cast(), 4, WRITTEN_BY_AT)
     };
+
     let version = u32::from_be_bytes(bytes);
-    (read == ffi::SQLITE_OK && version > 0).then_some(version)
+    (read_status == ffi::SQLITE_OK && version > 0).then_some(version)
 }
 
 /// Rewrites the header with this SQLite's version. Returns a description of the repair, if the change reached the file.
@@ -172,8 +213,9 @@ fn write_anew(connection: &Connection) -> rusqlite::Result<Option<String>> {
     let version: i32 = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
     connection.pragma_update(None, "user_version", version)?;
     connection.query_row("PRAGMA wal_checkpoint(FULL)", [], |_| Ok(()))?;
-    let now = written_by(connection).filter(|version| *version >= SQLITE_MIN);
-    Ok(now.map(|version| format!("written by SQLite {} now", shown(version))))
+
+    let safe_version = written_by(connection).filter(|version| *version >= SQLITE_MIN);
+    Ok(safe_version.map(|version| format!("written by SQLite {} now", shown(version))))
 }
 
 fn shown(version: u32) -> String {
@@ -185,14 +227,50 @@ fn shown(version: u32) -> String {
     )
 }
 
-/// The SQL of a schema's objects, by type and name. Names are in lower case, because SQLite ignores case.
-type Objects = BTreeMap<(String, String), String>;
+/// Identifies a table, index, view or trigger. The name is in lower case: SQLite ignores case.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SchemaObject {
+    kind: String,
+    name: String,
+}
+
+impl SchemaObject {
+    fn is_trigger(&self) -> bool {
+        self.kind == "trigger"
+    }
+}
+
+/// The SQL that creates each object. In reverse order, tables come before indexes.
+type Objects = BTreeMap<SchemaObject, String>;
 
 fn objects(connection: &Connection) -> rusqlite::Result<Objects> {
+    let sql = "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
     connection
-        .prepare("SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'")?
-        .query_map([], |row| Ok(((row.get(0)?, row.get::<_, String>(1)?.to_lowercase()), row.get(2)?)))?
+        .prepare(sql)?
+        .query_map([], |row| {
+            let object = SchemaObject {
+                kind: row.get(0)?,
+                name: row.get::<_, String>(1)?.to_lowercase(),
+            };
+            Ok((object, row.get(2)?))
+        })?
         .collect()
+}
+
+/// The schema that this version's migrations create.
+fn expected_schema() -> rusqlite::Result<Objects> {
+    let connection = Connection::open_in_memory()?;
+    for migration in MIGRATIONS {
+        connection.execute_batch(migration)?;
+    }
+    objects(&connection)
+}
+
+/// Whether a table, index or view has this name. A trigger does not block the name of a table.
+fn is_name_taken(schema: &Objects, name: &str) -> bool {
+    schema
+        .keys()
+        .any(|object| object.name == name && !object.is_trigger())
 }
 
 /// Checks that every table and index of ours is as this version creates it. Those of other programs are left alone.
@@ -200,132 +278,129 @@ fn objects(connection: &Connection) -> rusqlite::Result<Objects> {
 fn look_at_tables(
     connection: &mut Connection,
     repair: bool,
-    found: &mut Vec<Finding>,
+    findings: &mut Vec<Finding>,
 ) -> rusqlite::Result<bool> {
     let version: usize = connection.pragma_query_value(None, "user_version", |row| row.get(0))?;
     if version != MIGRATIONS.len() {
         // An empty file, or another schema version: opening the store handles both.
         return Ok(true);
     }
-    let ours = Connection::open_in_memory()?;
-    for step in MIGRATIONS {
-        ours.execute_batch(step)?;
-    }
-    let wanted = objects(&ours)?;
-    let transaction = connection.transaction_with_behavior(match repair {
-        true => TransactionBehavior::Immediate,
-        false => TransactionBehavior::Deferred,
-    })?;
-    let there = objects(&transaction)?;
-    let mut sound = true;
-    let mut note = |kind: &str, name: &str, message: &str, done: Option<String>| {
-        sound &= done.is_some();
-        found.extend(Finding::new(
+
+    let expected = expected_schema()?;
+    let behavior = if repair {
+        TransactionBehavior::Immediate
+    } else {
+        TransactionBehavior::Deferred
+    };
+    let transaction = connection.transaction_with_behavior(behavior)?;
+    let actual = objects(&transaction)?;
+
+    let mut is_usable = true;
+    let mut report = |object: &SchemaObject, message: &str, repaired: Option<String>| {
+        is_usable &= repaired.is_some();
+        let place = format!("{} {}", object.kind, object.name);
+        findings.extend(Finding::new(
             "wrong-type",
-            format!("{kind} {name}"),
+            place,
             message.to_owned(),
-            done,
+            repaired,
         ));
     };
-    // A trigger does not block the name of a table.
-    let is_taken = |objects: &Objects, name: &str| {
-        objects
-            .keys()
-            .any(|(kind, taken)| taken == name && kind != "trigger")
-    };
-    // Tables come before indexes, both in quarantine and when they are created: an index needs its table.
-    for ((kind, name), sql) in there.iter().rev() {
-        let bears_our_name = kind != "trigger" && is_taken(&wanted, name);
-        if bears_our_name && wanted.get(&(kind.clone(), name.clone())) != Some(sql) {
-            let done = if repair {
-                Some(aside(&transaction, (kind, name), sql, &wanted)?)
+
+    // Tables are quarantined before their indexes.
+    for (object, sql) in actual.iter().rev() {
+        let has_our_name = !object.is_trigger() && is_name_taken(&expected, &object.name);
+        if has_our_name && expected.get(object) != Some(sql) {
+            let repaired = if repair {
+                Some(aside(&transaction, object, sql, &expected)?)
             } else {
                 None
             };
-            note(kind, name, "it differs from this version's", done);
+            report(object, "it differs from this version's", repaired);
         }
     }
-    let left = objects(&transaction)?;
-    // A trigger needs its table too.
-    let is_trigger = |object: &&(String, String)| object.0 == "trigger";
-    let ordered = wanted
-        .keys()
-        .rev()
-        .filter(|object| !is_trigger(object))
-        .chain(wanted.keys().filter(is_trigger));
-    for object in ordered.filter(|object| !left.contains_key(*object)) {
-        let ((kind, name), sql) = (object, &wanted[object]);
+
+    // Indexes and triggers need their tables, so they are created later.
+    let remaining = objects(&transaction)?;
+    let non_triggers = expected.keys().rev().filter(|object| !object.is_trigger());
+    let triggers = expected.keys().filter(|object| object.is_trigger());
+    for object in non_triggers.chain(triggers) {
+        if remaining.contains_key(object) {
+            continue;
+        }
         if repair {
-            transaction.execute_batch(sql)?;
+            transaction.execute_batch(&expected[object])?;
         }
-        if !is_taken(&there, name) {
-            note(
-                kind,
-                name,
-                "it is missing",
-                repair.then(|| "created again".to_owned()),
-            );
+        if !is_name_taken(&actual, &object.name) {
+            let repaired = repair.then(|| "created again".to_owned());
+            report(object, "it is missing", repaired);
         }
     }
+
     if repair {
         transaction.execute_batch(SINGLES)?;
     }
     transaction.commit()?;
-    Ok(sound)
+    Ok(is_usable)
 }
 
 /// The rows that a new table must have.
 const SINGLES: &str = "INSERT OR IGNORE INTO sequence VALUES (1, 0);";
 
-/// Moves a table into quarantine. An index or a view has no data, and is deleted.
+/// Moves a table into quarantine. An index or a view has no data, and is deleted. Returns a
+/// description of the repair.
 fn aside(
     connection: &Connection,
-    (kind, name): (&str, &str),
+    object: &SchemaObject,
     sql: &str,
-    ours: &Objects,
+    expected: &Objects,
 ) -> rusqlite::Result<String> {
+    let SchemaObject { kind, name } = object;
     let quoted = format!("\"{}\"", name.replace('"', "\"\""));
     if kind != "table" {
         connection.execute_batch(&format!("DROP {kind} IF EXISTS {quoted}"))?;
         return Ok(format!("removed; it had no data: {sql}"));
     }
+
     let indexes: Vec<String> = connection
         .prepare("SELECT lower(name) FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL AND lower(tbl_name) = ?1")?
         .query_map([name], |row| row.get(0))?
         .collect::<rusqlite::Result<_>>()?;
     // Drop our indexes, because the new table needs their names. Indexes of other programs stay with the old table.
-    for index in indexes
-        .into_iter()
-        .filter(|index| ours.contains_key(&("index".to_owned(), index.clone())))
-    {
-        connection.execute_batch(&format!("DROP INDEX \"{index}\""))?;
+    for name in indexes {
+        let index = SchemaObject {
+            kind: "index".to_owned(),
+            name,
+        };
+        if expected.contains_key(&index) {
+            connection.execute_batch(&format!("DROP INDEX \"{}\"", index.name))?;
+        }
     }
+
     // Keep the rename from rewriting the SQL of other programs' objects that refer to this table.
     connection.pragma_update(None, "legacy_alter_table", true)?;
-    let mut again = 0;
-    loop {
-        let new = format!(
-            "{ASIDE}{name}{}",
-            if again > 0 {
-                format!("_{again}")
-            } else {
-                String::new()
-            }
-        );
-        let taken: bool = connection.query_row(
-            "SELECT count(*) FROM sqlite_schema WHERE name = ?1",
-            [&new],
-            |row| row.get(0),
-        )?;
-        if !taken {
-            connection.execute_batch(&format!(
-                "ALTER TABLE {quoted} RENAME TO \"{}\"",
-                new.replace('"', "\"\"")
-            ))?;
-            return Ok(format!("moved to {new}"));
-        }
-        again += 1;
+    let new_name = free_quarantine_name(connection, name)?;
+    connection.execute_batch(&format!(
+        "ALTER TABLE {quoted} RENAME TO \"{}\"",
+        new_name.replace('"', "\"\"")
+    ))?;
+    Ok(format!("moved to {new_name}"))
+}
+
+/// An unused name for a quarantined table. It is numbered if the table was quarantined before.
+fn free_quarantine_name(connection: &Connection, table: &str) -> rusqlite::Result<String> {
+    let is_taken = |name: &str| {
+        let sql = "SELECT count(*) FROM sqlite_schema WHERE name = ?1";
+        connection.query_row(sql, [name], |row| row.get::<_, bool>(0))
+    };
+
+    let mut name = format!("{ASIDE}{table}");
+    let mut number = 0;
+    while is_taken(&name)? {
+        number += 1;
+        name = format!("{ASIDE}{table}_{number}");
     }
+    Ok(name)
 }
 
 #[cfg(test)]
@@ -333,18 +408,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn header_has_the_version_of_this_sqlite() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let connection = Connection::open(directory.path().join("jobs.db")).expect("a database");
+        connection
+            .execute_batch("CREATE TABLE jobs (x)")
+            .expect("a table");
+
+        let version = written_by(&connection).map(shown);
+        assert_eq!(version.as_deref(), Some(rusqlite::version()));
+    }
+
+    #[test]
     fn a_look_that_takes_too_long_is_stopped() {
         let connection = Connection::open_in_memory().expect("a database");
         let endless = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n) SELECT count(*) FROM n";
-        let look = |sql: &'static str| {
+        let query = |sql: &'static str| {
             move |connection: &Connection| connection.query_row(sql, [], |row| row.get::<_, u64>(0))
         };
         assert_eq!(
-            within(Duration::from_millis(20), &connection, look(endless)),
+            within(Duration::from_millis(20), &connection, query(endless)),
             Ok(None)
         );
         assert_eq!(
-            within(Duration::from_secs(60), &connection, look("SELECT 7")),
+            within(Duration::from_secs(60), &connection, query("SELECT 7")),
             Ok(Some(7))
         );
     }

@@ -8,56 +8,77 @@ use hourhand_store::history::finished_state;
 use super::{STEP, Sight, set_aside};
 use crate::file::tx::Tx;
 
-/// Checks a table with one row for each job: `past` or `progress`.
-pub(super) fn look_at_rows(
+/// Checks that the next rows of `past` belong to jobs.
+pub(super) fn check_histories(
     tx: &Tx<'_>,
-    sight: &mut Sight,
-    from: Option<i64>,
+    step: &mut Sight,
+    after: Option<i64>,
+) -> Result<Option<i64>, StoreError> {
+    look_at_rows(tx, step, after, "past")
+}
+
+/// Checks that the next rows of `progress` belong to jobs.
+pub(super) fn check_progress(
+    tx: &Tx<'_>,
+    step: &mut Sight,
+    after: Option<i64>,
+) -> Result<Option<i64>, StoreError> {
+    look_at_rows(tx, step, after, "progress")
+}
+
+/// Checks the next rows of a table with one row for each job. Returns the last record.
+fn look_at_rows(
+    tx: &Tx<'_>,
+    step: &mut Sight,
+    after: Option<i64>,
     table: &str,
-) -> Result<Option<Option<i64>>, StoreError> {
+) -> Result<Option<i64>, StoreError> {
     let rows = tx.rows(
         &format!(
             "SELECT {table}.record, jobs.record IS NULL FROM {table} LEFT JOIN jobs ON jobs.record = {table}.record \
              WHERE {table}.record > ?1 ORDER BY {table}.record LIMIT ?2"
         ),
-        (from.unwrap_or(i64::MIN), STEP),
+        (after.unwrap_or(i64::MIN), STEP),
         |row| Ok((row.get::<_, i64>(0)?, row.get::<_, bool>(1)?)),
     )?;
-    for (record, _) in rows.iter().filter(|(_, orphan)| *orphan) {
+
+    for (record, _) in rows.iter().filter(|(_, is_orphan)| *is_orphan) {
         let place = format!("{table} of {record}");
-        sight.found(
+        step.found(
             &format!("orphan-{table}"),
             place,
             "its job has no record",
             "quarantined",
         )?;
-        if sight.repair {
+        if step.repair {
             set_aside(tx, table, "record = ?1", [*record])?;
         }
     }
-    Ok(rows.last().map(|(record, _)| Some(*record)))
+    Ok(rows.last().map(|(record, _)| *record))
 }
 
+/// Checks that the next logs belong to jobs. Returns the record and attempt of the last one.
 pub(super) fn look_at_logs(
     tx: &Tx<'_>,
-    sight: &mut Sight,
-    from: Option<(i64, i64)>,
-) -> Result<Option<Option<(i64, i64)>>, StoreError> {
-    let (record, attempt) = from.unwrap_or((i64::MIN, 0));
+    step: &mut Sight,
+    after: Option<(i64, i64)>,
+) -> Result<Option<(i64, i64)>, StoreError> {
+    let (record, attempt) = after.unwrap_or((i64::MIN, 0));
     let logs = tx.rows(
         "SELECT logs.record, attempt, jobs.record IS NULL FROM logs LEFT JOIN jobs ON jobs.record = logs.record \
          WHERE (logs.record, attempt) > (?1, ?2) ORDER BY logs.record, attempt LIMIT ?3",
         (record, attempt, STEP),
         |row| Ok((row.get::<_, i64>(0)?, row.get::<_, i64>(1)?, row.get::<_, bool>(2)?)),
     )?;
-    for (record, attempt, _) in logs.iter().filter(|(_, _, orphan)| *orphan) {
-        sight.found(
+
+    for (record, attempt, _) in logs.iter().filter(|(_, _, is_orphan)| *is_orphan) {
+        step.found(
             "orphan-log",
             format!("log {record}:{attempt}"),
             "its job has no record",
             "quarantined",
         )?;
-        if sight.repair {
+        if step.repair {
             set_aside(
                 tx,
                 "logs",
@@ -66,64 +87,61 @@ pub(super) fn look_at_logs(
             )?;
         }
     }
-    Ok(logs
-        .last()
-        .map(|(record, attempt, _)| Some((*record, *attempt))))
+    Ok(logs.last().map(|(record, attempt, _)| (*record, *attempt)))
 }
 
 /// Checks entries of handler state. Also tracks their versions, which come from the same sequence as record ids.
 pub(super) fn look_at_state(
     tx: &Tx<'_>,
-    sight: &mut Sight,
-    from: Option<(String, String)>,
-) -> Result<Option<Option<(String, String)>>, StoreError> {
-    let (bucket, key) = from.unwrap_or_default();
+    step: &mut Sight,
+    after: Option<(String, String)>,
+) -> Result<Option<(String, String)>, StoreError> {
+    let (bucket, key) = after.unwrap_or_default();
     let entries = tx.rows(
         "SELECT bucket, key, version FROM state WHERE ns = ?1 AND (bucket, key) > (?2, ?3) ORDER BY bucket, key LIMIT ?4",
         (tx.ns, bucket, key, STEP),
         |row| Ok((row.get::<_, String>(0)?, row.get::<_, String>(1)?, row.get::<_, i64>(2)?)),
     )?;
+
     for (bucket, key, version) in &entries {
-        match u64::try_from(*version) {
-            Ok(version) if version > 0 && Name::new(bucket).is_ok() => sight.saw(version),
-            _ => {
-                let place = format!("entry {key:?} of bucket {bucket}");
-                sight.found("bad-state", place, "it cannot be read", "quarantined")?;
-                if sight.repair {
-                    set_aside(
-                        tx,
-                        "state",
-                        "ns = ?1 AND bucket = ?2 AND key = ?3",
-                        (tx.ns, bucket, key),
-                    )?;
-                }
-            }
+        if *version > 0 && Name::new(bucket).is_ok() {
+            step.saw(*version as u64);
+            continue;
+        }
+
+        let place = format!("entry {key:?} of bucket {bucket}");
+        step.found("bad-state", place, "it cannot be read", "quarantined")?;
+        if step.repair {
+            let condition = "ns = ?1 AND bucket = ?2 AND key = ?3";
+            set_aside(tx, "state", condition, (tx.ns, bucket, key))?;
         }
     }
     Ok(entries
         .last()
-        .map(|(bucket, key, _)| Some((bucket.clone(), key.clone()))))
+        .map(|(bucket, key, _)| (bucket.clone(), key.clone())))
 }
 
-/// An id. It may be damaged.
+/// A row of `ids` that may be damaged.
 struct IdRow {
     queue: i64,
     id: String,
     record: Option<i64>,
     state: Option<String>,
     forget_ms: Option<i64>,
-    /// The namespace of its queue, and its own.
-    ns: (Option<i64>, i64),
+    /// The namespace of its queue, if that exists.
+    queue_ns: Option<i64>,
+    ns: i64,
     /// Whether its record is a job of that queue and id.
     leads: bool,
 }
 
+/// Checks the next rows of `ids`. Returns the queue and id of the last one.
 pub(super) fn look_at_ids(
     tx: &Tx<'_>,
-    sight: &mut Sight,
-    from: Option<(i64, String)>,
-) -> Result<Option<Option<(i64, String)>>, StoreError> {
-    let (queue, id) = from.unwrap_or((i64::MIN, String::new()));
+    step: &mut Sight,
+    after: Option<(i64, String)>,
+) -> Result<Option<(i64, String)>, StoreError> {
+    let (queue, id) = after.unwrap_or((i64::MIN, String::new()));
     let rows = tx.rows(
         "SELECT ids.queue, ids.id, ids.record, ids.state, ids.forget_ms, queues.ns, ids.ns, EXISTS (SELECT 1 FROM jobs JOIN lanes \
          USING (lane) WHERE jobs.record = ids.record AND jobs.id = ids.id AND given = 1 AND lanes.queue = ids.queue) \
@@ -136,33 +154,35 @@ pub(super) fn look_at_ids(
                 record: row.get(2)?,
                 state: row.get(3)?,
                 forget_ms: row.get(4)?,
-                ns: (row.get(5)?, row.get(6)?),
+                queue_ns: row.get(5)?,
+                ns: row.get(6)?,
                 leads: row.get(7)?,
             })
         },
     )?;
-    for row in rows
-        .iter()
-        .filter(|row| row.ns.0.is_none_or(|ns| ns == tx.ns))
-    {
-        look_at_id(tx, sight, row)?;
+
+    for row in &rows {
+        if row.queue_ns.is_none_or(|ns| ns == tx.ns) {
+            look_at_id(tx, step, row)?;
+        }
     }
-    Ok(rows.last().map(|row| Some((row.queue, row.id.clone()))))
+    Ok(rows.last().map(|row| (row.queue, row.id.clone())))
 }
 
-fn look_at_id(tx: &Tx<'_>, sight: &mut Sight, row: &IdRow) -> Result<(), StoreError> {
+/// Checks that an id resolves to its job or expires, and that no generated id can collide with it.
+fn look_at_id(tx: &Tx<'_>, step: &mut Sight, row: &IdRow) -> Result<(), StoreError> {
     let place = format!("id {} of queue {}", row.id, row.queue);
-    let remembered =
+    let is_valid_tombstone =
         row.state.as_deref().and_then(finished_state).is_some() && row.forget_ms.is_some();
     let message = match row.record {
-        _ if row.ns.0 != Some(row.ns.1) => Some("it belongs to no queue of its namespace"),
+        _ if row.queue_ns != Some(row.ns) => Some("it belongs to no queue of its namespace"),
         Some(_) if !row.leads => Some("it leads to no job of its queue and name"),
-        None if !remembered => Some("it would be remembered forever"),
+        None if !is_valid_tombstone => Some("it would be remembered forever"),
         _ => None,
     };
     if let Some(message) = message {
-        sight.found("wrong-id", place, message, "quarantined")?;
-        if sight.repair {
+        step.found("wrong-id", place, message, "quarantined")?;
+        if step.repair {
             set_aside(
                 tx,
                 "ids",
@@ -172,18 +192,21 @@ fn look_at_id(tx: &Tx<'_>, sight: &mut Sight, row: &IdRow) -> Result<(), StoreEr
         }
         return Ok(());
     }
-    let looks_made = row
+
+    let looks_generated = row
         .id
         .parse()
         .is_ok_and(|id| generated_record(&id).is_some());
-    if looks_made && tx.number("SELECT lookalikes FROM namespaces WHERE ns = ?1", [tx.ns])? == 0 {
-        sight.found(
+    if looks_generated
+        && tx.number("SELECT lookalikes FROM namespaces WHERE ns = ?1", [tx.ns])? == 0
+    {
+        step.found(
             "unlisted-id",
             place,
             "a new job might get the same id",
             "new ids will differ from it",
         )?;
-        if sight.repair {
+        if step.repair {
             tx.exec(
                 "UPDATE namespaces SET lookalikes = 1 WHERE ns = ?1",
                 [tx.ns],

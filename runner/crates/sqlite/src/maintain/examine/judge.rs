@@ -3,17 +3,18 @@
 use hourhand_store::maintain::examination::Facts;
 use hourhand_store::{Finding, Severity};
 
-use crate::file::disk::Trust;
+use crate::file::disk::{Trust, mebibytes};
 
 /// A write-ahead log over this many bytes is a finding: the writer normally truncates it at a quarter of this size.
 const LOG_BYTES_MAX: u64 = 128 << 20;
 /// A disk is nearly full with less than a tenth free, unless that is more than this, in bytes.
 const FREE_BYTES_PLENTY: u64 = 8 << 30;
+/// The permission bits for users other than the file's owner and group.
+const OTHER_USERS_BITS: u32 = 0o007;
 
 /// What the file system reports about the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FileSeen {
-    /// The path of the file.
     pub(super) place: String,
     pub(super) bytes: u64,
     pub(super) log_bytes: u64,
@@ -41,19 +42,20 @@ impl FileSeen {
 }
 
 /// The findings about the file.
-pub(super) fn set_up(seen: &FileSeen) -> Vec<Finding> {
-    let mut found = Vec::new();
-    let mut note = |check, severity, message: String, fix: &str| {
-        found.push(Finding::around(
+pub(super) fn set_up(file: &FileSeen) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut report = |check, severity, message: String, fix: &str| {
+        findings.push(Finding::around(
             check,
             severity,
-            seen.place.as_str(),
+            file.place.as_str(),
             message,
             fix,
         ));
     };
-    match &seen.file_system {
-        Some((name, Trust::Shared)) => note(
+
+    match &file.file_system {
+        Some((name, Trust::Shared)) => report(
             "file-system",
             Severity::Error,
             format!(
@@ -61,13 +63,13 @@ pub(super) fn set_up(seen: &FileSeen) -> Vec<Finding> {
             ),
             "move it to a local disk, or share a Redis (`hourhand store copy`)",
         ),
-        Some((name, Trust::Unknown)) => note(
+        Some((name, Trust::Unknown)) => report(
             "file-system",
             Severity::Warning,
             format!("it is on {name}, where SQLite's locks may not work"),
             "make sure that it is not a network file system (`findmnt -T FILE`), or move it to a local disk",
         ),
-        Some((name, Trust::Memory)) => note(
+        Some((name, Trust::Memory)) => report(
             "persistence",
             Severity::Warning,
             format!("it is on {name}, in memory: a restart of the machine loses all jobs"),
@@ -75,45 +77,49 @@ pub(super) fn set_up(seen: &FileSeen) -> Vec<Finding> {
         ),
         Some((_, Trust::Local)) | None => {}
     }
-    if let (Some(free), Some(all)) = (seen.free_bytes, seen.disk_bytes) {
-        let mib = |bytes: u64| bytes >> 20;
-        if free < seen.needed_bytes {
-            note(
+
+    if let (Some(free), Some(total)) = (file.free_bytes, file.disk_bytes) {
+        if free < file.needed_bytes {
+            report(
                 "disk",
                 Severity::Error,
                 format!(
                     "its disk has {} MiB free, and the last {} are reserved for jobs that are stored already: new jobs are refused",
-                    mib(free),
-                    mib(seen.needed_bytes)
+                    mebibytes(free),
+                    mebibytes(file.needed_bytes)
                 ),
                 "free some space, or move the file to a larger disk",
             );
-        } else if free < all / 10 && free < FREE_BYTES_PLENTY {
-            note(
+        } else if free < total / 10 && free < FREE_BYTES_PLENTY {
+            report(
                 "disk",
                 Severity::Warning,
                 format!(
                     "its disk is nearly full: {} MiB free of {}",
-                    mib(free),
-                    mib(all)
+                    mebibytes(free),
+                    mebibytes(total)
                 ),
                 "free some space, or move the file to a larger disk",
             );
         }
     }
-    if seen.log_bytes > LOG_BYTES_MAX {
-        note(
+
+    if file.log_bytes > LOG_BYTES_MAX {
+        report(
             "log-size",
             Severity::Warning,
             format!(
                 "its log has {} MiB: a program reads the file without pause",
-                seen.log_bytes >> 20
+                mebibytes(file.log_bytes)
             ),
             "find the program that keeps the file open (`fuser -v FILE`), and end it",
         );
     }
-    if let Some(mode) = seen.mode.filter(|mode| mode & 0o007 != 0) {
-        note(
+
+    if let Some(mode) = file.mode
+        && mode & OTHER_USERS_BITS != 0
+    {
+        report(
             "file-mode",
             Severity::Warning,
             format!(
@@ -122,7 +128,7 @@ pub(super) fn set_up(seen: &FileSeen) -> Vec<Finding> {
             "chmod o= FILE",
         );
     }
-    found
+    findings
 }
 
 #[cfg(test)]
@@ -142,8 +148,8 @@ mod tests {
         }
     }
 
-    fn words(seen: &FileSeen) -> Vec<(Severity, &'static str)> {
-        set_up(seen)
+    fn words(file: &FileSeen) -> Vec<(Severity, &'static str)> {
+        set_up(file)
             .into_iter()
             .map(|finding| (finding.severity, finding.check))
             .collect()
@@ -159,7 +165,7 @@ mod tests {
             mode: None,
             ..sound()
         };
-        for (seen, wanted) in [
+        for (file, expected) in [
             (sound(), None),
             (unknown, None),
             (
@@ -221,9 +227,9 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                words(&seen),
-                wanted.into_iter().collect::<Vec<_>>(),
-                "{seen:?}"
+                words(&file),
+                expected.into_iter().collect::<Vec<_>>(),
+                "{file:?}"
             );
         }
     }

@@ -5,13 +5,26 @@ use hourhand_core::job::State;
 use hourhand_store::StoreError;
 use hourhand_store::history::letter_of;
 
-use crate::file::tx::{LaneNumbers, Tx};
+use crate::file::tx::{LaneNumbers, Tx, is_keyed_lane};
 use crate::tables::rows::JobRow;
 
-/// How many dead letters at each end of a lane a limit looks at, if some may hold their keys.
+/// How many dead letters at each end of a lane an eviction reads, if some may hold their keys.
 const SPARED_MAX: u64 = 500;
 /// How much later spared dead letters expire if they fill a step, in milliseconds.
 const SPARED_FOR_MS: u64 = 3_600_000;
+
+/// The lanes with row ids above `after`, up to and including `last`.
+#[derive(Clone, Copy)]
+pub(crate) struct LaneIdRange {
+    pub(crate) after: i64,
+    pub(crate) last: i64,
+}
+
+/// The expired jobs that one step of pruning has found.
+pub(crate) struct ExpiredJobs {
+    pub(crate) jobs: Vec<Old>,
+    pub(crate) may_have_more: bool,
+}
 
 /// A finished job that may be removed.
 #[derive(Debug)]
@@ -55,20 +68,21 @@ impl Old {
 }
 
 fn may_hold_keys(lane: i64, letter: &str) -> bool {
-    lane < 0 && letter == letter_of(State::Dead)
+    is_keyed_lane(lane) && letter == letter_of(State::Dead)
 }
 
-/// Whether the job has the place of an ordering key for which jobs wait.
+/// Whether the job holds an ordering key for which other jobs wait.
 fn blocks_others(tx: &Tx<'_>, record: u64) -> Result<bool, StoreError> {
     let waiting = "SELECT 1 FROM places CROSS JOIN lines USING (gate) WHERE places.record = ?1 \
                    AND substr(places.gate, 1, 1) = 'o' LIMIT 1";
-    Ok(tx.row(waiting, [record], |_| Ok(()))?.is_some())
+    tx.exists(waiting, [record])
 }
 
-/// Whether a job that is about to become a dead letter is spared.
+/// Whether retention must spare a job that is about to become a dead letter.
 pub(super) fn will_be_spared(tx: &Tx<'_>, record: u64, lane: i64) -> Result<bool, StoreError> {
     let keeps = "SELECT coalesce(keeps, (SELECT dead_keeps FROM limits WHERE lane = ?2), 0) FROM places WHERE record = ?1";
-    Ok(lane < 0 && tx.number(keeps, (record, lane))? > 0 && blocks_others(tx, record)?)
+    let will_hold_key = is_keyed_lane(lane) && tx.number(keeps, (record, lane))? > 0;
+    Ok(will_hold_key && blocks_others(tx, record)?)
 }
 
 const OLD_COLUMNS: &str = "SELECT record, lane, lanes.queue, state, bytes, due_ms, expire_ms, forget_ms, \
@@ -91,18 +105,20 @@ fn read_old(row: &rusqlite::Row<'_>) -> rusqlite::Result<Old> {
     })
 }
 
-/// The oldest of the `kept` jobs of a lane and state that are not spared, up to `most`. It skips the middle of many dead
-/// letters, so that many spared ones at the start neither slow the step down nor protect the others.
+/// The oldest of the `kept` jobs of a lane and state that are not spared, up to `max_jobs`. It
+/// skips the middle of many dead letters, so that many spared ones at the start neither slow the
+/// step down nor protect the others.
 pub(super) fn oldest(
     tx: &Tx<'_>,
     lane: i64,
     letter: &str,
-    most: u64,
+    max_jobs: u64,
     kept: u64,
 ) -> Result<Vec<Old>, StoreError> {
     const OLDEST: &str = "ORDER BY ended_ms, record LIMIT ?3";
     const NEWEST: &str = "ORDER BY ended_ms DESC, record DESC LIMIT ?3";
-    let first = |order: &str, limit: u64| {
+
+    let select = |order: &str, limit: u64| {
         let of_lane = "FROM past JOIN lanes USING (lane) WHERE lane = ?1 AND state = ?2";
         tx.rows(
             &format!("{OLD_COLUMNS} {of_lane} {order}"),
@@ -111,46 +127,51 @@ pub(super) fn oldest(
         )
     };
     if !may_hold_keys(lane, letter) {
-        return first(OLDEST, most);
+        return select(OLDEST, max_jobs);
     }
-    let newest = first(NEWEST, kept.saturating_sub(SPARED_MAX).min(SPARED_MAX))?;
+
+    let newest = select(NEWEST, kept.saturating_sub(SPARED_MAX).min(SPARED_MAX))?;
+    let mut candidates = select(OLDEST, SPARED_MAX)?;
+    candidates.extend(newest.into_iter().rev());
+
     let mut found = Vec::new();
-    for old in first(OLDEST, SPARED_MAX)?
-        .into_iter()
-        .chain(newest.into_iter().rev())
-    {
-        if (found.len() as u64) < most && !old.is_spared(tx)? {
-            found.push(old);
+    for job in candidates {
+        if (found.len() as u64) < max_jobs && !job.is_spared(tx)? {
+            found.push(job);
         }
     }
     Ok(found)
 }
 
-/// Finished jobs that have expired and are not spared, in lanes with numbers above `after` and up to `last`. It looks at
-/// `limit` jobs, and returns also whether there may be more.
+/// Finished jobs of these lanes that have expired and are not spared. Reads up to `limit` jobs.
 pub(crate) fn expired(
     tx: &Tx<'_>,
-    (after, last): (i64, i64),
+    lanes: LaneIdRange,
     limit: u64,
-) -> Result<(Vec<Old>, bool), StoreError> {
+) -> Result<ExpiredJobs, StoreError> {
     let of_lanes = "FROM lanes CROSS JOIN queues USING (queue) CROSS JOIN past USING (lane) \
                     WHERE lane > ?1 AND lane <= ?2 AND ns = ?3 AND expire_ms <= ?4 LIMIT ?5";
-    let all = tx.rows(
+    let candidates = tx.rows(
         &format!("{OLD_COLUMNS} {of_lanes}"),
-        (after, last, tx.ns, tx.now_ms, limit),
+        (lanes.after, lanes.last, tx.ns, tx.now_ms, limit),
         read_old,
     )?;
-    let (mut found, is_full) = (Vec::with_capacity(all.len()), all.len() as u64 >= limit);
-    for old in all {
-        if !old.is_spared(tx)? {
-            found.push(old);
-        } else if is_full {
-            // The next step must get past it.
+    let may_have_more = candidates.len() as u64 >= limit;
+
+    let mut jobs = Vec::with_capacity(candidates.len());
+    for job in candidates {
+        if !job.is_spared(tx)? {
+            jobs.push(job);
+        } else if may_have_more {
+            // Postpone the spared job's expiry, so that the next step gets past it.
             tx.exec(
                 "UPDATE past SET expire_ms = ?2 WHERE record = ?1",
-                (old.record, tx.now_ms + SPARED_FOR_MS),
+                (job.record, tx.now_ms + SPARED_FOR_MS),
             )?;
         }
     }
-    Ok((found, is_full))
+    Ok(ExpiredJobs {
+        jobs,
+        may_have_more,
+    })
 }

@@ -1,7 +1,7 @@
-//! Reads and deletes the lease of a job.
+//! Reads, recalls and deletes the lease of a job.
 
-use hourhand_store::StoreError;
 use hourhand_store::work::recovery::LostLease;
+use hourhand_store::{Lease, RecallAction, StoreError};
 
 use crate::file::tx::Tx;
 
@@ -18,6 +18,7 @@ pub(crate) struct LeaseRow {
     pub(crate) due_ms: u64,
     pub(crate) place: u64,
     pub(crate) claimed_ms: u64,
+    /// A pending request to the runner: `c` to cancel the job, `r` to release it.
     pub(crate) recall: Option<String>,
     /// As [`Waiting::anchor`](super::Waiting::anchor).
     pub(crate) anchor: i64,
@@ -57,6 +58,35 @@ impl LeaseRow {
         )
     }
 
+    /// Loads the row of `lease`; `None` if its runner no longer holds it.
+    pub(crate) fn load_matching(tx: &Tx<'_>, lease: &Lease) -> Result<Option<Self>, StoreError> {
+        Ok(Self::load(tx, lease.record)?.filter(|row| row.matches(lease)))
+    }
+
+    /// Whether this row has the session and token of `lease`.
+    pub(crate) fn matches(&self, lease: &Lease) -> bool {
+        self.session == *lease.session.0 && self.token == lease.token
+    }
+
+    /// Asks the runner to cancel the job, or to release it if it has not started. A later request
+    /// does not replace a cancel. The caller signals the runner.
+    pub(crate) fn request_recall(
+        &self,
+        tx: &Tx<'_>,
+        action: RecallAction,
+    ) -> Result<(), StoreError> {
+        let letter = match action {
+            RecallAction::Cancel => "c",
+            RecallAction::Release => "r",
+        };
+        tx.exec(
+            "UPDATE leases SET recall = ?2 WHERE record = ?1 AND ifnull(recall, '') <> 'c'",
+            (self.record, letter),
+        )
+        .map(drop)
+    }
+
+    /// Deletes the lease, and wakes the lanes that wait for its kind's concurrency limit.
     pub(crate) fn delete(&self, tx: &Tx<'_>) -> Result<(), StoreError> {
         tx.exec("DELETE FROM leases WHERE record = ?1", [self.record])?;
         if let Some(gate) = &self.gate {
@@ -77,24 +107,15 @@ impl LeaseRow {
 
     /// Converts the lease for a reclaim. `runner` is the name of the lost runner.
     pub(crate) fn lost<'a>(&self, runner: &'a str) -> LostLease<'a> {
-        let Self {
-            attempt,
-            max_attempts,
-            crashes,
-            due_ms,
-            place,
-            for_key,
-            ..
-        } = *self;
         LostLease {
-            attempt,
-            max_attempts,
-            crashes,
-            due_ms,
-            place,
+            attempt: self.attempt,
+            max_attempts: self.max_attempts,
+            crashes: self.crashes,
+            due_ms: self.due_ms,
+            place: self.place,
             runner,
             cancel: self.wants_cancel(),
-            for_key,
+            for_key: self.for_key,
         }
     }
 }

@@ -4,7 +4,10 @@ use hourhand_core::outcome::{HISTORY_FIRST, HISTORY_LAST};
 use hourhand_store::StoreError;
 use hourhand_store::history::{Event, add_event, netstring, read_event};
 
-use crate::file::tx::Tx;
+use crate::file::tx::{Tx, is_keyed_lane};
+
+/// The column `state` of a job that has not ended, whether it waits or is leased.
+pub(crate) const STATE_WAITING: &str = "w";
 
 /// The bits of the column `marks`.
 const RAN: u8 = 1;
@@ -26,7 +29,7 @@ pub(crate) struct PastRow {
     pub(crate) result: Option<Vec<u8>>,
     pub(crate) events: u32,
     pub(crate) history: Vec<u8>,
-    /// Whether a run of the job has ended, or was lost with its runner. Keys and batches go by this.
+    /// Whether a run of the job has ended, or was lost with its runner. Keys and batches use this.
     pub(crate) ran: bool,
     /// Whether one of those runs [was a start](hourhand_store::Settlement::is_start).
     pub(crate) started: bool,
@@ -34,22 +37,32 @@ pub(crate) struct PastRow {
     pub(crate) requeued: bool,
 }
 
-/// The end of a job.
+/// The columns of `past` that only a finished job has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct End {
     pub(crate) lane: i64,
     pub(crate) ended_ms: u64,
+    /// The job's size for retention.
     pub(crate) bytes: u64,
-    /// `None` is never.
+    /// When retention removes the job. `None` is never.
     pub(crate) expire_ms: Option<u64>,
+    /// When the job's id becomes free.
     pub(crate) forget_ms: u64,
+}
+
+/// The last completion in a job's history.
+pub(crate) struct LastCompletion {
+    /// In microseconds since 1970; 0 if the history has no completion.
+    pub(crate) at_us: u64,
+    /// Whether the history may have dropped a later completion.
+    pub(crate) may_be_outdated: bool,
 }
 
 impl PastRow {
     /// The past of a job without a history.
     pub(crate) fn fresh(max_attempts: u32, crashes: u32, due_ms: u64, place: u64) -> Self {
         Self {
-            state: "w".to_owned(),
+            state: STATE_WAITING.to_owned(),
             attempt: 0,
             max_attempts,
             crashes,
@@ -71,40 +84,75 @@ impl PastRow {
             "SELECT state, attempt, max_attempts, crashes, due_ms, place, session, token, lane, ended_ms, bytes, expire_ms, \
              forget_ms, result, events, history, marks FROM past WHERE record = ?1",
             [record],
-            |row| {
-                let (session, token): (Option<String>, Option<u64>) = (row.get(6)?, row.get(7)?);
-                let end = match row.get::<_, Option<i64>>(8)? {
-                    None => None,
-                    Some(lane) => Some(End {
-                        lane,
-                        ended_ms: row.get(9)?,
-                        bytes: row.get(10)?,
-                        expire_ms: row.get(11)?,
-                        forget_ms: row.get(12)?,
-                    }),
-                };
-                let marks: Option<u8> = row.get(16)?;
-                let mut past = Self {
-                    state: row.get(0)?,
-                    attempt: row.get(1)?,
-                    max_attempts: row.get(2)?,
-                    crashes: row.get(3)?,
-                    due_ms: row.get(4)?,
-                    place: row.get(5)?,
-                    settled: session.zip(token),
-                    end,
-                    result: row.get(13)?,
-                    events: row.get(14)?,
-                    history: row.get(15)?,
-                    ran: marks.is_some_and(|marks| marks & RAN > 0), started: marks.is_some_and(|marks| marks & (RAN | NO_START) == RAN),
-                    requeued: marks.is_some_and(|marks| marks & REQUEUED > 0),
-                };
-                if marks.is_none() {
-                    past.mark_by_history();
-                }
-                Ok(past)
-            },
+            Self::from_row,
         )
+    }
+
+    fn from_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
+        let session: Option<String> = row.get(6)?;
+        let token: Option<u64> = row.get(7)?;
+        let end = match row.get::<_, Option<i64>>(8)? {
+            None => None,
+            Some(lane) => Some(End {
+                lane,
+                ended_ms: row.get(9)?,
+                bytes: row.get(10)?,
+                expire_ms: row.get(11)?,
+                forget_ms: row.get(12)?,
+            }),
+        };
+        let marks: Option<u8> = row.get(16)?;
+        let has_mark = |bit: u8| marks.is_some_and(|marks| marks & bit > 0);
+
+        let mut past = Self {
+            state: row.get(0)?,
+            attempt: row.get(1)?,
+            max_attempts: row.get(2)?,
+            crashes: row.get(3)?,
+            due_ms: row.get(4)?,
+            place: row.get(5)?,
+            settled: session.zip(token),
+            end,
+            result: row.get(13)?,
+            events: row.get(14)?,
+            history: row.get(15)?,
+            ran: has_mark(RAN),
+            started: has_mark(RAN) && !has_mark(NO_START),
+            requeued: has_mark(REQUEUED),
+        };
+        if marks.is_none() {
+            past.mark_by_history();
+        }
+        Ok(past)
+    }
+
+    /// The value of the column `marks`.
+    fn marks(&self) -> u8 {
+        let mut marks = 0;
+        if self.started {
+            marks |= RAN;
+        } else if self.ran {
+            marks |= RAN | NO_START;
+        }
+        if self.requeued {
+            marks |= REQUEUED;
+        }
+        marks
+    }
+
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.state == STATE_WAITING
+    }
+
+    /// Whether the history is at its limit, and so may have dropped events from its middle.
+    pub(crate) fn is_history_full(&self) -> bool {
+        self.events as usize >= HISTORY_FIRST + HISTORY_LAST
+    }
+
+    /// The encoded events of the history, the oldest first.
+    pub(crate) fn raw_events(&self) -> impl Iterator<Item = &[u8]> {
+        let mut unread = &self.history[..];
+        std::iter::from_fn(move || netstring(&mut unread))
     }
 
     /// Writes the row, replacing any existing one.
@@ -115,18 +163,11 @@ impl PastRow {
 
     /// Writes a job's first row in `past`. A plain insert is cheaper: SQLite copies pages for a statement that replaces rows.
     pub(crate) fn insert(&self, tx: &Tx<'_>, record: u64) -> Result<(), StoreError> {
-        let (session, token) = self
-            .settled
-            .as_ref()
-            .map(|(session, token)| (session, token))
-            .unzip();
+        let session = self.settled.as_ref().map(|(session, _)| session);
+        let token = self.settled.as_ref().map(|(_, token)| token);
         let end = self.end.as_ref();
-        let of_runs = if self.started {
-            RAN
-        } else {
-            u8::from(self.ran) * (RAN | NO_START)
-        };
-        let marks = of_runs + u8::from(self.requeued) * REQUEUED;
+        let marks = self.marks();
+
         tx.exec(
             "INSERT INTO past (record, state, attempt, max_attempts, crashes, due_ms, place, session, token, lane, \
              ended_ms, bytes, expire_ms, forget_ms, result, events, history, marks) \
@@ -152,8 +193,9 @@ impl PastRow {
                 marks,
             ],
         )?;
+
         let Some(end) = end else { return Ok(()) };
-        if end.lane < 0 {
+        if is_keyed_lane(end.lane) {
             tx.note_gates();
             tx.exec(
                 "INSERT INTO ended_jobs VALUES (?1, ?2, ?3)",
@@ -174,19 +216,18 @@ impl PastRow {
                 None => {}
             }
         }
-        (self.history, self.ran) = (history, self.started);
+
+        self.history = history;
+        self.ran = self.started;
     }
 
-    /// The time of the last completion in the history, in microseconds since 1970; 0 if it has none. Also whether the
-    /// history may have dropped a later one.
-    pub(crate) fn last_completion(&self) -> (u64, bool) {
-        let mut rest = &self.history[..];
-        let (mut last_us, mut may_be_dropped) =
-            (0, self.events as usize >= HISTORY_FIRST + HISTORY_LAST);
-        for (index, event) in std::iter::from_fn(|| netstring(&mut rest))
-            .map(read_event)
-            .enumerate()
-        {
+    pub(crate) fn last_completion(&self) -> LastCompletion {
+        let mut last = LastCompletion {
+            at_us: 0,
+            may_be_outdated: self.is_history_full(),
+        };
+
+        for (index, event) in self.raw_events().map(read_event).enumerate() {
             if let Some(Event::Run {
                 outcome,
                 started_us,
@@ -195,37 +236,46 @@ impl PastRow {
             }) = event
                 && outcome == "completed"
             {
-                last_us = started_us.saturating_add(duration_us).max(last_us);
-                may_be_dropped &= index < HISTORY_FIRST;
+                last.at_us = last.at_us.max(started_us.saturating_add(duration_us));
+                // A full history drops the events right after its first ones.
+                last.may_be_outdated &= index < HISTORY_FIRST;
             }
         }
-        (last_us, may_be_dropped)
+        last
     }
 
-    fn mark(&mut self, word: &str) {
-        self.started |= word == "reclaimed";
-        self.requeued |= word == "requeued";
+    fn mark(&mut self, event_name: &str) {
+        self.started |= event_name == "reclaimed";
+        self.requeued |= event_name == "requeued";
     }
 
     /// Adds an event in the form of runner/crates/store/src/history.rs.
     pub(crate) fn add(&mut self, event: &str) {
-        self.ran |= self.started || event.starts_with('R');
+        let is_run = event.starts_with('R');
+        self.ran |= self.started || is_run;
         add_event(&mut self.history, &mut self.events, event);
     }
 
+    /// Adds an event that has neither a runner nor a failure reason, such as an operator's action.
+    pub(crate) fn note(&mut self, tx: &Tx<'_>, event_name: &str, message: &str) {
+        self.append_runner_event(tx, event_name, "", "", message);
+    }
+
     /// Adds an event other than a run.
-    pub(crate) fn note(
+    pub(crate) fn append_runner_event(
         &mut self,
         tx: &Tx<'_>,
-        word: &str,
+        event_name: &str,
         runner: &str,
         reason: &str,
         message: &str,
     ) {
-        self.mark(word);
-        let (attempt, now_us) = (self.attempt, tx.now_us);
+        self.mark(event_name);
+
+        let attempt = self.attempt;
+        let now_us = tx.now_us;
         self.add(&format!(
-            "E{attempt}\u{1f}{now_us}\u{1f}{word}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"
+            "E{attempt}\u{1f}{now_us}\u{1f}{event_name}\u{1f}{runner}\u{1f}{reason}\u{1f}{message}"
         ));
     }
 }

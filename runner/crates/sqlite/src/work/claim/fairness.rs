@@ -5,95 +5,92 @@ use std::collections::HashMap;
 use hourhand_store::StoreError;
 
 use super::{Entry, Kind, Open};
-use crate::file::tx::Tx;
+use crate::file::tx::{Tx, is_keyed_lane};
 use crate::tables::fair_share::{in_turns, share_out};
 use crate::tables::gates::KindGate;
 
-/// The entries that were taken from a lane, and from its lane for keys.
-#[derive(Default)]
-struct Reading {
-    taken: Vec<Entry>,
+/// The due times later than `after_ms`, up to and including `until_ms`.
+#[derive(Clone, Copy)]
+pub(super) struct DueTimeRange {
+    pub(super) after_ms: i64,
+    pub(super) until_ms: i64,
 }
 
-/// Adds up to `want` entries from one part of all lanes, shared fairly. They are due later than `after`, and no later
-/// than `to`. Returns their number.
+impl DueTimeRange {
+    /// Only the range of the jobs to prefetch has a lower bound.
+    fn is_prefetch(self) -> bool {
+        self.after_ms > i64::MIN
+    }
+}
+
+/// Adds up to `limit` entries from one part of all lanes to `candidates`, shared fairly. Returns
+/// their number.
 pub(super) fn fair(
     tx: &Tx<'_>,
-    open: &[Open],
+    lanes: &[Open],
     kinds: &mut [Kind],
     part: u8,
-    (after, to): (i64, i64),
-    want: usize,
-    entries: &mut Vec<Entry>,
+    range: DueTimeRange,
+    limit: usize,
+    candidates: &mut Vec<Entry>,
 ) -> Result<usize, StoreError> {
-    // Whether each lane may have entries in this time range.
-    let may_have = |lane: &Open| {
-        let kind = &kinds[lane.kind];
-        // Rate-limited jobs are not prefetched: the claim counts as their start.
-        let has_rate = |gate: &KindGate| {
-            gate.limits.kind.rate.is_some() || lane.lane < 0 && gate.limits.key.rate.is_some()
-        };
-        let waits = after > i64::MIN && kind.gate.as_ref().is_some_and(has_rate);
-        !waits
-            && kind.room > 0
-            && lane.heads[usize::from(part) - 1].is_some_and(|head| head as i64 <= to)
+    let is_eligible = lanes
+        .iter()
+        .map(|lane| may_have_candidates(lane, &kinds[lane.kind], part, range))
+        .collect();
+    let reader = ClaimCandidateReader {
+        tx,
+        lanes,
+        part,
+        range,
+        is_eligible,
     };
-    let may_have: Vec<bool> = open.iter().map(may_have).collect();
-    let parts = |of: usize| {
-        [Some(of), open[of].with_keys]
-            .into_iter()
-            .flatten()
-            .filter(|of| may_have[*of])
+    let due_kinds = reader.group_lanes_by_kind(kinds);
+
+    let mut taken_by_lane: HashMap<usize, Vec<Entry>> = HashMap::new();
+    let mut take_from_lane = |lane_index: &mut usize, quota: usize| {
+        let taken = taken_by_lane.entry(*lane_index).or_default();
+        reader.take_next(*lane_index, quota, taken)
     };
-    // The kinds in the order of the request, each with such lanes.
-    let mut busy: Vec<Busy> = Vec::new();
-    for (of, lane) in open.iter().enumerate() {
-        if lane.is_part || parts(of).next().is_none() {
-            continue;
-        }
-        match busy.iter_mut().find(|busy| busy.kind == lane.kind) {
-            Some(busy) => busy.lanes.push(of),
-            None => busy.push(Busy {
-                kind: lane.kind,
-                weight: kinds[lane.kind].weight,
-                lanes: vec![of],
-            }),
-        }
-    }
-    let mut read: HashMap<usize, Reading> = HashMap::new();
-    let mut sharing = busy.clone();
-    let got = share_out(&mut sharing, want, |busy| busy.weight, &mut |busy, ask| {
-        let room = &mut kinds[busy.kind].room;
-        let taken = share_out(
-            &mut busy.lanes,
-            ask.min(*room),
-            |_| 1,
-            &mut |of: &mut usize, ask| {
-                let reading = read.entry(*of).or_default();
-                let mut found = Vec::new();
-                for of in parts(*of) {
-                    found.extend(reading.next(tx, (of, open[of].lane), part, (after, to), ask)?);
-                }
-                found.sort_by_key(|entry| (entry.at_ms, entry.place));
-                found.truncate(ask);
-                let got = found.len();
-                reading.taken.extend(found);
-                Ok(got)
-            },
-        )?;
-        *room -= taken;
+    let mut take_from_kind = |kind: &mut Busy, quota: usize| {
+        let remaining = &mut kinds[kind.kind].room;
+        let quota = quota.min(*remaining);
+        let taken = share_out(&mut kind.lanes, quota, |_| 1, &mut take_from_lane)?;
+        *remaining -= taken;
         Ok(taken)
-    })?;
-    let turns = busy.into_iter().map(|busy| {
-        let lanes = busy
+    };
+    let total = share_out(
+        &mut due_kinds.clone(),
+        limit,
+        |kind| kind.weight,
+        &mut take_from_kind,
+    )?;
+
+    // Interleave the lanes of each kind equally, and then the kinds by weight.
+    let taken_by_kind = due_kinds.into_iter().map(|kind| {
+        let lists = kind
             .lanes
             .iter()
-            .filter_map(|of| read.remove(of))
-            .map(|reading| (1, reading.taken));
-        (busy.weight, in_turns(lanes.collect()))
+            .filter_map(|lane_index| taken_by_lane.remove(lane_index))
+            .map(|taken| (1, taken));
+        (kind.weight, in_turns(lists.collect()))
     });
-    entries.extend(in_turns(turns.collect()));
-    Ok(got)
+    candidates.extend(in_turns(taken_by_kind.collect()));
+    Ok(total)
+}
+
+/// Whether a part of a lane may have entries in `range` that the claim may take.
+fn may_have_candidates(lane: &Open, kind: &Kind, part: u8, range: DueTimeRange) -> bool {
+    // Rate-limited jobs are not prefetched: the claim counts as their start.
+    let has_rate = |KindGate { limits, .. }: &KindGate| {
+        limits.kind.rate.is_some() || (is_keyed_lane(lane.lane) && limits.key.rate.is_some())
+    };
+    if range.is_prefetch() && kind.gate.as_ref().is_some_and(has_rate) {
+        return false;
+    }
+
+    let first_ms = lane.heads[usize::from(part) - 1];
+    kind.room > 0 && first_ms.is_some_and(|ms| ms as i64 <= range.until_ms)
 }
 
 /// A kind with its lanes that may have entries in the wanted time range.
@@ -104,45 +101,106 @@ struct Busy {
     lanes: Vec<usize>,
 }
 
-impl Reading {
-    /// The next entries of one lane, by its index in `open` and its row id.
-    fn next(
+/// Reads the entries in one part and time range of a claim's lanes.
+struct ClaimCandidateReader<'a> {
+    tx: &'a Tx<'a>,
+    lanes: &'a [Open],
+    part: u8,
+    range: DueTimeRange,
+    /// For each lane, whether it may have such entries.
+    is_eligible: Vec<bool>,
+}
+
+impl ClaimCandidateReader<'_> {
+    /// The indexes of a lane and of its merged lane for keys, as far as they may have entries.
+    fn eligible_sources(&self, lane_index: usize) -> impl Iterator<Item = usize> {
+        std::iter::once(lane_index)
+            .chain(self.lanes[lane_index].with_keys)
+            .filter(|index| self.is_eligible[*index])
+    }
+
+    /// The kinds in the order of the request, each with its lanes that may have entries.
+    fn group_lanes_by_kind(&self, kinds: &[Kind]) -> Vec<Busy> {
+        let mut groups: Vec<Busy> = Vec::new();
+        for (lane_index, lane) in self.lanes.iter().enumerate() {
+            if lane.is_part || self.eligible_sources(lane_index).next().is_none() {
+                continue;
+            }
+
+            match groups.iter_mut().find(|group| group.kind == lane.kind) {
+                Some(group) => group.lanes.push(lane_index),
+                None => groups.push(Busy {
+                    kind: lane.kind,
+                    weight: kinds[lane.kind].weight,
+                    lanes: vec![lane_index],
+                }),
+            }
+        }
+        groups
+    }
+
+    /// Appends up to `limit` further entries of a lane and of its lane for keys to `taken`, the
+    /// earliest first. Returns their number.
+    fn take_next(
         &self,
-        tx: &Tx<'_>,
-        (of, lane): (usize, i64),
-        part: u8,
-        (after, to): (i64, i64),
-        ask: usize,
+        lane_index: usize,
+        limit: usize,
+        taken: &mut Vec<Entry>,
+    ) -> Result<usize, StoreError> {
+        let mut found = Vec::new();
+        for source in self.eligible_sources(lane_index) {
+            found.extend(self.read_after(source, taken.last(), limit)?);
+        }
+        found.sort_by_key(|entry| (entry.at_ms, entry.place));
+        found.truncate(limit);
+
+        let count = found.len();
+        taken.extend(found);
+        Ok(count)
+    }
+
+    /// Reads up to `limit` entries of one lane that come after `last`.
+    fn read_after(
+        &self,
+        lane_index: usize,
+        last: Option<&Entry>,
+        limit: usize,
     ) -> Result<Vec<Entry>, StoreError> {
-        let (due, place) = match self.taken.last() {
+        let Self { part, range, .. } = *self;
+        let lane = self.lanes[lane_index].lane;
+        let (after_ms, after_place) = match last {
             Some(last) => (last.at_ms, last.place as i64),
-            // After everything that is due at `after`.
-            None => (after, i64::MAX),
+            // After every entry with that due time.
+            None => (range.after_ms, i64::MAX),
         };
-        let of_lane = "SELECT due_ms, place, anchor, record, attempt, crashes, due_ms, NULL FROM waiting \
+
+        let ordinary_sql = "SELECT due_ms, place, anchor, record, attempt, crashes, due_ms, NULL FROM waiting \
              WHERE lane = ?1 AND part = ?2 AND (due_ms, place) > (?3, ?4) AND due_ms <= ?5 \
              ORDER BY due_ms, place LIMIT ?6";
-        let of_keys = "SELECT o.due_ms, o.place, anchor, o.record, attempt, crashes, at_ms, gate FROM openings AS o \
+        let keyed_sql = "SELECT o.due_ms, o.place, anchor, o.record, attempt, crashes, at_ms, gate FROM openings AS o \
              JOIN waiting AS w ON w.lane = o.lane AND w.part = o.part AND w.due_ms = o.due_ms AND w.place = o.place \
              WHERE o.lane = ?1 AND o.part = ?2 AND (at_ms, o.place) > (?3, ?4) AND at_ms <= ?5 \
              ORDER BY at_ms, o.place LIMIT ?6";
-        tx.rows(
-            if lane < 0 { of_keys } else { of_lane },
-            (lane, part, due, place, to, ask),
-            |row| {
-                Ok(Entry {
-                    of,
-                    part,
-                    due_ms: row.get(0)?,
-                    place: row.get(1)?,
-                    anchor: row.get(2)?,
-                    record: row.get::<_, i64>(3)? as u64,
-                    attempt: row.get(4)?,
-                    crashes: row.get(5)?,
-                    at_ms: row.get(6)?,
-                    gate: row.get(7)?,
-                })
-            },
-        )
+        let sql = if is_keyed_lane(lane) {
+            keyed_sql
+        } else {
+            ordinary_sql
+        };
+
+        let params = (lane, part, after_ms, after_place, range.until_ms, limit);
+        self.tx.rows(sql, params, |row| {
+            Ok(Entry {
+                of: lane_index,
+                part,
+                due_ms: row.get(0)?,
+                place: row.get(1)?,
+                anchor: row.get(2)?,
+                record: row.get::<_, i64>(3)? as u64,
+                attempt: row.get(4)?,
+                crashes: row.get(5)?,
+                at_ms: row.get(6)?,
+                gate: row.get(7)?,
+            })
+        })
     }
 }
