@@ -1,7 +1,7 @@
 //! The shared connection to Redis.
 //!
-//! It is opened at its first use, and again after a failure. Every call has a deadline, which is extended while data is
-//! being transferred (`traffic`).
+//! It is opened at its first use, and again after a failure. Every call has a deadline, which is
+//! extended while data is being transferred (`traffic`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -40,7 +40,7 @@ pub(crate) mod stream;
 pub(crate) mod traffic;
 pub(crate) mod url;
 
-pub(super) use calls::{KEYS_MAX, Repeat};
+pub(super) use calls::{KEYS_MAX, NO_ARGUMENTS, Repeat};
 use lone::Lone;
 pub(super) use lone::OnceCall;
 
@@ -63,10 +63,19 @@ pub(super) struct Opened {
     pub(super) server: Option<String>,
 }
 
+/// A handle to the shared connection, for one call.
+pub(super) struct ConnectionHandle {
+    /// Counts up with each reconnect. See [`SharedConnection::forget`].
+    number: u64,
+    connection: MultiplexedConnection,
+    traffic: Arc<Traffic>,
+}
+
 /// One connection, shared by all callers.
 pub(super) struct SharedConnection {
     target: Target,
-    place: String,
+    /// The URL without user and password, for messages.
+    label: String,
     keys: Arc<Keys>,
     call_timeout: Duration,
     connect_timeout: Duration,
@@ -75,14 +84,15 @@ pub(super) struct SharedConnection {
     lone: Arc<Lone>,
     /// Notifies watchers of each reconnect, with the new connection's number.
     renewals: watch::Sender<u64>,
-    /// The other connection's value of `renewals` at the last call of `follow`.
+    /// The other connection's number at the last call of [`Self::follow`].
     followed: AtomicU64,
     /// Connections up to this number may be dead: a caller gave up waiting on one.
     doubted: AtomicU64,
     /// The traffic of the newest connection, or of the one that is being opened.
     newest: parking_lot::Mutex<Arc<Traffic>>,
-    /// Whether this connection logs a change of the primary. Only one of a store's connections does.
-    tells: bool,
+    /// Whether this connection logs a change of the primary. Only one of a store's connections
+    /// does.
+    logs_failovers: bool,
 }
 
 /// The live connection and its number. A caller that saw an old one fail must not drop a newer one.
@@ -96,87 +106,86 @@ struct Live {
     asked: Option<Monotonic>,
 }
 
-/// While there are calls, a sentinel is asked for the primary this often. After a failover, the old primary accepts
-/// writes for some seconds more, and loses them when it becomes a replica.
+/// While there are calls, a sentinel is asked for the primary this often. After a failover, the old
+/// primary accepts writes for some seconds more, and loses them when it becomes a replica.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 impl SharedConnection {
-    /// Does not connect. `place` is the URL without user and password, for messages. Calls work on `keys`. If `tells` is
-    /// set, this connection logs a change of the primary.
+    /// Does not connect. `label` is the URL without user and password, for messages.
     pub(super) fn new(
         target: Target,
-        place: String,
+        label: String,
         keys: Arc<Keys>,
         call_timeout: Duration,
         connect_timeout: Duration,
-        tells: bool,
+        logs_failovers: bool,
     ) -> Self {
-        let (live, renewals) = (Arc::default(), watch::Sender::new(0));
         Self {
             target,
-            place,
+            label,
             keys,
             call_timeout,
             connect_timeout,
-            live,
+            live: Arc::default(),
             lone: Arc::default(),
-            renewals,
+            renewals: watch::Sender::new(0),
             followed: AtomicU64::new(0),
             doubted: AtomicU64::new(0),
             newest: parking_lot::Mutex::default(),
-            tells,
+            logs_failovers,
         }
     }
 
-    /// The time until which the server counts as alive, if it may take `silence` to reply.
-    pub(super) fn alive_until(&self, silence: Duration) -> Monotonic {
+    /// The time until which the server counts as alive, if it may take `max_silence` to reply.
+    pub(super) fn alive_until(&self, max_silence: Duration) -> Monotonic {
         let newest = Arc::clone(&self.newest.lock());
-        newest.alive_until(silence)
+        newest.alive_until(max_silence)
     }
 
-    pub(super) fn place(&self) -> &str {
-        &self.place
+    pub(super) fn label(&self) -> &str {
+        &self.label
     }
 
     pub(super) fn has_sentinels(&self) -> bool {
         matches!(&self.target, Target::Found(finder) if finder.may_be_behind())
     }
 
-    /// Changes after each reconnect. The server may be another one then, so separate connections should reconnect too.
+    /// Changes after each reconnect. The server may be another one then, so separate connections
+    /// should reconnect too.
     pub(super) fn renewals(&self) -> watch::Receiver<u64> {
         self.renewals.subscribe()
     }
 
-    /// Drops this connection if the `other` connection to the same store has `failed`, or has reconnected since the last
-    /// call. This connection is then probably dead, or leads to the wrong server. Does not wait.
+    /// Drops this connection if the `other` connection to the same store has `failed`, or has
+    /// reconnected since the last call. This connection is then probably dead, or leads to the
+    /// wrong server. Does not wait.
     pub(super) fn follow(&self, other: &Self, failed: bool) {
-        let renewed = *other.renewals.borrow();
-        if self.followed.swap(renewed, Relaxed) != renewed || failed {
+        let other_number = *other.renewals.borrow();
+        let has_reconnected = self.followed.swap(other_number, Relaxed) != other_number;
+
+        if has_reconnected || failed {
             self.let_go();
         }
     }
 
     /// Drops the connection, so that the next call reconnects. Does nothing if its lock is held.
     pub(super) fn let_go(&self) {
-        if let Ok(mut live) = self.live.try_lock() {
-            live.connection = None;
+        if let Ok(mut state) = self.live.try_lock() {
+            state.connection = None;
         }
     }
 
     /// A second connection with the same settings.
     pub(super) fn beside(&self) -> Self {
-        let (target, place, keys) = (
-            self.target.clone(),
-            self.place.clone(),
-            Arc::clone(&self.keys),
-        );
+        let logs_failovers = false;
+
         Self::new(
-            target,
-            place,
-            keys,
+            self.target.clone(),
+            self.label.clone(),
+            Arc::clone(&self.keys),
             self.call_timeout,
             self.connect_timeout,
-            false,
+            logs_failovers,
         )
     }
 
@@ -208,41 +217,53 @@ impl SharedConnection {
         self.connect_timeout
     }
 
-    async fn connection(
-        &self,
-        deadline: Monotonic,
-    ) -> Result<(u64, MultiplexedConnection, Arc<Traffic>), StoreError> {
-        // Fast path: the connection nearly always exists, and this is much cheaper than preparing an attempt to connect.
-        if let Ok(mut live) = self.live.try_lock()
-            && let Some(usable) = self.usable(&mut live)
+    async fn connection(&self, deadline: Monotonic) -> Result<ConnectionHandle, StoreError> {
+        // Fast path: the connection nearly always exists, and this is much cheaper than preparing
+        // an attempt to connect.
+        if let Ok(mut state) = self.live.try_lock()
+            && let Some(usable) = self.usable(&mut state)
         {
             return Ok(usable);
         }
-        let patience = left(deadline).min(self.connect_timeout);
-        let opening = async {
-            let mut live = self.live.lock().await;
-            if let Some(usable) = self.usable(&mut live) {
+
+        let time_limit = left(deadline).min(self.connect_timeout);
+        let connecting = async {
+            let mut state = self.live.lock().await;
+            if let Some(usable) = self.usable(&mut state) {
                 return Ok(usable);
             }
+
             let opened = self.open().await?;
             *self.newest.lock() = Arc::clone(&opened.traffic);
-            live.take(&opened, self.tells.then_some(&self.place));
-            if live.number > 1 {
-                self.renewals.send_replace(live.number);
+            state.take(&opened, self.logs_failovers.then_some(&self.label));
+
+            if state.number > 1 {
+                self.renewals.send_replace(state.number);
             }
-            Ok((live.number, opened.connection, opened.traffic))
+            Ok(ConnectionHandle {
+                number: state.number,
+                connection: opened.connection,
+                traffic: opened.traffic,
+            })
         };
-        self.within(patience, Box::pin(opening)).await
+
+        self.within(time_limit, Box::pin(connecting)).await
     }
 
-    /// The live connection with its number, unless it may be dead.
-    fn usable(&self, live: &mut Live) -> Option<(u64, MultiplexedConnection, Arc<Traffic>)> {
-        if live.number <= self.doubted.load(Relaxed) {
+    /// The open connection, unless it may be dead.
+    fn usable(&self, state: &mut Live) -> Option<ConnectionHandle> {
+        if state.number <= self.doubted.load(Relaxed) {
             return None;
         }
-        let (connection, traffic) = live.connection.clone()?;
-        self.look_around(live);
-        Some((live.number, connection, traffic))
+
+        let (connection, traffic) = state.connection.clone()?;
+        self.look_around(state);
+
+        Some(ConnectionHandle {
+            number: state.number,
+            connection,
+            traffic,
+        })
     }
 
     /// A separate connection for the caller. It does not reconnect.
@@ -254,16 +275,16 @@ impl SharedConnection {
 
     async fn within<T>(
         &self,
-        patience: Duration,
-        opening: impl Future<Output = Result<T, StoreError>>,
+        time_limit: Duration,
+        connecting: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let opened = in_time(
-            monotonic() + patience,
-            || self.alive_until(patience),
-            opening,
-        )
-        .await;
-        opened.unwrap_or_else(|| Err(self.no_connection(patience)))
+        let deadline = monotonic() + time_limit;
+        let alive_until = || self.alive_until(time_limit);
+
+        match in_time(deadline, alive_until, connecting).await {
+            Some(result) => result,
+            None => Err(self.no_connection(time_limit)),
+        }
     }
 
     /// Runs a call on a separate connection, with the usual call timeout.
@@ -272,31 +293,32 @@ impl SharedConnection {
         call: impl Future<Output = Result<T, RedisError>>,
     ) -> Result<T, StoreError> {
         match timeout(self.call_timeout, call).await {
-            Ok(done) => done.map_err(|error| store_error(&error, &self.place)),
+            Ok(result) => result.map_err(|error| store_error(&error, &self.label)),
             Err(_) => Err(self.no_answer()),
         }
     }
 
-    /// Periodically asks a sentinel whether the primary has changed, and drops the connection if so. The check runs in the
-    /// background, so no call waits for it.
-    fn look_around(&self, live: &mut Live) {
-        let (Target::Found(finder), Some(server)) = (&self.target, &live.server) else {
+    /// Periodically asks a sentinel whether the primary has changed, and drops the connection if
+    /// so. The check runs in the background, so no call waits for it.
+    fn look_around(&self, state: &mut Live) {
+        let (Target::Found(finder), Some(server)) = (&self.target, &state.server) else {
             return;
         };
+
         let now = monotonic();
-        if !finder.may_be_behind()
-            || live
-                .asked
-                .is_some_and(|asked| now.duration_since(asked) < ASK_EVERY)
-        {
+        let is_recent = |checked_at| now.duration_since(checked_at) < ASK_EVERY;
+        if !finder.may_be_behind() || state.asked.is_some_and(is_recent) {
             return;
         }
-        live.asked = Some(now);
-        let (number, server) = (live.number, server.clone());
-        let (finder, live) = (Arc::clone(finder), Arc::clone(&self.live));
+        state.asked = Some(now);
+
+        let number = state.number;
+        let server = server.clone();
+        let finder = Arc::clone(finder);
+        let state = Arc::clone(&self.live);
         tokio::spawn(async move {
             if finder.name_another_than(&server).await {
-                live.lock().await.forget(number);
+                state.lock().await.forget(number);
             }
         });
     }
@@ -304,12 +326,13 @@ impl SharedConnection {
     /// Boxed, which keeps the futures of all calls small, and quick to compile.
     fn open(&self) -> BoxFuture<'_, Result<Opened, StoreError>> {
         Box::pin(async move {
-            let opening = Arc::<Traffic>::default();
-            *self.newest.lock() = Arc::clone(&opening);
+            let connect_traffic = Arc::<Traffic>::default();
+            *self.newest.lock() = Arc::clone(&connect_traffic);
+
             match &self.target {
                 Target::One(address) => {
                     let (connection, traffic) =
-                        dial(address, &self.keys, &self.place, &opening).await?;
+                        dial(address, &self.keys, &self.label, &connect_traffic).await?;
                     Ok(Opened {
                         connection,
                         traffic,
@@ -319,7 +342,12 @@ impl SharedConnection {
                 }
                 Target::Found(finder) => {
                     finder
-                        .open(&self.keys, &self.place, self.connect_timeout, &opening)
+                        .open(
+                            &self.keys,
+                            &self.label,
+                            self.connect_timeout,
+                            &connect_traffic,
+                        )
                         .await
                 }
             }
@@ -334,36 +362,41 @@ impl SharedConnection {
     fn no_answer(&self) -> StoreError {
         StoreError::Unreachable(format!(
             "no answer from {} within {} s: the server or the network may be overloaded",
-            self.place,
+            self.label,
             self.call_timeout.as_secs_f32()
         ))
     }
 
     /// The error for a connect timeout. Nothing was sent to the store, so the call had no effect.
-    fn no_connection(&self, patience: Duration) -> StoreError {
-        let (place, seconds) = (&self.place, patience.as_secs_f32().ceil());
-        StoreError::NotReady(if !self.newest.lock().is_connected() {
+    fn no_connection(&self, time_limit: Duration) -> StoreError {
+        let label = &self.label;
+        let seconds = time_limit.as_secs_f32().ceil();
+        let was_accepted = self.newest.lock().is_connected();
+
+        let message = if !was_accepted {
             format!(
-                "no connection to {place} within {seconds} s: look at host and port in the store's URL, and whether a firewall \
+                "no connection to {label} within {seconds} s: look at host and port in the store's URL, and whether a firewall \
                  is in the way"
             )
-        } else if place.starts_with("rediss") {
-            // A Redis without TLS may read the TLS hello as an incomplete command, and wait for the rest.
+        } else if label.starts_with("rediss") {
+            // A Redis without TLS may read the TLS hello as an incomplete command, and wait for the
+            // rest.
             format!(
-                "{place} accepts connections, but has not answered within {seconds} s: it is overloaded, or has no TLS. If it has \
+                "{label} accepts connections, but has not answered within {seconds} s: it is overloaded, or has no TLS. If it has \
                  none, begin its URL with redis instead of rediss"
             )
         } else {
             format!(
-                "{place} accepts connections, but has not answered within {seconds} s: it is overloaded, stopped, or no Redis \
+                "{label} accepts connections, but has not answered within {seconds} s: it is overloaded, stopped, or no Redis \
                  server"
             )
-        })
+        };
+        StoreError::NotReady(message)
     }
 }
 
-/// A drop guard for a call in flight. It is dropped only if the caller cancels the call, after a timeout of its own. The
-/// connection may then be dead, and this is the only sign of it.
+/// A drop guard for a call in flight. It is dropped only if the caller cancels the call, after a
+/// timeout of its own. The connection may then be dead, and this is the only sign of it.
 pub(super) struct Unanswered<'a> {
     doubted: &'a AtomicU64,
     number: u64,
@@ -383,15 +416,17 @@ impl Drop for Unanswered<'_> {
 }
 
 impl Live {
-    /// Stores a new connection. Logs a change of the primary if `place` is given.
-    fn take(&mut self, opened: &Opened, place: Option<&String>) {
+    /// Stores a new connection. Logs a change of the primary if `label` is given.
+    fn take(&mut self, opened: &Opened, label: Option<&String>) {
         self.number += 1;
         self.connection = Some((opened.connection.clone(), Arc::clone(&opened.traffic)));
-        if let (Some(from), Some(to), Some(place)) = (&self.server, &opened.server, place)
+
+        if let (Some(from), Some(to), Some(label)) = (&self.server, &opened.server, label)
             && from != to
         {
-            tracing::info!(store = place, from, to, "the primary has changed");
+            tracing::info!(store = label, from, to, "the primary has changed");
         }
+
         self.server.clone_from(&opened.server);
         self.asked = Some(monotonic());
     }

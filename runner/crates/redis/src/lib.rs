@@ -1,8 +1,8 @@
-//! The Redis store. Every operation of [`Store`] is one Lua script (lua/), so it is atomic. The Rust side builds the
-//! arguments and parses the replies.
+//! The Redis store. Every operation of [`Store`] is one Lua script (lua/), so it is atomic. The
+//! Rust side builds the arguments and parses the replies.
 //!
-//! Only this module and those below it name a Redis key. `connection` holds the connection, `scripts` the embedded
-//! scripts, `keys` the layout, `record` the parser of jobs.
+//! Only this module and those below it name a Redis key. `connection` holds the connection,
+//! `scripts` the embedded scripts, `keys` the layout, `record` the parser of jobs.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -23,14 +23,16 @@ use self::connection::url::Hosts;
 #[doc(hidden)]
 pub use self::connection::url::RedisUrl;
 use self::connection::{Repeat, SharedConnection, Target};
-use self::format::keys::Keys;
+use self::format::keys::{Keys, RANDOM_TOKEN_LEN, ServerMode};
 #[doc(hidden)]
 pub use self::format::record::{Raw, read_view};
 use self::format::reply::text;
-use self::format::scripts::Scripts;
+use self::format::scripts::LuaScripts;
 pub use self::format::scripts::{ScriptEdit, script_texts};
+use self::format::with_keys::LanesWithKeys;
 use self::shards::Guard;
 pub use self::shards::{ClusterStore, SHARDS_MAX, ShardSeen, Sharding};
+use self::work::prune;
 
 mod connection;
 mod format;
@@ -40,9 +42,6 @@ mod records;
 mod shards;
 mod work;
 
-use self::format::with_keys::LanesWithKeys;
-use self::work::prune;
-
 /// Settings of a [`RedisStore`].
 #[derive(Debug, Clone)]
 pub struct RedisOptions {
@@ -50,17 +49,20 @@ pub struct RedisOptions {
     pub call_timeout: Duration,
     /// Timeout of one attempt to connect.
     pub connect_timeout: Duration,
-    /// Time limit of the doctor's scan for Hourhand's keys, which also passes over the keys of other programs.
+    /// Time limit of the doctor's scan for Hourhand's keys, which also passes over the keys of
+    /// other programs.
     #[doc(hidden)]
     pub names_within: Duration,
     /// An enqueue is acknowledged once this many replicas have it; 0 waits for none.
     pub wait_replicas: u32,
-    /// How long the jobs that this program finishes keep their ids, and the total size limit of remembered ids, in bytes.
+    /// How long the jobs that this program finishes keep their ids, and the total size limit of
+    /// remembered ids, in bytes.
     pub id_memory: IdMemory,
-    /// How long a runner may miss heartbeats before other runners reclaim its jobs. It is sent with each heartbeat. With
-    /// `None`, they wait for a minute.
+    /// How long a runner may miss heartbeats before other runners reclaim its jobs. It is sent with
+    /// each heartbeat. With `None`, they wait for a minute.
     pub lease: Option<Duration>,
-    /// Whether this program has another store for the same jobs. That store logs failovers, so this one doesn't.
+    /// Whether this program has another store for the same jobs. That store logs failovers, so this
+    /// one doesn't.
     #[doc(hidden)]
     pub is_second: bool,
     /// Faults to put into the scripts, for tests/mutants.
@@ -69,7 +71,8 @@ pub struct RedisOptions {
 }
 
 impl Default for RedisOptions {
-    /// 5 s per call, 3 s to connect, no wait for replicas, and the default limits for remembered ids.
+    /// 5 s per call, 3 s to connect, no wait for replicas, and the default limits for remembered
+    /// ids.
     fn default() -> Self {
         Self {
             call_timeout: Duration::from_secs(5),
@@ -88,26 +91,28 @@ impl Default for RedisOptions {
 #[derive(Clone)]
 pub struct RedisStore {
     connection: Arc<SharedConnection>,
-    /// A second connection for heartbeats and the list of leases, so that they never queue behind large payloads.
+    /// A second connection for heartbeats and the list of leases, so that they never queue behind
+    /// large payloads.
     heartbeats: Arc<SharedConnection>,
     /// The connection for enqueues that wait for replicas.
     replicas: Option<Arc<Replicas>>,
     keys: Arc<Keys>,
-    scripts: Arc<Scripts>,
+    scripts: Arc<LuaScripts>,
     namespace: Name,
     /// Time limit of the doctor's scan of the whole database.
     names_within: Duration,
     id_memory: IdMemory,
     lease: Option<Duration>,
     with_keys: Arc<LanesWithKeys>,
-    /// In a cluster: lets the scripts that create jobs check first that this is still the right shard.
+    /// In a cluster: lets the scripts that create jobs check first that this is still the right
+    /// shard.
     guard: Option<Arc<Guard>>,
     /// Whether each claim publishes the next due times of its lanes to all runners.
     tells_heads: Arc<AtomicBool>,
     /// Progress of the current round of pruning.
     prune_round: Arc<tokio::sync::Mutex<prune::Round>>,
     /// When the journals were last pruned.
-    journals_pruned: Arc<parking_lot::Mutex<Option<hourhand_core::clock::Monotonic>>>,
+    journals_pruned: Arc<parking_lot::Mutex<Option<Monotonic>>>,
 }
 
 /// Checks whether [`RedisStore::connect`] accepts this URL. Does not connect.
@@ -118,16 +123,18 @@ pub fn check_url(url: &str) -> Result<(), &'static str> {
     Hosts::read(url).map(drop)
 }
 
-fn load_scripts(options: &RedisOptions) -> Result<Scripts, StoreError> {
-    Scripts::load(&options.script_edits)
+fn load_scripts(options: &RedisOptions) -> Result<LuaScripts, StoreError> {
+    LuaScripts::load(&options.script_edits)
         .map_err(|error| StoreError::Invalid(format!("broken scripts: {error}")))
 }
 
 impl RedisStore {
-    /// A store at `redis://` or `rediss://[user][:password@]host[:port][/database]`, or at the primary of some
-    /// sentinels: `redis+sentinel://[user:password@]host[:port][,host[:port]…]/master-name[/database]`, or in a cluster:
-    /// `redis+cluster://[user:password@]host[:port][,host[:port]…]`. It connects at its first use, and again after a
-    /// failure, so Redis need not run yet. A namespace with shards needs a [`ClusterStore`].
+    /// A store at `redis://` or `rediss://[user][:password@]host[:port][/database]`, or at the
+    /// primary of some sentinels:
+    /// `redis+sentinel://[user:password@]host[:port][,host[:port]…]/master-name[/database]`, or in
+    /// a cluster: `redis+cluster://[user:password@]host[:port][,host[:port]…]`. It connects at its
+    /// first use, and again after a failure, so Redis need not run yet. A namespace with shards
+    /// needs a [`ClusterStore`].
     ///
     /// # Errors
     /// [`StoreError::Invalid`] when the URL is invalid. The message never has the password.
@@ -142,46 +149,54 @@ impl RedisStore {
         namespace: &Name,
         options: RedisOptions,
     ) -> Result<Self, StoreError> {
-        Self::open(
-            url,
-            namespace,
-            &options,
-            Arc::new(load_scripts(&options)?),
-            None,
-        )
+        let scripts = Arc::new(load_scripts(&options)?);
+        Self::open(url, namespace, &options, scripts, None)
     }
 
-    /// Like `connect`, but can also open one `shard` of the namespace, which needs [guarded](Scripts::guarded) scripts.
+    /// Like `connect`, but can also open one `shard` of the namespace, which needs
+    /// [guarded](LuaScripts::guarded) scripts.
     fn open(
         url: &RedisUrl,
         namespace: &Name,
         options: &RedisOptions,
-        scripts: Arc<Scripts>,
+        scripts: Arc<LuaScripts>,
         shard: Option<usize>,
     ) -> Result<Self, StoreError> {
         let hosts = Hosts::read(&url.text)
             .map_err(|problem| StoreError::Invalid(format!("invalid Redis URL: {problem}")))?;
-        let mut place = hosts.place().to_owned();
+
+        let mut label = hosts.label().to_owned();
+        if let Some(shard @ 1..) = shard {
+            label = format!("{label} (shard {shard})");
+        }
+
         let target = match hosts {
-            Hosts::One(address) => {
-                Target::One(Arc::new(Endpoint::new(kept_alive(address.info), url)))
+            Hosts::One(server) => {
+                let endpoint = Endpoint::new(kept_alive(server.info), url);
+                Target::One(Arc::new(endpoint))
             }
-            Hosts::Several(guides) => {
-                Target::Found(Arc::new(Finder::new(guides, url, shard.unwrap_or(0))))
+            Hosts::Several(hosts) => {
+                let finder = Finder::new(hosts, url, shard.unwrap_or(0));
+                Target::Found(Arc::new(finder))
             }
         };
-        if let Some(shard @ 1..) = shard {
-            place = format!("{place} (shard {shard})");
-        }
-        let keys = Arc::new(Keys::new(namespace, is_cluster(&url.text), shard));
+
+        let mode = if is_cluster(&url.text) {
+            ServerMode::Cluster
+        } else {
+            ServerMode::Standalone
+        };
+        let keys = Arc::new(Keys::new(namespace, mode, shard));
+        let logs_failovers = !options.is_second;
         let connection = SharedConnection::new(
             target,
-            place,
+            label,
             Arc::clone(&keys),
             options.call_timeout,
             options.connect_timeout,
-            !options.is_second,
+            logs_failovers,
         );
+
         Ok(Self {
             replicas: Replicas::new(options.wait_replicas, &connection).map(Arc::new),
             heartbeats: Arc::new(connection.beside()),
@@ -204,7 +219,7 @@ impl RedisStore {
 #[async_trait]
 impl Store for RedisStore {
     fn describe(&self) -> String {
-        format!("{} (namespace {})", self.connection.place(), self.namespace)
+        format!("{} (namespace {})", self.connection.label(), self.namespace)
     }
 
     fn address(&self) -> String {
@@ -212,26 +227,23 @@ impl Store for RedisStore {
     }
 
     fn alive_until(&self, silence: Duration) -> Option<Monotonic> {
+        let mut alive_until = self.connection.alive_until(silence);
+
         // Enqueues that wait for replicas have a connection of their own.
-        let replicas = self
-            .replicas
-            .iter()
-            .map(|replicas| replicas.alive_until(silence));
-        replicas.chain([self.connection.alive_until(silence)]).max()
+        if let Some(replicas) = &self.replicas {
+            alive_until = alive_until.max(replicas.alive_until(silence));
+        }
+        Some(alive_until)
     }
 
     async fn identity(&self) -> Result<String, StoreError> {
-        let args = [random_text(20)?];
-        text(
-            self.connection
-                .script(
-                    &self.scripts.identity,
-                    self.keys.globals(),
-                    &args,
-                    Repeat::Once,
-                )
-                .await?,
-        )
+        let args = [random_text(RANDOM_TOKEN_LEN)?];
+        let keys = self.keys.globals();
+        let reply = self
+            .connection
+            .script(&self.scripts.identity, keys, &args, Repeat::Once)
+            .await?;
+        text(reply)
     }
 }
 

@@ -1,4 +1,4 @@
-//! An operator's verbs on jobs and queues, and their lists and counts.
+//! Operator actions on jobs and queues, and their lists and counts.
 
 pub(crate) mod batches;
 pub(crate) mod change;

@@ -1,4 +1,5 @@
-//! What a store keeps beside jobs: state, schedules, canaries, journals, tokens and counts of runs.
+//! The data of a store other than jobs: state, schedules, canaries, journals, tokens and counts of
+//! runs.
 
 pub(crate) mod canaries;
 pub(crate) mod journals;

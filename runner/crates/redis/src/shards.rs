@@ -1,8 +1,9 @@
 //! A namespace in a Redis Cluster: one or more shards, each a [`RedisStore`] in a slot of its own.
 //!
-//! Shard 0 holds everything that exists once per namespace: state, schedules, tokens, canaries, run counts, and gates with
-//! their jobs. The `map` assigns the other jobs to shards, `placing` keeps their ids unique, and the `outbox` carries jobs
-//! from one shard to another. A change of the map moves no job: it applies only to new jobs.
+//! Shard 0 holds everything that exists once per namespace: state, schedules, tokens, canaries, run
+//! counts, and gates with their jobs. The `map` assigns the other jobs to shards, `placing` keeps
+//! their ids unique, and the `outbox` carries jobs from one shard to another. A change of the map
+//! moves no job: it applies only to new jobs.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Deref;
@@ -49,8 +50,8 @@ pub const SHARDS_MAX: usize = TAGS.len();
 /// The shard that every namespace has.
 const HOME: usize = 0;
 
-/// The jobs of one namespace in a Redis Cluster, with any number of shards. Cheap to clone; all clones share their
-/// connections.
+/// The jobs of one namespace in a Redis Cluster, with any number of shards. Cheap to clone; all
+/// clones share their connections.
 #[derive(Clone)]
 pub struct ClusterStore(Arc<Shared>);
 
@@ -61,7 +62,8 @@ struct Shared {
     shards: Vec<Shard>,
     /// The newest shard map that this program has seen.
     map: watch::Sender<Arc<Map>>,
-    /// Whether this program has searched all shards for the map. Held during a search, so that callers share it.
+    /// Whether this program has searched all shards for the map. Held during a search, so that
+    /// callers share it.
     has_searched: tokio::sync::Mutex<bool>,
     /// Whether the last search found no map, but could not read every slot.
     has_searched_in_part: AtomicBool,
@@ -87,8 +89,9 @@ struct Shard {
 }
 
 impl ClusterStore {
-    /// A store at `redis+cluster://` or `rediss+cluster://[user:password@]host[:port][,host[:port]…]`. It connects at its
-    /// first use, and again after a failure.
+    /// A store at `redis+cluster://` or
+    /// `rediss+cluster://[user:password@]host[:port][,host[:port]…]`. It connects at its first use,
+    /// and again after a failure.
     ///
     /// # Errors
     /// [`StoreError::Invalid`] when the URL is invalid. The message never has the password.
@@ -108,26 +111,22 @@ impl ClusterStore {
                 "invalid URL of a cluster: expected redis+cluster://host:port".to_owned(),
             ));
         }
+
         let scripts = Arc::new(load_scripts(&options)?.guarded());
-        let open = |shard| {
-            Ok(Shard {
-                store: RedisStore::open(
-                    url,
-                    namespace,
-                    &options,
-                    Arc::clone(&scripts),
-                    Some(shard),
-                )?,
+        let mut shards = Vec::with_capacity(SHARDS_MAX);
+        for shard in 0..SHARDS_MAX {
+            let scripts = Arc::clone(&scripts);
+            shards.push(Shard {
+                store: RedisStore::open(url, namespace, &options, scripts, Some(shard))?,
                 has_map: AtomicU64::new(0),
                 heads: Mutex::default(),
                 relaying: tokio::sync::Mutex::default(),
                 is_stuck: AtomicBool::new(false),
-            })
-        };
+            });
+        }
+
         Ok(Self(Arc::new(Shared {
-            shards: (0..SHARDS_MAX)
-                .map(open)
-                .collect::<Result<_, StoreError>>()?,
+            shards,
             url: url.clone(),
             options,
             map: watch::Sender::default(),
@@ -145,6 +144,11 @@ impl ClusterStore {
         &self.0.shards[shard].store
     }
 
+    /// The cached next due times of a shard's lanes.
+    fn head_cache(&self, shard: usize) -> &Mutex<heads::Heads> {
+        &self.0.shards[shard].heads
+    }
+
     fn home(&self) -> &RedisStore {
         self.shard(HOME)
     }
@@ -153,7 +157,8 @@ impl ClusterStore {
         Arc::clone(&self.0.map.borrow())
     }
 
-    /// Makes a call in each shard that has ever had jobs. The results are in the order of the shards.
+    /// Makes a call in each shard that has ever had jobs. The results are in the order of the
+    /// shards.
     async fn in_all<'a, T, F>(
         &'a self,
         call: impl Fn(&'a RedisStore) -> F,
@@ -174,10 +179,8 @@ async fn each<I, T, F>(
 where
     F: Future<Output = Result<T, StoreError>>,
 {
-    join_all(items.into_iter().map(call))
-        .await
-        .into_iter()
-        .collect()
+    let results = join_all(items.into_iter().map(call)).await;
+    results.into_iter().collect()
 }
 
 /// Makes one call for the items of each shard. The answers are in the order of the items.
@@ -188,15 +191,16 @@ async fn by_shard<I, T, F>(
 where
     F: Future<Output = Result<Vec<T>, StoreError>>,
 {
-    let order: Vec<usize> = items.iter().map(|(shard, _)| *shard).collect();
+    let shard_of_each_item: Vec<usize> = items.iter().map(|(shard, _)| *shard).collect();
     let groups = grouped(items);
     let shards: Vec<usize> = groups.keys().copied().collect();
     let answers = each(groups, |(shard, items)| call(shard, items)).await?;
+
     let mut answers: BTreeMap<_, _> = shards
         .into_iter()
         .zip(answers.into_iter().map(Vec::into_iter))
         .collect();
-    Ok(order
+    Ok(shard_of_each_item
         .iter()
         .filter_map(|shard| answers.get_mut(shard)?.next())
         .collect())
@@ -205,9 +209,9 @@ where
 /// Groups items by shard, and keeps their order within each shard.
 fn grouped<I>(items: impl IntoIterator<Item = (usize, I)>) -> BTreeMap<usize, Vec<I>> {
     let mut groups: BTreeMap<usize, Vec<I>> = BTreeMap::new();
-    items
-        .into_iter()
-        .for_each(|(shard, item)| groups.entry(shard).or_default().push(item));
+    for (shard, item) in items {
+        groups.entry(shard).or_default().push(item);
+    }
     groups
 }
 
@@ -217,14 +221,15 @@ pub(crate) fn with_shard(shard: usize, record: u64) -> u64 {
 }
 
 /// Pairs each item with its shard, and strips the shard's number from the record id in its lease.
-fn in_shards<I: Clone>(items: &[I], lease: fn(&mut I) -> &mut Lease) -> Vec<(usize, I)> {
-    let inside = |mut item| {
-        let lease = lease(&mut item);
+fn in_shards<I: Clone>(items: &[I], lease_of: fn(&mut I) -> &mut Lease) -> Vec<(usize, I)> {
+    let localize = |mut item| {
+        let lease = lease_of(&mut item);
         let shard = (lease.record / RECORDS).min(SHARDS_MAX as u64 - 1);
         lease.record -= shard * RECORDS;
         (shard as usize, item)
     };
-    items.iter().cloned().map(inside).collect()
+
+    items.iter().cloned().map(localize).collect()
 }
 
 #[async_trait]

@@ -1,4 +1,4 @@
-//! The way of a job: enqueue, claim, settle, and recovery after a crash.
+//! The lifecycle of a job: enqueue, claim, settle, and recovery after a crash.
 
 pub(crate) mod claim;
 pub(crate) mod commit;

@@ -1,21 +1,43 @@
-//! Parses the URL of a Redis server as the client library does. Errors name the mistake and never show a password.
+//! Parses the URL of a Redis server as the client library does. Errors name the mistake and never
+//! show a password.
 
 use redis::{ConnectionAddr, ConnectionInfo, IntoConnectionInfo};
 
 /// The highest number of databases that Redis can be configured for.
 const DATABASE_MAX: i64 = i32::MAX as i64;
 
-/// A valid URL.
+/// How the address of the primary is discovered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Question {
+    /// From sentinels, as the primary with this master name.
+    Sentinels(String),
+    /// From the nodes of a cluster, as the primary that serves our slot.
+    Cluster,
+}
+
+/// A valid URL that lists sentinels, or nodes of a cluster.
+pub(crate) struct Guides {
+    /// In the order of the URL.
+    pub(crate) hosts: Vec<Address>,
+    pub(crate) question: Question,
+    /// How to connect to the primary. Its address comes from the hosts.
+    pub(crate) server: ConnectionInfo,
+    pub(crate) tls: bool,
+    /// The URL without credentials, for messages.
+    pub(crate) label: String,
+}
+
+/// A valid URL of one server.
 pub(crate) struct Address {
     pub(crate) info: ConnectionInfo,
     /// Scheme, host, port and database, for messages.
-    pub(crate) place: String,
+    pub(crate) label: String,
     pub(crate) tls: bool,
 }
 
 impl Address {
-    /// Parses `redis://` or `rediss://[user][:password@]host[:port][/database]`. A `?protocol=` may follow, because other
-    /// programs that share the URL may use RESP3. Hourhand always uses RESP2.
+    /// Parses `redis://` or `rediss://[user][:password@]host[:port][/database]`. A `?protocol=` may
+    /// follow, because other programs that share the URL may use RESP3. Hourhand always uses RESP2.
     ///
     /// # Errors
     /// The reason why the URL is invalid. The message quotes no part of the URL.
@@ -25,7 +47,8 @@ impl Address {
         if !(0..=DATABASE_MAX).contains(&db) {
             return Err("the database after the / is not a number from 0 on");
         }
-        let (place, tls) = match info.addr() {
+
+        let (label, tls) = match info.addr() {
             ConnectionAddr::Tcp(host, _) | ConnectionAddr::TcpTls { host, .. }
                 if host.contains(',') =>
             {
@@ -40,10 +63,12 @@ impl Address {
             ConnectionAddr::Unix(path) => (format!("redis+unix://{}", path.display()), false),
             _ => return Err("it is an unknown kind of address"),
         };
-        if matches!(
+
+        let has_port_zero = matches!(
             info.addr(),
             ConnectionAddr::Tcp(_, 0) | ConnectionAddr::TcpTls { port: 0, .. }
-        ) {
+        );
+        if has_port_zero {
             return Err("the port is not a number from 1 to 65535");
         }
         if matches!(info.addr(), ConnectionAddr::TcpTls { insecure: true, .. }) {
@@ -52,17 +77,21 @@ impl Address {
         if !tls && url.contains('#') {
             return Err(ESCAPES);
         }
-        Ok(Self { info, place, tls })
+
+        Ok(Self { info, label, tls })
     }
 
     /// Host and port as they are written in a URL.
     pub(crate) fn host_and_port(&self) -> &str {
-        let rest = self
-            .place
-            .split_once("://")
-            .map_or(&*self.place, |(_, rest)| rest);
-        rest.split('/').next().unwrap_or_default()
+        without_scheme(&self.label)
+            .split('/')
+            .next()
+            .unwrap_or_default()
     }
+}
+
+fn without_scheme(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, rest)| rest)
 }
 
 pub(crate) const ESCAPES: &str =
@@ -84,18 +113,20 @@ pub(crate) fn bracketed(host: &str) -> String {
 
 /// Explains why the client library rejected a URL. The library's own error gives no reason.
 fn problem(url: &str) -> &'static str {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let rest = without_scheme(url);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     // The password contains an unescaped `/`, `?` or `#`.
     if rest.contains('@') && !authority.contains('@') {
         return ESCAPES;
     }
+
     let host = authority
         .rsplit_once('@')
         .map_or(authority, |(_, host)| host);
     if host.contains(',') {
         return SEVERAL;
     }
+
     let (name, port) = match host.rsplit_once(']') {
         Some((name, port)) => (name, port.trim_start_matches(':')),
         None => host.split_once(':').unwrap_or((host, "")),
@@ -112,13 +143,16 @@ fn problem(url: &str) -> &'static str {
     if matches!(name, "0.0.0.0" | "[::") {
         return "0.0.0.0 and [::] are not the address of a server: name the machine";
     }
+
     let path = rest[authority.len()..]
         .split(['?', '#'])
         .next()
         .unwrap_or_default();
-    if !path.trim_matches('/').is_empty() && path.trim_matches('/').parse::<i64>().is_err() {
+    let database = path.trim_matches('/');
+    if !database.is_empty() && database.parse::<i64>().is_err() {
         return "the database after the / is not a number from 0 on";
     }
+
     if url.contains('#') {
         return ESCAPES;
     }
@@ -131,15 +165,15 @@ mod tests {
 
     #[test]
     fn an_address_is_shown_as_it_is_written() {
-        for (url, place) in [
+        for (url, label) in [
             ("redis://h", "redis://h:6379/0"),
             ("rediss://u:p%23%2F@h:7/3", "rediss://h:7/3"),
             ("redis://[::1]:7", "redis://[::1]:7/0"),
             ("redis://h/1?protocol=resp3", "redis://h:6379/1"),
         ] {
             assert_eq!(
-                Address::read(url).map(|a| a.place).as_deref(),
-                Ok(place),
+                Address::read(url).map(|a| a.label).as_deref(),
+                Ok(label),
                 "{url}"
             );
         }
@@ -167,7 +201,7 @@ mod tests {
             ("redis://a,b/0", "redis+sentinel://"),
             ("redis://:S3cr3t@a:1,b:2/0", "redis+sentinel://"),
         ] {
-            let problem = Address::read(url).map(|a| a.place).expect_err(url);
+            let problem = Address::read(url).map(|a| a.label).expect_err(url);
             assert!(problem.contains(part), "{url}: {problem}");
         }
     }

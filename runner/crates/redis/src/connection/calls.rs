@@ -1,9 +1,8 @@
 //! Sends scripts and commands on the shared connection, and retries them where that is safe.
 //!
-//! Scripts are called by digest, and sent in full if Redis has not cached them. The caller decides whether a call may be
-//! retried after a lost reply.
+//! Scripts are called by digest, and sent in full if Redis has not cached them. The caller decides
+//! whether a call may be retried after a lost reply.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -14,8 +13,8 @@ use redis::{Cmd, Value};
 use tokio::time::sleep;
 
 use super::errors::{Consequence, consequence, is_foreign_data, store_error};
-use super::traffic::{Traffic, in_time};
-use super::{SharedConnection, foreign_data, left};
+use super::traffic::in_time;
+use super::{ConnectionHandle, SharedConnection, foreign_data, left};
 use crate::format::arguments::pack;
 use crate::format::scripts::Script;
 
@@ -28,6 +27,31 @@ pub(crate) enum Repeat {
     Never,
 }
 
+/// Whether a call was sent before, without a reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SendHistory {
+    NoReplyLost,
+    /// The connection broke before the reply arrived, so the call may have taken effect.
+    ReplyLost,
+}
+
+impl SendHistory {
+    /// After a lost reply, turns the retry's error into one that shows that the first call may
+    /// have taken effect.
+    fn adjust_error(self, error: StoreError) -> StoreError {
+        let implies_no_effect = matches!(
+            error,
+            StoreError::NotReady(_) | StoreError::Full(_) | StoreError::Refused(_)
+        );
+
+        if self == Self::ReplyLost && implies_no_effect {
+            error.after_lost_reply()
+        } else {
+            error
+        }
+    }
+}
+
 /// A reply, and the connection on which it arrived.
 pub(crate) struct Sent {
     pub(crate) value: Value,
@@ -36,21 +60,24 @@ pub(crate) struct Sent {
     pub(crate) number: u64,
 }
 
-/// A call whose reply was lost is retried only within this time after it was first sent. The scripts recognise a retry for
-/// a little longer (lua/enqueue.lua).
+/// A call whose reply was lost is retried only within this time after it was first sent. The
+/// scripts recognise a retry for a little longer (lua/enqueue.lua).
 pub(super) const REPEAT_WITHIN: Duration = Duration::from_secs(15);
 
-/// The pause before a call is sent again after a cluster node redirected it. The call's slot is migrating to another node,
-/// or has just migrated.
+/// The pause before a call is sent again after a cluster node redirected it. The call's slot is
+/// migrating to another node, or has just migrated.
 const MOVED_PAUSE: Duration = Duration::from_millis(20);
 
-/// Most words of one call, with the command's name: the limit of ElastiCache Serverless. A script's arguments are packed
-/// into one if there are more. Its keys can't be, so callers keep to [`KEYS_MAX`].
+/// Most words of one call, with the command's name: the limit of ElastiCache Serverless. A script's
+/// arguments are packed into one if there are more. Its keys can't be, so callers keep to
+/// [`KEYS_MAX`].
 const WORDS_MAX: usize = 3_999;
 /// The words before the keys of a script: the command, the script, and the number of keys.
 const BEFORE_KEYS: usize = 3;
 /// Most keys of one script. It also needs at least one, by which a service routes it.
 pub(crate) const KEYS_MAX: usize = WORDS_MAX - BEFORE_KEYS - 1;
+/// The arguments of a script that takes only keys.
+pub(crate) const NO_ARGUMENTS: &[&str] = &[];
 
 /// Keys or arguments of a script, as bytes.
 pub(super) fn words(items: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
@@ -60,15 +87,16 @@ pub(super) fn words(items: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
 impl SharedConnection {
     /// Runs a script.
     ///
-    /// The future is boxed and not generic. Otherwise the compiler checks and builds all of it again for each caller.
+    /// The future is boxed and not generic. Otherwise the compiler checks and builds all of it
+    /// again for each caller.
     pub(crate) fn script<'a>(
         &'a self,
         script: &'a Script,
         keys: &'a [impl AsRef<[u8]>],
         args: &'a [impl AsRef<[u8]>],
-        repeat: Repeat,
+        resend: Repeat,
     ) -> BoxFuture<'a, Result<Value, StoreError>> {
-        self.script_of_words(script, words(keys), words(args), repeat)
+        self.script_of_words(script, words(keys), words(args), resend)
     }
 
     fn script_of_words<'a>(
@@ -76,82 +104,89 @@ impl SharedConnection {
         script: &'a Script,
         keys: Vec<&'a [u8]>,
         args: Vec<&'a [u8]>,
-        repeat: Repeat,
+        resend: Repeat,
     ) -> BoxFuture<'a, Result<Value, StoreError>> {
         Box::pin(async move {
-            Ok(self
-                .run(script, keys, &args, repeat, self.deadline(), false)
-                .await?
-                .value)
+            let history = SendHistory::NoReplyLost;
+            let reply = self
+                .run(script, keys, &args, resend, self.deadline(), history)
+                .await?;
+            Ok(reply.value)
         })
     }
 
-    /// Runs a script with a deadline. Returns the reply with its connection. `lost` is true if the call was sent before and
-    /// its reply was lost.
+    /// Runs a script with a deadline. Returns the reply with its connection.
     pub(crate) async fn run(
         &self,
         script: &Script,
         mut keys: Vec<&[u8]>,
         args: &[&[u8]],
-        repeat: Repeat,
+        resend: Repeat,
         deadline: Monotonic,
-        mut lost: bool,
+        mut history: SendHistory,
     ) -> Result<Sent, StoreError> {
         // Only a connection shows whether the user may use gates.
         if !self.keys.may_use_gates() {
             self.reach(deadline)
                 .await
-                .map_err(|error| after_loss(error, lost))?;
+                .map_err(|error| history.adjust_error(error))?;
         }
         self.keys.withhold_gates(&mut keys);
         let keys = &keys;
-        let packed = (BEFORE_KEYS + keys.len() + args.len() > WORDS_MAX)
-            .then(|| (script.unpacking(), [pack(args)]));
-        let script = packed.as_ref().map_or(script, |(script, _)| script);
-        let call = |command, text| match &packed {
-            Some((_, args)) => call(command, text, keys, args),
+
+        let has_too_many_words = BEFORE_KEYS + keys.len() + args.len() > WORDS_MAX;
+        let packed = has_too_many_words.then(|| (script.unpacking(), [pack(args)]));
+        let script = match &packed {
+            Some((unpacking_script, _)) => unpacking_script,
+            None => script,
+        };
+        let build_command = |command, text| match &packed {
+            Some((_, packed_args)) => call(command, text, keys, packed_args),
             None => call(command, text, keys, args),
         };
-        let mut done = self
-            .send(&call("EVALSHA", &script.sha), repeat, deadline, &mut lost)
+
+        let mut result = self
+            .send(
+                &build_command("EVALSHA", &script.sha),
+                resend,
+                deadline,
+                &mut history,
+            )
             .await;
-        if matches!(done, Err(Failed::NoScript)) {
+        if matches!(result, Err(Failed::NoScript)) {
             tracing::debug!(
                 script = script.name,
                 "the store does not know the script yet"
             );
-            done = self
-                .send(&call("EVAL", &script.body), repeat, deadline, &mut lost)
-                .await;
+            let with_body = build_command("EVAL", &script.body);
+            result = self.send(&with_body, resend, deadline, &mut history).await;
         }
-        match done {
-            Ok(sent) => Ok(sent),
-            Err(Failed::Foreign(error)) => {
-                let error = self.named(keys.iter().copied(), error, deadline).await;
-                Err(after_loss(error, lost))
-            }
-            Err(failed) => Err(failed.into_store(lost)),
-        }
+
+        let error = match result {
+            Ok(reply) => return Ok(reply),
+            Err(Failed::Foreign(error)) => self.named(keys.iter().copied(), error, deadline).await,
+            Err(error) => error.into_store_error(),
+        };
+        Err(history.adjust_error(error))
     }
 
     /// Runs a plain command.
-    pub(crate) async fn command(&self, cmd: &Cmd, repeat: Repeat) -> Result<Value, StoreError> {
-        let (deadline, mut lost) = (self.deadline(), false);
-        match self.send(cmd, repeat, deadline, &mut lost).await {
-            Ok(sent) => Ok(sent.value),
-            Err(Failed::Foreign(error)) => Err(after_loss(
-                self.named(foreign_data::words(cmd), error, deadline).await,
-                lost,
-            )),
-            Err(failed) => Err(failed.into_store(lost)),
-        }
+    pub(crate) async fn command(&self, cmd: &Cmd, resend: Repeat) -> Result<Value, StoreError> {
+        let deadline = self.deadline();
+        let mut history = SendHistory::NoReplyLost;
+
+        let error = match self.send(cmd, resend, deadline, &mut history).await {
+            Ok(reply) => return Ok(reply.value),
+            Err(Failed::Foreign(error)) => {
+                self.named(foreign_data::words(cmd), error, deadline).await
+            }
+            Err(error) => error.into_store_error(),
+        };
+        Err(history.adjust_error(error))
     }
 
     /// The connection with its number. Connects if there is none, and waits while a slot moves.
-    pub(crate) async fn reach(
-        &self,
-        deadline: Monotonic,
-    ) -> Result<(u64, MultiplexedConnection, Arc<Traffic>), StoreError> {
+    pub(crate) async fn reach(&self, deadline: Monotonic) -> Result<ConnectionHandle, StoreError> {
         loop {
             match self.connection(deadline).await {
                 Err(error)
@@ -164,24 +199,31 @@ impl SharedConnection {
         }
     }
 
-    /// Sends a command. Sets `lost` if the connection broke before the reply arrived: the call may then have taken effect.
+    /// Sends a command, again after a redirect, and after a lost reply if `resend` allows that.
+    /// Records a lost reply in `history`.
     async fn send(
         &self,
         cmd: &Cmd,
-        mut repeat: Repeat,
+        mut resend: Repeat,
         deadline: Monotonic,
-        lost: &mut bool,
+        history: &mut SendHistory,
     ) -> Result<Sent, Failed> {
-        let began = monotonic();
+        let first_sent_at = monotonic();
+
         loop {
-            let (number, mut connection, traffic) =
-                self.reach(deadline).await.map_err(Failed::Store)?;
-            let unanswered = self.unanswered(number);
-            let sent = traffic.send(size_of(cmd));
+            let ConnectionHandle {
+                number,
+                mut connection,
+                traffic,
+            } = self.reach(deadline).await.map_err(Failed::Store)?;
+
+            let cancel_guard = self.unanswered(number);
+            let bytes_in_flight = traffic.send(size_of(cmd));
             let reply = cmd.query_async::<Value>(&mut connection);
             let reply = in_time(deadline, || traffic.alive_until(self.call_timeout), reply).await;
-            unanswered.over();
-            drop(sent);
+            cancel_guard.over();
+            drop(bytes_in_flight);
+
             let Some(reply) = reply else {
                 self.forget(number).await;
                 return Err(Failed::Store(self.no_answer()));
@@ -196,34 +238,38 @@ impl SharedConnection {
                 }
                 Err(error) => error,
             };
+
             match consequence(&error) {
                 Consequence::SendWhole => return Err(Failed::NoScript),
                 Consequence::Keep if is_foreign_data(&error) => {
-                    return Err(Failed::Foreign(store_error(&error, &self.place)));
+                    return Err(Failed::Foreign(store_error(&error, &self.label)));
                 }
-                Consequence::Keep => return Err(Failed::Store(store_error(&error, &self.place))),
+                Consequence::Keep => return Err(Failed::Store(store_error(&error, &self.label))),
                 Consequence::Reconnect => {
                     self.forget(number).await;
-                    return Err(Failed::Store(store_error(&error, &self.place)));
+                    return Err(Failed::Store(store_error(&error, &self.label)));
                 }
                 Consequence::Moved => {
                     if error.code() != Some("TRYAGAIN") {
                         self.forget(number).await;
                     }
+
                     // The node did not run the call, so sending it again is safe.
                     if left(deadline) <= MOVED_PAUSE {
-                        return Err(Failed::Store(store_error(&error, &self.place)));
+                        return Err(Failed::Store(store_error(&error, &self.label)));
                     }
                     sleep(MOVED_PAUSE).await;
                 }
                 Consequence::Lost => {
-                    *lost = true;
+                    *history = SendHistory::ReplyLost;
                     self.forget(number).await;
-                    let is_late = monotonic().saturating_duration_since(began) >= REPEAT_WITHIN;
-                    if repeat == Repeat::Never || is_late {
-                        return Err(Failed::Store(store_error(&error, &self.place)));
+
+                    let is_late =
+                        monotonic().saturating_duration_since(first_sent_at) >= REPEAT_WITHIN;
+                    if resend == Repeat::Never || is_late {
+                        return Err(Failed::Store(store_error(&error, &self.label)));
                     }
-                    repeat = Repeat::Never;
+                    resend = Repeat::Never;
                 }
             }
         }
@@ -237,15 +283,17 @@ pub(super) fn call(
     keys: &[impl AsRef<[u8]>],
     args: &[impl AsRef<[u8]>],
 ) -> Cmd {
-    let words = keys
-        .iter()
-        .map(AsRef::as_ref)
-        .chain(args.iter().map(AsRef::as_ref));
-    let size = words.map(<[u8]>::len).sum::<usize>();
+    /// Enough for the command's name and the number of keys.
+    const SPARE_BYTES: usize = 16;
+
+    let key_bytes: usize = keys.iter().map(|key| key.as_ref().len()).sum();
+    let arg_bytes: usize = args.iter().map(|arg| arg.as_ref().len()).sum();
+    let word_count = keys.len() + args.len() + BEFORE_KEYS;
     let mut cmd = Cmd::with_capacity(
-        keys.len() + args.len() + BEFORE_KEYS,
-        size + script.len() + 16,
+        word_count,
+        key_bytes + arg_bytes + script.len() + SPARE_BYTES,
     );
+
     cmd.arg(command).arg(script).arg(keys.len());
     for key in keys {
         cmd.arg(key.as_ref());
@@ -265,25 +313,13 @@ enum Failed {
 }
 
 impl Failed {
-    /// See [`after_loss`].
-    fn into_store(self, lost: bool) -> StoreError {
-        let error = match self {
+    fn into_store_error(self) -> StoreError {
+        match self {
             Self::Store(error) | Self::Foreign(error) => error,
             Self::NoScript => {
                 StoreError::NotReady("the store forgets scripts as fast as it gets them".to_owned())
             }
-        };
-        after_loss(error, lost)
-    }
-}
-
-/// If an earlier reply was `lost`, turns the retry's error into one that shows that the first call may have taken effect.
-fn after_loss(error: StoreError, lost: bool) -> StoreError {
-    match error {
-        StoreError::NotReady(_) | StoreError::Full(_) | StoreError::Refused(_) if lost => {
-            error.after_lost_reply()
         }
-        _ => error,
     }
 }
 

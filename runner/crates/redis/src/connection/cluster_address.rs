@@ -1,7 +1,6 @@
 //! Parses the URL of a Redis Cluster. Errors name the mistake and never show a password.
 
-use super::address::{Address, ESCAPES};
-use super::primary::{Guides, Question};
+use super::address::{Address, ESCAPES, Guides, Question};
 
 const PATH_FORM: &str = "in a cluster, Hourhand uses database 0 alone: end the URL after the hosts, and keep deployments apart with `namespace`";
 const ONE_USER: &str =
@@ -22,8 +21,9 @@ fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
     }
 }
 
-/// Parses `redis+cluster://[user:password@]host[:port][,host[:port]…]`. A few seed nodes are enough: the others are
-/// discovered from them. User and password apply to all nodes. `rediss+cluster://` uses TLS.
+/// Parses `redis+cluster://[user:password@]host[:port][,host[:port]…]`. A few seed nodes are
+/// enough: the others are discovered from them. User and password apply to all nodes.
+/// `rediss+cluster://` uses TLS.
 ///
 /// # Errors
 /// The reason why the URL is invalid. The message quotes no part of the URL.
@@ -32,6 +32,7 @@ pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
     // Ignore `?protocol=`, as for a single server: other programs that share the URL may need it.
     let rest = rest.split_once("?protocol=").map_or(rest, |(rest, _)| rest);
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+
     // The password contains an unescaped `/`, `?` or `#`.
     if rest.contains(['#', '?']) || path.contains('@') {
         return Err(ESCAPES);
@@ -39,28 +40,31 @@ pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
     if !matches!(path, "" | "0") {
         return Err(PATH_FORM);
     }
-    let (user, hosts) = match authority.rsplit_once('@') {
-        Some((user, _)) if user.contains('@') => return Err(ONE_USER),
-        Some((user, hosts)) => (format!("{user}@"), hosts),
+
+    let (login, hosts) = match authority.rsplit_once('@') {
+        Some((login, _)) if login.contains('@') => return Err(ONE_USER),
+        Some((login, hosts)) => (format!("{login}@"), hosts),
         None => (String::new(), authority),
     };
     // Such text may be a misplaced password, which messages would show as a host name.
     if hosts.contains(['&', ';', '=']) {
         return Err(HOSTS_FORM);
     }
+
     let hosts: Vec<Address> = hosts
         .split(',')
-        .map(|host| Address::read(&format!("{scheme}://{user}{host}")))
+        .map(|host| Address::read(&format!("{scheme}://{login}{host}")))
         .collect::<Result<_, _>>()?;
-    let listed: Vec<&str> = hosts.iter().map(Address::host_and_port).collect();
-    let place = format!("{scheme}+cluster://{}", listed.join(","));
-    let server = Address::read(&format!("{scheme}://{user}host"))?;
+    let host_list: Vec<&str> = hosts.iter().map(Address::host_and_port).collect();
+    let label = format!("{scheme}+cluster://{}", host_list.join(","));
+    let server = Address::read(&format!("{scheme}://{login}host"))?;
+
     Ok(Guides {
         hosts,
         question: Question::Cluster,
         server: server.info,
         tls: server.tls,
-        place,
+        label,
     })
 }
 
@@ -70,7 +74,7 @@ mod tests {
 
     #[test]
     fn nodes_are_read_and_shown_without_user_and_password() {
-        for (url, place) in [
+        for (url, label) in [
             ("redis+cluster://a", "redis+cluster://a:6379"),
             (
                 "redis+cluster://a:1,b,[::1]:3/",
@@ -86,19 +90,23 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                read(url).map(|guides| guides.place).as_deref(),
-                Ok(place),
+                read(url).map(|parsed| parsed.label).as_deref(),
+                Ok(label),
                 "{url}"
             );
         }
-        let guides =
+    }
+
+    #[test]
+    fn login_applies_to_all_nodes() {
+        let parsed =
             read("rediss+cluster://u:p%40@a,b").unwrap_or_else(|problem| panic!("{problem}"));
-        assert!(guides.tls);
-        for info in guides
+        assert!(parsed.tls);
+        for info in parsed
             .hosts
             .iter()
             .map(|host| &host.info)
-            .chain([&guides.server])
+            .chain([&parsed.server])
         {
             let settings = info.redis_settings();
             assert_eq!(
@@ -127,7 +135,7 @@ mod tests {
             ),
             ("redis+cluster://a&password=S3cr3t", "only hosts"),
         ] {
-            let problem = read(url).map(|guides| guides.place).expect_err(url);
+            let problem = read(url).map(|parsed| parsed.label).expect_err(url);
             assert!(
                 problem.contains(part) && !problem.contains("S3cr3t"),
                 "{url}: {problem}"

@@ -11,13 +11,15 @@ use super::errors::{SUPPORTED, refusal, store_error};
 use super::login::{Answer, LoggedIn, log_in};
 use super::stream::Endpoint;
 use super::traffic::Traffic;
-use crate::format::keys::Keys;
+use crate::format::keys::{Keys, ServerMode};
 use crate::format::layout;
 
-/// The oldest major version of Redis that runs our scripts. They need script flags and errors as tables.
+/// The oldest major version of Redis that runs our scripts. They need script flags and errors as
+/// tables.
 const VERSION_MIN: u32 = 7;
 
-/// Servers that report a recent Redis version but can't run the scripts. Each is recognised by its own field in INFO.
+/// Servers that report a recent Redis version but can't run the scripts. Each is recognised by its
+/// own field in INFO.
 const LOOKALIKES: [(&str, &str); 1] = [("dragonfly_version:", "Dragonfly")];
 
 /// The number of [`questions`].
@@ -26,7 +28,8 @@ const ASKED: usize = 5;
 /// A connection, and its traffic.
 pub(crate) type Connected = (MultiplexedConnection, Arc<Traffic>);
 
-/// Settings that make the client library skip its own handshake, because the connection is already logged in.
+/// Settings that make the client library skip its own handshake, because the connection is already
+/// logged in.
 pub(crate) fn nothing_more() -> RedisConnectionInfo {
     RedisConnectionInfo::default().set_skip_set_lib_name()
 }
@@ -34,15 +37,16 @@ pub(crate) fn nothing_more() -> RedisConnectionInfo {
 /// Connects without checking the server: for a sentinel, or for a server that was already checked.
 pub(crate) async fn connect(
     server: &Endpoint,
-    place: &str,
-    opening: &Arc<Traffic>,
+    label: &str,
+    connect_traffic: &Arc<Traffic>,
 ) -> Result<Connected, StoreError> {
-    multiplexed(log_in(server, place, opening, &[]).await?, place).await
+    let logged_in = log_in(server, label, connect_traffic, &[]).await?;
+    multiplexed(logged_in, label).await
 }
 
-/// Turns a logged-in stream into a multiplexed connection without timeouts. The caller has its own deadlines. The library's
-/// timeouts would fail single calls but keep a dead connection.
-async fn multiplexed(logged_in: LoggedIn, place: &str) -> Result<Connected, StoreError> {
+/// Turns a logged-in stream into a multiplexed connection without timeouts. The caller has its own
+/// deadlines. The library's timeouts would fail single calls but keep a dead connection.
+async fn multiplexed(logged_in: LoggedIn, label: &str) -> Result<Connected, StoreError> {
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(None)
         .set_response_timeout(None);
@@ -50,7 +54,8 @@ async fn multiplexed(logged_in: LoggedIn, place: &str) -> Result<Connected, Stor
     let connecting = MultiplexedConnection::new_with_config(&settings, logged_in.stream, config);
     let (connection, driver) = connecting
         .await
-        .map_err(|error| store_error(&error, place))?;
+        .map_err(|error| store_error(&error, label))?;
+
     // The driver task ends when the last clone of the connection is dropped.
     tokio::spawn(driver);
     Ok((connection, logged_in.traffic))
@@ -59,14 +64,16 @@ async fn multiplexed(logged_in: LoggedIn, place: &str) -> Result<Connected, Stor
 /// A connection to a server that can run the scripts and has data of a known layout.
 ///
 /// # Errors
-/// When the server is unavailable or unsupported. Without this check, the scripts would fail one by one.
+/// When the server is unavailable or unsupported. Without this check, the scripts would fail one by
+/// one.
 pub(crate) async fn dial(
     server: &Endpoint,
     keys: &Keys,
-    place: &str,
-    opening: &Arc<Traffic>,
+    label: &str,
+    connect_traffic: &Arc<Traffic>,
 ) -> Result<Connected, StoreError> {
-    multiplexed(dial_lone(server, keys, place, opening).await?, place).await
+    let logged_in = dial_lone(server, keys, label, connect_traffic).await?;
+    multiplexed(logged_in, label).await
 }
 
 /// Like [`dial`], but returns the plain stream, for one caller at a time.
@@ -76,12 +83,15 @@ pub(crate) async fn dial(
 pub(crate) async fn dial_lone(
     server: &Endpoint,
     keys: &Keys,
-    place: &str,
-    opening: &Arc<Traffic>,
+    label: &str,
+    connect_traffic: &Arc<Traffic>,
 ) -> Result<LoggedIn, StoreError> {
-    let logged_in = log_in(server, place, opening, &questions(keys)).await?;
-    check(&logged_in, keys, place, false)?;
-    database::check(&logged_in.answers[ASKED - 1], server, keys, place, opening).await?;
+    let logged_in = log_in(server, label, connect_traffic, &questions(keys)).await?;
+
+    check(&logged_in, keys, label, ServerMode::Standalone)?;
+    let database_reply = &logged_in.answers[ASKED - 1];
+    database::check(database_reply, server, keys, label, connect_traffic).await?;
+
     Ok(logged_in)
 }
 
@@ -92,38 +102,41 @@ pub(crate) async fn dial_lone(
 pub(crate) async fn dial_primary(
     server: &Endpoint,
     keys: &Keys,
-    place: &str,
-    opening: &Arc<Traffic>,
-    in_cluster: bool,
+    label: &str,
+    connect_traffic: &Arc<Traffic>,
+    mode: ServerMode,
 ) -> Result<Connected, StoreError> {
-    let mut questions = questions(keys).to_vec();
-    questions.push(info("replication"));
-    if in_cluster {
-        questions.push(redis::cmd("CLUSTER").arg("INFO").clone());
+    let mut commands = questions(keys).to_vec();
+    commands.push(info("replication"));
+    if mode == ServerMode::Cluster {
+        commands.push(redis::cmd("CLUSTER").arg("INFO").clone());
     }
-    let logged_in = log_in(server, place, opening, &questions).await?;
-    check(&logged_in, keys, place, in_cluster)?;
-    if !in_cluster {
-        database::check(&logged_in.answers[ASKED - 1], server, keys, place, opening).await?;
+    let logged_in = log_in(server, label, connect_traffic, &commands).await?;
+
+    check(&logged_in, keys, label, mode)?;
+    if mode == ServerMode::Standalone {
+        let database_reply = &logged_in.answers[ASKED - 1];
+        database::check(database_reply, server, keys, label, connect_traffic).await?;
     }
-    let role = logged_in
-        .answers
-        .get(ASKED)
-        .map(|answer| readable(answer, place))
-        .transpose()?
-        .flatten();
-    match role.and_then(|info| field(info, "role:")) {
-        Some(role) if role != "master" => {
-            Err(StoreError::NotReady(format!("{place} is a replica")))
-        }
-        // A primary that is cut off from its cluster may still answer reads after a replica has replaced it.
-        _ if matches!(logged_in.answers.get(ASKED + 1), Some(Ok(state)) if state.contains("cluster_state:fail")) => {
-            Err(StoreError::NotReady(format!(
-                "{place} has no contact to most of its cluster"
-            )))
-        }
-        _ => multiplexed(logged_in, place).await,
+
+    if let Some(replication_reply) = logged_in.answers.get(ASKED)
+        && let Some(replication) = readable(replication_reply, label)?
+        && field(replication, "role:").is_some_and(|role| role != "master")
+    {
+        return Err(StoreError::NotReady(format!("{label} is a replica")));
     }
+
+    // A primary that is cut off from its cluster may still answer reads after a replica has
+    // replaced it.
+    if let Some(Ok(cluster_info)) = logged_in.answers.get(ASKED + 1)
+        && cluster_info.contains("cluster_state:fail")
+    {
+        return Err(StoreError::NotReady(format!(
+            "{label} has no contact to most of its cluster"
+        )));
+    }
+
+    multiplexed(logged_in, label).await
 }
 
 /// The commands that each new connection sends first. The last one asks for the database number.
@@ -143,43 +156,44 @@ fn info(section: &str) -> Cmd {
     info
 }
 
-/// The reply to INFO. `None` if the Redis user lacks permission for INFO, which running jobs doesn't need.
-fn readable<'a>(answer: &'a Answer, place: &str) -> Result<Option<&'a str>, StoreError> {
-    match answer {
+/// The reply to INFO. `None` if the Redis user lacks permission for INFO, which running jobs
+/// doesn't need.
+fn readable<'a>(reply: &'a Answer, label: &str) -> Result<Option<&'a str>, StoreError> {
+    match reply {
         Ok(info) => Ok(Some(info)),
         Err(reason) if reason.starts_with("NOPERM ") => Ok(None),
-        Err(reason) => Err(refusal(reason, place)),
+        Err(reason) => Err(refusal(reason, label)),
     }
 }
 
-/// Checks the replies to [`questions`], and that the database was selected. Stores whether the user may use gates and journals.
+/// Checks the replies to [`questions`], and that the database was selected. Stores whether the user
+/// may use gates and journals.
 fn check(
     logged_in: &LoggedIn,
     keys: &Keys,
-    place: &str,
-    in_cluster: bool,
+    label: &str,
+    mode: ServerMode,
 ) -> Result<(), StoreError> {
     let [info, layout, gates, journals, ..] = &*logged_in.answers else {
         return Ok(());
     };
-    if let Some(info) = readable(info, place)? {
-        check_server(info, place, in_cluster)?;
+    if let Some(info) = readable(info, label)? {
+        check_server(info, label, mode)?;
     }
-    logged_in.check_database(place)?;
-    layout::check(layout, keys, place)?;
-    let is_permitted = |answer: &Answer| {
-        !answer
-            .as_ref()
-            .is_err_and(|reason| reason.starts_with("NOPERM "))
-    };
-    keys.learn_gates(is_permitted(gates));
-    keys.learn_journals(is_permitted(journals));
+
+    logged_in.check_database(label)?;
+    layout::check(layout, keys, label)?;
+
+    let is_denied = |reply: &Answer| matches!(reply, Err(reason) if reason.starts_with("NOPERM "));
+    keys.learn_gates(!is_denied(gates));
+    keys.learn_journals(!is_denied(journals));
     Ok(())
 }
 
 /// Checks the server's product, version and mode in its reply to INFO.
-fn check_server(info: &str, place: &str, in_cluster: bool) -> Result<(), StoreError> {
-    let refused = |why: String| Err(StoreError::Refused(format!("{place} {why}")));
+fn check_server(info: &str, label: &str, mode: ServerMode) -> Result<(), StoreError> {
+    let refused = |reason: String| Err(StoreError::Refused(format!("{label} {reason}")));
+
     for (name, server) in LOOKALIKES {
         if let Some(version) = field(info, name) {
             return refused(format!(
@@ -187,6 +201,7 @@ fn check_server(info: &str, place: &str, in_cluster: bool) -> Result<(), StoreEr
             ));
         }
     }
+
     let version = field(info, "redis_version:").unwrap_or_default();
     let major = version
         .split('.')
@@ -195,10 +210,11 @@ fn check_server(info: &str, place: &str, in_cluster: bool) -> Result<(), StoreEr
     if major.is_none_or(|major| major < VERSION_MIN) {
         return refused(format!("runs Redis {version:?}: {SUPPORTED}"));
     }
+
     // Valkey calls this field `server_mode`.
     match field(info, "redis_mode:").or_else(|| field(info, "server_mode:")) {
-        Some("cluster") if !in_cluster => {
-            let scheme = if place.starts_with("rediss") { "rediss" } else { "redis" };
+        Some("cluster") if mode == ServerMode::Standalone => {
+            let scheme = if label.starts_with("rediss") { "rediss" } else { "redis" };
             refused(format!(
                 "is a node of a cluster: begin the store's URL with {scheme}+cluster instead of {scheme}"
             ))
@@ -223,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_server_is_judged_by_its_own_kind() {
-        for (info, wanted) in [
+        for (info, expected) in [
             ("redis_version:7.0.15\r\nredis_mode:standalone\r\n", None),
             (
                 "redis_version:7.2.4\r\nserver_name:valkey\r\nvalkey_version:8.1.0\r\nserver_mode:standalone\r\n",
@@ -251,12 +267,13 @@ mod tests {
             ),
             ("", Some("expected Redis 7.0 or newer, or Valkey")),
         ] {
-            match (check_server(info, "redis://h:6379/0", false), wanted) {
+            let result = check_server(info, "redis://h:6379/0", ServerMode::Standalone);
+            match (result, expected) {
                 (Ok(()), None) => {}
-                (Err(StoreError::Refused(said)), Some(part)) => {
+                (Err(StoreError::Refused(message)), Some(part)) => {
                     assert!(
-                        said.starts_with("redis://h:6379/0 ") && said.contains(part),
-                        "{said}"
+                        message.starts_with("redis://h:6379/0 ") && message.contains(part),
+                        "{message}"
                     );
                 }
                 (other, _) => panic!("{info:?}: {other:?}"),

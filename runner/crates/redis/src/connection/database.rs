@@ -1,9 +1,10 @@
-//! Keeps apart deployments whose URLs differ only in the database number. Some services accept SELECT and ignore it, so a
-//! staging runner on `/2` would take the jobs of production on `/1`.
+//! Keeps apart deployments whose URLs differ only in the database number. Some services accept
+//! SELECT and ignore it, so a staging runner on `/2` would take the jobs of production on `/1`.
 //!
-//! The first program that enqueues or sends a heartbeat stores its number in `meta`. A connection with another number then
-//! tests whether both numbers lead to the same keys. If they don't, the data was moved or restored, and gets the new number.
-//! Only a write can tell, because a real server may have a copy of the data under both. A test that fails changes nothing.
+//! The first program that enqueues or sends a heartbeat stores its number in `meta`. A connection
+//! with another number then tests whether both numbers lead to the same keys. If they don't, the
+//! data was moved or restored, and gets the new number. Only a write can tell, because a real
+//! server may have a copy of the data under both. A test that fails changes nothing.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use super::login::{Answer, log_in};
 use super::stream::Endpoint;
 use super::traffic::Traffic;
 use super::{Repeat, SharedConnection};
-use crate::format::keys::Keys;
+use crate::format::keys::{Keys, RANDOM_TOKEN_LEN};
 use crate::work::enqueue::ONCE_SECONDS;
 
 /// The field of the key `meta` that holds the number.
@@ -37,81 +38,94 @@ pub(super) fn question(keys: &Keys) -> Cmd {
 /// Checks the reply to [`question`] against the number in the URL.
 ///
 /// # Errors
-/// [`StoreError::Refused`] if the keys belong to another number, and the server's error if it can't be tested for now.
+/// [`StoreError::Refused`] if the keys belong to another number, and the server's error if it can't
+/// be tested for now.
 pub(super) async fn check(
-    answer: &Answer,
+    reply: &Answer,
     server: &Endpoint,
     keys: &Keys,
-    place: &str,
-    opening: &Arc<Traffic>,
+    label: &str,
+    connect_traffic: &Arc<Traffic>,
 ) -> Result<(), StoreError> {
     // Later calls report a missing permission, or foreign data.
-    let Ok(stored) = answer else { return Ok(()) };
+    let Ok(stored) = reply else { return Ok(()) };
     let own = server.info.redis_settings().db();
     let stored = stored.parse::<i64>().ok();
     if stored == Some(own) {
         return Ok(());
     }
+
     if let Some(other) = stored {
-        let key = keys.once(&random_text(20)?);
-        let probe = [
-            redis::cmd("EVAL")
-                .arg(WRITE)
-                .arg(1)
-                .arg(&key)
-                .arg(ONCE_SECONDS)
-                .clone(),
-            redis::cmd("SELECT").arg(other).clone(),
-            redis::cmd("GET").arg(&key).clone(),
-            question(keys),
-        ];
-        match &*log_in(server, place, opening, &probe).await?.answers {
-            [Ok(_), Ok(_), Ok(found), _] if found == "same" => {
+        let probe = shared_keys_probe(keys, other)?;
+
+        match &*log_in(server, label, connect_traffic, &probe)
+            .await?
+            .answers
+        {
+            [Ok(_), Ok(_), Ok(value), _] if value == "same" => {
                 return Err(StoreError::Refused(format!(
-                    "{place}: this server has the same keys under every database number, and the namespace {} belongs to \
+                    "{label}: this server has the same keys under every database number, and the namespace {} belongs to \
                      database {other}. For separate jobs, set another `namespace`. For the same jobs, end the URL with \
                      /{other}, or release them from that number with `redis-cli HDEL '{}' {FIELD}`",
                     keys.namespace(),
                     keys.global("meta")
                 )));
             }
+            // The other database is separate, or doesn't exist: the data was moved or restored.
             [Ok(_), Ok(_), Ok(_), _] => {}
             [_, Err(reason), ..] if reason.contains("out of range") => {}
-            // These errors pass, and the connection could then take the jobs of the other number.
-            [Err(reason), Ok(_), _, theirs]
-                if theirs == answer
-                    && ["MISCONF", "NOREPLICAS"]
-                        .iter()
-                        .any(|code| reason.starts_with(code)) =>
+            // Once the server accepts writes again, this connection could take the jobs of the
+            // other number.
+            [Err(reason), Ok(_), _, other_reply]
+                if other_reply == reply && is_temporary_write_error(reason) =>
             {
-                return Err(refusal(reason, place));
+                return Err(refusal(reason, label));
             }
             _ => return Ok(()),
         }
     }
+
     *keys.database_to_store.lock() = Some(own);
     Ok(())
 }
 
+/// Commands that write a key, select the `other` database, and read that key and the stored number
+/// there.
+fn shared_keys_probe(keys: &Keys, other: i64) -> Result<[Cmd; 4], StoreError> {
+    let key = keys.random_reply_key()?;
+    let mut write = redis::cmd("EVAL");
+    write.arg(WRITE).arg(1).arg(&key).arg(ONCE_SECONDS);
+
+    Ok([
+        write,
+        redis::cmd("SELECT").arg(other).clone(),
+        redis::cmd("GET").arg(&key).clone(),
+        question(keys),
+    ])
+}
+
+fn is_temporary_write_error(reason: &str) -> bool {
+    reason.starts_with("MISCONF") || reason.starts_with("NOREPLICAS")
+}
+
 impl SharedConnection {
-    /// Stores the database number, if the data lacks it, and gives the store its name: a copy knows a backup by that, also one
-    /// from before the first runner. Call it after a write, so that reading commands leave no keys.
+    /// Stores the database number, if the data lacks it, and gives the store its id. A copy
+    /// recognises a backup by that id, also a backup from before the first runner. Call this after
+    /// a write, so that reading commands leave no keys.
     pub(crate) async fn store_database(&self) {
         let Some(number) = self.keys.database_to_store.lock().take() else {
             return;
         };
+
         let mut set = redis::cmd("HSET");
         set.arg(self.keys.global("meta")).arg(FIELD).arg(number);
         // After a failure, the next connection finds the number missing again.
         self.command(&set, Repeat::Never).await.ok();
-        if let Ok(name) = random_text(20) {
+
+        if let Ok(name) = random_text(RANDOM_TOKEN_LEN) {
             let mut set = redis::cmd("HSETNX");
-            self.command(
-                set.arg(self.keys.global("meta")).arg("store_id").arg(name),
-                Repeat::Never,
-            )
-            .await
-            .ok();
+            set.arg(self.keys.global("meta")).arg("store_id").arg(name);
+            self.command(&set, Repeat::Never).await.ok();
         }
     }
 }

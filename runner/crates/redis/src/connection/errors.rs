@@ -12,10 +12,11 @@ pub(crate) enum Consequence {
     SendWhole,
     /// The connection is fine.
     Keep,
-    /// The server is not, or no longer, the right one. The next call reconnects, which after a failover leads to the
-    /// new primary.
+    /// The server is not, or no longer, the right one. The next call reconnects, which after a
+    /// failover leads to the new primary.
     Reconnect,
-    /// In a cluster, our slot has moved or is moving to another node. The call did not run, and can be sent again.
+    /// In a cluster, our slot has moved or is moving to another node. The call did not run, and can
+    /// be sent again.
     Moved,
     /// The connection broke. The call may or may not have taken effect.
     Lost,
@@ -31,12 +32,13 @@ const RECONNECT: [&str; 7] = [
     "NOREPLICAS",
     "NOMASTERLINK",
 ];
-/// Error codes of a node whose slots are migrating. A script gets TRYAGAIN while only some of its keys are on the node,
-/// even if the other keys simply don't exist.
+/// Error codes of a node whose slots are migrating. A script gets TRYAGAIN while only some of its
+/// keys are on the node, even if the other keys simply don't exist.
 const MOVED: [&str; 3] = ["MOVED", "ASK", "TRYAGAIN"];
 /// Error codes of a busy server. The connection is fine.
 const BUSY: [&str; 3] = ["BUSY", "MISCONF", "EXECABORT"];
-/// The error code that a script returns when the data has a newer layout than this program supports.
+/// The error code that a script returns when the data has a newer layout than this program
+/// supports.
 const NEWER_LAYOUT: &str = "HOURHAND_LAYOUT";
 /// Error codes that an operator must act on. Until then, reconnecting doesn't help.
 const REFUSED: [&str; 6] = [
@@ -48,7 +50,8 @@ const REFUSED: [&str; 6] = [
     NEWER_LAYOUT,
 ];
 
-/// How servers reject a call for its size. A retry gets the same error, and the server may close the connection.
+/// How servers reject a call for its size. A retry gets the same error, and the server may close
+/// the connection.
 const TOO_LARGE: [&str; 3] = [
     "Protocol error: invalid multibulk length",
     "Protocol error: invalid bulk length",
@@ -62,7 +65,8 @@ pub(crate) const SUPPORTED: &str = "expected Redis 7.0 or newer, or Valkey";
 pub(crate) const FOREIGN_FIX: &str =
     "`hourhand doctor --repair` quarantines it; the program that wrote it needs another prefix";
 
-/// Whether Redis rejected a command because a key has the wrong type. The error doesn't name the key.
+/// Whether Redis rejected a command because a key has the wrong type. The error doesn't name the
+/// key.
 pub(crate) fn is_foreign_data(error: &RedisError) -> bool {
     error.code() == Some("WRONGTYPE")
 }
@@ -71,10 +75,17 @@ fn is_too_large(detail: &str) -> bool {
     TOO_LARGE.iter().any(|text| detail.starts_with(text))
 }
 
+/// Inside a script, a missing permission has the code ERR, with one of these two messages.
+fn is_denied_in_script(detail: &str) -> bool {
+    detail.starts_with("The user executing the script can't")
+        || detail.starts_with("ACL failure in script")
+}
+
 pub(crate) fn consequence(error: &RedisError) -> Consequence {
     let Some(error) = inner(error) else {
         return Consequence::Lost;
     };
+
     match error.code() {
         "NOSCRIPT" => Consequence::SendWhole,
         code if MOVED.contains(&code) => Consequence::Moved,
@@ -84,144 +95,141 @@ pub(crate) fn consequence(error: &RedisError) -> Consequence {
     }
 }
 
-/// The error for the caller. `place` is host, port and database, never the password.
-pub(crate) fn store_error(error: &RedisError, place: &str) -> StoreError {
+/// The error for the caller. `label` is host, port and database, never the password.
+pub(crate) fn store_error(error: &RedisError, label: &str) -> StoreError {
     if let Some(error) = inner(error) {
-        return answered(error.code(), error.details().unwrap_or_default(), place);
+        return answered(error.code(), error.details().unwrap_or_default(), label);
     }
+
     if error.kind() == ErrorKind::Parse {
         // A reply may also have been cut off, so a repeat may help.
         return StoreError::Unreachable(format!(
-            "{place} does not answer like Redis: {}",
+            "{label} does not answer like Redis: {}",
             one_line(error)
         ));
     }
+
     StoreError::Unreachable(format!(
-        "{place} closed the connection before its answer came ({}): it may have been restarted",
+        "{label} closed the connection before its answer came ({}): it may have been restarted",
         one_line(error)
     ))
 }
 
-/// The error that the server returned, if any. For a transaction, this is the error that aborted it.
+/// The error that the server returned, if any. For a transaction, this is the error that aborted
+/// it.
 fn inner(error: &RedisError) -> Option<ServerError> {
-    error
-        .clone()
-        .into_server_errors()?
-        .first()
-        .map(|(_, error)| error.clone())
+    let errors = error.clone().into_server_errors()?;
+    let (_, first) = errors.first()?;
+    Some(first.clone())
 }
 
 /// The error for the caller when the server refused a command with this line.
-pub(crate) fn refusal(line: &str, place: &str) -> StoreError {
+pub(crate) fn refusal(line: &str, label: &str) -> StoreError {
     let (code, detail) = line.split_once(' ').unwrap_or((line, ""));
-    answered(code, detail, place)
+    answered(code, detail, label)
 }
 
-fn answered(code: &str, detail: &str, place: &str) -> StoreError {
+/// Translates an error code of Redis or of our scripts into an error with advice for the operator.
+fn answered(code: &str, detail: &str, label: &str) -> StoreError {
     use StoreError::{Full, Invalid, NotReady, Refused};
+
     // Cut off the command's arguments, which Redis appends and which may contain a password.
     let detail = without_script(detail)
         .split(", with args beginning with")
         .next()
         .unwrap_or_default();
+
     match code {
         "HOURHAND_INVALID" => Invalid(invalid_text(detail)),
-        "HOURHAND_WRONGTYPE" => Refused(format!("{place}: key {detail}; {FOREIGN_FIX}")),
-        "HOURHAND_ELSEWHERE" => shard_changed(place),
-        NEWER_LAYOUT => Refused(layout::newer(place, detail)),
+        "HOURHAND_WRONGTYPE" => Refused(format!("{label}: key {detail}; {FOREIGN_FIX}")),
+        "HOURHAND_ELSEWHERE" => shard_changed(label),
+        NEWER_LAYOUT => Refused(layout::newer(label, detail)),
         "WRONGTYPE" => Refused(format!(
-            "{place}: a key of ours holds foreign data: {detail}; `hourhand doctor` finds it"
+            "{label}: a key of ours holds foreign data: {detail}; `hourhand doctor` finds it"
         )),
         "OOM" => Full(format!(
-            "{place} has reached its memory limit (maxmemory), and takes no new jobs: raise it, or keep finished jobs for a \
+            "{label} has reached its memory limit (maxmemory), and takes no new jobs: raise it, or keep finished jobs for a \
              shorter time"
         )),
         "NOAUTH" => {
-            let fix = match place.starts_with("sentinel ") {
-                true => "end the store's URL with ?sentinel_password=PASSWORD",
-                false => "write :PASSWORD@ before the host in the store's URL",
+            let fix = if label.starts_with("sentinel ") {
+                "end the store's URL with ?sentinel_password=PASSWORD"
+            } else {
+                "write :PASSWORD@ before the host in the store's URL"
             };
-            StoreError::caused_by(
-                Cause::Login,
-                Refused,
-                &format!("{place} wants a password: {fix}"),
-            )
+            let message = format!("{label} wants a password: {fix}");
+            StoreError::caused_by(Cause::Login, Refused, &message)
         }
-        "WRONGPASS" => wrong_login(place, &format!(" in the store's URL ({detail})")),
-        // Inside a script, a missing permission comes as ERR, with one of these two messages.
-        "NOPERM" | "ERR"
-            if code == "NOPERM"
-                || detail.starts_with("The user executing the script can't")
-                || detail.starts_with("ACL failure in script") =>
-        {
+        "WRONGPASS" => wrong_login(label, &format!(" in the store's URL ({detail})")),
+        "NOPERM" | "ERR" if code == "NOPERM" || is_denied_in_script(detail) => {
             let message = format!(
-                "{place}: the user lacks a permission ({code} {detail}): `hourhand doctor` names the rule that grants it"
+                "{label}: the user lacks a permission ({code} {detail}): `hourhand doctor` names the rule that grants it"
             );
             StoreError::caused_by(Cause::Permission, Refused, &message)
         }
         "DENIED" => Refused(format!(
-            "{place} is in protected mode: without a password it accepts clients of its own machine alone. Set `requirepass` \
+            "{label} is in protected mode: without a password it accepts clients of its own machine alone. Set `requirepass` \
              there, and write the password into the URL: redis://:PASSWORD@host:port"
         )),
         "ERR" if detail.starts_with("max number of clients") => NotReady(format!(
-            "{place} has as many clients as it accepts (maxclients): raise the number, or end clients that nobody needs \
+            "{label} has as many clients as it accepts (maxclients): raise the number, or end clients that nobody needs \
              (`redis-cli CLIENT LIST`)"
         )),
         "ERR" if is_too_large(detail) => Invalid(format!(
-            "{place} accepts no call of this size ({detail}): use smaller payloads, or enqueue fewer jobs at once"
+            "{label} accepts no call of this size ({detail}): use smaller payloads, or enqueue fewer jobs at once"
         )),
         "ERR" if detail.contains("compiling script") => Refused(format!(
-            "{place} cannot run Hourhand's scripts ({detail}): {SUPPORTED}"
+            "{label} cannot run Hourhand's scripts ({detail}): {SUPPORTED}"
         )),
         "ERR" if detail.starts_with("unknown command") => Refused(format!(
-            "{place} lacks a command of Redis ({detail}): {SUPPORTED}"
+            "{label} lacks a command of Redis ({detail}): {SUPPORTED}"
         )),
         "READONLY" => NotReady(format!(
-            "{place} is a replica, which takes no writes: expected the primary, or its sentinels \
+            "{label} is a replica, which takes no writes: expected the primary, or its sentinels \
              (redis+sentinel://host:port/master-name)"
         )),
         "LOADING" => NotReady(format!(
-            "{place} is still loading its data (LOADING): wait until it has"
+            "{label} is still loading its data (LOADING): wait until it has"
         )),
         "BUSY" => NotReady(format!(
-            "{place} is busy with a long script (BUSY): wait, or end the script (`redis-cli SCRIPT KILL`)"
+            "{label} is busy with a long script (BUSY): wait, or end the script (`redis-cli SCRIPT KILL`)"
         )),
         "MISCONF" => NotReady(format!(
-            "{place} cannot save its data, and takes no writes until it can: look at its log and its disk (MISCONF)"
+            "{label} cannot save its data, and takes no writes until it can: look at its log and its disk (MISCONF)"
         )),
         "NOREPLICAS" => NotReady(format!(
-            "{place} takes no writes without enough replicas (NOREPLICAS): bring them back, or lower \
+            "{label} takes no writes without enough replicas (NOREPLICAS): bring them back, or lower \
              `min-replicas-to-write`"
         )),
         "MASTERDOWN" => NotReady(format!(
-            "{place} is a replica that has lost its primary (MASTERDOWN): expected the primary, or its sentinels"
+            "{label} is a replica that has lost its primary (MASTERDOWN): expected the primary, or its sentinels"
         )),
         "CLUSTERDOWN" => NotReady(format!(
-            "{place}: CLUSTERDOWN {detail}; another node may have failed: `redis-cli CLUSTER NODES` lists all"
+            "{label}: CLUSTERDOWN {detail}; another node may have failed: `redis-cli CLUSTER NODES` lists all"
         )),
         code if MOVED.contains(&code) => {
             let message = format!(
-                "{place}: the slot of Hourhand's keys is moving to another node ({code}). If this lasts, the move was \
+                "{label}: the slot of Hourhand's keys is moving to another node ({code}). If this lasts, the move was \
                  interrupted: `redis-cli --cluster check HOST:PORT` shows that, and `redis-cli --cluster fix HOST:PORT` ends it"
             );
             StoreError::caused_by(Cause::SlotMoving, NotReady, &message)
         }
         code if RECONNECT.contains(&code) || BUSY.contains(&code) => {
-            NotReady(format!("{place}: {code} {detail}"))
+            NotReady(format!("{label}: {code} {detail}"))
         }
-        code => Refused(format!("{place}: {code} {detail}")),
+        code => Refused(format!("{label}: {code} {detail}")),
     }
 }
 
 /// The error for a rejected login. `rest` ends the sentence.
-pub(crate) fn wrong_login(place: &str, rest: &str) -> StoreError {
-    let message = format!("{place} does not accept the user name or password{rest}");
+pub(crate) fn wrong_login(label: &str, rest: &str) -> StoreError {
+    let message = format!("{label} does not accept the user name or password{rest}");
     StoreError::caused_by(Cause::Login, StoreError::Refused, &message)
 }
 
 /// The error for a call that lua/includes/guard.lua rejected.
-pub(crate) fn shard_changed(place: &str) -> StoreError {
-    let message = format!("{place}: the shard of these jobs has just changed");
+pub(crate) fn shard_changed(label: &str) -> StoreError {
+    let message = format!("{label}: the shard of these jobs has just changed");
     StoreError::caused_by(Cause::ShardChanged, StoreError::NotReady, &message)
 }
 
@@ -274,10 +282,10 @@ mod tests {
         ] {
             let error = answer(text);
             assert_eq!(consequence(&error), Consequence::Reconnect, "{text}");
-            let told = store_error(&error, "redis://h:6379/0");
+            let translated = store_error(&error, "redis://h:6379/0");
             assert!(
-                matches!(&told, StoreError::NotReady(said) if said.contains("redis://h:6379/0")),
-                "{told:?}"
+                matches!(&translated, StoreError::NotReady(message) if message.contains("redis://h:6379/0")),
+                "{translated:?}"
             );
         }
     }
@@ -312,10 +320,18 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn unknown_script_is_sent_in_full() {
         assert_eq!(
             consequence(&answer("NOSCRIPT No matching script.")),
             Consequence::SendWhole
         );
+    }
+
+    #[test]
+    fn missing_permission_causes_a_reconnect() {
         assert_eq!(
             consequence(&answer("NOPERM this user has no permissions")),
             Consequence::Reconnect
@@ -328,22 +344,26 @@ mod tests {
             "NOAUTH Authentication required.",
             "WRONGPASS invalid username-password pair",
         ] {
-            let told = store_error(&answer(text), "redis://h:6379/0");
+            let translated = store_error(&answer(text), "redis://h:6379/0");
             assert!(
-                told.is_locked_out() && told.text().contains("password"),
-                "{told:?}"
+                translated.is_locked_out() && translated.text().contains("password"),
+                "{translated:?}"
             );
         }
         for text in [
             "HOURHAND_WRONGTYPE hourhand:{0}:q:password_reset:ready holds a string, expected a zset",
             "NOPERM this user has no permissions to access the channel certificate_password",
         ] {
-            let told = store_error(&answer(text), "redis://h:6379/0");
+            let translated = store_error(&answer(text), "redis://h:6379/0");
             assert!(
-                matches!(told, StoreError::Refused(_)) && !told.is_locked_out(),
-                "{told:?}"
+                matches!(translated, StoreError::Refused(_)) && !translated.is_locked_out(),
+                "{translated:?}"
             );
         }
+    }
+
+    #[test]
+    fn missing_permission_is_recognised_in_a_script_but_not_in_a_key_name() {
         let in_script = "ERR The user executing the script can't run this command or subcommand";
         assert!(refusal(in_script, "redis://h:6379/0").is_caused_by(Cause::Permission));
         let foreign =

@@ -1,4 +1,5 @@
-//! Finds the key that caused a WRONGTYPE error. Redis does not name the key, so this reads the types of all keys of the call.
+//! Finds the key that caused a WRONGTYPE error. Redis does not name the key, so this reads the
+//! types of all keys of the call.
 
 use hourhand_core::clock::Monotonic;
 use hourhand_store::StoreError;
@@ -17,36 +18,39 @@ pub(super) fn words(cmd: &Cmd) -> impl Iterator<Item = &[u8]> {
 }
 
 impl SharedConnection {
-    /// Returns an error that names the key with the wrong type. Returns `error` itself if the key can't be found, or was
-    /// repaired meanwhile.
+    /// Returns an error that names the key with the wrong type. Returns `error` itself if the key
+    /// can't be found, or was repaired meanwhile.
     pub(super) async fn named<'a>(
         &self,
         words: impl Iterator<Item = &'a [u8]>,
         error: StoreError,
         deadline: Monotonic,
     ) -> StoreError {
-        let ours: Vec<(&[u8], &str)> = words
+        let expected_types: Vec<(&[u8], &str)> = words
             .filter_map(|word| Some((word, self.keys.read(word).expected_type()?)))
             .collect();
+
         let mut pipe = redis::pipe();
-        for (key, _) in &ours {
+        for (key, _) in &expected_types {
             pipe.cmd("TYPE").arg(*key);
         }
         let types = timeout(left(deadline), async {
-            let (_, mut connection, _) = self.connection(deadline).await.ok()?;
+            let mut connection = self.connection(deadline).await.ok()?.connection;
             pipe.query_async::<Vec<String>>(&mut connection).await.ok()
         });
-        let types = types.await.ok().flatten().unwrap_or_default();
-        let foreign = ours
-            .iter()
-            .zip(&types)
-            .find(|((_, wanted), found)| *found != "none" && found != wanted);
-        foreign.map_or(error, |((key, wanted), found)| {
-            let key = String::from_utf8_lossy(key);
-            StoreError::Refused(format!(
-                "{}: key {key} is not ours: it holds a {found}, expected a {wanted}; {FOREIGN_FIX}",
-                self.place
-            ))
-        })
+        let Ok(Some(actual_types)) = types.await else {
+            return error;
+        };
+
+        for ((key, expected), actual) in expected_types.iter().zip(&actual_types) {
+            if actual != "none" && actual != expected {
+                let key = String::from_utf8_lossy(key);
+                return StoreError::Refused(format!(
+                    "{}: key {key} is not ours: it holds a {actual}, expected a {expected}; {FOREIGN_FIX}",
+                    self.label
+                ));
+            }
+        }
+        error
     }
 }

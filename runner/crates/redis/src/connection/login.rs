@@ -1,7 +1,8 @@
-//! The handshake on a new connection: logs in, selects the database, and sends the caller's first commands, in one round trip.
+//! The handshake on a new connection: logs in, selects the database, and sends the caller's first
+//! commands, in one round trip.
 //!
-//! The client library can log in too. But it reduces the server's error to a few generic kinds, and misses an error that
-//! the server sends just before it closes the connection.
+//! The client library can log in too. But it reduces the server's error to a few generic kinds, and
+//! misses an error that the server sends just before it closes the connection.
 
 use std::io;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ const ANSWER_MAX: u64 = 1 << 20;
 /// How many bytes of a non-Redis reply are kept for the error message.
 const SHOWN: usize = 120;
 
-/// The name and version that CLIENT LIST shows for this client. Servers before Redis 7.2 don't support CLIENT SETINFO.
+/// The name and version that CLIENT LIST shows for this client. Servers before Redis 7.2 don't
+/// support CLIENT SETINFO.
 const NAMES: [(&str, &str); 2] = [
     ("LIB-NAME", "hourhand"),
     ("LIB-VER", env!("CARGO_PKG_VERSION")),
@@ -39,126 +41,135 @@ pub(crate) struct LoggedIn {
     pub(crate) answers: Vec<Answer>,
 }
 
-/// Connects, logs in, and sends the commands in `questions`, whose replies must be texts.
+/// Connects, logs in, and sends the commands in `probes`, whose replies must be texts.
 ///
 /// # Errors
 /// When there is no connection, or the server refuses each login of the URL's versions.
 pub(crate) async fn log_in(
     server: &Endpoint,
-    place: &str,
-    opening: &Arc<Traffic>,
-    questions: &[Cmd],
+    label: &str,
+    connect_traffic: &Arc<Traffic>,
+    probes: &[Cmd],
 ) -> Result<LoggedIn, StoreError> {
-    let mut refused = None;
+    let mut last_rejection = None;
+
     for (version, login) in server.url.logins(server.is_guide) {
-        match log_in_as(&login, server, place, opening, questions).await {
-            Err(error) if error.is_locked_out() => refused = Some(error),
+        match log_in_as(&login, server, label, connect_traffic, probes).await {
+            Err(error) if error.is_locked_out() => last_rejection = Some(error),
             Ok(logged_in) if !server.url.knows(&version) => {
                 server.url.renew(&version);
                 return Ok(logged_in);
             }
-            Ok(logged_in) if refused.is_some() => {
+            Ok(logged_in) if last_rejection.is_some() => {
                 server.url.note_fallback();
                 return Ok(logged_in);
             }
-            done => return done,
+            result => return result,
         }
     }
-    Err(refused.unwrap_or_else(|| wrong_login(place, "")))
+
+    Err(last_rejection.unwrap_or_else(|| wrong_login(label, "")))
 }
 
 async fn log_in_as(
     settings: &RedisConnectionInfo,
     server: &Endpoint,
-    place: &str,
-    opening: &Arc<Traffic>,
-    questions: &[Cmd],
+    label: &str,
+    connect_traffic: &Arc<Traffic>,
+    probes: &[Cmd],
 ) -> Result<LoggedIn, StoreError> {
     let auth = settings.password().map(|password| {
         let mut auth = redis::cmd("AUTH");
         auth.arg(settings.username()).arg(password);
         auth
     });
-    let names = NAMES.map(|(what, value)| {
+    let set_client_info = NAMES.map(|(attribute, value)| {
         redis::cmd("CLIENT")
             .arg("SETINFO")
-            .arg(what)
+            .arg(attribute)
             .arg(value)
             .clone()
     });
     // Every server starts in database 0, and sentinels don't support SELECT.
     let select = (settings.db() != 0).then(|| redis::cmd("SELECT").arg(settings.db()).clone());
-    let (logs_in, selects) = (auth.is_some(), select.is_some());
+
+    let sends_auth = auth.is_some();
+    let sends_select = select.is_some();
     let commands: Vec<Cmd> = auth
         .into_iter()
         .chain(select)
-        .chain(names)
-        .chain(questions.iter().cloned())
+        .chain(set_client_info)
+        .chain(probes.iter().cloned())
         .collect();
 
-    let traffic = Traffic::within(opening);
-    let failed = |error: NoConnection| error.error(place, !server.url_hosts.is_empty());
-    let stream = stream::open(server, &traffic).await.map_err(failed)?;
-    let (stream, answers) = match exchange(stream, &commands).await {
-        Ok(done) => done,
+    let traffic = Traffic::within(connect_traffic);
+    let is_announced = !server.url_hosts.is_empty();
+    let to_store_error = |error: NoConnection| error.error(label, is_announced);
+    let stream = stream::open(server, &traffic)
+        .await
+        .map_err(to_store_error)?;
+    let (stream, replies) = match exchange(stream, &commands).await {
+        Ok(result) => result,
         Err(NoConnection::Closed(_)) if stream::speaks_tls(&server.info).await => {
-            return Err(failed(NoConnection::WantsTls));
+            return Err(to_store_error(NoConnection::WantsTls));
         }
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(to_store_error(error)),
     };
-    let mut answers = answers.into_iter();
-    if logs_in && let Some(Err(reason)) = answers.next() {
-        return Err(no_login(&reason, place));
+
+    let mut replies = replies.into_iter();
+    if sends_auth && let Some(Err(reason)) = replies.next() {
+        return Err(no_login(&reason, label));
     }
-    let no_database = if selects {
-        answers.next().and_then(Result::err)
+    let select_error = if sends_select {
+        replies.next().and_then(Result::err)
     } else {
         None
     };
-    let answers = answers.skip(NAMES.len()).collect();
+    let replies = replies.skip(NAMES.len()).collect();
+
     Ok(LoggedIn {
         stream,
         traffic,
-        no_database,
-        answers,
+        no_database: select_error,
+        answers: replies,
     })
 }
 
 impl LoggedIn {
     /// # Errors
-    /// When the server did not select the database of the URL. The reply to another handshake command may show why: a
-    /// cluster has only database 0.
-    pub(crate) fn check_database(&self, place: &str) -> Result<(), StoreError> {
+    /// When the server did not select the database of the URL. The reply to another handshake
+    /// command may show why: a cluster has only database 0.
+    pub(crate) fn check_database(&self, label: &str) -> Result<(), StoreError> {
         match &self.no_database {
             None => Ok(()),
             Some(reason) if reason.starts_with("ERR ") => Err(StoreError::Refused(format!(
-                "{place}: the server does not have this database ({reason}): end the URL with a lower number or without \
+                "{label}: the server does not have this database ({reason}): end the URL with a lower number or without \
                  one, and keep deployments apart with `namespace`"
             ))),
             Some(reason) if reason.starts_with("NOPERM ") => Err(StoreError::Refused(format!(
-                "{place}: this user may not choose a database: `redis-cli ACL SETUSER <user> +select`, or end the URL \
+                "{label}: this user may not choose a database: `redis-cli ACL SETUSER <user> +select`, or end the URL \
                  without a number"
             ))),
-            Some(reason) => Err(refusal(reason, place)),
+            Some(reason) => Err(refusal(reason, label)),
         }
     }
 }
 
-fn no_login(reason: &str, place: &str) -> StoreError {
+fn no_login(reason: &str, label: &str) -> StoreError {
     if reason.contains("without any password configured") {
         return wrong_login(
-            place,
+            label,
             ": the server has no password, and the URL has one: remove it from the URL, or set \
              `requirepass` there",
         );
     }
     if reason.starts_with("ERR unknown command") {
         return wrong_login(
-            place,
+            label,
             ": it has no command AUTH; its settings may have renamed it",
         );
     }
-    refusal(reason, place)
+    refusal(reason, label)
 }
 
 /// Sends the commands, and reads an answer for each.
@@ -168,16 +179,18 @@ async fn exchange(
 ) -> Result<(Box<dyn Stream>, Vec<Answer>), NoConnection> {
     let mut stream = BufReader::new(stream);
     let packed: Vec<u8> = commands.iter().flat_map(Cmd::get_packed_command).collect();
-    // Ignore write errors: the server may have sent an error message and closed the connection already. The reads below
-    // return that message, or fail if there is none.
+
+    // Ignore write errors: the server may have sent an error message and closed the connection
+    // already. The reads below return that message, or fail if there is none.
     let _ = stream.write_all(&packed).await;
     let _ = stream.flush().await;
-    let mut answers: Vec<Answer> = Vec::with_capacity(commands.len());
-    while answers.len() < commands.len() {
+
+    let mut replies: Vec<Answer> = Vec::with_capacity(commands.len());
+    while replies.len() < commands.len() {
         match answer(&mut stream).await {
-            Ok(answer) => answers.push(answer),
+            Ok(reply) => replies.push(reply),
             Err(NoConnection::Closed(end)) => {
-                return Err(match answers.pop() {
+                return Err(match replies.pop() {
                     Some(Err(reason)) => NoConnection::Dismissed(reason),
                     _ => NoConnection::Closed(end),
                 });
@@ -185,20 +198,23 @@ async fn exchange(
             Err(error) => return Err(error),
         }
     }
+
     match stream.buffer() {
-        [] => Ok((stream.into_inner(), answers)),
-        more => Err(NoConnection::Foreign(more.to_vec())),
+        [] => Ok((stream.into_inner(), replies)),
+        surplus => Err(NoConnection::Foreign(surplus.to_vec())),
     }
 }
 
-/// Reads one reply of a type that handshake commands return: simple string, error, integer or bulk string.
+/// Reads one reply of a type that handshake commands return: simple string, error, integer or bulk
+/// string.
 async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoConnection> {
-    let first = stream.fill_buf().await.map_err(broken)?;
-    if !matches!(first.first(), None | Some(b'+' | b'-' | b':' | b'$')) {
-        return Err(NoConnection::Foreign(
-            first[..first.len().min(SHOWN)].to_vec(),
-        ));
+    let buffered = stream.fill_buf().await.map_err(broken)?;
+    let may_be_redis = matches!(buffered.first(), None | Some(b'+' | b'-' | b':' | b'$'));
+    if !may_be_redis {
+        let shown = &buffered[..buffered.len().min(SHOWN)];
+        return Err(NoConnection::Foreign(shown.to_vec()));
     }
+
     let mut line = Vec::new();
     (&mut *stream)
         .take(ANSWER_MAX)
@@ -208,14 +224,17 @@ async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoCon
     if line.last() != Some(&b'\n') {
         return Err(broken(io::ErrorKind::UnexpectedEof.into()));
     }
+
     let text = String::from_utf8_lossy(&line[1..]).trim_end().to_owned();
     match line[0] {
         b'-' => Ok(Err(text)),
         b'$' if text == "-1" => Ok(Ok(String::new())),
         b'$' => {
-            let size = text.parse::<u64>().ok().filter(|size| *size <= ANSWER_MAX);
-            let size = size.ok_or(NoConnection::Foreign(line))?;
-            let mut body = vec![0; size as usize + 2];
+            let Ok(size @ ..=ANSWER_MAX) = text.parse::<u64>() else {
+                return Err(NoConnection::Foreign(line));
+            };
+
+            let mut body = vec![0; size as usize + "\r\n".len()];
             stream.read_exact(&mut body).await.map_err(broken)?;
             Ok(Ok(String::from_utf8_lossy(&body).trim_end().to_owned()))
         }
@@ -223,7 +242,8 @@ async fn answer(stream: &mut BufReader<Box<dyn Stream>>) -> Result<Answer, NoCon
     }
 }
 
-/// Classifies an IO error during the handshake. With TLS 1.3 a server may reject a client even after the TLS handshake.
+/// Classifies an IO error during the handshake. With TLS 1.3 a server may reject a client even
+/// after the TLS handshake.
 fn broken(error: io::Error) -> NoConnection {
     match cause(&error) {
         Some(_) => NoConnection::Tls(error),
@@ -265,12 +285,20 @@ mod tests {
             matches!(&last, Err(NoConnection::Dismissed(reason)) if reason.starts_with("ERR max")),
             "{last:?}"
         );
+    }
+
+    #[tokio::test]
+    async fn truncated_replies_count_as_a_closed_connection() {
         for cut in [&b""[..], b"+OK\r\n", b"$9\r\nab", b"+O"] {
             assert!(
                 matches!(met(cut).await, Err(NoConnection::Closed(_))),
                 "{cut:?}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn malformed_or_surplus_replies_are_not_from_redis() {
         for foreign in [
             &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..],
             b"$x\r\n",

@@ -1,9 +1,10 @@
-//! A low-latency connection for one small call at a time, such as the enqueue of one job. The caller itself writes the call
-//! and reads the reply. On the shared connection a background task does both, which suits many calls but slows a single
-//! one.
+//! A low-latency connection for one small call at a time, such as the enqueue of one job. The
+//! caller itself writes the call and reads the reply. On the shared connection a background task
+//! does both, which suits many calls but slows a single one.
 //!
-//! This connection is only an optimisation. It is opened in the background at the second small call. While it is in use,
-//! being opened or broken, callers use the shared connection. A call whose reply was lost here is also retried there.
+//! This connection is only an optimisation. It is opened in the background at the second small
+//! call. While it is in use, being opened or broken, callers use the shared connection. A call
+//! whose reply was lost here is also retried there.
 
 use std::io;
 use std::sync::Arc;
@@ -17,10 +18,11 @@ use redis::{Cmd, RedisResult, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::calls::{REPEAT_WITHIN, call, words};
+use super::calls::{REPEAT_WITHIN, SendHistory, call, words};
 use super::{Repeat, SharedConnection, Target};
 use crate::connection::connect::dial_lone;
 use crate::connection::stream::{Endpoint, Stream};
+use crate::format::keys::RANDOM_TOKEN_LEN;
 use crate::format::scripts::Script;
 
 /// Initial size of the reply buffer in bytes: enough for the enqueue of one job.
@@ -28,7 +30,7 @@ const REPLY: usize = 512;
 /// The pause before the connection is reopened after a failure.
 const OPEN_AGAIN: Duration = Duration::from_secs(30);
 
-/// The lone connection, in its current state.
+/// The direct connection, in its current state.
 #[derive(Default)]
 pub(super) struct Lone(Mutex<Line>);
 
@@ -38,18 +40,19 @@ enum Line {
     Unused,
     /// There has been one small call, which used the shared connection.
     UsedOnce,
-    /// Idle. The number is that of the shared connection when this one was opened. When that connection is replaced, so is
-    /// this one.
+    /// Idle. The number is that of the shared connection when this one was opened. When that
+    /// connection is replaced, so is this one.
     Free(Free, u64),
-    /// In use, being opened, or broken, since this time. A cancelled call leaves this state in place, because the next call
-    /// would otherwise read the cancelled call's reply.
+    /// In use, being opened, or broken, since this time. A cancelled call leaves this state in
+    /// place, because the next call would otherwise read the cancelled call's reply.
     Away(Monotonic),
 }
 
 /// An open connection.
 struct Free {
     stream: Box<dyn Stream>,
-    /// A random name, unique to this connection. It names the Redis key that keeps the last call's reply for a retry.
+    /// A random name, unique to this connection. It names the Redis key that keeps the last call's
+    /// reply for a retry.
     name: String,
 }
 
@@ -64,14 +67,14 @@ pub(crate) struct OnceCall<'a> {
 }
 
 impl OnceCall<'_> {
-    pub(crate) fn keys_with<'a>(&'a self, once: &'a str) -> Vec<&'a str> {
+    pub(crate) fn keys_with<'a>(&'a self, reply_key: &'a str) -> Vec<&'a str> {
         let mut keys = self.keys.to_vec();
-        keys[self.once_at] = once;
+        keys[self.once_at] = reply_key;
         keys
     }
 }
 
-/// The result of trying a call on the lone connection.
+/// The result of trying a call on the direct connection.
 #[derive(Debug, PartialEq)]
 pub(super) enum Asked {
     /// The call was not sent.
@@ -83,46 +86,51 @@ pub(super) enum Asked {
 }
 
 impl Lone {
-    /// Sends a call that must be answered `within` this time. `call` builds the command from the connection's name.
-    /// `beside` is the number of the shared connection.
+    /// Sends a call if this connection is idle. `build_command` gets the connection's name.
     pub(super) async fn ask<F: Future<Output = Option<Box<dyn Stream>>> + Send + 'static>(
         self: &Arc<Self>,
-        call: impl FnOnce(&str) -> Cmd,
-        beside: u64,
-        within: Duration,
+        build_command: impl FnOnce(&str) -> Cmd,
+        shared_number: u64,
+        time_limit: Duration,
         open: impl FnOnce() -> F,
     ) -> Asked {
-        let Some(mut free) = self.take(beside, open) else {
+        let Some(mut idle) = self.take(shared_number, open) else {
             return Asked::Unsent;
         };
-        let cmd = call(&free.name);
-        match timeout(within, exchange(&mut free.stream, &cmd)).await {
+
+        let cmd = build_command(&idle.name);
+        match timeout(time_limit, exchange(&mut idle.stream, &cmd)).await {
             Ok(Ok(reply)) => {
-                *self.0.lock() = Line::Free(free, beside);
+                *self.0.lock() = Line::Free(idle, shared_number);
                 Asked::Answered(reply.extract_error())
             }
             _ => Asked::Lost,
         }
     }
 
+    /// Takes the connection if it is idle. Otherwise starts to open it, if that is due.
     fn take<F: Future<Output = Option<Box<dyn Stream>>> + Send + 'static>(
         self: &Arc<Self>,
-        beside: u64,
+        shared_number: u64,
         open: impl FnOnce() -> F,
     ) -> Option<Free> {
         let now = monotonic();
-        let mut line = self.0.lock();
-        match std::mem::replace(&mut *line, Line::Away(now)) {
-            Line::Free(free, number) if number == beside => return Some(free),
-            Line::Unused => *line = Line::UsedOnce,
+        let mut state = self.0.lock();
+
+        match std::mem::replace(&mut *state, Line::Away(now)) {
+            Line::Free(idle, number) if number == shared_number => return Some(idle),
+            Line::Unused => *state = Line::UsedOnce,
             Line::Away(since) if now.saturating_duration_since(since) < OPEN_AGAIN => {
-                *line = Line::Away(since)
+                *state = Line::Away(since)
             }
             Line::UsedOnce | Line::Free(..) | Line::Away(_) => {
-                let (lone, opening) = (Arc::clone(self), open());
+                let direct = Arc::clone(self);
+                let connecting = open();
                 tokio::spawn(async move {
-                    if let (Some(stream), Ok(name)) = (opening.await, random_text(20)) {
-                        *lone.0.lock() = Line::Free(Free { stream, name }, beside);
+                    if let (Some(stream), Ok(name)) =
+                        (connecting.await, random_text(RANDOM_TOKEN_LEN))
+                    {
+                        *direct.0.lock() = Line::Free(Free { stream, name }, shared_number);
                     }
                 });
             }
@@ -132,78 +140,87 @@ impl Lone {
 }
 
 impl SharedConnection {
-    /// Runs a small script call on the lone connection if that is free. Otherwise, or if the call fails there, it uses the
-    /// shared connection. The script must be safe to retry, and must write nothing if it returns an error.
+    /// Runs a small script call on the direct connection if that is free. Otherwise, or if the call
+    /// fails there, it uses the shared connection. The script must be safe to retry, and must write
+    /// nothing if it returns an error.
     ///
-    /// The script stores its reply for a retry in the key `once`. Calls on the lone connection share one such key, because
-    /// a key for each call costs the server memory, and later the time to delete it. After a lost reply, `once` is set to
-    /// that shared key: the lost call may still arrive, and must find the reply of any later script for the same jobs.
+    /// The script stores its reply for a retry in `reply_key`. Calls on the direct connection share
+    /// one such key, because a key for each call costs the server memory, and later the time to
+    /// delete it. After a lost reply, `reply_key` is set to that shared key: the lost call may
+    /// still arrive, and must find the reply of any later script for the same jobs.
     pub(crate) async fn small_script(
         &self,
-        small: OnceCall<'_>,
-        once: &mut String,
+        small_call: OnceCall<'_>,
+        reply_key: &mut String,
     ) -> Result<Value, StoreError> {
-        let OnceCall { script, args, .. } = small;
+        let OnceCall { script, args, .. } = small_call;
         let Target::One(server) = &self.target else {
-            return self
-                .script(script, &small.keys_with(once), args, Repeat::Once)
-                .await;
+            let keys = small_call.keys_with(reply_key);
+            return self.script(script, &keys, args, Repeat::Once).await;
         };
-        let (number, ..) = self.connection(self.deadline()).await?;
-        let mut lone_once = String::new();
-        let cmd = |name: &str| {
-            lone_once = self.keys.once(name);
-            call("EVALSHA", &script.sha, &small.keys_with(&lone_once), args)
+
+        let number = self.connection(self.deadline()).await?.number;
+        let mut direct_reply_key = String::new();
+        let build_command = |connection_name: &str| {
+            direct_reply_key = self.keys.once(connection_name);
+            let keys = small_call.keys_with(&direct_reply_key);
+            call("EVALSHA", &script.sha, &keys, args)
         };
-        let began = monotonic();
+        let open = || self.opening_lone(server);
         // Half of the timeout is left for a retry on the shared connection.
-        match self
-            .lone
-            .ask(cmd, number, self.call_timeout / 2, || {
-                self.opening_lone(server)
-            })
-            .await
-        {
+        let time_limit = self.call_timeout / 2;
+
+        let sent_at = monotonic();
+        match self.lone.ask(build_command, number, time_limit, open).await {
             Asked::Answered(Ok(value)) => Ok(value),
             Asked::Answered(Err(_)) | Asked::Unsent => {
-                self.script(script, &small.keys_with(once), args, Repeat::Once)
-                    .await
+                let keys = small_call.keys_with(reply_key);
+                self.script(script, &keys, args, Repeat::Once).await
             }
             Asked::Lost => {
-                // The shared connection leads to the same server and may be dead too. Reconnect first, because the call is
-                // retried only once.
+                // The shared connection leads to the same server and may be dead too. Reconnect
+                // first, because the call is retried only once.
                 self.forget(number).await;
-                if monotonic().saturating_duration_since(began) >= REPEAT_WITHIN {
+                if monotonic().saturating_duration_since(sent_at) >= REPEAT_WITHIN {
                     return Err(self.no_answer());
                 }
-                *once = lone_once;
+
+                *reply_key = direct_reply_key;
                 let deadline = self.deadline();
-                self.run(
-                    script,
-                    words(&small.keys_with(once)),
-                    &words(args),
-                    Repeat::Never,
-                    deadline,
-                    true,
-                )
-                .await
-                .map(|sent| sent.value)
+                let keys = small_call.keys_with(reply_key);
+                let args = words(args);
+                let history = SendHistory::ReplyLost;
+
+                let reply = self
+                    .run(
+                        script,
+                        words(&keys),
+                        &args,
+                        Repeat::Never,
+                        deadline,
+                        history,
+                    )
+                    .await?;
+                Ok(reply.value)
             }
         }
     }
 
-    /// Opens the lone connection, unless that takes too long.
+    /// Opens the direct connection, unless that takes too long.
     fn opening_lone(
         &self,
         server: &Arc<Endpoint>,
     ) -> impl Future<Output = Option<Box<dyn Stream>>> + Send + 'static {
-        let (server, place, patience) =
-            (Arc::clone(server), self.place.clone(), self.connect_timeout);
+        let server = Arc::clone(server);
+        let label = self.label.clone();
+        let connect_timeout = self.connect_timeout;
         let keys = Arc::clone(&self.keys);
+
         async move {
             let traffic = Arc::default();
-            let opened = timeout(patience, dial_lone(&server, &keys, &place, &traffic)).await;
-            opened.ok()?.ok().map(|logged_in| logged_in.stream)
+            let connecting = dial_lone(&server, &keys, &label, &traffic);
+            let logged_in = timeout(connect_timeout, connecting).await.ok()?.ok()?;
+            Some(logged_in.stream)
         }
     }
 }
@@ -213,6 +230,7 @@ impl SharedConnection {
 async fn exchange(stream: &mut Box<dyn Stream>, cmd: &Cmd) -> RedisResult<Value> {
     stream.write_all(&cmd.get_packed_command()).await?;
     stream.flush().await?;
+
     let mut reply = Vec::with_capacity(REPLY);
     loop {
         if stream.read_buf(&mut reply).await? == 0 {
@@ -247,9 +265,10 @@ mod tests {
     #[tokio::test]
     async fn calls_share_a_connection_one_after_the_other() {
         let (ours, mut server) = duplex(1 << 10);
-        let (lone, ping) = (Arc::new(Lone::default()), redis::cmd("PING"));
+        let direct = Arc::new(Lone::default());
+        let ping = redis::cmd("PING");
         let none = || async { None };
-        let ask = |within| lone.ask(|_| ping.clone(), 1, within, none);
+        let ask = |time_limit| direct.ask(|_| ping.clone(), 1, time_limit, none);
         assert_eq!(
             ask(SOON).await,
             Asked::Unsent,
@@ -257,11 +276,11 @@ mod tests {
         );
         let open = || async { Some(Box::new(ours) as Box<dyn Stream>) };
         assert_eq!(
-            lone.ask(|_| ping.clone(), 1, SOON, open).await,
+            direct.ask(|_| ping.clone(), 1, SOON, open).await,
             Asked::Unsent,
             "and so does the second, while it is opened"
         );
-        while !matches!(*lone.0.lock(), Line::Free(..)) {
+        while !matches!(*direct.0.lock(), Line::Free(..)) {
             tokio::task::yield_now().await;
         }
 

@@ -1,5 +1,5 @@
-//! Turns a failed attempt to connect into an error message with advice for the operator. No call was sent to the store, so
-//! none took effect.
+//! Turns a failed attempt to connect into an error message with advice for the operator. No call
+//! was sent to the store, so none took effect.
 
 use std::io;
 
@@ -16,7 +16,8 @@ pub(crate) enum NoConnection {
     Refused(io::Error),
     /// The TLS handshake failed.
     Tls(io::Error),
-    /// No certificate can be verified: this machine has no CA certificates, or the host name is invalid.
+    /// No certificate can be verified: this machine has no CA certificates, or the host name is
+    /// invalid.
     Unverifiable(String),
     /// The server closed the connection before its first answer.
     Closed(io::Error),
@@ -34,47 +35,48 @@ const WRITE_PLAIN: &str =
     "the server answers without TLS: begin its URL with redis instead of rediss";
 
 impl NoConnection {
-    /// The error for the caller. `place` is host, port and database, never the password. `is_announced` is true if the
-    /// address came from a sentinel or a cluster node.
-    pub(crate) fn error(&self, place: &str, is_announced: bool) -> StoreError {
+    /// The error for the caller. `label` is host, port and database, never the password.
+    /// `is_announced` is true if the address came from a sentinel or a cluster node.
+    pub(crate) fn error(&self, label: &str, is_announced: bool) -> StoreError {
         use StoreError::{NotReady, Refused};
-        let correct = match is_announced {
-            true => {
-                "wait for the failover; if the server is up, correct the address that it announces"
-            }
-            false => "correct host and port in the store's URL",
+
+        let advice = if is_announced {
+            "wait for the failover; if the server is up, correct the address that it announces"
+        } else {
+            "correct host and port in the store's URL"
         };
+
         match self {
             Self::Unknown(error) => {
                 let error = error.to_string();
-                let why = error
+                let reason = error
                     .strip_prefix("failed to lookup address information: ")
                     .unwrap_or(&error);
                 NotReady(format!(
-                    "{place}: the host name has no address here ({why}): look at this machine's DNS, or {correct}"
+                    "{label}: the host name has no address here ({reason}): look at this machine's DNS, or {advice}"
                 ))
             }
             Self::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 NotReady(format!(
-                    "{place}: no server listens there (connection refused): start it, or {correct}"
+                    "{label}: no server listens there (connection refused): start it, or {advice}"
                 ))
             }
             Self::Refused(error) => NotReady(format!(
-                "{place}: no way to the server ({error}): look at the network and firewalls, or {correct}"
+                "{label}: no way to the server ({error}): look at the network and firewalls, or {advice}"
             )),
-            Self::Tls(error) => tls(error, place),
-            Self::Unverifiable(why) => {
-                StoreError::caused_by(Cause::Login, Refused, &tls_failed(place, why))
+            Self::Tls(error) => tls(error, label),
+            Self::Unverifiable(reason) => {
+                StoreError::caused_by(Cause::Login, Refused, &tls_failed(label, reason))
             }
             Self::Closed(error) => NotReady(format!(
-                "{place} accepted the connection and closed it without an answer ({error}): look at the server's log; a \
+                "{label} accepted the connection and closed it without an answer ({error}): look at the server's log; a \
                  proxy without a server behind it does so too"
             )),
-            Self::Dismissed(reason) => refusal(reason, place),
-            Self::WantsTls => Refused(format!("{place}: {WRITE_TLS}")),
+            Self::Dismissed(reason) => refusal(reason, label),
+            Self::WantsTls => Refused(format!("{label}: {WRITE_TLS}")),
             // Not a permanent error: the peer may be a proxy whose server is restarting.
             Self::Foreign(bytes) => NotReady(format!(
-                "{place} is no Redis server: {}; {correct}",
+                "{label} is no Redis server: {}; {advice}",
                 kind_of(bytes)
             )),
         }
@@ -99,30 +101,38 @@ impl NoConnection {
     }
 }
 
-fn tls_failed(place: &str, why: &str) -> String {
-    format!("{place}: TLS failed: {why}")
+fn tls_failed(label: &str, reason: &str) -> String {
+    format!("{label}: TLS failed: {reason}")
 }
 
-fn tls(error: &io::Error, place: &str) -> StoreError {
+fn tls(error: &io::Error, label: &str) -> StoreError {
     use rustls::{AlertDescription, Error};
-    let refused = |why: String| StoreError::Refused(tls_failed(place, &why));
-    let locked_out = |why: String| {
-        StoreError::caused_by(Cause::Login, StoreError::Refused, &tls_failed(place, &why))
+
+    let refused = |reason: String| StoreError::Refused(tls_failed(label, &reason));
+    let locked_out = |reason: String| {
+        StoreError::caused_by(
+            Cause::Login,
+            StoreError::Refused,
+            &tls_failed(label, &reason),
+        )
     };
+
     match cause(error) {
         Some(Error::InvalidMessage(_)) => refused(WRITE_PLAIN.to_owned()),
         Some(Error::AlertReceived(AlertDescription::CertificateRequired)) => refused(
             "it accepts only clients that identify themselves by TLS, and Hourhand cannot: set `tls-auth-clients no` there"
                 .to_owned(),
         ),
-        Some(cause @ Error::InvalidCertificate(why)) => {
-            locked_out(format!("{cause}: {}", hourhand_core::tls::remedy(why)))
+        Some(cause @ Error::InvalidCertificate(reason)) => {
+            locked_out(format!("{cause}: {}", hourhand_core::tls::remedy(reason)))
         }
-        Some(cause @ (Error::NoCertificatesPresented | Error::InvalidCertRevocationList(_))) => locked_out(cause.to_string()),
+        Some(cause @ (Error::NoCertificatesPresented | Error::InvalidCertRevocationList(_))) => {
+            locked_out(cause.to_string())
+        }
         Some(cause) => refused(cause.to_string()),
         // A server that has reached `maxclients` closes the connection before the TLS handshake.
         None if is_end(error) => StoreError::NotReady(format!(
-            "{place} closed the connection instead of beginning with TLS: it has as many clients as it accepts \
+            "{label} closed the connection instead of beginning with TLS: it has as many clients as it accepts \
              (maxclients), or speaks no TLS"
         )),
         None => refused(error.to_string()),
@@ -145,17 +155,22 @@ pub(crate) fn cause(error: &io::Error) -> Option<&rustls::Error> {
 
 /// Describes a server that is not Redis, by the first bytes of its reply.
 fn kind_of(bytes: &[u8]) -> String {
+    const CHARS_SHOWN: usize = 60;
+
     let text = String::from_utf8_lossy(bytes);
     let line = text.lines().next().unwrap_or_default();
     let shown: String = line
         .chars()
         .map(|c| if c.is_control() { '\u{fffd}' } else { c })
-        .take(60)
+        .take(CHARS_SHOWN)
         .collect();
-    match () {
-        () if line.starts_with("HTTP/") => format!("a web server answers ({shown})"),
-        () if line.starts_with("SSH-") => format!("an SSH server answers ({shown})"),
-        () => format!("it answers {shown:?}"),
+
+    if line.starts_with("HTTP/") {
+        format!("a web server answers ({shown})")
+    } else if line.starts_with("SSH-") {
+        format!("an SSH server answers ({shown})")
+    } else {
+        format!("it answers {shown:?}")
     }
 }
 
@@ -164,10 +179,6 @@ mod tests {
     use rustls::{CertificateError, Error, InvalidMessage};
 
     use super::*;
-
-    fn said(error: &NoConnection) -> StoreError {
-        error.error("redis://h:6379/0", false)
-    }
 
     #[test]
     fn who_could_not_connect_learns_what_to_change() {
@@ -250,16 +261,16 @@ mod tests {
                 "it answers",
             ),
         ] {
-            let said = said(&error);
+            let error = error.error("redis://h:6379/0", false);
             assert_eq!(
-                (said.is_passing(), said.is_locked_out()),
+                (error.is_passing(), error.is_locked_out()),
                 (passing, locked_out),
-                "{said}"
+                "{error}"
             );
-            assert!(!said.is_unsure(), "nothing was sent: {said}");
+            assert!(!error.is_unsure(), "nothing was sent: {error}");
             assert!(
-                said.text().contains("redis://h:6379/0") && said.text().contains(part),
-                "{said}"
+                error.text().contains("redis://h:6379/0") && error.text().contains(part),
+                "{error}"
             );
         }
     }

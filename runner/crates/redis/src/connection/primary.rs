@@ -1,11 +1,12 @@
-//! Finds the primary by asking the guides: sentinels, or the nodes of a cluster.
+//! Finds the primary by asking sentinels, or the nodes of a cluster. Both are called nodes here.
 //!
-//! Each new connection asks the guides; the primary's address is never cached. So after a failover the next connection
-//! leads to the new primary. A server is used only if it also reports itself as a primary, because a guide may be out of
-//! date.
+//! Each new connection asks the nodes; the primary's address is never cached. So after a failover
+//! the next connection leads to the new primary. A server is used only if it also reports itself as
+//! a primary, because a node may be out of date.
 //!
-//! The library's own client would wait for unresponsive sentinels. This one asks the next guide while the previous request
-//! is still pending. An attempt to connect goes through the list once; the caller retries.
+//! The library's own client would wait for unresponsive sentinels. This one asks the next node
+//! while the previous request is still pending. An attempt to connect goes through the list once;
+//! the caller retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,35 +21,14 @@ use redis::{Cmd, ConnectionAddr, ConnectionInfo, RedisError, Value};
 use tokio::time::timeout;
 
 use super::Opened;
-use super::address::{Address, bracketed};
+use super::address::{Address, Guides, Question, bracketed};
 use super::connect::{connect, dial_primary};
 use super::errors::store_error;
 use super::slot::{Served, served};
 use super::stream::Endpoint;
 use super::traffic::{Traffic, in_time};
 use super::url::RedisUrl;
-use crate::format::keys::Keys;
-
-/// The kind of guides, and which primary they are asked for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Question {
-    /// Sentinels, for the primary with this master name.
-    Sentinels(String),
-    /// The nodes of a cluster, for the primary that serves our slot.
-    Cluster,
-}
-
-/// A valid URL with several hosts.
-pub(crate) struct Guides {
-    /// In the order of the URL.
-    pub(crate) hosts: Vec<Address>,
-    pub(crate) question: Question,
-    /// How to connect to the primary. Its address comes from the guides.
-    pub(crate) server: ConnectionInfo,
-    pub(crate) tls: bool,
-    /// The URL without credentials, for messages.
-    pub(crate) place: String,
-}
+use crate::format::keys::{Keys, ServerMode};
 
 /// Finds one primary.
 pub(crate) struct Finder {
@@ -66,57 +46,64 @@ pub(crate) struct Finder {
 
 struct Guide {
     address: Endpoint,
-    place: String,
-    /// Whether the URL lists this guide. The other nodes of a cluster are discovered with CLUSTER SLOTS.
+    label: String,
+    /// Whether the URL lists this node. The other nodes of a cluster are discovered with CLUSTER
+    /// SLOTS.
     is_in_url: bool,
-    /// A cached connection that has worked before. Each request takes it out, and puts it back after the reply.
+    /// A cached connection that has worked before. Each request takes it out, and puts it back
+    /// after the reply.
     kept: Mutex<Option<MultiplexedConnection>>,
 }
 
-/// TCP keepalive: idle time before the first probe, interval, and number of probes. A dead connection ends within ten seconds.
+/// TCP keepalive: idle time before the first probe, interval, and number of probes. A dead
+/// connection ends within ten seconds.
 const ALIVE_AFTER: Duration = Duration::from_secs(5);
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
 const ALIVE_TRIES: u32 = 5;
-/// How long one guide is asked alone before the next one is asked too.
+/// How long one node is asked alone before the next one is asked too.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// Once another guide has answered, the remaining guides may stay silent for this many `HEAD_START` intervals.
+/// Once another node has answered, the remaining nodes may stay silent for this many `HEAD_START`
+/// intervals.
 const QUIET_MAX: u32 = 4;
 /// How long a sentinel may take to confirm the primary.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 impl Finder {
     /// Does not connect.
-    pub(crate) fn new(guides: Guides, url: &RedisUrl, shard: usize) -> Self {
+    pub(crate) fn new(parsed_url: Guides, url: &RedisUrl, shard: usize) -> Self {
         let Guides {
             hosts,
             question,
             server,
             tls,
-            place: _,
-        } = guides;
-        let what = if question == Question::Cluster {
+            label: _,
+        } = parsed_url;
+
+        let role = if question == Question::Cluster {
             "node"
         } else {
             "sentinel"
         };
-        let guide = |address: Address| {
-            let place = format!("{what} {}", address.host_and_port());
+        let node = |address: Address| {
+            let label = format!("{role} {}", address.host_and_port());
             Arc::new(Guide {
                 address: Endpoint {
                     is_guide: true,
                     ..Endpoint::new(kept_alive(address.info), url)
                 },
-                place,
+                label,
                 is_in_url: true,
                 kept: Mutex::default(),
             })
         };
+
         let mut url_hosts: Vec<String> = hosts
             .iter()
             .map(|host| host_of(&host.info).to_owned())
             .collect();
         url_hosts.dedup();
-        let guides = Mutex::new(hosts.into_iter().map(guide).collect());
+        let nodes = Mutex::new(hosts.into_iter().map(node).collect());
+
         Self {
             shard,
             url: url.clone(),
@@ -124,154 +111,153 @@ impl Finder {
             server: kept_alive(server),
             tls,
             url_hosts,
-            guides,
+            guides: nodes,
         }
     }
 
-    /// Whether an old primary may accept writes for some seconds after a failover, and lose them. In a cluster, the old
-    /// primary rejects them.
+    /// With sentinels, an old primary may accept writes for some seconds after a failover, and lose
+    /// them. In a cluster, the old primary rejects them.
     pub(crate) fn may_be_behind(&self) -> bool {
         self.question != Question::Cluster
     }
 
-    /// Connects to the primary and checks the layout of its data: see [`dial_primary`]. The requests to the guides are
-    /// staggered: each starts a little after the previous one. So an unresponsive guide doesn't hold up the others, and a
-    /// distant one can use the whole timeout. `patience` is the timeout of the whole attempt.
+    /// Connects to the primary and checks the layout of its data: see [`dial_primary`]. The
+    /// requests to the nodes are staggered: each starts a little after the previous one. So an
+    /// unresponsive node doesn't hold up the others, and a distant one can use the whole timeout.
+    /// `time_limit` is the timeout of the whole attempt.
     ///
     /// # Errors
-    /// The errors of the guides and of the servers that they named. [`StoreError::Refused`] if none of these errors is temporary.
+    /// The errors of the nodes and of the servers that they named. [`StoreError::Refused`] if none
+    /// of these errors is temporary.
     pub(crate) async fn open(
         &self,
         keys: &Keys,
-        place: &str,
-        patience: Duration,
-        opening: &Arc<Traffic>,
+        label: &str,
+        time_limit: Duration,
+        connect_traffic: &Arc<Traffic>,
     ) -> Result<Opened, StoreError> {
-        let guides = self.guides.lock().clone();
-        let mut next = guides.into_iter();
-        let ask = |guide: Arc<Guide>| async move {
-            let answer = self.ask(&guide, opening).await;
-            (guide, answer)
+        let nodes = self.guides.lock().clone();
+        let mut unasked = nodes.into_iter();
+        let query = |node: Arc<Guide>| async move {
+            let reply = self.ask(&node, connect_traffic).await;
+            (node, reply)
         };
-        let mut asked = FuturesUnordered::new();
-        let mut tried: Vec<String> = Vec::new();
-        let mut faults: Vec<StoreError> = Vec::new();
-        let mut quiet = 0;
+
+        let mut pending = FuturesUnordered::new();
+        let mut tried_servers: Vec<String> = Vec::new();
+        let mut errors: Vec<StoreError> = Vec::new();
+        let mut silent_intervals = 0;
+
         loop {
-            if asked.is_empty() {
-                match next.next() {
-                    Some(guide) => asked.push(ask(guide)),
-                    None => return Err(no_primary(place, &faults)),
+            if pending.is_empty() {
+                match unasked.next() {
+                    Some(node) => pending.push(query(node)),
+                    None => return Err(no_primary(label, &errors)),
                 }
             }
-            let answer = match timeout(HEAD_START, asked.next()).await {
-                Ok(Some(answer)) => answer,
+
+            let (node, reply) = match timeout(HEAD_START, pending.next()).await {
+                Ok(Some(answered)) => answered,
                 Ok(None) => continue,
                 Err(_) => {
-                    quiet += 1;
-                    match next.next() {
-                        Some(guide) => asked.push(ask(guide)),
-                        // Report the errors of the other guides: they are more useful than a timeout of this one.
-                        None if quiet >= QUIET_MAX && !faults.is_empty() => {
-                            return Err(no_primary(place, &faults));
-                        }
-                        None => {}
+                    silent_intervals += 1;
+                    if let Some(node) = unasked.next() {
+                        pending.push(query(node));
+                    } else if silent_intervals >= QUIET_MAX && !errors.is_empty() {
+                        // The errors of the other nodes are more useful than a timeout of this one.
+                        return Err(no_primary(label, &errors));
                     }
                     continue;
                 }
             };
-            quiet = 0;
-            let (guide, (host, port)) = match answer {
-                (guide, Ok(named)) => (guide, named),
-                (_, Err(fault)) => {
-                    faults.push(fault);
+            silent_intervals = 0;
+
+            let (host, port) = match reply {
+                Ok(primary) => primary,
+                Err(error) => {
+                    errors.push(error);
                     continue;
                 }
             };
             let server = format!("{host}:{port}");
-            if tried.contains(&server) {
+            if tried_servers.contains(&server) {
                 continue;
             }
-            // A dead server must not use all of the time: the next guide may name another.
-            let half = patience / 2;
-            let dialled = self.dial(host, port, keys, &server, opening);
-            let dialled = in_time(monotonic() + half, || opening.alive_until(half), dialled).await;
-            match dialled.unwrap_or_else(|| Err(silent(&server))) {
-                Ok((address, connection, traffic)) => {
-                    self.move_guide(&guide, 0);
-                    return Ok(Opened {
-                        connection,
-                        traffic,
-                        address: Arc::new(address),
-                        server: Some(server),
-                    });
+
+            // A dead server must not use all of the time: the next node may name another.
+            let server_timeout = time_limit / 2;
+            let connecting = self.dial(host, port, keys, &server, connect_traffic);
+            let alive_until = || connect_traffic.alive_until(server_timeout);
+            match in_time(monotonic() + server_timeout, alive_until, connecting).await {
+                Some(Ok(opened)) => {
+                    self.move_guide(&node, 0);
+                    return Ok(opened);
                 }
-                Err(fault) => faults.push(fault),
+                Some(Err(error)) => errors.push(error),
+                None => errors.push(silent(&server)),
             }
-            tried.push(server);
+            tried_servers.push(server);
         }
     }
 
-    /// Whether the guide that answered last now reports a primary other than `server`. If that guide fails, the next call
-    /// asks the next guide.
+    /// Whether the node that answered last now reports a primary other than `server`. If that node
+    /// fails, the next call asks the next node.
     pub(crate) async fn name_another_than(&self, server: &str) -> bool {
-        let Some(guide) = self.guides.lock().first().cloned() else {
+        let Some(node) = self.guides.lock().first().cloned() else {
             return false;
         };
-        let asked = timeout(ANSWERS_WITHIN, self.ask(&guide, &Arc::default())).await;
-        match asked.unwrap_or_else(|_| Err(silent(&guide.place))) {
-            Ok((host, port)) => format!("{host}:{port}") != server,
-            Err(_) => {
-                self.move_guide(&guide, usize::MAX);
+
+        let reply = timeout(ANSWERS_WITHIN, self.ask(&node, &Arc::default())).await;
+        match reply {
+            Ok(Ok((host, port))) => format!("{host}:{port}") != server,
+            Ok(Err(_)) | Err(_) => {
+                self.move_guide(&node, usize::MAX);
                 false
             }
         }
     }
 
-    /// Moves a guide to this position in the order, or to the end if the list is shorter.
-    fn move_guide(&self, guide: &Arc<Guide>, to: usize) {
-        let mut guides = self.guides.lock();
-        if let Some(from) = guides.iter().position(|known| Arc::ptr_eq(known, guide)) {
-            let guide = guides.remove(from);
-            let to = to.min(guides.len());
-            guides.insert(to, guide);
+    /// Moves a node to this position in the order, or to the end if the list is shorter.
+    fn move_guide(&self, node: &Arc<Guide>, to: usize) {
+        let mut nodes = self.guides.lock();
+        if let Some(from) = nodes.iter().position(|known| Arc::ptr_eq(known, node)) {
+            let node = nodes.remove(from);
+            let to = to.min(nodes.len());
+            nodes.insert(to, node);
         }
     }
 
-    /// Asks one guide for the primary's address.
+    /// Asks one node for the primary's address.
     async fn ask(
         &self,
-        guide: &Guide,
-        opening: &Arc<Traffic>,
+        node: &Guide,
+        connect_traffic: &Arc<Traffic>,
     ) -> Result<(String, u16), StoreError> {
-        let place = &guide.place;
-        let kept = guide.kept.lock().take();
-        let mut answer = None;
-        if let Some(mut kept) = kept {
-            // The kept connection may have been closed. Then a new one is opened.
-            answer = self
-                .question()
-                .query_async(&mut kept)
-                .await
-                .ok()
-                .map(|named| (named, kept));
-        }
-        let named: Result<Value, RedisError> = match answer {
-            Some((named, kept)) => {
-                *guide.kept.lock() = Some(kept);
-                Ok(named)
-            }
+        let reply = match self.query_cached_connection(node).await {
+            Some(reply) => Ok(reply),
             None => {
-                let (mut fresh, _) = connect(&guide.address, place, opening).await?;
-                let named = self.question().query_async(&mut fresh).await;
-                *guide.kept.lock() = named.is_ok().then_some(fresh);
-                named
+                let (mut connection, _) =
+                    connect(&node.address, &node.label, connect_traffic).await?;
+                let reply = self.question().query_async(&mut connection).await;
+                *node.kept.lock() = reply.is_ok().then_some(connection);
+                reply
             }
         };
+
         match &self.question {
-            Question::Sentinels(master) => by_sentinel(named, master, place),
-            Question::Cluster => self.by_node(named, guide),
+            Question::Sentinels(master) => by_sentinel(reply, master, &node.label),
+            Question::Cluster => self.by_node(reply, node),
         }
+    }
+
+    /// `None` if the node has no cached connection, or the query fails: the connection may have
+    /// been closed.
+    async fn query_cached_connection(&self, node: &Guide) -> Option<Value> {
+        let mut connection = node.kept.lock().take()?;
+        let reply = self.question().query_async(&mut connection).await.ok()?;
+
+        *node.kept.lock() = Some(connection);
+        Some(reply)
     }
 
     fn question(&self) -> Cmd {
@@ -280,67 +266,82 @@ impl Finder {
                 .arg("get-master-addr-by-name")
                 .arg(master)
                 .clone(),
-            // CLUSTER SHARDS would work too, but older proxies and managed services support only CLUSTER SLOTS.
+            // CLUSTER SHARDS would work too, but older proxies and managed services support only
+            // CLUSTER SLOTS.
             Question::Cluster => redis::cmd("CLUSTER").arg("SLOTS").clone(),
         }
     }
 
-    /// Reads the primary's address from a node's reply. The other nodes in the reply become guides too, because all nodes
-    /// in the URL may be replaced while a runner is running.
+    /// Reads the primary's address from a node's reply. The other nodes in the reply are asked from
+    /// now on too, because all nodes in the URL may be replaced while a runner is running.
     fn by_node(
         &self,
-        answer: Result<Value, RedisError>,
-        guide: &Guide,
+        reply: Result<Value, RedisError>,
+        node: &Guide,
     ) -> Result<(String, u16), StoreError> {
-        let place = &guide.place;
-        let slots = answer.map_err(|error| match error.code() {
+        let label = &node.label;
+        let slots = reply.map_err(|error| match error.code() {
             Some("NOPERM") => StoreError::Refused(format!(
-                "{place}: this user may not ask where the jobs are: on every node, `redis-cli ACL SETUSER <user> \
+                "{label}: this user may not ask where the jobs are: on every node, `redis-cli ACL SETUSER <user> \
                  '+cluster|slots'`"
             )),
             Some("ERR") => {
                 let scheme = if self.tls { "rediss" } else { "redis" };
                 StoreError::Refused(format!(
-                    "{place} is no node of a cluster: begin the store's URL with {scheme} instead of {scheme}+cluster"
+                    "{label} is no node of a cluster: begin the store's URL with {scheme} instead of {scheme}+cluster"
                 ))
             }
-            _ => store_error(&error, place),
+            _ => store_error(&error, label),
         })?;
-        // A node leaves out its own address if that is unknown or hidden. Then use the host that we connected to.
-        let Served { primary, nodes } = served(slots, host_of(&guide.address.info), self.shard);
-        let mut guides = self.guides.lock();
-        // A node that was removed from the cluster answers with an empty list. Then the known nodes stay.
-        if primary.is_some() {
-            guides.retain(|known| {
-                known.is_in_url || nodes.iter().any(|node| known.place == place_of(node))
-            });
+
+        // A node leaves out its own address if that is unknown or hidden. Then use the host that we
+        // connected to.
+        let topology = served(slots, host_of(&node.address.info), self.shard);
+        self.update_nodes(&topology);
+
+        match topology.primary {
+            Some((_, 0)) => Err(StoreError::Refused(format!(
+                "{label} names nodes without a port for this kind of connection: for TLS, start them with `tls-cluster yes`; \
+                 otherwise begin the store's URL with rediss+cluster"
+            ))),
+            Some(primary) => Ok(primary),
+            None => Err(StoreError::NotReady(format!(
+                "{label}: no node serves the slot of Hourhand's keys yet: `redis-cli --cluster check` shows what is missing"
+            ))),
         }
-        for node in nodes {
-            let place = place_of(&node);
-            if guides.iter().all(|known| known.place != place) {
-                let address = self.server_at(node.0, node.1);
-                guides.push(Arc::new(Guide {
-                    address,
-                    place,
+    }
+
+    /// Adds the cluster's new nodes, and removes the discovered nodes that have left it.
+    fn update_nodes(&self, topology: &Served) {
+        let mut known_nodes = self.guides.lock();
+
+        // A node that was removed from the cluster answers with an empty list. Then the known nodes
+        // stay.
+        if topology.primary.is_some() {
+            let is_in_cluster = |known: &Guide| {
+                topology
+                    .nodes
+                    .iter()
+                    .any(|(host, port)| known.label == place_of(host, *port))
+            };
+            known_nodes.retain(|known| known.is_in_url || is_in_cluster(known));
+        }
+
+        for (host, port) in &topology.nodes {
+            let label = place_of(host, *port);
+            if known_nodes.iter().all(|known| known.label != label) {
+                known_nodes.push(Arc::new(Guide {
+                    address: self.server_at(host.clone(), *port),
+                    label,
                     is_in_url: false,
                     kept: Mutex::default(),
                 }));
             }
         }
-        match primary {
-            Some((_, 0)) => Err(StoreError::Refused(format!(
-                "{place} names nodes without a port for this kind of connection: for TLS, start them with `tls-cluster yes`; \
-                 otherwise begin the store's URL with rediss+cluster"
-            ))),
-            Some(primary) => Ok(primary),
-            None => Err(StoreError::NotReady(format!(
-                "{place}: no node serves the slot of Hourhand's keys yet: `redis-cli --cluster check` shows what is missing"
-            ))),
-        }
     }
 
     fn server_at(&self, host: String, port: u16) -> Endpoint {
-        let info = self.server.clone().set_addr(if self.tls {
+        let address = if self.tls {
             ConnectionAddr::TcpTls {
                 host,
                 port,
@@ -349,7 +350,9 @@ impl Finder {
             }
         } else {
             ConnectionAddr::Tcp(host, port)
-        });
+        };
+        let info = self.server.clone().set_addr(address);
+
         Endpoint {
             url_hosts: self.url_hosts.clone(),
             ..Endpoint::new(info, &self.url)
@@ -361,33 +364,42 @@ impl Finder {
         host: String,
         port: u16,
         keys: &Keys,
-        place: &str,
-        opening: &Arc<Traffic>,
-    ) -> Result<(Endpoint, MultiplexedConnection, Arc<Traffic>), StoreError> {
-        let address = self.server_at(host, port);
-        let in_cluster = self.question == Question::Cluster;
+        host_and_port: &str,
+        connect_traffic: &Arc<Traffic>,
+    ) -> Result<Opened, StoreError> {
+        let endpoint = self.server_at(host, port);
+        let mode = match self.question {
+            Question::Sentinels(_) => ServerMode::Standalone,
+            Question::Cluster => ServerMode::Cluster,
+        };
+
         let (connection, traffic) =
-            dial_primary(&address, keys, place, opening, in_cluster).await?;
-        Ok((address, connection, traffic))
+            dial_primary(&endpoint, keys, host_and_port, connect_traffic, mode).await?;
+        Ok(Opened {
+            connection,
+            traffic,
+            address: Arc::new(endpoint),
+            server: Some(host_and_port.to_owned()),
+        })
     }
 }
 
 fn by_sentinel(
-    answer: Result<Value, RedisError>,
+    reply: Result<Value, RedisError>,
     master: &str,
-    place: &str,
+    label: &str,
 ) -> Result<(String, u16), StoreError> {
-    let named =
-        answer.and_then(|named| Ok(redis::from_redis_value::<Option<(String, u16)>>(named)?));
-    match named {
-        Ok(Some(named)) => Ok(named),
+    let address =
+        reply.and_then(|address| Ok(redis::from_redis_value::<Option<(String, u16)>>(address)?));
+    match address {
+        Ok(Some(address)) => Ok(address),
         Ok(None) => Err(StoreError::Refused(format!(
-            "{place} knows no master named {master}"
+            "{label} knows no master named {master}"
         ))),
         Err(error) if error.code() == Some("ERR") => Err(StoreError::Refused(format!(
-            "{place} is not a sentinel (the usual port is 26379)"
+            "{label} is not a sentinel (the usual port is 26379)"
         ))),
-        Err(error) => Err(store_error(&error, place)),
+        Err(error) => Err(store_error(&error, label)),
     }
 }
 
@@ -398,13 +410,14 @@ fn host_of(info: &ConnectionInfo) -> &str {
     }
 }
 
-fn place_of((host, port): &(String, u16)) -> String {
+fn place_of(host: &str, port: u16) -> String {
     format!("node {}:{port}", bracketed(host))
 }
 
-/// Turns on TCP keepalive, so that a connection ends soon after its server is gone. Also sets TCP_NODELAY.
+/// Turns on TCP keepalive, so that a connection ends soon after its server is gone. Also sets
+/// TCP_NODELAY.
 pub(crate) fn kept_alive(info: ConnectionInfo) -> ConnectionInfo {
-    let alive = TcpKeepalive::new()
+    let keepalive = TcpKeepalive::new()
         .with_time(ALIVE_AFTER)
         .with_interval(ALIVE_EVERY)
         .with_retries(ALIVE_TRIES);
@@ -412,35 +425,39 @@ pub(crate) fn kept_alive(info: ConnectionInfo) -> ConnectionInfo {
         .tcp_settings()
         .clone()
         .set_nodelay(true)
-        .set_keepalive(alive);
+        .set_keepalive(keepalive);
     info.set_tcp_settings(tcp)
 }
 
-fn silent(place: &str) -> StoreError {
-    StoreError::NotReady(format!("no answer from {place} in time"))
+fn silent(label: &str) -> StoreError {
+    StoreError::NotReady(format!("no answer from {label} in time"))
 }
 
-fn no_primary(place: &str, faults: &[StoreError]) -> StoreError {
-    let said: Vec<&str> = faults.iter().map(StoreError::text).collect();
-    let text = format!("{place}: no primary found: {}", said.join("; "));
-    // Callers act on the cause of any one fault.
-    let (variant, causes): (fn(String) -> StoreError, &[Cause]) =
-        match faults.iter().any(StoreError::is_passing) {
-            true => (StoreError::NotReady, &[Cause::SlotMoving]),
-            false => (StoreError::Refused, &[Cause::Login, Cause::Permission]),
-        };
-    match causes
-        .iter()
-        .find(|cause| faults.iter().any(|fault| fault.is_caused_by(**cause)))
-    {
-        Some(cause) => StoreError::caused_by(*cause, variant, &text),
-        None => variant(text),
+/// Combines the errors of all nodes and servers. The result is temporary if any of them is.
+fn no_primary(label: &str, errors: &[StoreError]) -> StoreError {
+    let messages: Vec<&str> = errors.iter().map(StoreError::text).collect();
+    let text = format!("{label}: no primary found: {}", messages.join("; "));
+
+    let is_temporary = errors.iter().any(StoreError::is_passing);
+    let (variant, causes): (fn(String) -> StoreError, &[Cause]) = if is_temporary {
+        (StoreError::NotReady, &[Cause::SlotMoving])
+    } else {
+        (StoreError::Refused, &[Cause::Login, Cause::Permission])
+    };
+
+    // Callers act on the cause of any one error.
+    for &cause in causes {
+        if errors.iter().any(|error| error.is_caused_by(cause)) {
+            return StoreError::caused_by(cause, variant, &text);
+        }
     }
+    variant(text)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::connection::cluster_address;
 
     #[test]
     fn a_moving_slot_and_a_missing_permission_stay_the_cause() {
@@ -460,45 +477,48 @@ mod tests {
         assert!(!no_primary("p", &[other]).is_locked_out());
         assert!(!no_primary("p", &[silent("b"), login]).is_locked_out());
     }
-    use crate::connection::cluster_address;
 
     #[test]
     fn a_node_that_knows_nobody_makes_no_other_forgotten() {
-        let guides = cluster_address::read("redis+cluster://old")
+        let url = cluster_address::read("redis+cluster://old")
             .unwrap_or_else(|problem| panic!("{problem}"));
-        let finder = Finder::new(guides, &RedisUrl::new("redis+cluster://old", || None), 0);
+        let finder = Finder::new(url, &RedisUrl::new("redis+cluster://old", || None), 0);
         let old = finder.guides.lock()[0].clone();
-        let places = || {
+        let labels = || {
             finder
                 .guides
                 .lock()
                 .iter()
-                .map(|guide| guide.place.clone())
+                .map(|node| node.label.clone())
                 .collect::<Vec<_>>()
         };
-        let told = |text: &str| {
+        let read_slots = |text: &str| {
             let answer =
                 redis::parse_redis_value(text.replace(' ', "\r\n").as_bytes()).expect("an answer");
             finder.by_node(Ok(answer), &old)
         };
+
         assert_eq!(
-            told("*1 *4 :0 :16383 *3 $1 a :1 $1 i *3 $1 b :2 $1 j "),
+            read_slots("*1 *4 :0 :16383 *3 $1 a :1 $1 i *3 $1 b :2 $1 j "),
             Ok(("a".to_owned(), 1))
         );
         let known = ["node old:6379", "node a:1", "node b:2"];
-        assert_eq!(places(), known);
-        assert!(told("*0 ").is_err_and(|error| error.is_passing()));
-        assert_eq!(places(), known);
+        assert_eq!(labels(), known);
+
+        assert!(read_slots("*0 ").is_err_and(|error| error.is_passing()));
+        assert_eq!(labels(), known);
+
         assert_eq!(
-            told("*1 *3 :0 :16383 *3 $1 c :3 $1 k "),
+            read_slots("*1 *3 :0 :16383 *3 $1 c :3 $1 k "),
             Ok(("c".to_owned(), 3))
         );
         assert_eq!(
-            places(),
+            labels(),
             ["node old:6379", "node c:3"],
             "those that are replaced are not asked any more"
         );
-        let no_port = told("*1 *3 :0 :16383 *3 $1 c :0 $1 k ").expect_err("nowhere to go");
+
+        let no_port = read_slots("*1 *3 :0 :16383 *3 $1 c :0 $1 k ").expect_err("nowhere to go");
         assert!(no_port.text().contains("tls-cluster yes"), "{no_port:?}");
     }
 }

@@ -1,7 +1,8 @@
-//! Enqueues and claims that wait for replicas. After the script, WAIT on the same connection returns how many replicas
-//! have its writes.
+//! Enqueues and claims that wait for replicas. After the script, WAIT on the same connection
+//! returns how many replicas have its writes.
 //!
-//! WAIT blocks all later calls on its connection, so enqueues, of which many can wait at once, have a connection of their own.
+//! WAIT blocks all later calls on its connection, so enqueues, of which many can wait at once, have
+//! a connection of their own.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use hourhand_store::{Cause, StoreError};
 use redis::{FromRedisValue, Pipeline, Value};
 use tokio::time::timeout;
 
-use super::calls::{Sent, words};
+use super::calls::{SendHistory, Sent, words};
 use super::errors::store_error;
 use super::{OnceCall, Repeat, SharedConnection};
 use crate::RedisStore;
@@ -24,6 +25,20 @@ const REPLY_PATIENCE: Duration = Duration::from_millis(500);
 /// The items before the jobs in the reply of lua/work/claim.lua.
 const BEFORE_JOBS: usize = 4;
 
+/// The size of an enqueue, which decides its connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EnqueueSize {
+    /// May use the direct connection.
+    OneJob,
+    Bulk,
+}
+
+impl EnqueueSize {
+    pub(crate) fn for_job_count(count: usize) -> Self {
+        if count == 1 { Self::OneJob } else { Self::Bulk }
+    }
+}
+
 /// The number of replicas that must have an enqueue, and the connection.
 pub(crate) struct Replicas {
     wanted: u32,
@@ -32,16 +47,16 @@ pub(crate) struct Replicas {
 
 impl Replicas {
     /// `None` if enqueues wait for no replicas.
-    pub(crate) fn new(wanted: u32, connection: &SharedConnection) -> Option<Self> {
-        (wanted > 0).then(|| Self {
-            wanted,
+    pub(crate) fn new(required: u32, connection: &SharedConnection) -> Option<Self> {
+        (required > 0).then(|| Self {
+            wanted: required,
             connection: connection.beside(),
         })
     }
 
     /// As [`SharedConnection::alive_until`].
-    pub(crate) fn alive_until(&self, silence: Duration) -> Monotonic {
-        self.connection.alive_until(silence)
+    pub(crate) fn alive_until(&self, max_silence: Duration) -> Monotonic {
+        self.connection.alive_until(max_silence)
     }
 
     /// The number of replicas.
@@ -51,75 +66,73 @@ impl Replicas {
 }
 
 impl RedisStore {
-    /// Runs a script that enqueues, and waits for replicas if that is configured. `once` is the key that stores the reply
-    /// for a retry. A small call (one job) may use the lone connection, which may change `once`.
+    /// Runs a script that enqueues, and waits for replicas if that is configured. `reply_key`
+    /// stores the reply for a retry. The direct connection may change that key.
     pub(crate) async fn run_enqueue(
         &self,
         call: OnceCall<'_>,
-        once: &mut String,
-        is_small: bool,
+        reply_key: &mut String,
+        size: EnqueueSize,
     ) -> Result<Value, StoreError> {
         let Some(guard) = &self.guard else {
-            let reply = self.run_and_wait(call, once, is_small).await?;
+            let reply = self.run_and_wait(call, reply_key, size).await?;
             // Nil means that nothing was written.
             if reply != Value::Nil {
                 self.connection.store_database().await;
             }
             return Ok(reply);
         };
+
         let [meta, reserved] = Guard::keys(&self.keys);
         let keys = [call.keys, &[&meta, &reserved]].concat();
         let args = [call.args, &[guard.argument()]].concat();
-        self.run_and_wait(
-            OnceCall {
-                keys: &keys,
-                args: &args,
-                ..call
-            },
-            once,
-            is_small,
-        )
-        .await
+        let guarded_call = OnceCall {
+            keys: &keys,
+            args: &args,
+            ..call
+        };
+
+        self.run_and_wait(guarded_call, reply_key, size).await
     }
 
     async fn run_and_wait(
         &self,
         call: OnceCall<'_>,
-        once: &mut String,
-        is_small: bool,
+        reply_key: &mut String,
+        size: EnqueueSize,
     ) -> Result<Value, StoreError> {
         let OnceCall { script, args, .. } = call;
         let Some(replicas) = self.replicas.as_deref() else {
-            if is_small {
-                return self.connection.small_script(call, once).await;
+            if size == EnqueueSize::OneJob {
+                return self.connection.small_script(call, reply_key).await;
             }
+            let keys = call.keys_with(reply_key);
             return self
                 .connection
-                .script(script, &call.keys_with(once), args, Repeat::Once)
+                .script(script, &keys, args, Repeat::Once)
                 .await;
         };
+
         let deadline = replicas.connection.deadline();
-        let sent = replicas
+        let keys = call.keys_with(reply_key);
+        let args = words(args);
+        let history = SendHistory::NoReplyLost;
+        let script_reply = replicas
             .connection
-            .run(
-                script,
-                words(&call.keys_with(once)),
-                &words(args),
-                Repeat::Once,
-                deadline,
-                false,
-            )
+            .run(script, words(&keys), &args, Repeat::Once, deadline, history)
             .await?;
-        if sent.value == Value::Nil {
+        if script_reply.value == Value::Nil {
             // Nothing was written.
-            return Ok(sent.value);
+            return Ok(script_reply.value);
         }
-        replicas.wait(&sent, once).await?;
-        Ok(sent.value)
+
+        replicas.wait(&script_reply, reply_key).await?;
+        Ok(script_reply.value)
     }
 
-    /// Runs a script that claims. If enqueues wait for replicas, its jobs start only once a replica has them. Otherwise a
-    /// failover could lose a job that has written, and free its id for a repeated enqueue.
+    /// Runs a script that claims. If enqueues wait for replicas, its jobs start only once a replica
+    /// has them. Otherwise a failover could lose a job that has written, and free its id for a
+    /// repeated enqueue.
     pub(crate) async fn run_claim(
         &self,
         script: &Script,
@@ -127,105 +140,121 @@ impl RedisStore {
         args: &[String],
     ) -> Result<Value, StoreError> {
         let connection = &self.connection;
-        let sent = connection
-            .run(
-                script,
-                words(keys),
-                &words(args),
-                Repeat::Never,
-                connection.deadline(),
-                false,
-            )
+        let keys = words(keys);
+        let args = words(args);
+        let deadline = connection.deadline();
+        let history = SendHistory::NoReplyLost;
+        let script_reply = connection
+            .run(script, keys, &args, Repeat::Never, deadline, history)
             .await?;
-        let has_jobs = matches!(&sent.value, Value::Array(items) if items.len() > BEFORE_JOBS);
-        if self.replicas.is_none() || !has_jobs || connection.works_alone(&sent).await {
-            return Ok(sent.value);
+
+        let has_jobs =
+            matches!(&script_reply.value, Value::Array(items) if items.len() > BEFORE_JOBS);
+        if self.replicas.is_none() || !has_jobs || connection.works_alone(&script_reply).await {
+            return Ok(script_reply.value);
         }
-        // A failover promotes the replica with the most data. Waiting for more would stop all jobs while one is down.
-        let why = match connection
-            .after(&sent, redis::pipe().cmd("WAIT").arg(1).arg(PATIENCE_MS))
-            .await
-        {
+
+        // A failover promotes the replica with the most data. Waiting for more would stop all jobs
+        // while one is down.
+        let mut wait = redis::pipe();
+        wait.cmd("WAIT").arg(1).arg(PATIENCE_MS);
+        let reason = match connection.after(&script_reply, &wait).await {
             Ok(0_u32) => format!(
                 "{}: look at the replicas (INFO replication)",
-                connection.place()
+                connection.label()
             ),
-            // The user of a runner that enqueues nothing may lack the permission, which the doctor reports.
+            // The user of a runner that enqueues nothing may lack the permission, which the doctor
+            // reports.
             Err(error) if !error.is_caused_by(Cause::Permission) => error.text().to_owned(),
-            _ => return Ok(sent.value),
+            _ => return Ok(script_reply.value),
         };
+
         // The runner releases the jobs, as after a lost reply.
         Err(StoreError::Unreplicated(format!(
-            "with wait_replicas, jobs start only once a replica confirms them: {why}"
+            "with wait_replicas, jobs start only once a replica confirms them: {reason}"
         )))
     }
 }
 
 impl SharedConnection {
-    /// Sends commands on the connection of a script, so that they reach the same server. Only one has a reply.
+    /// Sends commands on the connection of a script, so that they reach the same server. Only one
+    /// has a reply.
     async fn after<T: FromRedisValue>(
         &self,
-        sent: &Sent,
+        script_reply: &Sent,
         pipe: &Pipeline,
     ) -> Result<T, StoreError> {
-        let (mut connection, unanswered) = (sent.connection.clone(), self.unanswered(sent.number));
-        let patience = Duration::from_millis(PATIENCE_MS) + REPLY_PATIENCE;
-        let reply = match timeout(patience, pipe.query_async::<(T,)>(&mut connection)).await {
-            Ok(reply) => reply.map_err(|error| store_error(&error, self.place())),
+        let mut connection = script_reply.connection.clone();
+        let cancel_guard = self.unanswered(script_reply.number);
+        let time_limit = Duration::from_millis(PATIENCE_MS) + REPLY_PATIENCE;
+        let reply = match timeout(time_limit, pipe.query_async::<(T,)>(&mut connection)).await {
+            Ok(reply) => reply.map_err(|error| store_error(&error, self.label())),
             Err(_) => Err(StoreError::Unreachable("no answer in time".to_owned())),
         };
-        unanswered.over();
+        cancel_guard.over();
+
         if reply.as_ref().is_err_and(StoreError::is_passing) {
-            self.forget(sent.number).await;
+            self.forget(script_reply.number).await;
         }
-        Ok(reply?.0)
+        let (value,) = reply?;
+        Ok(value)
     }
 
     /// Whether the primary has no replica, and no `min-replicas-to-write` that asks for one.
-    async fn works_alone(&self, sent: &Sent) -> bool {
-        let info = self
-            .after::<String>(sent, redis::pipe().cmd("INFO").arg("replication"))
-            .await;
-        info.is_ok_and(|info| {
-            !["state=online", "min_slaves_good_slaves:", "role:slave"]
-                .iter()
-                .any(|it| info.contains(it))
-        })
+    async fn works_alone(&self, script_reply: &Sent) -> bool {
+        const SIGNS_OF_REPLICATION: [&str; 3] =
+            ["state=online", "min_slaves_good_slaves:", "role:slave"];
+
+        let mut pipe = redis::pipe();
+        pipe.cmd("INFO").arg("replication");
+        let Ok(info) = self.after::<String>(script_reply, &pipe).await else {
+            return false;
+        };
+
+        !SIGNS_OF_REPLICATION.iter().any(|sign| info.contains(sign))
     }
 }
 
 impl Replicas {
-    async fn wait(&self, sent: &Sent, once: &str) -> Result<(), StoreError> {
-        let (mut pipe, wanted) = (redis::pipe(), self.wanted);
-        // WAIT covers only the writes of its own connection. A retried script may write nothing, because the first call
-        // wrote the jobs on an earlier connection. So always write once more here: WAIT then covers the jobs too.
+    /// Waits until the required number of replicas have the script's writes.
+    async fn wait(&self, script_reply: &Sent, reply_key: &str) -> Result<(), StoreError> {
+        let required = self.wanted;
+        let mut pipe = redis::pipe();
+
+        // WAIT covers only the writes of its own connection. A retried script may write nothing,
+        // because the first call wrote the jobs on an earlier connection. So always write once more
+        // here: WAIT then covers the jobs too.
         pipe.cmd("EXPIRE")
-            .arg(once)
+            .arg(reply_key)
             .arg(crate::work::enqueue::ONCE_SECONDS)
             .ignore();
-        pipe.cmd("WAIT").arg(wanted).arg(PATIENCE_MS);
-        let how = match self.connection.after::<u32>(sent, &pipe).await {
-            Ok(have) if have >= wanted => return Ok(()),
-            Ok(have) => format!("only {have} of {wanted} replicas have it after {PATIENCE_MS} ms"),
+        pipe.cmd("WAIT").arg(required).arg(PATIENCE_MS);
+
+        let detail = match self.connection.after::<u32>(script_reply, &pipe).await {
+            Ok(confirmed) if confirmed >= required => return Ok(()),
+            Ok(confirmed) => {
+                format!("only {confirmed} of {required} replicas have it after {PATIENCE_MS} ms")
+            }
             Err(error @ StoreError::Refused(_)) => return Err(self.never_known(error.text())),
             Err(error) => format!(
-                "whether {wanted} replicas have it is not known: {}",
+                "whether {required} replicas have it is not known: {}",
                 error.text()
             ),
         };
-        let place = self.connection.place();
+
+        let label = self.connection.label();
         Err(StoreError::Unreplicated(format!(
-            "{place} has taken it, but {how}: a failover may lose it"
+            "{label} has taken it, but {detail}: a failover may lose it"
         )))
     }
 
-    /// The error for a rejected WAIT. A retry does not help: an operator must grant the permission, or turn off waiting for
-    /// replicas.
-    fn never_known(&self, why: &str) -> StoreError {
+    /// The error for a rejected WAIT. A retry does not help: an operator must grant the permission,
+    /// or turn off waiting for replicas.
+    fn never_known(&self, reason: &str) -> StoreError {
         let message = format!(
-            "{} has taken it, but cannot be asked whether {} replicas have it: {why}; waiting for replicas needs \
+            "{} has taken it, but cannot be asked whether {} replicas have it: {reason}; waiting for replicas needs \
              the commands EXPIRE and WAIT: set wait_replicas to 0 if the server withholds them",
-            self.connection.place(),
+            self.connection.label(),
             self.wanted
         );
         StoreError::caused_by(Cause::AfterWrite, StoreError::Refused, &message)

@@ -1,7 +1,7 @@
-//! Parses a URL with sentinels and the primary that they watch. Errors name the mistake and never show a password.
+//! Parses a URL with sentinels and the primary that they watch. Errors name the mistake and never
+//! show a password.
 
-use super::address::{Address, ESCAPES};
-use super::primary::{Guides, Question};
+use super::address::{Address, ESCAPES, Guides, Question};
 
 /// The default port of a sentinel.
 const PORT_DEFAULT: u16 = 26_379;
@@ -27,8 +27,8 @@ fn scheme_of(url: &str) -> Option<(&'static str, &str)> {
 }
 
 /// Parses
-/// `redis+sentinel://[user:password@]host[:port][,host[:port]…]/master-name[/database][?sentinel_password=…]`. User
-/// and password are for the servers. `rediss+sentinel://` uses TLS with sentinels and servers.
+/// `redis+sentinel://[user:password@]host[:port][,host[:port]…]/master-name[/database][?sentinel_password=…]`.
+/// User and password are for the servers. `rediss+sentinel://` uses TLS with sentinels and servers.
 ///
 /// # Errors
 /// The reason why the URL is invalid. The message quotes no part of the URL.
@@ -37,50 +37,54 @@ pub(crate) fn read(url: &str) -> Result<Guides, &'static str> {
     if rest.contains('#') {
         return Err(ESCAPES);
     }
+
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     // The password contains an unescaped `/`, `?` or `@`.
     if [path, query].iter().any(|part| part.contains('@')) {
         return Err(ESCAPES);
     }
-    let (user, hosts) = authority
-        .rsplit_once('@')
-        .map_or(("", authority), |(user, hosts)| (user, hosts));
-    // This is a query without its `?`. It may contain a password, which messages would show as a host name.
+
+    let (user, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+    // This is a query without its `?`. It may contain a password, which messages would show as a
+    // host name.
     if hosts.contains(['&', ';', '=']) {
         return Err(QUERY_FORM);
     }
-    let (master, db) = path.split_once('/').unwrap_or((path, ""));
-    let own = credentials(query)?;
+
+    let sentinel_login = credentials(query)?;
     let mut sentinels = Vec::new();
     for host in hosts.split(',') {
-        sentinels.push(Address::read(&format!(
-            "{scheme}://{own}{}",
-            with_port(host)
-        ))?);
+        let sentinel_url = format!("{scheme}://{sentinel_login}{}", with_port(host));
+        sentinels.push(Address::read(&sentinel_url)?);
     }
-    let name_fits = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
-    match master {
-        "" => return Err(PATH_FORM),
-        name if !name.chars().all(name_fits) => return Err(NAME_FORM),
-        _ => {}
+
+    let (master, db) = path.split_once('/').unwrap_or((path, ""));
+    if master.is_empty() {
+        return Err(PATH_FORM);
     }
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+    if !master.chars().all(is_name_char) {
+        return Err(NAME_FORM);
+    }
+
     let user = if user.is_empty() {
         String::new()
     } else {
         format!("{user}@")
     };
     let server = Address::read(&format!("{scheme}://{user}host/{db}"))?;
+
     let listed: Vec<&str> = sentinels.iter().map(Address::host_and_port).collect();
     let db = server.info.redis_settings().db();
-    let place = format!("{scheme}+sentinel://{}/{master}/{db}", listed.join(","));
-    let question = Question::Sentinels(master.to_owned());
+    let label = format!("{scheme}+sentinel://{}/{master}/{db}", listed.join(","));
+
     Ok(Guides {
         hosts: sentinels,
-        question,
+        question: Question::Sentinels(master.to_owned()),
         server: server.info,
         tls: server.tls,
-        place,
+        label,
     })
 }
 
@@ -96,18 +100,21 @@ fn with_port(host: &str) -> String {
 
 /// The user and password for the sentinels, as `user:password@`. `query` is the text after `?`.
 fn credentials(query: &str) -> Result<String, &'static str> {
-    let (mut user, mut password) = (None, None);
+    let mut user = None;
+    let mut password = None;
+
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let slot = match pair.split_once('=') {
+        let (setting, value) = match pair.split_once('=') {
             Some(("sentinel_user", value)) => (&mut user, value),
             Some(("sentinel_password", value)) => (&mut password, value),
             _ => return Err(QUERY_FORM),
         };
-        if slot.1.contains(['/', '?']) {
+        if value.contains(['/', '?']) {
             return Err(ESCAPES);
         }
-        *slot.0 = Some(slot.1.replace(':', "%3A"));
+        *setting = Some(value.replace(':', "%3A"));
     }
+
     match (user, password) {
         (Some(user), Some(password)) => Ok(format!("{user}:{password}@")),
         (None, Some(password)) => Ok(format!(":{password}@")),
@@ -128,7 +135,7 @@ mod tests {
 
     #[test]
     fn sentinels_name_and_database_are_read_and_shown() {
-        for (url, place) in [
+        for (url, label) in [
             (
                 "redis+sentinel://a/mymaster",
                 "redis+sentinel://a:26379/mymaster/0",
@@ -146,14 +153,15 @@ mod tests {
                 "redis+sentinel://a:26379/m/0",
             ),
         ] {
-            assert_eq!(valid(url).place, place, "{url}");
+            assert_eq!(valid(url).label, label, "{url}");
         }
     }
 
     #[test]
     fn servers_and_sentinels_have_credentials_of_their_own() {
-        let read = valid("redis+sentinel://u:p%40@a,b/m/3?sentinel_user=w&sentinel_password=s:%26");
-        let of = |info: &ConnectionInfo| {
+        let parsed =
+            valid("redis+sentinel://u:p%40@a,b/m/3?sentinel_user=w&sentinel_password=s:%26");
+        let login_of = |info: &ConnectionInfo| {
             let settings = info.redis_settings();
             (
                 settings.username().map(str::to_owned),
@@ -162,12 +170,12 @@ mod tests {
             )
         };
         assert_eq!(
-            of(&read.server),
+            login_of(&parsed.server),
             (Some("u".to_owned()), Some("p@".to_owned()), 3)
         );
-        for sentinel in &read.hosts {
+        for sentinel in &parsed.hosts {
             assert_eq!(
-                of(&sentinel.info),
+                login_of(&sentinel.info),
                 (Some("w".to_owned()), Some("s:&".to_owned()), 0)
             );
         }
@@ -202,7 +210,7 @@ mod tests {
                 "needs a sentinel_password",
             ),
         ] {
-            let problem = read(url).map(|a| a.place).expect_err(url);
+            let problem = read(url).map(|a| a.label).expect_err(url);
             assert!(
                 problem.contains(part) && !problem.contains("S3cr3t"),
                 "{url}: {problem}"

@@ -2,8 +2,8 @@
 
 use redis::Value;
 
-/// The hash tag of each shard, and its slot: CRC16 of the tag, modulo 16384. The tags are chosen so that N shards land on N
-/// different nodes, for N = 2 to 6, 8 or 16 nodes with equal slot ranges.
+/// The hash tag of each shard, and its slot: CRC16 of the tag, modulo 16384. The tags are chosen so
+/// that N shards land on N different nodes, for N = 2 to 6, 8 or 16 nodes with equal slot ranges.
 pub(crate) const TAGS: [(&str, u16); 16] = [
     ("0", 13907),
     ("1bj", 4657),
@@ -32,60 +32,65 @@ pub(crate) struct Served {
     pub(crate) nodes: Vec<(String, u16)>,
 }
 
-/// Reads the answer to CLUSTER SLOTS. `own` is the host of the node that answered.
-pub(crate) fn served(slots: Value, own: &str, shard: usize) -> Served {
-    let mut all = Served::default();
+/// Parses the reply to CLUSTER SLOTS. `own_host` is the host of the node that replied.
+pub(crate) fn served(slots: Value, own_host: &str, shard: usize) -> Served {
+    let mut topology = Served::default();
     let Value::Array(ranges) = slots else {
-        return all;
+        return topology;
     };
+
     for range in ranges {
         let Value::Array(range) = range else { continue };
         let [Value::Int(first), Value::Int(last), nodes @ ..] = &*range else {
             continue;
         };
-        let nodes = nodes.iter().filter_map(|node| read_node(node, own));
-        for (place, node) in nodes.enumerate() {
+        let (_, our_slot) = TAGS[shard];
+        let has_our_slot = (*first..=*last).contains(&i64::from(our_slot));
+
+        let nodes = nodes.iter().filter_map(|node| read_node(node, own_host));
+        for (index, node) in nodes.enumerate() {
             // The primary comes first.
-            if place == 0 && (*first..=*last).contains(&i64::from(TAGS[shard].1)) {
-                all.primary = Some(node.clone());
+            if index == 0 && has_our_slot {
+                topology.primary = Some(node.clone());
             }
-            if !all.nodes.contains(&node) {
-                all.nodes.push(node);
+            if !topology.nodes.contains(&node) {
+                topology.nodes.push(node);
             }
         }
     }
-    all
+    topology
 }
 
-fn read_node(node: &Value, own: &str) -> Option<(String, u16)> {
+fn read_node(node: &Value, own_host: &str) -> Option<(String, u16)> {
     let Value::Array(node) = node else {
         return None;
     };
-    let [host, Value::Int(port), more @ ..] = &**node else {
+    let [host, Value::Int(port), rest @ ..] = &**node else {
         return None;
     };
+
     let host = match host {
-        // The node is configured to announce a host name, but has none. Its IP address is in the metadata at the end.
-        Value::BulkString(host) if host == b"?" => text_after(more.last()?, "ip")?,
+        // The node is configured to announce a host name, but has none. Its IP address is in the
+        // metadata at the end.
+        Value::BulkString(host) if host == b"?" => text_after(rest.last()?, "ip")?,
         Value::BulkString(host) if !host.is_empty() => String::from_utf8(host.clone()).ok()?,
-        _ => own.to_owned(),
+        _ => own_host.to_owned(),
     };
     Some((host, u16::try_from(*port).ok()?))
 }
 
+/// The value of `name` in a list of alternating names and values.
 fn text_after(list: &Value, name: &str) -> Option<String> {
     let Value::Array(list) = list else {
         return None;
     };
-    let pairs = list.chunks_exact(2).map(|pair| (&pair[0], &pair[1]));
-    pairs
-        .filter_map(|(key, value)| match (key, value) {
-            (Value::BulkString(key), Value::BulkString(value)) if key == name.as_bytes() => {
-                String::from_utf8(value.clone()).ok()
-            }
-            _ => None,
-        })
-        .next()
+
+    list.chunks_exact(2).find_map(|pair| match pair {
+        [Value::BulkString(key), Value::BulkString(value)] if key == name.as_bytes() => {
+            String::from_utf8(value.clone()).ok()
+        }
+        _ => None,
+    })
 }
 
 #[cfg(test)]
@@ -101,27 +106,30 @@ mod tests {
     #[test]
     fn the_primary_of_our_slot_is_found_among_all_nodes() {
         let node = |host: &str, port| (host.to_owned(), port);
-        let told = "*3 *3 :0 :13906 *3 $1 a :1 $2 id *4 :13907 :13907 *3 $1 b :2 $2 id *3 $1 c :3 $2 id \
+        let reply = "*3 *3 :0 :13906 *3 $1 a :1 $2 id *4 :13907 :13907 *3 $1 b :2 $2 id *3 $1 c :3 $2 id \
                     *3 :13908 :16383 *3 $1 a :1 $2 id ";
-        let wanted = [node("a", 1), node("b", 2), node("c", 3)];
+        let expected = [node("a", 1), node("b", 2), node("c", 3)];
         assert_eq!(
-            read(told),
+            read(reply),
             Served {
-                primary: Some(wanted[1].clone()),
-                nodes: wanted.to_vec()
+                primary: Some(expected[1].clone()),
+                nodes: expected.to_vec()
             }
         );
+
         // A node whose own address is unknown or hidden.
         for host in ["$0 ", "$-1"] {
-            let told = format!("*1 *3 :0 :16383 *3 {host} :7 $2 id ");
-            assert_eq!(read(&told).primary, Some(node("me", 7)), "{told}");
+            let reply = format!("*1 *3 :0 :16383 *3 {host} :7 $2 id ");
+            assert_eq!(read(&reply).primary, Some(node("me", 7)), "{reply}");
         }
+
         let nameless = "*1 *3 :0 :16383 *4 $1 ? :7 $2 id *2 $2 ip $1 i ";
         assert_eq!(
             read(nameless).primary,
             Some(node("i", 7)),
             "one without the host name that it is to give"
         );
+
         assert_eq!(
             read("*1 *3 :0 :100 *3 $1 a :1 $2 id ").primary,
             None,

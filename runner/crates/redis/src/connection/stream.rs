@@ -1,4 +1,5 @@
-//! Opens the transport to a server: TCP, TLS over TCP, or a Unix socket. Its traffic is monitored (`traffic`).
+//! Opens the transport to a server: TCP, TLS over TCP, or a Unix socket. Its traffic is monitored
+//! (`traffic`).
 
 use std::io;
 use std::net::IpAddr;
@@ -26,8 +27,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// A server's address and login.
 pub(crate) struct Endpoint {
     pub(crate) info: ConnectionInfo,
-    /// The hosts in the store's URL, if one of them announced this server. Services announce their nodes by IP address, and
-    /// have a certificate only for the name in the URL.
+    /// The hosts in the store's URL, if one of them announced this server. Services announce their
+    /// nodes by IP address, and have a certificate only for the name in the URL.
     pub(crate) url_hosts: Vec<String>,
     pub(crate) url: RedisUrl,
     /// Whether it is one of several hosts in the URL, which are asked for the primary.
@@ -51,17 +52,20 @@ pub(crate) async fn open(
     traffic: &Arc<Traffic>,
 ) -> Result<Box<dyn Stream>, NoConnection> {
     let settings = server.info.tcp_settings();
+
     match server.info.addr() {
-        ConnectionAddr::Tcp(host, port) => Ok(Box::new(Watched::new(
-            tcp(host, *port, settings).await?,
-            traffic,
-        ))),
+        ConnectionAddr::Tcp(host, port) => {
+            let stream = tcp(host, *port, settings).await?;
+            Ok(Box::new(Watched::new(stream, traffic)))
+        }
         ConnectionAddr::TcpTls { host, port, .. } => {
             let mut opened = secured(host, *port, host, settings, traffic).await;
+
+            // A server that was announced by IP address may have a certificate for a host in the
+            // URL.
             for name in server.url_hosts.iter().filter(|name| *name != host) {
-                if host.parse::<IpAddr>().is_ok()
-                    && opened.as_ref().is_err_and(NoConnection::is_wrong_name)
-                {
+                let is_ip_address = host.parse::<IpAddr>().is_ok();
+                if is_ip_address && opened.as_ref().is_err_and(NoConnection::is_wrong_name) {
                     opened = secured(host, *port, name, settings, traffic).await;
                 }
             }
@@ -88,14 +92,15 @@ async fn secured(
     let name = ServerName::try_from(name.to_owned()).map_err(|_| {
         NoConnection::Unverifiable("no certificate can be for this host name".to_owned())
     })?;
-    let connector = TlsConnector::from(tls::config().await.map_err(NoConnection::Unverifiable)?);
-    let stream = Watched::new(tcp(host, port, settings).await?, traffic);
-    Ok(Box::new(
-        connector
-            .connect(name, stream)
-            .await
-            .map_err(NoConnection::Tls)?,
-    ))
+    let config = tls::config().await.map_err(NoConnection::Unverifiable)?;
+    let connector = TlsConnector::from(config);
+
+    let tcp_stream = Watched::new(tcp(host, port, settings).await?, traffic);
+    let tls_stream = connector
+        .connect(name, tcp_stream)
+        .await
+        .map_err(NoConnection::Tls)?;
+    Ok(Box::new(tls_stream))
 }
 
 /// Probes whether a server that the URL addresses without TLS expects TLS.
@@ -103,6 +108,7 @@ pub(crate) async fn speaks_tls(server: &ConnectionInfo) -> bool {
     let ConnectionAddr::Tcp(host, port) = server.addr() else {
         return false;
     };
+
     match secured(host, *port, host, server.tcp_settings(), &Arc::default()).await {
         Ok(_) => true,
         Err(error) => error.is_about_certificates(),
@@ -120,10 +126,12 @@ async fn tcp(host: &str, port: u16, settings: &TcpSettings) -> Result<TcpStream,
             "the name has no address",
         )));
     }
-    let tries = addresses
+
+    let attempts = addresses
         .into_iter()
         .map(|address| Box::pin(TcpStream::connect(address)));
-    let (stream, _) = select_ok(tries).await.map_err(NoConnection::Refused)?;
+    let (stream, _) = select_ok(attempts).await.map_err(NoConnection::Refused)?;
+
     set(&stream, settings).map_err(NoConnection::Refused)?;
     Ok(stream)
 }
@@ -131,8 +139,8 @@ async fn tcp(host: &str, port: u16, settings: &TcpSettings) -> Result<TcpStream,
 fn set(stream: &TcpStream, settings: &TcpSettings) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(settings.nodelay())?;
-    if let Some(alive) = settings.keepalive() {
-        socket.set_tcp_keepalive(alive)?;
+    if let Some(keepalive) = settings.keepalive() {
+        socket.set_tcp_keepalive(keepalive)?;
     }
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(settings.user_timeout())?;

@@ -1,8 +1,10 @@
-//! Monitors the traffic of connections, so that a call's deadline is extended while data is still being transferred.
+//! Monitors the traffic of connections, so that a call's deadline is extended while data is still
+//! being transferred.
 //!
-//! A fixed deadline for a claim of 300 KB is either too short for a slow network or too long for a dead one. And a batch
-//! that times out and is sent again would never arrive. Sent data may wait in network buffers, where its progress can't be
-//! observed. So the server may also stay silent for as long as a slow network needs to transfer the unanswered bytes.
+//! A fixed deadline for a claim of 300 KB is either too short for a slow network or too long for a
+//! dead one. And a batch that times out and is sent again would never arrive. Sent data may wait in
+//! network buffers, where its progress can't be observed. So the server may also stay silent for as
+//! long as a slow network needs to transfer the unanswered bytes.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -14,8 +16,8 @@ use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The slowest network that counts as alive, in bytes/s, for a call with the timeout [`USUAL`]. With a shorter timeout, the
-/// network must be faster.
+/// The slowest network that counts as alive, in bytes/s, for a call with the timeout [`USUAL`].
+/// With a shorter timeout, the network must be faster.
 const SLOWEST: u64 = 12 << 10;
 const USUAL: Duration = Duration::from_secs(5);
 /// The upper limit for extending a call's deadline.
@@ -26,7 +28,7 @@ const LONGEST: Duration = Duration::from_secs(300);
 pub(crate) struct Traffic {
     state: Mutex<State>,
     /// The traffic of the attempt to connect that opened this connection, which is updated too.
-    opening: Option<Arc<Traffic>>,
+    connect_traffic: Option<Arc<Traffic>>,
 }
 
 #[derive(Debug)]
@@ -49,16 +51,16 @@ impl Default for Traffic {
                 sent: 0,
                 answered: 0,
             }),
-            opening: None,
+            connect_traffic: None,
         }
     }
 }
 
 impl Traffic {
     /// The traffic of a connection that is opened during this attempt to connect.
-    pub(crate) fn within(opening: &Arc<Self>) -> Arc<Self> {
+    pub(crate) fn within(connect_traffic: &Arc<Self>) -> Arc<Self> {
         Arc::new(Self {
-            opening: Some(Arc::clone(opening)),
+            connect_traffic: Some(Arc::clone(connect_traffic)),
             ..Self::default()
         })
     }
@@ -73,13 +75,15 @@ impl Traffic {
         }
     }
 
-    /// The time until which the server counts as alive: the last data received, plus `silence`, plus the time to transfer
-    /// unanswered bytes.
-    pub(crate) fn alive_until(&self, silence: Duration) -> Monotonic {
+    /// The time until which the server counts as alive: the last data received, plus `max_silence`,
+    /// plus the time to transfer unanswered bytes.
+    pub(crate) fn alive_until(&self, max_silence: Duration) -> Monotonic {
         let state = self.state.lock();
-        let patience = silence.as_secs_f64() / USUAL.as_secs_f64();
-        let under_way = (state.sent - state.answered) as f64 / SLOWEST as f64 * patience;
-        state.heard + silence + Duration::from_secs_f64(under_way).min(LONGEST)
+        let unanswered_bytes = state.sent - state.answered;
+        let timeout_ratio = max_silence.as_secs_f64() / USUAL.as_secs_f64();
+        let transfer_seconds = unanswered_bytes as f64 / SLOWEST as f64 * timeout_ratio;
+
+        state.heard + max_silence + Duration::from_secs_f64(transfer_seconds).min(LONGEST)
     }
 
     /// Whether a server has accepted a connection.
@@ -89,20 +93,21 @@ impl Traffic {
 
     fn connected(&self) {
         self.state.lock().connected = true;
-        if let Some(opening) = &self.opening {
-            opening.connected();
+        if let Some(connect_traffic) = &self.connect_traffic {
+            connect_traffic.connected();
         }
     }
 
     fn heard(&self) {
         self.state.lock().heard = monotonic();
-        if let Some(opening) = &self.opening {
-            opening.heard();
+        if let Some(connect_traffic) = &self.connect_traffic {
+            connect_traffic.heard();
         }
     }
 }
 
-/// A guard for a call in flight. When it is dropped, all calls sent before it are answered, or never will be.
+/// A guard for a call in flight. When it is dropped, all calls sent before it are answered, or
+/// never will be.
 pub(crate) struct Sent<'a> {
     traffic: &'a Traffic,
     end: u64,
@@ -121,13 +126,16 @@ pub(crate) async fn in_time<T>(
     alive_until: impl Fn() -> Monotonic,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    let (mut until, mut work) = (deadline, pin!(work));
+    let mut extended_deadline = deadline;
+    let mut work = pin!(work);
+
     loop {
-        if let Ok(done) = tokio::time::timeout_at(until.into(), &mut work).await {
-            return Some(done);
+        if let Ok(output) = tokio::time::timeout_at(extended_deadline.into(), &mut work).await {
+            return Some(output);
         }
-        until = alive_until().min(deadline + LONGEST);
-        if until <= monotonic() {
+
+        extended_deadline = alive_until().min(deadline + LONGEST);
+        if extended_deadline <= monotonic() {
             return None;
         }
     }
@@ -191,21 +199,24 @@ mod tests {
     #[test]
     fn an_answer_has_the_time_that_a_slow_way_needs_for_what_was_sent() {
         let traffic = Traffic::default();
-        let seconds = |silence| {
-            let heard = traffic.state.lock().heard;
+        let seconds = |max_silence| {
+            let received_at = traffic.state.lock().heard;
             traffic
-                .alive_until(Duration::from_secs(silence))
-                .duration_since(heard)
+                .alive_until(Duration::from_secs(max_silence))
+                .duration_since(received_at)
                 .as_secs()
         };
+
         let small = traffic.send(800);
         assert_eq!(seconds(5), 5);
+
         let large = traffic.send(1_200 << 10);
         assert_eq!(
             (seconds(5), seconds(1)),
             (105, 21),
             "who is in a hurry waits for less"
         );
+
         drop(large);
         drop(small);
         assert_eq!(seconds(5), 5);

@@ -6,18 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use redis::RedisConnectionInfo;
 
-use super::address::Address;
-use super::primary::Guides;
+use super::address::{Address, Guides};
 use super::{cluster_address, sentinel_address};
 
-/// How many versions of a URL a new connection tries. A server may get a new password later than this program.
+/// How many versions of a URL a new connection tries. A server may get a new password later than
+/// this program.
 const VERSIONS_MAX: usize = 4;
+/// Each host gets a copy of the password, so the memory grows with the square of the URL's length.
+const URL_BYTES_MAX: usize = 16 << 10;
 
 /// A URL. Clones share its versions, which differ only in their logins.
 #[derive(Clone)]
 pub struct RedisUrl {
     pub(crate) text: Arc<str>,
-    /// Only those that have worked, and that of the start. The newest comes first.
+    /// The initial URL, and the later versions that a server has accepted. The newest comes first.
     versions: Arc<Mutex<Vec<String>>>,
     /// See [`Self::has_fallen_back`].
     has_fallen_back: Arc<AtomicBool>,
@@ -33,8 +35,7 @@ pub(crate) enum Hosts {
 impl Hosts {
     /// Parses a URL. The error quotes no part of it.
     pub(crate) fn read(url: &str) -> Result<Self, &'static str> {
-        // Each host gets a copy of the password, so the memory grows with the square of the length.
-        if url.len() > 16 << 10 {
+        if url.len() > URL_BYTES_MAX {
             Err("it is longer than 16 KiB")
         } else if sentinel_address::is_sentinel(url) {
             sentinel_address::read(url).map(Self::Several)
@@ -46,9 +47,9 @@ impl Hosts {
     }
 
     /// The URL without its logins.
-    pub(crate) fn place(&self) -> &str {
-        let (Self::One(Address { place, .. }) | Self::Several(Guides { place, .. })) = self;
-        place
+    pub(crate) fn label(&self) -> &str {
+        let (Self::One(Address { label, .. }) | Self::Several(Guides { label, .. })) = self;
+        label
     }
 }
 
@@ -65,7 +66,10 @@ impl RedisUrl {
 
     /// Whether `text` differs at most in its logins.
     pub fn has_place_of(&self, text: &str) -> bool {
-        matches!((Hosts::read(text), Hosts::read(&self.text)), (Ok(new), Ok(old)) if new.place() == old.place())
+        match (Hosts::read(text), Hosts::read(&self.text)) {
+            (Ok(new), Ok(old)) => new.label() == old.label(),
+            _ => false,
+        }
     }
 
     /// Lets new connections try this version first. A server must have accepted it.
@@ -77,7 +81,8 @@ impl RedisUrl {
         self.has_fallen_back.store(false, Ordering::Relaxed);
     }
 
-    /// Whether a server has refused the newest version since [`Self::renew`], and accepted an older one.
+    /// Whether a server has refused the newest version since [`Self::renew`], and accepted an older
+    /// one.
     pub fn has_fallen_back(&self) -> bool {
         self.has_fallen_back.load(Ordering::Relaxed)
     }
@@ -91,21 +96,29 @@ impl RedisUrl {
     }
 
     /// The versions to try in order, each with its login. Sentinels have logins of their own.
-    pub(crate) fn logins(&self, is_guide: bool) -> Vec<(String, RedisConnectionInfo)> {
+    pub(crate) fn logins(&self, is_discovery_host: bool) -> Vec<(String, RedisConnectionInfo)> {
         let mut versions = self.versions.lock().clone();
         // An untried version comes last: its user may be able to log in, but lack permissions.
-        versions.extend(
-            (self.reread)().filter(|text| self.has_place_of(text) && !versions.contains(text)),
-        );
-        let login = |hosts| match hosts {
-            Hosts::One(address) => address.info.redis_settings().clone(),
-            Hosts::Several(guides) if is_guide => guides.hosts[0].info.redis_settings().clone(),
-            Hosts::Several(guides) => guides.server.redis_settings().clone(),
-        };
-        let mut logins: Vec<_> = versions
-            .into_iter()
-            .flat_map(|text| Hosts::read(&text).map(|hosts| (text, login(hosts))))
-            .collect();
+        if let Some(text) = (self.reread)()
+            && self.has_place_of(&text)
+            && !versions.contains(&text)
+        {
+            versions.push(text);
+        }
+
+        let mut logins = Vec::new();
+        for text in versions {
+            let Ok(parsed) = Hosts::read(&text) else {
+                continue;
+            };
+            let info = match &parsed {
+                Hosts::One(server) => &server.info,
+                Hosts::Several(url) if is_discovery_host => &url.hosts[0].info,
+                Hosts::Several(url) => &url.server,
+            };
+            logins.push((text, info.redis_settings().clone()));
+        }
+
         // The handshake does not show that a password is missing.
         logins.sort_by_key(|(_, login)| login.password().is_none());
         logins

@@ -1,7 +1,9 @@
 //! The arguments of a script in one buffer, for scripts that are called often with many arguments.
 
-use std::fmt::Arguments as Text;
+use std::fmt;
 use std::io::Write as _;
+
+const TYPICAL_ARGUMENT_BYTES: usize = 32;
 
 /// The bytes of all arguments, and the offset at which each argument ends.
 #[derive(Debug)]
@@ -14,7 +16,7 @@ impl Arguments {
     /// Reserves memory for this many arguments of usual size.
     pub(crate) fn with_capacity(count: usize) -> Self {
         Self {
-            bytes: Vec::with_capacity(32 * count),
+            bytes: Vec::with_capacity(TYPICAL_ARGUMENT_BYTES * count),
             ends: Vec::with_capacity(count),
         }
     }
@@ -24,13 +26,13 @@ impl Arguments {
         self.ends.push(self.bytes.len());
     }
 
-    pub(crate) fn push_text(&mut self, text: Text<'_>) {
+    pub(crate) fn push_text(&mut self, text: fmt::Arguments<'_>) {
         self.begin(text);
         self.ends.push(self.bytes.len());
     }
 
     /// Begins an argument. The next push ends it.
-    pub(crate) fn begin(&mut self, text: Text<'_>) {
+    pub(crate) fn begin(&mut self, text: fmt::Arguments<'_>) {
         // Writing to a `Vec` cannot fail.
         let _ = self.bytes.write_fmt(text);
     }
@@ -42,18 +44,23 @@ impl Arguments {
 
     /// One slice per argument.
     pub(crate) fn slices(&self) -> Vec<&[u8]> {
-        let mut from = 0;
-        self.ends
-            .iter()
-            .map(|end| &self.bytes[std::mem::replace(&mut from, *end)..*end])
-            .collect()
+        let mut slices = Vec::with_capacity(self.ends.len());
+        let mut start = 0;
+
+        for &end in &self.ends {
+            slices.push(&self.bytes[start..end]);
+            start = end;
+        }
+        slices
     }
 }
 
-/// All arguments as one: a MessagePack array of strings, for [`Script::unpacking`](super::scripts::Script::unpacking).
+/// All arguments as one: a MessagePack array of strings, for
+/// [`Script::unpacking`](super::scripts::Script::unpacking).
 pub(crate) fn pack(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
     const ARRAY_32: u8 = 0xdd;
     const STRING_32: u8 = 0xdb;
+
     let mut packed = vec![ARRAY_32];
     packed.extend((args.len() as u32).to_be_bytes());
     for arg in args.iter().map(AsRef::as_ref) {

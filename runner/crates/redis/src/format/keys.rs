@@ -1,12 +1,15 @@
 //! The names of all Redis keys of a shard. No other file builds a key name.
 //!
-//! Keys are `<namespace>:{<shard>}:<name>`. The hash tag keeps a shard's keys in one slot (rule 9). Names have no `:`
-//! or `{`, so two namespaces never share a key (rule 10). Only the key of the tokens has no hash tag, unless the server is in a cluster.
+//! Keys are `<namespace>:{<shard>}:<name>`. The hash tag keeps a shard's keys in one slot (rule 9).
+//! Names have no `:` or `{`, so two namespaces never share a key (rule 10). Only the key of the
+//! tokens has no hash tag, unless the server is in a cluster.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use hourhand_core::names::Name;
-use hourhand_store::Lane;
+use hourhand_store::checks::random_text;
+use hourhand_store::{Lane, StoreError};
 
 use crate::connection::slot::TAGS;
 
@@ -14,8 +17,8 @@ mod parse;
 
 pub(crate) use parse::{KeyName, finished_lane, listed_lane};
 
-/// The keys that every shard has, with their types. Scripts refer to them by their position in this list
-/// (lua/includes/globals.lua).
+/// The keys that every shard has, with their types. Scripts refer to them by their position in this
+/// list (lua/includes/globals.lua).
 const GLOBALS: [(&str, &str); 20] = [
     ("seq", "string"),    // the last sequence number used
     ("jobs", "hash"),     // record id -> record, written once
@@ -39,9 +42,10 @@ const GLOBALS: [(&str, &str); 20] = [
     ("made", "zset"), // like memory, for ids that clients generated; these are evicted first
 ];
 
-/// The keys of gates, with their types. Scripts get them after the keys above (lua/includes/gates.lua). They have a prefix
-/// of their own, `<namespace>:keyed:{<shard>}:<name>`, for two reasons. The doctors of earlier versions would quarantine
-/// unknown keys under the usual prefix. And a Redis user who only enqueues jobs without keys needs no permission for gates.
+/// The keys of gates, with their types. Scripts get them after the keys above
+/// (lua/includes/gates.lua). They have a prefix of their own, `<namespace>:keyed:{<shard>}:<name>`,
+/// for two reasons. The doctors of earlier versions would quarantine unknown keys under the usual
+/// prefix. And a Redis user who only enqueues jobs without keys needs no permission for gates.
 const GATES: [(&str, &str); 7] = [
     ("lines", "zset"),   // waiting jobs with a key, in the order of each key
     ("open", "zset"),    // for each key, the job that may start next
@@ -67,33 +71,39 @@ const ENQUEUE: [&str; 9] = [
     "seq", "jobs", "past", "running", "ids", "lanes", "totals", "meta", "logs",
 ];
 
-/// The position of the key for the stored reply, right after the `ENQUEUE` keys.
+/// The position of the key for the stored reply, right after the [`ENQUEUE`].
 pub(crate) const ONCE_KEY: usize = ENQUEUE.len();
 
-/// A hash of the values that the doctor has quarantined. A whole key is quarantined by renaming it to `quarantine:<name>`.
+/// A hash of the values that the doctor has quarantined. A whole key is quarantined by renaming it
+/// to `quarantine:<name>`.
 const QUARANTINE: &str = "quarantine";
 
-/// A hash of the tokens of the HTTP API: name -> record. Its key is `<namespace>:tokens`. A Redis user who may only enqueue
-/// (`~<namespace>:{0}:*`) can't add a token there, and the doctors of earlier versions don't quarantine it.
+/// A hash of the tokens of the HTTP API: name -> record. Its key is `<namespace>:tokens`. A Redis
+/// user who may only enqueue (`~<namespace>:{0}:*`) can't add a token there, and the doctors of
+/// earlier versions don't quarantine it.
 const TOKENS: &str = "tokens";
 
-/// Run counts: one expiring string for each minute. Their keys are `<namespace>:minutes:{<shard>}:<minute>`, with the hash
-/// tag after the name. The doctors of earlier versions scan `<namespace>:{<shard>}:*`, and would quarantine them there.
+/// Run counts: one expiring string for each minute. Their keys are
+/// `<namespace>:minutes:{<shard>}:<minute>`, with the hash tag after the name. The doctors of
+/// earlier versions scan `<namespace>:{<shard>}:*`, and would quarantine them there.
 const MINUTES: &str = "minutes";
 
-/// Schedules: a hash of all, and an index by next wake-up time. Their keys are `<namespace>:schedules:{<shard>}:all` and
-/// `:due`, which the doctors of earlier versions don't scan.
+/// Schedules: a hash of all, and an index by next wake-up time. Their keys are
+/// `<namespace>:schedules:{<shard>}:all` and `:due`, which the doctors of earlier versions don't
+/// scan.
 const SCHEDULES: &str = "schedules";
 
-/// Journals of attempts: a hash of all, and their index by age. Scripts get them after the keys of gates. Their keys are
-/// `<namespace>:journals:{<shard>}:all` and `:age`. The doctors of earlier versions don't scan this prefix, and it needs its
-/// own permission, because journals may contain credentials.
+/// Journals of attempts: a hash of all, and their index by age. Scripts get them after the keys of
+/// gates. Their keys are `<namespace>:journals:{<shard>}:all` and `:age`. The doctors of earlier
+/// versions don't scan this prefix, and it needs its own permission, because journals may contain
+/// credentials.
 const JOURNALS: &str = "journals";
 /// The position of their keys among the globals of a script.
 const JOURNALS_AT: usize = GLOBALS.len() + GATES.len();
 
-/// Asks whether scripts may get a key, and may run the command in the argument, if there is one. The server gives a script
-/// only keys that the user may both read and write. The flag lets it run on a replica and on a full server.
+/// Asks whether scripts may get a key, and may run the command in the argument, if there is one.
+/// The server gives a script only keys that the user may both read and write. The flag lets it run
+/// on a replica and on a full server.
 const MAY_USE: &str = "#!lua flags=no-writes
 if ARGV[1] and not redis.acl_check_cmd(ARGV[1], KEYS[1], '-', '-') then
   return redis.error_reply(\"NOPERM this user has no permissions to run the '\" .. ARGV[1]:lower() .. \"' command\")
@@ -105,6 +115,17 @@ const DUE_PARTS: [char; 4] = ['h', 'n', 'l', 's'];
 /// The three finished indexes of a queue: completed, cancelled, dead.
 const DONE_STATES: [char; 3] = ['c', 'x', 'd'];
 
+/// The length of a random idempotency token or store id.
+pub(crate) const RANDOM_TOKEN_LEN: usize = 20;
+
+/// Whether the server is a node of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServerMode {
+    /// With or without sentinels.
+    Standalone,
+    Cluster,
+}
+
 /// The keys of one shard of one namespace.
 #[derive(Debug)]
 pub(crate) struct Keys {
@@ -112,9 +133,11 @@ pub(crate) struct Keys {
     prefix: String,
     /// The keys of `GLOBALS`, followed by the keys of `GATES` and of journals.
     globals: Vec<String>,
-    /// Whether the Redis user may use gates. Each new connection finds that out. Jobs without keys need no such permission.
+    /// Whether the Redis user may use gates. Each new connection finds that out. Jobs without keys
+    /// need no such permission.
     may_use_gates: AtomicBool,
-    /// The same for journals. Without that permission, a removed job leaves its journals to the next prune of another user.
+    /// The same for journals. Without that permission, a removed job leaves its journals to the
+    /// next prune of another user.
     may_use_journals: AtomicBool,
     /// The database number of the URL, while `meta` lacks it (connection/database.rs).
     pub(crate) database_to_store: parking_lot::Mutex<Option<i64>>,
@@ -128,20 +151,22 @@ pub(crate) struct Keys {
 
 impl Keys {
     /// `shard` is `None` for a store without shard support, which uses the keys of shard 0.
-    pub(crate) fn new(namespace: &Name, in_cluster: bool, shard: Option<usize>) -> Self {
-        let tag = format!("{{{}}}", TAGS[shard.unwrap_or(0)].0);
+    pub(crate) fn new(namespace: &Name, mode: ServerMode, shard: Option<usize>) -> Self {
+        let (bare_tag, _slot) = TAGS[shard.unwrap_or(0)];
+        let tag = format!("{{{bare_tag}}}");
         let prefix = format!("{namespace}:{tag}:");
-        let mut globals: Vec<String> = GLOBALS
-            .iter()
-            .map(|(name, _)| format!("{prefix}{name}"))
-            .collect();
-        globals.extend(
-            GATES
-                .iter()
-                .map(|(name, _)| format!("{namespace}:keyed:{tag}:{name}")),
-        );
+
+        let mut globals = Vec::from(GLOBALS.map(|(name, _)| format!("{prefix}{name}")));
+        globals.extend(GATES.map(|(name, _)| format!("{namespace}:keyed:{tag}:{name}")));
         globals.extend(["all", "age"].map(|name| format!("{namespace}:{JOURNALS}:{tag}:{name}")));
+
         let enqueue = ENQUEUE.map(|name| format!("{prefix}{name}")).to_vec();
+        let tokens = match mode {
+            // A key without our hash tag would be on another node.
+            ServerMode::Cluster => format!("{TOKENS}:{tag}"),
+            ServerMode::Standalone => TOKENS.to_owned(),
+        };
+
         Self {
             namespace: namespace.clone(),
             prefix,
@@ -150,12 +175,7 @@ impl Keys {
             may_use_journals: AtomicBool::new(true),
             database_to_store: parking_lot::Mutex::default(),
             enqueue,
-            // In a cluster, a key without our hash tag would be on another node.
-            tokens: if in_cluster {
-                format!("{TOKENS}:{tag}")
-            } else {
-                TOKENS.to_owned()
-            },
+            tokens,
             tag,
             shard,
         }
@@ -168,9 +188,9 @@ impl Keys {
 
     /// A key that every shard has, by name.
     pub(crate) fn global(&self, name: &str) -> &str {
-        let place = GLOBALS.iter().position(|(known, _)| *known == name);
-        debug_assert!(place.is_some(), "no key is called {name}");
-        place.map_or("", |i| &self.globals[i])
+        let index = GLOBALS.iter().position(|(known, _)| *known == name);
+        debug_assert!(index.is_some(), "no key is called {name}");
+        index.map_or("", |i| &self.globals[i])
     }
 
     /// The global keys with these names, for scripts that need only a few.
@@ -227,21 +247,24 @@ impl Keys {
             .then(|| self.globals[JOURNALS_AT].as_str())
     }
 
-    /// Replaces the keys of gates and of journals among the globals of a script with the key `seq`, if the user may not
-    /// use them.
+    /// Replaces the keys of gates and of journals among the globals of a script with the key `seq`,
+    /// if the user may not use them.
     pub(crate) fn withhold_gates(&self, keys: &mut [&[u8]]) {
-        let gates = (self.may_use_gates(), GLOBALS.len()..JOURNALS_AT);
-        let journals = (
-            self.permitted_journals().is_some(),
-            JOURNALS_AT..self.globals.len(),
-        );
-        for (is_permitted, places) in [gates, journals] {
-            if !is_permitted
-                && keys.get(places.start) == Some(&self.globals[places.start].as_bytes())
-            {
-                let seq = keys[0];
-                keys[places].fill(seq);
-            }
+        if !self.may_use_gates() {
+            self.mask_globals(keys, GLOBALS.len()..JOURNALS_AT);
+        }
+        if self.permitted_journals().is_none() {
+            self.mask_globals(keys, JOURNALS_AT..self.globals.len());
+        }
+    }
+
+    /// Replaces this range of the globals with the key `seq`, if the script takes that range.
+    fn mask_globals(&self, keys: &mut [&[u8]], range: Range<usize>) {
+        let first_of_range = self.globals[range.start].as_bytes();
+
+        if keys.get(range.start) == Some(&first_of_range) {
+            let seq = keys[0];
+            keys[range].fill(seq);
         }
     }
 
@@ -264,28 +287,34 @@ impl Keys {
         GATES
             .iter()
             .position(|(known, _)| *known == name)
-            .map_or("", |place| &self.of_gates()[place])
+            .map_or("", |index| &self.of_gates()[index])
     }
 
-    /// The keys for lua/enqueue.lua, with an empty slot at [`ONCE_KEY`] for the key of the stored reply. `keyed` adds the
-    /// keys of gates.
+    /// The keys for lua/enqueue.lua, with an empty slot at [`ONCE_KEY`] for the key of the stored
+    /// reply. `keyed` adds the keys of gates.
     pub(crate) fn for_enqueue(&self, keyed: bool) -> Vec<String> {
         let mut keys = self.enqueue.clone();
         keys.push(String::new());
         if keyed {
-            keys.extend(ENQUEUE_GATES.map(|place| self.of_gates()[place].clone()));
+            keys.extend(ENQUEUE_GATES.map(|index| self.of_gates()[index].clone()));
         }
         keys
     }
 
     /// A lane's due indexes: high, normal, low, suspects.
     pub(crate) fn due(&self, lane: &Lane) -> [String; 4] {
-        DUE_PARTS.map(|part| self.due_part(lane, part))
+        DUE_PARTS.map(|letter| self.due_part(lane, letter))
+    }
+
+    /// A lane's due indexes without that of suspects: high, normal, low.
+    pub(crate) fn priority_indexes(&self, lane: &Lane) -> [String; 3] {
+        let [by_priority @ .., _suspects] = self.due(lane);
+        by_priority
     }
 
     /// One due index of a lane, by its letter.
-    pub(crate) fn due_part(&self, lane: &Lane, part: impl std::fmt::Display) -> String {
-        format!("{}due:{}:{}:{part}", self.prefix, lane.queue, lane.kind)
+    pub(crate) fn due_part(&self, lane: &Lane, letter: impl std::fmt::Display) -> String {
+        format!("{}due:{}:{}:{letter}", self.prefix, lane.queue, lane.kind)
     }
 
     /// A lane's finished indexes: completed, cancelled, dead. See [`done_name`].
@@ -312,6 +341,11 @@ impl Keys {
     /// The key that stores a call's reply for a retry.
     pub(crate) fn once(&self, token: &str) -> String {
         format!("{}once:{token}", self.prefix)
+    }
+
+    /// A [reply key](Self::once) with a new random token.
+    pub(crate) fn random_reply_key(&self) -> Result<String, StoreError> {
+        Ok(self.once(&random_text(RANDOM_TOKEN_LEN)?))
     }
 
     /// The shard's number; `None` for a store without shard support.
@@ -341,7 +375,7 @@ impl Keys {
 
     /// The keys of journals: a hash of all, and their index by age.
     pub(crate) fn journals(&self) -> [String; 2] {
-        [0, 1].map(|place| self.globals[JOURNALS_AT + place].clone())
+        [0, 1].map(|index| self.globals[JOURNALS_AT + index].clone())
     }
 
     /// A pattern for the keys of journals.
@@ -364,14 +398,15 @@ impl Keys {
         format!("{}{QUARANTINE}", self.prefix)
     }
 
-    /// The name that a whole key gets in quarantine. The caller increments `again` while the name is taken.
-    pub(crate) fn aside(&self, key: &[u8], again: usize) -> Vec<u8> {
-        let mut aside = format!("{}{QUARANTINE}:", self.prefix).into_bytes();
-        aside.extend_from_slice(self.rest(key).unwrap_or(key));
-        if again > 0 {
-            aside.extend_from_slice(format!(":{again}").as_bytes());
+    /// The name that a whole key gets in quarantine. The caller increments `suffix` while the name
+    /// is taken.
+    pub(crate) fn aside(&self, key: &[u8], suffix: usize) -> Vec<u8> {
+        let mut new_name = format!("{}{QUARANTINE}:", self.prefix).into_bytes();
+        new_name.extend_from_slice(self.rest(key).unwrap_or(key));
+        if suffix > 0 {
+            new_name.extend_from_slice(format!(":{suffix}").as_bytes());
         }
-        aside
+        new_name
     }
 
     /// A key without the shard's prefix; `None` for the key of another program.
@@ -379,7 +414,8 @@ impl Keys {
         key.strip_prefix(self.prefix.as_bytes())
     }
 
-    /// A pattern for all keys with the shard's prefix, and no others. Names contain no glob characters.
+    /// A pattern for all keys with the shard's prefix, and no others. Names contain no glob
+    /// characters.
     pub(crate) fn pattern(&self) -> String {
         format!("{}*", self.prefix)
     }
@@ -390,11 +426,12 @@ impl Keys {
     }
 }
 
-/// The name of a lane's finished indexes and their counters: the queue alone if the kind has the same name, otherwise
-/// both.
+/// The name of a lane's finished indexes and their counters: the queue alone if the kind has the
+/// same name, otherwise both.
 ///
-/// The earliest versions with this layout keep the finished jobs of all kinds under the queue's name alone, and look
-/// nowhere else. So a job whose kind differs from its queue may be in either index (`Lanes::with_namesakes`).
+/// The earliest versions with this layout keep the finished jobs of all kinds under the queue's
+/// name alone, and look nowhere else. So a job whose kind differs from its queue may be in either
+/// index (`with_queue_named_lanes`).
 pub(crate) fn done_name(lane: &Lane) -> String {
     if lane.kind == lane.queue {
         lane.queue.to_string()
@@ -414,8 +451,8 @@ mod tests {
             queue: name("b.c"),
             kind: name("d"),
         };
-        let one = Keys::new(&name("a"), false, None);
-        let two = Keys::new(&name("a.b"), false, None);
+        let one = Keys::new(&name("a"), ServerMode::Standalone, None);
+        let two = Keys::new(&name("a.b"), ServerMode::Standalone, None);
         assert_eq!(one.due(&lane)[0], "a:{0}:due:b.c:d:h");
         assert_eq!(two.due(&lane)[3], "a.b:{0}:due:b.c:d:s");
         assert_eq!(one.global("seq"), "a:{0}:seq");

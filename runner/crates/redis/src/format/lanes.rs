@@ -1,14 +1,15 @@
 //! Lists the lanes of the store, and turns the lanes of a call into keys and arguments for scripts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
+use hourhand_core::job::NewJob;
 use hourhand_core::names::Name;
 use hourhand_store::{Lane, StoreError};
 use redis::Value;
 
-use super::keys::finished_lane;
+use super::keys::{finished_lane, listed_lane};
 use super::reply::{Items, number};
-use super::scan::step_of;
+use super::scan::{SCAN_START, scan_command};
 use crate::RedisStore;
 use crate::connection::Repeat;
 
@@ -17,8 +18,10 @@ const SIZES_STEP: usize = 5_000;
 
 impl RedisStore {
     /// The keys of a call for most scripts: those that every shard has, and seven for each lane.
-    pub(crate) async fn lane_keys(&self, lanes: &Lanes) -> Vec<String> {
-        self.learn_lanes(&lanes.list[..lanes.list.len() - lanes.twins]);
+    pub(crate) fn lane_keys(&self, lanes: &Lanes) -> Vec<String> {
+        let without_twins = &lanes.list[..lanes.list.len() - lanes.twins];
+        self.learn_lanes(without_twins);
+
         let mut keys = self.keys.globals().to_vec();
         for lane in &lanes.list {
             keys.extend(self.keys.due(lane));
@@ -32,7 +35,8 @@ impl RedisStore {
         self.with_keys.learn(lanes);
     }
 
-    /// The indexes of the given lanes that also have a keyed lane. Empty if the user may not use gates.
+    /// The indexes of the given lanes that also have a keyed lane. Empty if the user may not use
+    /// gates.
     pub(crate) fn beside<'a>(&self, lanes: impl Iterator<Item = &'a Lane>) -> Vec<usize> {
         if self.keys.may_use_gates() {
             self.with_keys.beside(lanes)
@@ -71,65 +75,59 @@ impl RedisStore {
     pub(crate) async fn has_unlisted_lanes(&self) -> Result<bool, StoreError> {
         let mut cmd = redis::cmd("HEXISTS");
         cmd.arg(self.keys.global("meta")).arg("unlisted");
-        Ok(number::<u64>(self.connection.command(&cmd, Repeat::Once).await?)? > 0)
+        let reply = self.connection.command(&cmd, Repeat::Once).await?;
+        Ok(number::<u64>(reply)? > 0)
     }
 
     /// All lanes, in order.
     pub(crate) async fn all_lanes(&self) -> Result<Vec<Lane>, StoreError> {
         let mut lanes = self.listed_lanes().await?;
-        if self.has_unlisted_lanes().await? {
-            let mut cursor = Some("0".to_owned());
-            while let Some(from) = cursor {
-                let mut cmd = redis::cmd("HSCAN");
-                cmd.arg(self.keys.global("sizes"))
-                    .arg(from)
-                    .arg("COUNT")
-                    .arg(SIZES_STEP);
-                let (next, mut items) =
-                    step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
-                while !items.is_empty() {
-                    lanes.extend(finished_lane(&items.text()?));
-                    items.value()?;
-                }
-                cursor = next;
-            }
-            lanes.sort_unstable();
-            lanes.dedup();
+        if !self.has_unlisted_lanes().await? {
+            return Ok(lanes);
         }
+
+        // An idle lane still has counters for its finished jobs.
+        let mut cursor = Some(SCAN_START.to_owned());
+        while let Some(from) = cursor {
+            let cmd = scan_command("HSCAN", self.keys.global("sizes"), &from, SIZES_STEP);
+            let (next, mut items) = self.scan_step(&cmd).await?;
+            while !items.is_empty() {
+                lanes.extend(finished_lane(&items.text()?));
+                items.value()?;
+            }
+            cursor = next;
+        }
+
+        lanes.sort_unstable();
+        lanes.dedup();
         Ok(lanes)
     }
 
     pub(crate) async fn lanes_of(&self, queue: &Name) -> Result<Lanes, StoreError> {
-        let lanes: Vec<Lane> = self
-            .all_lanes()
-            .await?
-            .into_iter()
-            .filter(|lane| lane.queue == *queue)
-            .collect();
+        let mut lanes = self.all_lanes().await?;
+        lanes.retain(|lane| lane.queue == *queue);
         Ok(Lanes::of(lanes))
     }
 
     /// Every queue that a job was ever enqueued to.
     pub(crate) async fn queues(&self) -> Result<Vec<Name>, StoreError> {
-        let mut queues: BTreeSet<Name> = self
-            .listed_lanes()
-            .await?
-            .into_iter()
-            .map(|lane| lane.queue)
-            .collect();
+        let lanes = self.listed_lanes().await?;
+        let mut queues: BTreeSet<Name> = lanes.into_iter().map(|lane| lane.queue).collect();
+
         if self.has_unlisted_lanes().await? {
             let mut cmd = redis::cmd("HKEYS");
             cmd.arg(self.keys.global("totals"));
-            let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+            let mut items = self.query_items(&cmd).await?;
             while !items.is_empty() {
-                let total = items.text()?;
-                queues.extend(
-                    total
-                        .strip_suffix(":enqueued")
-                        .and_then(|queue| Name::new(queue).ok()),
-                );
+                let counter = items.text()?;
+                if let Some(queue) = counter.strip_suffix(":enqueued")
+                    && let Ok(queue) = Name::new(queue)
+                {
+                    queues.insert(queue);
+                }
             }
         }
+
         Ok(queues.into_iter().collect())
     }
 }
@@ -138,7 +136,7 @@ impl RedisStore {
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
     pub(crate) list: Vec<Lane>,
-    places: std::collections::HashMap<Lane, usize>,
+    places: HashMap<Lane, usize>,
     /// How many lanes at the end are only twins of others, and may not exist.
     twins: usize,
 }
@@ -152,8 +150,8 @@ impl Lanes {
         all
     }
 
-    /// Adds, for each queue, the lane whose kind equals the queue's name. That lane's finished indexes may hold jobs of
-    /// other kinds (`keys::done_name`).
+    /// Adds, for each queue, the lane whose kind equals the queue's name. That lane's finished
+    /// indexes may hold jobs of other kinds: see [`done_name`](super::keys::done_name).
     pub(crate) fn with_namesakes(mut self) -> Self {
         for lane in self.list.clone() {
             self.place(&Lane {
@@ -164,21 +162,23 @@ impl Lanes {
         self
     }
 
-    /// Adds the twin of each lane, for a script that ends jobs: retention counts both together. Call it last.
+    /// Adds the twin of each lane, for a script that ends jobs: retention counts both together.
+    /// Call it last.
     pub(crate) fn with_twins(mut self) -> Self {
-        let named = self.list.len();
-        for place in 0..named {
-            self.place(&twin(&self.list[place]));
+        let count_before = self.list.len();
+        for index in 0..count_before {
+            self.place(&twin(&self.list[index]));
         }
-        self.twins = self.list.len() - named;
+        self.twins = self.list.len() - count_before;
         self
     }
 
     /// The lane's number, from 1. Adds the lane if it is new.
     pub(crate) fn place(&mut self, lane: &Lane) -> usize {
-        if let Some(place) = self.places.get(lane) {
-            return *place;
+        if let Some(number) = self.places.get(lane) {
+            return *number;
         }
+
         self.list.push(lane.clone());
         self.places.insert(lane.clone(), self.list.len());
         self.list.len()
@@ -190,6 +190,11 @@ impl Lanes {
     }
 }
 
+/// Whether a job has a key or a batch, both of which are kept in gates.
+pub(crate) fn needs_gates(job: &NewJob) -> bool {
+    job.key().is_some() || job.batch().is_some()
+}
+
 /// The other lane of the same queue and kind: the one for keys, or the ordinary one.
 pub(crate) fn twin(lane: &Lane) -> Lane {
     if lane.is_for_keys() {
@@ -199,7 +204,8 @@ pub(crate) fn twin(lane: &Lane) -> Lane {
     }
 }
 
-/// The lane of a queue and kind, and its lane for keys. A job's metadata doesn't show in which of them a store has it.
+/// The lane of a queue and kind, and its lane for keys. A job's metadata doesn't show in which of
+/// them a store has it.
 pub(crate) fn both_lanes(queue: &Name, kind: &Name) -> [Lane; 2] {
     let lane = Lane {
         queue: queue.clone(),
@@ -224,14 +230,9 @@ fn read_lanes(reply: Value) -> Result<Vec<Lane>, StoreError> {
     while !list.is_empty() {
         let text = list.text()?;
         // An invalid name is skipped. The doctor reports it.
-        let lane = text.split_once(':').and_then(|(queue, kind)| {
-            Some(Lane {
-                queue: queue.parse().ok()?,
-                kind: kind.parse().ok()?,
-            })
-        });
-        lanes.extend(lane);
+        lanes.extend(listed_lane(text.as_bytes()));
     }
+
     lanes.sort_unstable();
     Ok(lanes)
 }

@@ -1,11 +1,13 @@
 //! Checks the layout version, which defines the Redis keys that exist and what they hold.
 //!
-//! A program rejects data with a newer layout before it writes anything. It reads the version on each new connection. A
-//! runner also sends its own version with each heartbeat (lua/work/heartbeat.lua), so a running one detects a newer layout too.
-//! The heartbeat stores the version if there is none.
+//! A program rejects data with a newer layout before it writes anything. It reads the version on
+//! each new connection. A runner also sends its own version with each heartbeat
+//! (lua/work/heartbeat.lua), so a running one detects a newer layout too. The heartbeat stores the
+//! version if there is none.
 //!
-//! The earliest programs with layout 1 neither write nor read the version, and may run alongside newer ones. So data that
-//! they cannot handle must be stored where they do not look, whatever the version is.
+//! The earliest programs with layout 1 neither write nor read the version, and may run alongside
+//! newer ones. So data that they cannot handle must be stored where they do not look, whatever the
+//! version is.
 
 use hourhand_store::StoreError;
 use redis::Cmd;
@@ -14,16 +16,18 @@ use super::keys::Keys;
 use crate::connection::errors::refusal;
 use crate::connection::login::Answer;
 
-/// The layout version of a namespace with shards. Without shards it stays 1, so that earlier releases can work on the
-/// namespace. Any change of keys or values that the previous release would misread needs a higher version.
+/// The layout version of a namespace with shards. Without shards it stays 1, so that earlier
+/// releases can work on the namespace. Any change of keys or values that the previous release would
+/// misread needs a higher version.
 pub(crate) const WITH_SHARDS: u64 = 2;
+const UNSHARDED_LAYOUT: u64 = 1;
 
 /// The highest layout that a store with these keys can work on.
 pub(crate) fn known(keys: &Keys) -> u64 {
     if keys.shard().is_some() {
         WITH_SHARDS
     } else {
-        1
+        UNSHARDED_LAYOUT
     }
 }
 
@@ -32,23 +36,24 @@ const FIELD: &str = "layout";
 
 /// The command that reads the layout version.
 pub(crate) fn question(keys: &Keys) -> Cmd {
-    let mut ask = redis::cmd("HGET");
-    ask.arg(keys.global("meta")).arg(FIELD);
-    ask
+    let mut cmd = redis::cmd("HGET");
+    cmd.arg(keys.global("meta")).arg(FIELD);
+    cmd
 }
 
-/// Rejects data with a newer layout. `answer` is the reply to [`question`].
+/// Rejects data with a newer layout. `reply` is the reply to [`question`].
 ///
 /// # Errors
 /// [`StoreError::Refused`] with both versions, or the server's error if it is not ready.
-pub(crate) fn check(answer: &Answer, keys: &Keys, place: &str) -> Result<(), StoreError> {
-    match answer {
-        Ok(number) => match number.parse::<u64>() {
-            Ok(layout) if layout > known(keys) => Err(StoreError::Refused(newer(place, number))),
+pub(crate) fn check(reply: &Answer, keys: &Keys, label: &str) -> Result<(), StoreError> {
+    match reply {
+        Ok(version) => match version.parse::<u64>() {
+            Ok(layout) if layout > known(keys) => Err(StoreError::Refused(newer(label, version))),
             _ => Ok(()),
         },
-        Err(reason) => match refusal(reason, place) {
-            // A missing permission, or another program's data in our key. Later calls will report it.
+        Err(reason) => match refusal(reason, label) {
+            // A missing permission, or another program's data in our key. Later calls will report
+            // it.
             StoreError::Refused(_) => Ok(()),
             error => Err(error),
         },
@@ -56,14 +61,14 @@ pub(crate) fn check(answer: &Answer, keys: &Keys, place: &str) -> Result<(), Sto
 }
 
 /// The error message for data with a newer layout.
-pub(crate) fn newer(place: &str, number: &str) -> String {
-    if number == WITH_SHARDS.to_string() {
+pub(crate) fn newer(label: &str, version: &str) -> String {
+    if version == WITH_SHARDS.to_string() {
         return format!(
-            "{place} holds a namespace with shards: expected the URL of its cluster (redis+cluster://), and in a Rust program \
+            "{label} holds a namespace with shards: expected the URL of its cluster (redis+cluster://), and in a Rust program \
              `ClusterStore` instead of `RedisStore`"
         );
     }
     format!(
-        "{place} holds data of layout {number}, and this Hourhand knows layouts up to {WITH_SHARDS}: use a newer Hourhand"
+        "{label} holds data of layout {version}, and this Hourhand knows layouts up to {WITH_SHARDS}: use a newer Hourhand"
     )
 }

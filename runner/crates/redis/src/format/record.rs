@@ -1,7 +1,8 @@
 //! Parses jobs as the scripts store them.
 //!
-//! A record is written once, at the enqueue. A claim writes token and attempt into the lease (`running`), and `past`
-//! has the job's history, if there is any. So a scheduled job costs one hash field and one index entry.
+//! A record is written once, at the enqueue. A claim writes token and attempt into the lease
+//! (`running`), and `past` has the job's history, if there is any. So a scheduled job costs one
+//! hash field and one index entry.
 //!
 //! Data written by another program never makes reading fail: unreadable parts are left out.
 
@@ -19,6 +20,18 @@ pub use life::{Raw, read_view};
 pub(crate) const UNIT: u8 = 0x1f;
 /// Separates the options of a record, and marks a generated id.
 pub(crate) const MARK: char = '\u{1e}';
+/// The fields of a record are: maximum attempts, queue, kind, id, enqueue time, delay, options and
+/// payload.
+const FIELD_COUNT: usize = 8;
+const OPTIONS_INDEX: usize = 6;
+/// The last option of a last job whose batch has ended, with its separator.
+const BATCH_ENDED_OPTION: [u8; 2] = *b"\x1eb";
+
+/// The length of [`rid_text`], and of a position in the enqueue order.
+pub(crate) const RECORD_ID_DIGITS: usize = 14;
+/// The fixed overhead that is counted for a job's `past` entry: PAST_COST in
+/// lua/includes/finish.lua.
+pub(crate) const PAST_OVERHEAD_BYTES: usize = 128;
 
 /// A record id in Redis, with 14 digits: the value of the sequence at the enqueue.
 pub(crate) fn rid_text(record: u64) -> String {
@@ -27,15 +40,21 @@ pub(crate) fn rid_text(record: u64) -> String {
 
 /// Whether `text` is the id of this record.
 pub(crate) fn is_rid_of(text: &str, record: u64) -> bool {
-    text.len() == 14 && text.parse() == Ok(record)
+    text.len() == RECORD_ID_DIGITS && text.parse() == Ok(record)
+}
+
+/// The reverse of [`rid_text`]. `None` for any other spelling of the number.
+pub(crate) fn parse_record_id(text: &str) -> Option<u64> {
+    let record = text.parse().ok()?;
+    (rid_text(record) == text).then_some(record)
 }
 
 /// Parses a record. Returns the job and its first due time.
-pub(crate) fn read_record(rid: u64, bytes: &[u8]) -> Option<(Job, u64)> {
+pub(crate) fn read_record(record_id: u64, bytes: &[u8]) -> Option<(Job, u64)> {
     let name = |text: &str| Name::new(text).ok();
-    read_record_with(rid, bytes, name, |from| {
-        Bytes::copy_from_slice(&bytes[from..])
-    })
+    let copy_payload = |offset: usize| Bytes::copy_from_slice(&bytes[offset..]);
+
+    read_record_with(record_id, bytes, name, copy_payload)
 }
 
 /// The lane in which the job of a record waits.
@@ -44,7 +63,9 @@ pub(crate) fn lane_in(record: &[u8]) -> Option<Lane> {
         .splitn(4, |b| *b == UNIT)
         .skip(1)
         .map(|name| std::str::from_utf8(name).ok());
-    let (queue, kind) = (Name::new(names.next()??).ok()?, names.next()??);
+
+    let queue = Name::new(names.next()??).ok()?;
+    let kind = names.next()??;
     let kind = if kind.is_empty() {
         queue.clone()
     } else {
@@ -57,58 +78,60 @@ pub(crate) fn lane_in(record: &[u8]) -> Option<Lane> {
 pub(crate) fn has_final_numbers(record: &[u8]) -> bool {
     record
         .split(|b| *b == UNIT)
-        .nth(6)
-        .is_some_and(|options| options.ends_with(b"\x1eb"))
+        .nth(OPTIONS_INDEX)
+        .is_some_and(|options| options.ends_with(&BATCH_ENDED_OPTION))
 }
 
 /// The record with the option that [`has_final_numbers`] looks for.
 pub(crate) fn with_final_numbers(mut record: Vec<u8>) -> Vec<u8> {
-    let end = record
-        .split(|b| *b == UNIT)
-        .take(7)
-        .map(|part| part.len() + 1)
-        .sum::<usize>()
-        - 1;
-    record.splice(end..end, *b"\x1eb");
+    let up_to_options = record.split(|b| *b == UNIT).take(OPTIONS_INDEX + 1);
+    let payload_start: usize = up_to_options.map(|field| field.len() + 1).sum();
+    let options_end = payload_start - 1;
+
+    record.splice(options_end..options_end, BATCH_ENDED_OPTION);
     record
 }
 
-/// Like `read_record`, with two callbacks: `name` looks up a queue or kind name, and `payload` returns the record's bytes
-/// from an offset on.
+/// Like [`read_record`], with two callbacks: `name` looks up a queue or kind name, and `payload`
+/// returns the record's bytes from an offset on.
 pub(crate) fn read_record_with(
-    rid: u64,
+    record_id: u64,
     bytes: &[u8],
     mut name: impl FnMut(&str) -> Option<Name>,
     payload: impl FnOnce(usize) -> Bytes,
 ) -> Option<(Job, u64)> {
     // A program in another language may have written invalid UTF-8.
-    let mut parts = bytes.splitn(8, |b| *b == UNIT);
-    let mut part = || parts.next().map(String::from_utf8_lossy);
-    let max_attempts = part()?;
-    let queue = name(&part()?)?;
-    let kind = part()?;
+    let mut fields = bytes.splitn(FIELD_COUNT, |b| *b == UNIT);
+    let mut next_field = || fields.next().map(String::from_utf8_lossy);
+
+    let max_attempts = next_field()?;
+    let queue = name(&next_field()?)?;
+    let kind = next_field()?;
     let kind = if kind.is_empty() {
         queue.clone()
     } else {
         served_kind(&name(&kind)?).into_owned()
     };
-    let id = part()?;
+
+    let id = next_field()?;
     let id = match id.strip_prefix(MARK) {
-        Some(random) => JobId::new(&format!("{rid}-{random}")).ok()?,
+        Some(random) => JobId::new(&format!("{record_id}-{random}")).ok()?,
         // An invalid id is replaced by the record's number.
         None => JobId::new(&id)
-            .or_else(|_| JobId::new(&rid_text(rid)))
+            .or_else(|_| JobId::new(&rid_text(record_id)))
             .ok()?,
     };
-    let enqueued_ms = u64::from_str_radix(&part()?, 36).ok()?;
-    let delay = part()?;
+
+    let enqueued_ms = u64::from_str_radix(&next_field()?, 36).ok()?;
+    let delay = next_field()?;
     let delay_ms = if delay.is_empty() {
         0
     } else {
         u64::from_str_radix(&delay, 36).ok()?
     };
-    let options = part()?;
-    let payload = payload(bytes.len() - parts.next()?.len());
+
+    let options = next_field()?;
+    let payload = payload(bytes.len() - fields.next()?.len());
     let mut job = Job {
         id,
         kind,
@@ -125,10 +148,12 @@ pub(crate) fn read_record_with(
     for option in options.split(MARK) {
         read_option(&mut job, option);
     }
+
     Some((job, enqueued_ms.saturating_add(delay_ms)))
 }
 
-/// Replaces the job's id with `name`, the `<id>~<record>` of lua/includes/name.lua. An empty `name` leaves the id as it is.
+/// Replaces the job's id with `name`, the `<id>~<record>` of lua/includes/name.lua. An empty `name`
+/// leaves the id as it is.
 pub(crate) fn called(mut job: Job, name: &str) -> Job {
     if let Ok(name) = JobId::new(name) {
         job.id = name;
@@ -153,31 +178,38 @@ pub(crate) fn record_text(job: &Job, due_ms: u64) -> Vec<u8> {
     text
 }
 
-/// Like `record_text`, but returns the parts before and after the id.
+/// Like [`record_text`], but returns the parts before and after the id.
 pub(crate) fn record_around_id(job: &Job, lane: &Lane, due_ms: u64) -> (Vec<u8>, Vec<u8>) {
-    let meta = match job.meta.is_empty() {
-        true => Vec::new(),
-        false => serde_json::to_vec(&job.meta).unwrap_or_default(),
-    };
-    let head = Head {
+    let header = Head {
         max_attempts: job.max_attempts,
         lane,
         priority: job.priority,
         timeout_ms: job.timeout_ms,
         traceparent: job.traceparent.as_deref(),
-        meta,
+        meta: meta_text(&job.meta),
         source: &job.source,
     };
-    let (before, after) = head.text();
+    let (before_id, before_payload) = header.text();
+
     let delay = match due_ms.saturating_sub(job.enqueued_ms) {
         0 => String::new(),
         ms => base36(ms),
     };
-    let (unit, enqueued) = (char::from(UNIT), base36(job.enqueued_ms));
+    let unit = char::from(UNIT);
+    let enqueued = base36(job.enqueued_ms);
     let mut rest = format!("{unit}{enqueued}{unit}{delay}").into_bytes();
-    rest.extend(after);
+    rest.extend(before_payload);
     rest.extend_from_slice(&job.payload);
-    (before, rest)
+
+    (before_id, rest)
+}
+
+/// Metadata as the record has it: a JSON array of pairs, which keeps order and repeated keys.
+pub(crate) fn meta_text(meta: &[(String, String)]) -> Vec<u8> {
+    if meta.is_empty() {
+        return Vec::new();
+    }
+    serde_json::to_vec(meta).unwrap_or_default()
 }
 
 /// The parts of a record, without id, times and payload.
@@ -194,16 +226,18 @@ pub(crate) struct Head<'a> {
 }
 
 impl Head<'_> {
-    /// Two parts of the record: the bytes before the id, and the bytes between the timestamps and the payload.
+    /// Two parts of the record: the bytes before the id, and the bytes between the timestamps and
+    /// the payload.
     pub(crate) fn text(&self) -> (Vec<u8>, Vec<u8>) {
         let unit = char::from(UNIT);
-        let max = self
+        let max_attempts = self
             .max_attempts
-            .map(|max| max.to_string())
+            .map(|max_attempts| max_attempts.to_string())
             .unwrap_or_default();
         let Lane { queue, kind } = self.lane;
         let kind = if kind == queue { "" } else { kind.as_str() };
-        let before = format!("{max}{unit}{queue}{unit}{kind}{unit}");
+        let before_id = format!("{max_attempts}{unit}{queue}{unit}{kind}{unit}");
+
         let mut options: Vec<Vec<u8>> = Vec::new();
         match self.priority {
             Priority::High => options.push(b"ph".to_vec()),
@@ -218,10 +252,11 @@ impl Head<'_> {
         if !self.source.is_empty() {
             options.push(format!("s{}", self.source).into_bytes());
         }
-        let mut after = vec![UNIT];
-        after.extend(options.join(MARK.to_string().as_bytes()));
-        after.push(UNIT);
-        (before.into_bytes(), after)
+
+        let mut before_payload = vec![UNIT];
+        before_payload.extend(options.join(MARK.to_string().as_bytes()));
+        before_payload.push(UNIT);
+        (before_id.into_bytes(), before_payload)
     }
 }
 
@@ -234,6 +269,7 @@ fn base36(mut number: u64) -> String {
             break;
         }
     }
+
     digits
         .iter()
         .rev()
@@ -245,6 +281,7 @@ fn read_option(job: &mut Job, option: &str) {
     let mut letters = option.chars();
     let letter = letters.next();
     let value = letters.as_str();
+
     match letter {
         Some('p') if value == "h" => job.priority = Priority::High,
         Some('p') => job.priority = Priority::Low,

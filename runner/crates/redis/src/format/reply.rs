@@ -1,4 +1,5 @@
-//! Parses replies of scripts. An unexpected reply is an error, never a panic: another program may have written to our keys.
+//! Parses replies of scripts. An unexpected reply is an error, never a panic: another program may
+//! have written to our keys.
 
 use bytes::Bytes;
 use hourhand_store::StoreError;
@@ -46,6 +47,23 @@ impl Items {
 
     pub(crate) fn number<N: TryFrom<u64>>(&mut self) -> Result<N, StoreError> {
         number(self.value()?)
+    }
+
+    /// The next item as a number; `None` if it is any other text, such as an empty one.
+    pub(crate) fn next_optional_number(&mut self) -> Result<Option<u64>, StoreError> {
+        Ok(self.text()?.parse().ok())
+    }
+
+    /// The next item as a text; `None` if it is empty.
+    pub(crate) fn next_optional_text(&mut self) -> Result<Option<String>, StoreError> {
+        let text = self.text()?;
+        Ok((!text.is_empty()).then_some(text))
+    }
+
+    /// The next item as a score of a sorted set, rounded down; `None` if it is no number.
+    pub(crate) fn next_score(&mut self) -> Result<Option<u64>, StoreError> {
+        let score = self.text()?.parse::<f64>().ok();
+        Ok(score.map(|score| score as u64))
     }
 
     pub(crate) fn list(&mut self) -> Result<Self, StoreError> {

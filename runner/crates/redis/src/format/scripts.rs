@@ -1,12 +1,14 @@
-//! The Lua scripts, embedded in the binary. Each file below lua/ is one command, but lua/includes/ has the shared parts. A line
-//! `--- @include name` is replaced by that part, once per script. Other programs copy lua/enqueue.lua as a single file, so
-//! `make reference` writes it from lua/work/enqueue.lua.
+//! The Lua scripts, embedded in the binary. Each file below lua/ is one command, but lua/includes/
+//! has the shared parts. A line `--- @include name` is replaced by that part, once per script.
+//! Other programs copy lua/enqueue.lua as a single file, so `make reference` writes it from
+//! lua/work/enqueue.lua.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 
-/// A script for Redis. It is assembled at its first use, because a command needs only a few of them.
+/// A script for Redis. It is assembled at its first use, because a command needs only a few of
+/// them.
 #[derive(Debug)]
 pub(crate) struct Script {
     pub(crate) name: &'static str,
@@ -58,18 +60,26 @@ macro_rules! lua {
     ($($directory:literal: $($name:ident)+;)+) => {
         /// Every script by its command's name.
         #[derive(Debug)]
-        pub(crate) struct Scripts { $($(pub(crate) $name: Script,)+)+ }
+        pub(crate) struct LuaScripts { $($(pub(crate) $name: Script,)+)+ }
 
-        impl Scripts {
+        impl LuaScripts {
             pub(crate) fn load(edits: &[ScriptEdit]) -> Result<Self, ScriptError> {
-                let mut files: Vec<(String, String)> = vec![
-                    $($((stringify!($name).to_owned(),
-                       include_str!(concat!("../../lua/", $directory, stringify!($name), ".lua")).to_owned()),)+)+];
-                files.extend(INCLUDES.iter().map(|(name, text)| (format!("includes/{name}"), (*text).to_owned())));
+                let mut files: Vec<(String, String)> = Vec::new();
+                for (name, text) in [$($((
+                    stringify!($name),
+                    include_str!(concat!("../../lua/", $directory, stringify!($name), ".lua")),
+                ),)+)+] {
+                    files.push((name.to_owned(), text.to_owned()));
+                }
+                for (name, text) in INCLUDES {
+                    files.push((format!("includes/{name}"), (*text).to_owned()));
+                }
+
                 apply(edits, &mut files)?;
                 if cfg!(test) || !edits.is_empty() {
                     $($(assemble(stringify!($name), &files)?;)+)+
                 }
+
                 let files = Arc::from(files);
                 Ok(Self { $($($name: Script::new(stringify!($name), &files),)+)+ })
             }
@@ -167,7 +177,7 @@ includes!(
 #[doc(hidden)]
 pub fn script_texts() -> BTreeMap<&'static str, String> {
     let mut texts = BTreeMap::new();
-    if let Ok(scripts) = Scripts::load(&[]) {
+    if let Ok(scripts) = LuaScripts::load(&[]) {
         for script in scripts.all() {
             texts.insert(script.name, script.body.clone());
         }
@@ -175,13 +185,14 @@ pub fn script_texts() -> BTreeMap<&'static str, String> {
     texts
 }
 
-impl Scripts {
+impl LuaScripts {
     /// Prepends lua/includes/guard.lua to the scripts that create jobs.
     pub(crate) fn guarded(self) -> Self {
         let guard = concat!("\n", include_str!("../../lua/includes/guard.lua"));
         // The shebang stays the first line.
         let guarded =
             |script: Script| Script::of(script.name, move || script.body.replacen('\n', guard, 1));
+
         Self {
             enqueue: guarded(self.enqueue),
             enqueue_lane: guarded(self.enqueue_lane),
@@ -219,6 +230,7 @@ impl Script {
                 body,
             }
         };
+
         Self {
             name,
             text: LazyLock::new(Box::new(text)),
@@ -228,7 +240,9 @@ impl Script {
 
 /// The text of a script with its includes.
 fn assemble(name: &str, files: &[(String, String)]) -> Result<String, ScriptError> {
-    let mut body = String::with_capacity(32 << 10);
+    const INITIAL_CAPACITY: usize = 32 << 10;
+
+    let mut body = String::with_capacity(INITIAL_CAPACITY);
     let source = lookup(name, files).ok_or_else(|| ScriptError::Missing(name.to_owned()))?;
     expand(source, files, &mut Vec::new(), &mut Vec::new(), &mut body)?;
     Ok(body)
@@ -236,12 +250,8 @@ fn assemble(name: &str, files: &[(String, String)]) -> Result<String, ScriptErro
 
 fn apply(edits: &[ScriptEdit], files: &mut [(String, String)]) -> Result<(), ScriptError> {
     for edit in edits {
-        let text = files
-            .iter_mut()
-            .find(|(name, _)| *name == edit.file)
-            .map(|(_, text)| text);
-        match text {
-            Some(text) if text.contains(&edit.find) => {
+        match files.iter_mut().find(|(name, _)| *name == edit.file) {
+            Some((_, text)) if text.contains(&edit.find) => {
                 *text = text.replace(&edit.find, &edit.replace)
             }
             _ => return Err(ScriptError::Edit(edit.file.clone())),
@@ -261,8 +271,8 @@ fn lookup<'a>(name: &str, files: &'a [(String, String)]) -> Option<&'a str> {
 fn expand<'a>(
     source: &'a str,
     files: &'a [(String, String)],
-    open: &mut Vec<&'a str>,
-    seen: &mut Vec<&'a str>,
+    include_stack: &mut Vec<&'a str>,
+    included: &mut Vec<&'a str>,
     body: &mut String,
 ) -> Result<(), ScriptError> {
     for line in source.lines() {
@@ -271,18 +281,20 @@ fn expand<'a>(
             body.push('\n');
             continue;
         };
-        if open.contains(&name) {
+
+        if include_stack.contains(&name) {
             return Err(ScriptError::Circular(name.to_owned()));
         }
-        if seen.contains(&name) {
+        if included.contains(&name) {
             continue;
         }
+
         let text = lookup(&format!("includes/{name}"), files)
             .ok_or_else(|| ScriptError::Missing(name.to_owned()))?;
-        seen.push(name);
-        open.push(name);
-        expand(text, files, open, seen, body)?;
-        open.pop();
+        included.push(name);
+        include_stack.push(name);
+        expand(text, files, include_stack, included, body)?;
+        include_stack.pop();
     }
     Ok(())
 }
@@ -302,7 +314,7 @@ mod tests {
 
     #[test]
     fn every_embedded_script_resolves() {
-        let scripts = Scripts::load(&[]).expect("they resolve");
+        let scripts = LuaScripts::load(&[]).expect("they resolve");
         assert!(
             scripts.claim.body.starts_with("#!lua"),
             "the shebang stays the first line"
@@ -358,6 +370,9 @@ mod tests {
             find: "no such text".to_owned(),
             replace: String::new(),
         };
-        assert!(matches!(Scripts::load(&[edit]), Err(ScriptError::Edit(_))));
+        assert!(matches!(
+            LuaScripts::load(&[edit]),
+            Err(ScriptError::Edit(_))
+        ));
     }
 }

@@ -1,5 +1,5 @@
-//! Remembers which lanes also have a keyed lane (a lane for jobs with keys), so that claims of other lanes cost nothing
-//! extra. The store learns this from the list of lanes and from signals.
+//! Remembers which lanes also have a keyed lane (a lane for jobs with keys), so that claims of
+//! other lanes cost nothing extra. The store learns this from the list of lanes and from signals.
 
 use std::collections::HashSet;
 
@@ -14,9 +14,9 @@ impl LanesWithKeys {
     /// Remembers the keyed lanes among these.
     pub(crate) fn learn<'a>(&self, lanes: impl IntoIterator<Item = &'a Lane>) {
         for lane in lanes.into_iter().filter(|lane| lane.is_for_keys()) {
-            let served = lane.clone().served();
-            if !self.0.read().contains(&served) {
-                self.0.write().insert(served);
+            let plain_lane = lane.clone().served();
+            if !self.0.read().contains(&plain_lane) {
+                self.0.write().insert(plain_lane);
             }
         }
     }
@@ -27,10 +27,11 @@ impl LanesWithKeys {
         if known.is_empty() {
             return Vec::new();
         }
+
         lanes
             .enumerate()
             .filter(|(_, lane)| known.contains(lane))
-            .map(|(place, _)| place)
+            .map(|(index, _)| index)
             .collect()
     }
 }

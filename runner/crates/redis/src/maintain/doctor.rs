@@ -1,11 +1,12 @@
-//! The doctor of the Redis store. It checks every job and every key with Hourhand's prefix, in bounded steps.
+//! The doctor of the Redis store. It checks every job and every key with Hourhand's prefix, in
+//! bounded steps.
 //!
-//! A small script (lua/maintain/examine.lua and others) checks each possible fault, and repairs it if asked to. It reads the job,
-//! its history, its lease and its index entries atomically. So the doctor can run while runners work, and never reports a
-//! job that is merely changing state.
+//! A small script (lua/maintain/examine.lua and others) checks each possible fault, and repairs it
+//! if asked to. It reads the job, its history, its lease and its index entries atomically. So the
+//! doctor can run while runners work, and never reports a job that is merely changing state.
 //!
-//! Repairs run in an order in which no job can ever be claimed twice. Misplaced index entries are removed first, then
-//! missing entries are restored, and counters are recounted last.
+//! Repairs run in an order in which no job can ever be claimed twice. Misplaced index entries are
+//! removed first, then missing entries are restored, and counters are recounted last.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -15,10 +16,10 @@ use hourhand_store::{Finding, JobRef, Lane, RepairStore, SetAside, Severity, Sto
 
 use self::names::Index;
 use crate::RedisStore;
-use crate::connection::{KEYS_MAX, Repeat};
+use crate::connection::{KEYS_MAX, NO_ARGUMENTS, Repeat};
 use crate::format::lanes::Lanes;
-use crate::format::record::{read_record, rid_text};
-use crate::format::reply::{Items, unexpected};
+use crate::format::record::{RECORD_ID_DIGITS, read_record, rid_text};
+use crate::format::reply::{Items, bytes, unexpected};
 use crate::format::scripts::Script;
 
 mod counters;
@@ -29,7 +30,7 @@ mod walks;
 
 /// Keys, entries or fields in one step.
 const STEP: usize = 100;
-/// How often the census is repeated because a lane was added meanwhile.
+/// How often the jobs are counted again because a lane was added meanwhile.
 const CENSUS_TRIES: usize = 5;
 
 #[async_trait]
@@ -47,12 +48,9 @@ impl RepairStore for RedisStore {
             order_max: 0,
             record_max: 0,
         };
+
         doctor.look_at_names().await?;
-        if !doctor
-            .found
-            .iter()
-            .any(|f| f.check == "wrong-type" && f.repaired.is_none())
-        {
+        if !doctor.has_unrepaired_key_type() {
             doctor.look_at_lanes().await?;
             doctor.look_at_entries().await?;
             doctor.look_at_leases().await?;
@@ -63,67 +61,69 @@ impl RepairStore for RedisStore {
             doctor.look_at_schedules().await?;
             doctor.look_at_floors().await?;
         }
-        if doctor
-            .found
-            .iter()
-            .all(|finding| finding.severity == Severity::Warning)
-        {
+
+        let is_warning = |finding: &Finding| finding.severity == Severity::Warning;
+        if doctor.found.iter().all(is_warning) {
             doctor.take_census().await?;
         }
         Ok(doctor.found)
     }
 
-    async fn set_aside(&self, most: usize) -> Result<Vec<SetAside>, StoreError> {
-        let mut all = Vec::new();
-        for (key, why) in [("orphans", SetAside::ORPHAN), ("dirt", SetAside::DIRT)] {
+    async fn set_aside(&self, max: usize) -> Result<Vec<SetAside>, StoreError> {
+        let mut quarantined = Vec::new();
+        for (key, reason) in [("orphans", SetAside::ORPHAN), ("dirt", SetAside::DIRT)] {
             let mut cmd = redis::cmd("ZREVRANGE");
             cmd.arg(self.keys.global(key))
                 .arg(0)
-                .arg(most.saturating_sub(1))
+                .arg(max.saturating_sub(1))
                 .arg("WITHSCORES");
-            let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+            let mut items = self.query_items(&cmd).await?;
+
             while !items.is_empty() {
-                let text = String::from_utf8_lossy(&items.bytes()?).into_owned();
-                let at_ms = items.text()?.parse::<f64>().unwrap_or(0.0) as u64;
-                // The member has three parts: the index that the entry came from, its score, and the entry itself.
+                let text = items.text()?;
+                let at_ms = items.next_score()?.unwrap_or(0);
+
+                // The member has three parts: the index that the entry came from, its score, and
+                // the entry itself.
                 let mut words = text.splitn(3, ' ');
                 let place = words.next().unwrap_or_default().to_owned();
                 let entry = words.nth(1).unwrap_or_default().to_owned();
-                all.push(SetAside {
+                quarantined.push(SetAside {
                     at_ms,
                     place,
                     job: self.job_of(&entry).await?,
                     entry,
-                    why,
+                    why: reason,
                 });
             }
         }
-        all.sort_by_key(|aside| std::cmp::Reverse(aside.at_ms));
-        all.truncate(most);
-        Ok(all)
+
+        quarantined.sort_by_key(|item| std::cmp::Reverse(item.at_ms));
+        quarantined.truncate(max);
+        Ok(quarantined)
     }
 }
 
 impl RedisStore {
     /// The job whose record an entry of a due index names.
     async fn job_of(&self, entry: &str) -> Result<Option<JobRef>, StoreError> {
-        // After a first attempt, an entry consists of the job's position in the order, its record id and its attempts.
-        let digits = if entry.len() > 14 {
-            entry.get(14..28)
+        // After a first attempt, an entry consists of the job's position in the order, its record
+        // id and its attempts.
+        let digits = if entry.len() > RECORD_ID_DIGITS {
+            entry.get(RECORD_ID_DIGITS..2 * RECORD_ID_DIGITS)
         } else {
             Some(entry)
         };
         let Some(record) = digits.and_then(|digits| digits.parse::<u64>().ok()) else {
             return Ok(None);
         };
+
         let mut cmd = redis::cmd("HGET");
         cmd.arg(self.keys.global("jobs")).arg(rid_text(record));
-        let text = Items::of(redis::Value::Array(vec![
-            self.connection.command(&cmd, Repeat::Once).await?,
-        ]))?
-        .bytes()?;
-        let job = read_record(record, &text).map(|(job, _)| job);
-        Ok(job.map(|job| JobRef {
+        let reply = self.connection.command(&cmd, Repeat::Once).await?;
+
+        let parsed = read_record(record, &bytes(reply)?);
+        Ok(parsed.map(|(job, _)| JobRef {
             queue: job.queue,
             id: job.id,
         }))
@@ -137,7 +137,7 @@ struct Doctor<'a> {
     found: Vec<Finding>,
     /// The checked keys: SCAN may return one twice.
     seen: HashSet<Vec<u8>>,
-    /// The findings so far: SCAN may return an entry twice.
+    /// The check and the place of each finding so far: SCAN may return an entry twice.
     known: HashSet<(&'static str, String)>,
     /// The lanes with valid names.
     lanes: BTreeSet<Lane>,
@@ -152,6 +152,14 @@ struct Doctor<'a> {
 }
 
 impl Doctor<'_> {
+    /// Whether a key still has the wrong type. Further checks would fail on that key.
+    fn has_unrepaired_key_type(&self) -> bool {
+        self.found
+            .iter()
+            .any(|finding| finding.check == "wrong-type" && finding.repaired.is_none())
+    }
+
+    /// Adds a finding, unless it is a duplicate.
     fn note(&mut self, finding: Finding) {
         if self.known.insert((finding.check, finding.place.clone())) {
             self.found.push(finding);
@@ -174,28 +182,25 @@ impl Doctor<'_> {
     async fn ask(
         &mut self,
         script: &Script,
-        keys: Vec<String>,
+        mut keys: Vec<String>,
         args: &[Vec<u8>],
     ) -> Result<(), StoreError> {
-        let mut keys = keys;
         keys.push(self.store.keys.quarantine());
-        // Safe to retry: a second run finds only the faults that the first did not repair. The first run's repairs then go
-        // unreported.
+        // Safe to retry: a second run finds only the faults that the first did not repair. The
+        // first run's repairs then go unreported.
         let reply = self
             .store
             .connection
             .script(script, &keys, args, Repeat::Once)
             .await?;
+
         let mut items = Items::of(reply)?;
         while !items.is_empty() {
-            let (check, place, message, repaired) =
-                (items.text()?, items.text()?, items.text()?, items.text()?);
-            self.add(
-                &check,
-                place,
-                message,
-                Some(repaired).filter(|text| !text.is_empty()),
-            )?;
+            let check = items.text()?;
+            let place = items.text()?;
+            let message = items.text()?;
+            let repaired = items.next_optional_text()?;
+            self.add(&check, place, message, repaired)?;
         }
         Ok(())
     }
@@ -205,53 +210,54 @@ impl Doctor<'_> {
         u8::from(self.repair).to_string().into_bytes()
     }
 
+    /// Checks that the stored sequence number and maximum record size are not below those in use.
     async fn look_at_floors(&mut self) -> Result<(), StoreError> {
         let args = [
             self.mends(),
             self.order_max.to_string().into_bytes(),
             self.record_max.to_string().into_bytes(),
         ];
-        self.ask(
-            &self.store.scripts.check_sequence,
-            self.store.keys.globals().to_vec(),
-            &args,
-        )
-        .await
+        let keys = self.store.keys.globals().to_vec();
+
+        self.ask(&self.store.scripts.check_sequence, keys, &args)
+            .await
     }
 
-    /// Checks that there are as many index entries and leases as job records. This holds only if no other check found an error.
+    /// Checks that there are as many index entries and leases as job records. This holds only if no
+    /// other check found an error.
     async fn take_census(&mut self) -> Result<(), StoreError> {
         for _ in 0..CENSUS_TRIES {
             let mut keys = self.store.keys.globals().to_vec();
             let lanes = self.store.all_lanes().await?;
             keys.extend(lanes.iter().flat_map(|lane| self.store.keys.due(lane)));
-            let with_namesakes = Lanes::of(lanes.iter().cloned()).with_namesakes();
-            keys.extend(
-                with_namesakes
-                    .list
-                    .iter()
-                    .flat_map(|lane| self.store.keys.done(lane)),
-            );
+            for lane in &Lanes::of(lanes.iter().cloned()).with_namesakes().list {
+                keys.extend(self.store.keys.done(lane));
+            }
             if keys.len() > KEYS_MAX {
                 return Ok(());
             }
-            let none: [&[u8]; 0] = [];
+
+            let script = &self.store.scripts.count_jobs;
             let reply = self
                 .store
                 .connection
-                .script(&self.store.scripts.count_jobs, &keys, &none, Repeat::Once)
+                .script(script, &keys, NO_ARGUMENTS, Repeat::Once)
                 .await?;
             let mut items = Items::of(reply)?;
-            let (records, places, known): (u64, u64, u64) =
-                (items.number()?, items.number()?, items.number()?);
-            if known == lanes.len() as u64 {
-                if records != places {
-                    let message =
-                        format!("{records} jobs have {places} places in indexes and leases");
-                    self.add("count", "jobs", message, None)?;
-                }
-                return Ok(());
+            let records: u64 = items.number()?;
+            let places: u64 = items.number()?;
+            let lane_count: u64 = items.number()?;
+
+            let have_lanes_changed = lane_count != lanes.len() as u64;
+            if have_lanes_changed {
+                continue;
             }
+
+            if records != places {
+                let message = format!("{records} jobs have {places} places in indexes and leases");
+                self.add("count", "jobs", message, None)?;
+            }
+            return Ok(());
         }
         Ok(())
     }

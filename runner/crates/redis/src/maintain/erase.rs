@@ -1,12 +1,13 @@
 //! Deletes all keys of a benchmark's namespace, which no other program uses.
 //!
-//! Only `bench` calls this. It is not a method of `Store`, so no command can delete a deployment by mistake.
+//! Only `bench` calls this. It is not a method of `Store`, so no command can delete a deployment by
+//! mistake.
 
 use hourhand_store::StoreError;
 
 use crate::RedisStore;
 use crate::connection::Repeat;
-use crate::format::scan::step_of;
+use crate::format::scan::{SCAN_START, scan_keys_command};
 
 /// Keys in one step. SCAN goes through the keys of other programs too.
 const SCAN_COUNT: usize = 1_000;
@@ -17,8 +18,9 @@ impl RedisStore {
     /// # Errors
     /// When the store is unavailable or refuses. Keys that were deleted before stay deleted.
     pub async fn erase(&self) -> Result<u64, StoreError> {
-        let mut gone = 0;
+        let mut deleted = 0;
         let keys = &self.keys;
+
         for pattern in [
             keys.pattern(),
             keys.tokens(),
@@ -26,9 +28,9 @@ impl RedisStore {
             keys.schedules_pattern(),
             keys.journals_pattern(),
         ] {
-            gone += self.unlink(pattern).await?;
+            deleted += self.unlink(pattern).await?;
         }
-        Ok(gone)
+        Ok(deleted)
     }
 
     /// Deletes the replies that are stored for retries. No call may be in flight.
@@ -40,26 +42,24 @@ impl RedisStore {
     }
 
     async fn unlink(&self, pattern: String) -> Result<u64, StoreError> {
-        let (mut cursor, mut gone) = (Some("0".to_owned()), 0);
+        let mut cursor = Some(SCAN_START.to_owned());
+        let mut deleted = 0;
+
         while let Some(from) = cursor {
-            let mut scan = redis::cmd("SCAN");
-            scan.arg(from)
-                .arg("MATCH")
-                .arg(&pattern)
-                .arg("COUNT")
-                .arg(SCAN_COUNT);
-            let (next, mut items) = step_of(self.connection.command(&scan, Repeat::Once).await?)?;
+            let scan = scan_keys_command(&pattern, &from, SCAN_COUNT);
+            let (next, mut items) = self.scan_step(&scan).await?;
+
             if !items.is_empty() {
                 // UNLINK frees the memory of large keys in the background.
                 let mut unlink = redis::cmd("UNLINK");
                 while !items.is_empty() {
                     unlink.arg(&items.bytes()?[..]);
-                    gone += 1;
+                    deleted += 1;
                 }
                 self.connection.command(&unlink, Repeat::Once).await?;
             }
             cursor = next;
         }
-        Ok(gone)
+        Ok(deleted)
     }
 }

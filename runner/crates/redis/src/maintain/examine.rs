@@ -1,5 +1,6 @@
-//! Checks the server's configuration and health: the replies of INFO and CONFIG (`server`), the findings about them
-//! (`judge`), the Redis user's permissions (`permits`), and the latency of calls and claims.
+//! Checks the server's configuration and health: the replies of INFO and CONFIG (`server`), the
+//! findings about them (`findings`), the Redis user's `permissions`, and the latency of calls and
+//! claims.
 
 use async_trait::async_trait;
 use hourhand_core::clock::{monotonic, wall_us};
@@ -40,26 +41,21 @@ const SLOW_LOG: usize = 128;
 
 #[async_trait]
 impl ExamineStore for RedisStore {
-    /// Leaves out a missing permission for INFO: the doctor reports it, so that it doesn't cause a warning at
-    /// each start.
+    /// Leaves out a missing permission for INFO: the doctor reports it, so that it doesn't cause a
+    /// warning at each start.
     async fn quick_findings(&self) -> Result<Vec<Finding>, StoreError> {
         let server = self.look_at_server().await?;
-        let found = judge::set_up(
-            &server,
-            self.connection.place(),
-            self.replicas_wanted(),
-            self.connection.has_sentinels(),
-        );
-        Ok(found
-            .into_iter()
-            .filter(|finding| finding.check != "access")
-            .collect())
+        let mut findings = self.server_findings(&server);
+
+        findings.retain(|finding| finding.check != "access");
+        Ok(findings)
     }
 
     async fn examine(&self) -> Result<Examination, StoreError> {
-        let place = self.connection.place();
+        let place = self.connection.label();
         let server = self.look_at_server().await?;
         let mut examination = Examination::default();
+
         let facts = &mut examination.facts;
         facts.add("store", place);
         facts.add("namespace", self.namespace.as_str());
@@ -69,19 +65,15 @@ impl ExamineStore for RedisStore {
             facts.add("slow_scripts", slow);
             facts.add("slowest_script_ms", slowest_ms);
         }
-        examination.findings = judge::set_up(
-            &server,
-            place,
-            self.replicas_wanted(),
-            self.connection.has_sentinels(),
-        );
+
+        examination.findings = self.server_findings(&server);
         examination.findings.extend(self.refusals(&server).await?);
+
         match self.measure().await {
             Ok(measures) => {
                 measures.tell(&mut examination.facts);
-                examination
-                    .findings
-                    .extend(measures.judge(place, ROUND_TRIP_MS_MAX, SLOW_WAY));
+                let latency_findings = measures.judge(place, ROUND_TRIP_MS_MAX, SLOW_WAY);
+                examination.findings.extend(latency_findings);
             }
             // The findings already include the missing permission.
             Err(StoreError::Refused(_)) if examination.findings.iter().any(is_refusal) => {}
@@ -92,6 +84,15 @@ impl ExamineStore for RedisStore {
 }
 
 impl RedisStore {
+    fn server_findings(&self, server: &Server) -> Vec<Finding> {
+        judge::set_up(
+            server,
+            self.connection.label(),
+            self.replicas_wanted(),
+            self.connection.has_sentinels(),
+        )
+    }
+
     async fn measure(&self) -> Result<Measures, StoreError> {
         let (clock, round_trip) = self.time_calls().await?;
         Ok(Measures {
@@ -102,13 +103,16 @@ impl RedisStore {
     }
 
     async fn look_at_server(&self) -> Result<Server, StoreError> {
-        // Connect first, so that any later rejection is due to the user's permissions or to an unsupported command.
+        // Connect first, so that any later rejection is due to the user's permissions or to an
+        // unsupported command.
         self.connection.reach(self.connection.deadline()).await?;
+
         let info = match self.look(redis::cmd("INFO").arg("default")).await? {
             Looked::There(info) => Looked::There(text(info)?),
             Looked::Denied => Looked::Denied,
             Looked::Unknown => Looked::Unknown,
         };
+
         let mut get = redis::cmd("CONFIG");
         get.arg("GET").arg(&SETTINGS);
         let settings = match self.look(&get).await? {
@@ -116,28 +120,31 @@ impl RedisStore {
             Looked::Denied => Looked::Denied,
             Looked::Unknown => Looked::Unknown,
         };
+
         Ok(Server::read(info, settings))
     }
 
-    /// Whether the server has finished its background work: `fsync` and rewrites of the append-only file, snapshots, and
-    /// freeing memory. Work that the server doesn't report counts as finished.
+    /// Whether the server has finished its background work: `fsync` and rewrites of the append-only
+    /// file, snapshots, and freeing memory. Work that the server doesn't report counts as finished.
     ///
     /// # Errors
     /// When the store is unavailable.
     pub async fn is_at_rest(&self) -> Result<bool, StoreError> {
         let server = self.look_at_server().await?;
-        let busy = [
+        let busy_fields = [
             "aof_pending_bio_fsync",
             "aof_rewrite_in_progress",
             "rdb_bgsave_in_progress",
             "lazyfree_pending_objects",
         ];
-        Ok(busy
+
+        Ok(busy_fields
             .iter()
             .all(|name| server.number(name).is_none_or(|number| number == 0)))
     }
 
-    /// The CPU time of the server's main thread, which runs all commands, in milliseconds. `None` if the server doesn't report it.
+    /// The CPU time of the server's main thread, which runs all commands, in milliseconds. `None`
+    /// if the server doesn't report it.
     ///
     /// # Errors
     /// When the store is unavailable.
@@ -173,21 +180,28 @@ impl RedisStore {
         crate::format::reply::number(reply).map(Some)
     }
 
-    /// How many of the last entries of the slow log are our scripts, and how long the slowest took in milliseconds.
+    /// How many of the last entries of the slow log are our scripts, and how long the slowest took
+    /// in milliseconds.
     async fn slow_scripts(&self) -> Result<Option<(u64, f64)>, StoreError> {
         let mut get = redis::cmd("SLOWLOG");
         get.arg("GET").arg(SLOW_LOG);
         let Looked::There(reply) = self.look(&get).await? else {
             return Ok(None);
         };
-        let (mut count, mut slowest_us) = (0, 0);
+
+        let mut count = 0;
+        let mut slowest_us = 0;
         let mut entries = Items::of(reply)?;
         while !entries.is_empty() {
             let mut entry = entries.list()?;
-            let (_number, _at, took_us) = (entry.value()?, entry.value()?, entry.number::<u64>()?);
+            let _id = entry.value()?;
+            let _timestamp = entry.value()?;
+            let took_us: u64 = entry.number()?;
+
             let mut words = entry.list()?;
             while !words.is_empty() {
-                if self.keys.rest(&words.bytes()?).is_some() {
+                let is_our_key = self.keys.rest(&words.bytes()?).is_some();
+                if is_our_key {
                     count += 1;
                     slowest_us = slowest_us.max(took_us);
                     break;
@@ -197,26 +211,33 @@ impl RedisStore {
         Ok(Some((count, slowest_us as f64 / 1_000.0)))
     }
 
-    /// Times several round trips. Returns the server's clock offset, measured by the fastest one, and the spread of their
-    /// durations.
+    /// Times several round trips. Returns the server's clock offset, measured by the fastest one,
+    /// and the spread of their durations.
     async fn time_calls(&self) -> Result<(ClockSeen, Spread), StoreError> {
-        let mut took = Vec::with_capacity(CALLS_TIMED);
-        let mut best: Option<ClockSeen> = None;
+        let mut round_trips = Vec::with_capacity(CALLS_TIMED);
+        let mut best_estimate: Option<ClockSeen> = None;
+
         for _ in 0..CALLS_TIMED {
-            let (asked, asked_us) = (monotonic(), wall_us());
-            let there_us = self.now_us().await?;
-            let way = monotonic().saturating_duration_since(asked);
-            took.push(way);
-            let half_us = way.as_micros() as f64 / 2.0;
-            let seen = ClockSeen {
-                ahead_ms: (there_us as f64 - asked_us as f64 - half_us) / 1_000.0,
-                uncertainty_ms: half_us / 1_000.0,
+            let sent_at = monotonic();
+            let local_clock_us = wall_us();
+            let store_clock_us = self.now_us().await?;
+            let round_trip = monotonic().saturating_duration_since(sent_at);
+            round_trips.push(round_trip);
+
+            let one_way_us = round_trip.as_micros() as f64 / 2.0;
+            let estimate = ClockSeen {
+                ahead_ms: (store_clock_us as f64 - local_clock_us as f64 - one_way_us) / 1_000.0,
+                uncertainty_ms: one_way_us / 1_000.0,
             };
-            best = best
-                .filter(|best| best.uncertainty_ms <= seen.uncertainty_ms)
-                .or(Some(seen));
+            if best_estimate
+                .as_ref()
+                .is_none_or(|best| estimate.uncertainty_ms < best.uncertainty_ms)
+            {
+                best_estimate = Some(estimate);
+            }
         }
-        Ok((best.unwrap_or_default(), Spread::of(took)))
+
+        Ok((best_estimate.unwrap_or_default(), Spread::of(round_trips)))
     }
 }
 

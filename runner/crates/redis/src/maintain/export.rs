@@ -12,17 +12,18 @@ use hourhand_store::maintain::copy::{
 };
 use hourhand_store::operate::listing::invalid_cursor;
 use hourhand_store::work::recovery::LostLease;
-use hourhand_store::{AttemptLog, ExportJobs, Exported, IdMemory, JobRef, Lane, Page, StoreError};
+use hourhand_store::{AttemptLog, ExportJobs, Exported, IdMemory, JobRef, Page, StoreError};
 
 use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::record::{
-    PastText, has_final_numbers, lane_in, read_lease, read_past, read_progress, read_record,
-    rid_text,
+    PastText, has_final_numbers, lane_in, parse_record_id, read_lease, read_past, read_progress,
+    read_record, rid_text,
 };
 use crate::format::reply::{Items, text, unexpected};
-use crate::format::scan::{Walk, step_of};
+use crate::format::scan::{SCAN_START, Walk, scan_command};
+use crate::operate::view::Place;
 
 /// Most jobs of a page.
 const PAGE_JOBS: usize = 100;
@@ -30,62 +31,63 @@ const PAGE_JOBS: usize = 100;
 const STEP_BYTES: usize = 1 << 20;
 /// Ids of a page.
 const PAGE_IDS: usize = 500;
-/// An expiry time from this value on means never. In milliseconds since 1970, as in lua/includes/finish.lua.
+/// The items for each job in the reply of lua/maintain/export.lua.
+const ITEMS_PER_JOB: usize = 10;
+/// An expiry time from this value on means never. In milliseconds since 1970, as in
+/// lua/includes/finish.lua.
 pub(crate) const NEVER_MS: u64 = 9_000_000_000_000_000;
 
 #[async_trait]
 impl ExportJobs for RedisStore {
     async fn export_source(&self) -> Result<Origin, StoreError> {
         self.check_is_no_other_shard().await?;
+
         let mut cmd = redis::cmd("HMGET");
         cmd.arg(self.keys.global("meta"))
             .arg("store_id")
             .arg("copied");
-        let mut known = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
-        let (name, marks) = (known.text()?, known.text()?);
+        let mut meta = self.query_items(&cmd).await?;
+        let name = meta.next_optional_text()?;
+        let marks = meta.text()?;
+
         let mut cmd = redis::cmd("GET");
         cmd.arg(self.keys.global("seq"));
-        let last = text(self.connection.command(&cmd, Repeat::Once).await?)?
-            .parse()
-            .unwrap_or(0);
+        let sequence = self.connection.command(&cmd, Repeat::Once).await?;
+        let last = text(sequence)?.parse().unwrap_or(0);
+
         Ok(Origin {
-            name: Some(name).filter(|name| !name.is_empty()),
+            name,
             last,
             marks: marks_of(&marks),
         })
     }
 
     async fn export_jobs(&self, jobs: &[JobRef]) -> Result<Vec<Option<ExportedJob>>, StoreError> {
-        let places = self.locate(jobs).await?;
-        let found = Vec::from_iter(
-            places
-                .iter()
-                .flatten()
-                .map(|place| (place.record, place.lane.clone())),
-        );
-        let mut exported = self.export_records(&found).await?.into_iter();
-        Ok(places
-            .iter()
-            .map(|place| place.as_ref().and_then(|_| exported.next()?))
-            .collect())
+        let locations = self.locate(jobs).await?;
+        let existing: Vec<Place> = locations.iter().flatten().cloned().collect();
+        let mut exported = self.export_records(&existing).await?.into_iter();
+
+        let in_request_order = locations.iter().map(|location| match location {
+            Some(_) => exported.next().flatten(),
+            None => None,
+        });
+        Ok(in_request_order.collect())
     }
 
+    /// Exports queues, state, remembered ids and jobs, in this order. A cursor is
+    /// `<phase>:<position>`.
     async fn export(&self, cursor: Option<String>) -> Result<Page<Exported>, StoreError> {
         let cursor = cursor.unwrap_or_else(|| "queues:0".to_owned());
-        let at = cursor
+        let phase_and_position = cursor
             .split_once(':')
-            .filter(|(_, at)| at.parse::<u64>().is_ok());
-        match at {
-            Some(("jobs", at)) => self.export_page(at).await,
-            Some(("ids", at)) => self.export_ids(at).await,
+            .filter(|(_, position)| position.parse::<u64>().is_ok());
+
+        match phase_and_position {
+            Some(("jobs", position)) => self.export_page(position).await,
+            Some(("ids", position)) => self.export_ids(position).await,
             Some(("queues", _)) => {
-                let items = self
-                    .counts()
-                    .await?
-                    .queues
-                    .into_iter()
-                    .map(Exported::from)
-                    .collect();
+                let queues = self.counts().await?.queues;
+                let items = queues.into_iter().map(Exported::from).collect();
                 Ok(Page {
                     items,
                     cursor: Some("state::0".to_owned()),
@@ -98,17 +100,25 @@ impl ExportJobs for RedisStore {
 }
 
 impl RedisStore {
-    async fn export_page(&self, at: &str) -> Result<Page<Exported>, StoreError> {
+    async fn export_page(&self, position: &str) -> Result<Page<Exported>, StoreError> {
         let count = self.jobs_in_a_step(PAGE_JOBS).await?;
-        let (next, mut entries) = self.walk("jobs", at, count, Walk::Records).await?;
+        let (next, mut entries) = self.walk("jobs", position, count, Walk::Records).await?;
+
         let mut jobs = Vec::new();
         while !entries.is_empty() {
-            let (rid, _size, head) = (entries.text()?, entries.value()?, entries.bytes()?);
-            let record = rid.parse().ok().filter(|record| rid_text(*record) == rid);
+            let record_id = entries.text()?;
+            let _size = entries.value()?;
+            let header = entries.bytes()?;
+
             // A damaged job cannot be copied. The doctor reports it.
-            let job = record.filter(|record| read_record(*record, &head).is_some());
-            jobs.extend(job.and_then(|record| Some((record, lane_in(&head)?))));
+            if let Some(record) = parse_record_id(&record_id)
+                && read_record(record, &header).is_some()
+                && let Some(lane) = lane_in(&header)
+            {
+                jobs.push(Place { record, lane });
+            }
         }
+
         let jobs = self.export_records(&jobs).await?.into_iter().flatten();
         let items = jobs.map(|job| Exported::Job(Box::new(job))).collect();
         Ok(Page {
@@ -117,10 +127,7 @@ impl RedisStore {
         })
     }
 
-    async fn export_records(
-        &self,
-        jobs: &[(u64, Lane)],
-    ) -> Result<Vec<Option<ExportedJob>>, StoreError> {
+    async fn export_records(&self, jobs: &[Place]) -> Result<Vec<Option<ExportedJob>>, StoreError> {
         let mut items = Vec::with_capacity(jobs.len());
         while items.len() < jobs.len() {
             self.export_some(&jobs[items.len()..], &mut items).await?;
@@ -131,38 +138,38 @@ impl RedisStore {
     /// Exports as many of the first jobs as fit into one script call.
     async fn export_some(
         &self,
-        jobs: &[(u64, Lane)],
+        jobs: &[Place],
         items: &mut Vec<Option<ExportedJob>>,
     ) -> Result<(), StoreError> {
-        let lanes = Lanes::of(jobs.iter().map(|(_, lane)| lane.clone())).with_namesakes();
+        let lanes = Lanes::of(jobs.iter().map(|job| job.lane.clone())).with_namesakes();
         let mut args = vec![STEP_BYTES.to_string().into_bytes()];
         push_lanes(&mut args, &lanes);
-        for (record, lane) in jobs {
+        for Place { record, lane } in jobs {
             args.extend([
                 lanes.number(lane).to_string().into(),
                 rid_text(*record).into(),
             ]);
         }
+
+        let keys = self.lane_keys(&lanes);
         let reply = self
             .connection
-            .script(
-                &self.scripts.export,
-                &self.lane_keys(&lanes).await,
-                &args,
-                Repeat::Once,
-            )
+            .script(&self.scripts.export, &keys, &args, Repeat::Once)
             .await?;
         let mut reply = Items::of(reply)?;
         let now_us = reply.number()?;
-        let looked = reply.len() / 10;
-        if looked == 0 || looked > jobs.len() {
+        let answered = reply.len() / ITEMS_PER_JOB;
+        if answered == 0 || answered > jobs.len() {
             return Err(unexpected("an export of other jobs"));
         }
-        for (record, _) in &jobs[..looked] {
+
+        for Place { record, .. } in &jobs[..answered] {
             let mut job = read_exported(*record, &mut reply, now_us, self.id_memory)?;
-            if let Some(job) = job
-                .as_mut()
-                .filter(|job| job.end.is_none() && !job.is_freed)
+
+            // The waiting last job of a batch carries the counts of the batch's ended jobs.
+            if let Some(job) = &mut job
+                && job.end.is_none()
+                && !job.is_freed
                 && let Some(Key::AfterBatch(batch)) = job.job.key()
                 && let Some(batch) = self.batch(batch).await?
             {
@@ -173,19 +180,21 @@ impl RedisStore {
         Ok(())
     }
 
-    async fn export_ids(&self, at: &str) -> Result<Page<Exported>, StoreError> {
-        let mut cmd = redis::cmd("HSCAN");
-        cmd.arg(self.keys.global("ids"))
-            .arg(at)
-            .arg("COUNT")
-            .arg(PAGE_IDS);
-        let (next, mut fields) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
+    async fn export_ids(&self, position: &str) -> Result<Page<Exported>, StoreError> {
+        let cmd = scan_command("HSCAN", self.keys.global("ids"), position, PAGE_IDS);
+        let (next, mut fields) = self.scan_step(&cmd).await?;
+
         let mut items = Vec::new();
         while !fields.is_empty() {
-            let (field, value) = (fields.text()?, fields.text()?);
+            let field = fields.text()?;
+            let value = fields.text()?;
             items.extend(read_remembered(&field, &value).map(Exported::Id));
         }
-        let cursor = next.map_or("jobs:0".to_owned(), |next| format!("ids:{next}"));
+
+        let cursor = match next {
+            Some(next) => format!("ids:{next}"),
+            None => "jobs:0".to_owned(),
+        };
         Ok(Page {
             items,
             cursor: Some(cursor),
@@ -194,31 +203,33 @@ impl RedisStore {
 
     /// A page of one bucket, `state:<bucket>:<cursor in it>`. Without a bucket, the first one.
     async fn export_state(&self, cursor: &str) -> Result<Page<Exported>, StoreError> {
+        const NEXT_PHASE: &str = "ids:0";
+
         let invalid = || invalid_cursor(cursor);
         let mut parts = cursor.split(':').skip(1);
-        let (bucket, at) = (
-            parts.next().ok_or_else(invalid)?,
-            parts.next().ok_or_else(invalid)?,
-        );
+        let bucket = parts.next().ok_or_else(invalid)?;
+        let position = parts.next().ok_or_else(invalid)?;
+
         let bucket = match bucket {
             "" => self.bucket_behind(None).await?,
             name => Some(Name::new(name).map_err(|_| invalid())?),
         };
-        let ids = || Some("ids:0".to_owned());
         let Some(bucket) = bucket else {
             return Ok(Page {
                 items: Vec::new(),
-                cursor: ids(),
+                cursor: Some(NEXT_PHASE.to_owned()),
             });
         };
-        let page = self.state_page(&bucket, Some(at.to_owned())).await?;
-        let next = match page.cursor {
-            Some(at) => Some((bucket.clone(), at)),
-            None => self
-                .bucket_behind(Some(&bucket))
-                .await?
-                .map(|next| (next, "0".to_owned())),
+
+        let page = self.state_page(&bucket, Some(position.to_owned())).await?;
+        let next_cursor = if let Some(position) = page.cursor {
+            format!("state:{bucket}:{position}")
+        } else if let Some(next_bucket) = self.bucket_behind(Some(&bucket)).await? {
+            format!("state:{next_bucket}:{SCAN_START}")
+        } else {
+            NEXT_PHASE.to_owned()
         };
+
         let exported = |entry| {
             Exported::State(ExportedState {
                 bucket: bucket.clone(),
@@ -228,9 +239,7 @@ impl RedisStore {
         let items = page.items.into_iter().map(exported).collect();
         Ok(Page {
             items,
-            cursor: next
-                .map(|(bucket, at)| format!("state:{bucket}:{at}"))
-                .or_else(ids),
+            cursor: Some(next_cursor),
         })
     }
 }
@@ -242,25 +251,31 @@ fn read_exported(
     now_us: u64,
     id_memory: IdMemory,
 ) -> Result<Option<ExportedJob>, StoreError> {
-    let (text, past, lease, recall) = (
-        reply.bytes()?,
-        reply.bytes()?,
-        reply.bytes()?,
-        reply.text()?,
-    );
-    let (runner, ended) = (reply.text()?, reply.text()?);
-    let (reported, name) = (read_progress(&reply.bytes()?), reply.text()?);
-    let (logs, places) = (read_logs(reply.list()?)?, reply.text()?);
+    let text = reply.bytes()?;
+    let past = reply.bytes()?;
+    let lease = reply.bytes()?;
+    let recall = reply.text()?;
+    let runner = reply.text()?;
+    let ended_ms = reply.next_optional_number()?;
+    let progress = read_progress(&reply.bytes()?);
+    let lasting_name = reply.text()?;
+    let logs = read_logs(reply.list()?)?;
+    let gate_flags = reply.text()?;
+
     let Some((job, due_ms)) = read_record(record, &text) else {
         return Ok(None);
     };
-    let mut exported = ExportedJob::untouched(record, job, name.is_empty(), due_ms, logs);
-    (exported.is_member, exported.is_freed) = (places.contains('m'), has_final_numbers(&text));
+    let has_id = lasting_name.is_empty();
+    let mut exported = ExportedJob::untouched(record, job, has_id, due_ms, logs);
+    exported.is_member = gate_flags.contains('m');
+    exported.is_freed = has_final_numbers(&text);
+
     let mut owner = None;
     if let Some(past) = read_past(&past) {
-        add_past(&mut exported, &past, ended.parse().ok());
+        add_past(&mut exported, &past, ended_ms);
         owner = past.settled();
     }
+
     if let Some(lease) = read_lease(&lease) {
         let lost = LostLease {
             for_key: lease.for_key,
@@ -278,22 +293,29 @@ fn read_exported(
             token: lease.token,
         });
     }
-    exported.holds_key = places.contains('h');
-    exported.is_first = places.contains('f') && exported.end.is_none();
-    exported.add_progress(reported, owner.as_ref());
+
+    exported.holds_key = gate_flags.contains('h');
+    exported.is_first = gate_flags.contains('f') && exported.end.is_none();
+    exported.add_progress(progress, owner.as_ref());
     Ok(Some(exported))
 }
 
 fn add_past(job: &mut ExportedJob, past: &PastText<'_>, ended_ms: Option<u64>) {
-    (job.attempt, job.max_attempts, job.crashes) = (past.attempt, past.max_attempts, past.crashes);
-    (job.due_ms, job.place) = (past.due_ms, past.order);
+    job.attempt = past.attempt;
+    job.max_attempts = past.max_attempts;
+    job.crashes = past.crashes;
+    job.due_ms = past.due_ms;
+    job.place = past.order;
     job.result = Bytes::copy_from_slice(past.result);
-    (job.events, job.history) = (past.events, Bytes::copy_from_slice(past.history));
+    job.events = past.events;
+    job.history = Bytes::copy_from_slice(past.history);
+
     job.end = past.state.map(|state| JobEnd {
         state,
-        // A finished job without an index entry is damaged, and its end time is unknown. The due time stands in for it.
+        // A finished job without an index entry is damaged, and its end time is unknown. The due
+        // time stands in for it.
         at_ms: ended_ms.unwrap_or(past.due_ms),
-        expires_ms: Some(past.expire_ms).filter(|ms| *ms < NEVER_MS),
+        expires_ms: (past.expire_ms < NEVER_MS).then_some(past.expire_ms),
         forget_ms: past.forget_ms,
     });
 }
@@ -304,6 +326,7 @@ fn read_logs(mut list: Items) -> Result<Vec<AttemptLog>, StoreError> {
         let number = list.number()?;
         logs.insert(number, list.text()?);
     }
+
     Ok(logs
         .into_iter()
         .map(|(number, text)| AttemptLog::kept(number, text))

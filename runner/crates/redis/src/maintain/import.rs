@@ -1,4 +1,5 @@
-//! The writes of a copy from another store: the Rust side of lua/maintain/import.lua and lua/maintain/copy_note.lua.
+//! The writes of a copy from another store: the Rust side of lua/maintain/import.lua and
+//! lua/maintain/copy_note.lua.
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
@@ -10,27 +11,24 @@ use super::export::NEVER_MS;
 use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::lanes::{Lanes, both_lanes, push_lanes};
-use crate::format::record::{record_text, rid_text, with_final_numbers};
+use crate::format::record::{PAST_OVERHEAD_BYTES, record_text, rid_text, with_final_numbers};
 use crate::format::reply::{Items, number, text, unexpected};
 
-/// The fixed overhead in bytes that is counted for a job's `past` entry, as in lua/includes/finish.lua.
-const PAST_COST: usize = 128;
-
 /// The field of `meta` that has a note.
-fn field_of(line: &str, what: &str) -> String {
-    match (line, what) {
+fn field_of(line: &str, topic: &str) -> String {
+    match (line, topic) {
         ("", "") => "copied".to_owned(),
         (_, "") => format!("from:{line}"),
         (_, MARK) => format!("mark:{line}"),
-        _ => format!("from:{line}:{what}"),
+        _ => format!("from:{line}:{topic}"),
     }
 }
 
 #[async_trait]
 impl CopyNotes for RedisStore {
-    async fn copy_note(&self, line: &str, what: &str) -> Result<Option<String>, StoreError> {
+    async fn copy_note(&self, line: &str, topic: &str) -> Result<Option<String>, StoreError> {
         let mut cmd = redis::cmd("HGET");
-        cmd.arg(self.keys.global("meta")).arg(field_of(line, what));
+        cmd.arg(self.keys.global("meta")).arg(field_of(line, topic));
         match self.connection.command(&cmd, Repeat::Once).await? {
             redis::Value::Nil => Ok(None),
             note => text(note).map(Some),
@@ -40,18 +38,17 @@ impl CopyNotes for RedisStore {
     async fn set_copy_note(
         &self,
         line: &str,
-        what: &str,
+        topic: &str,
         text: Option<&str>,
     ) -> Result<(), StoreError> {
-        let field = field_of(line, what);
-        let args = Vec::from_iter(["0", &field].into_iter().chain(text));
+        let field = field_of(line, topic);
+        // The call reserves no numbers. Without a text, it deletes the note.
+        let mut args = vec!["0", &field];
+        args.extend(text);
+
+        let keys = self.keys.globals();
         self.connection
-            .script(
-                &self.scripts.copy_note,
-                self.keys.globals(),
-                &args,
-                Repeat::Once,
-            )
+            .script(&self.scripts.copy_note, keys, &args, Repeat::Once)
             .await
             .map(drop)
     }
@@ -61,20 +58,18 @@ impl CopyNotes for RedisStore {
 impl ImportJobs for RedisStore {
     async fn reserve_numbers(&self, count: u64) -> Result<u64, StoreError> {
         let args = [count.to_string()];
-        number(
-            self.connection
-                .script(
-                    &self.scripts.copy_note,
-                    self.keys.globals(),
-                    &args,
-                    Repeat::Once,
-                )
-                .await?,
-        )
+        let keys = self.keys.globals();
+        let reply = self
+            .connection
+            .script(&self.scripts.copy_note, keys, &args, Repeat::Once)
+            .await?;
+        number(reply)
     }
 
     async fn put(&self, items: &[Put]) -> Result<Vec<bool>, StoreError> {
-        let (mut lanes, mut buckets, mut has_gates) = (Vec::new(), Vec::<&Name>::new(), false);
+        let mut lanes = Vec::new();
+        let mut buckets: Vec<&Name> = Vec::new();
+        let mut has_gates = false;
         for item in items {
             match item {
                 Put::Job { job, .. } => {
@@ -82,84 +77,38 @@ impl ImportJobs for RedisStore {
                     lanes.extend(both_lanes(&job.job.queue, &job.job.kind));
                 }
                 Put::State { bucket, .. } if !buckets.contains(&bucket) => buckets.push(bucket),
-                _ => has_gates |= matches!(item, Put::Batch(..)),
+                Put::Batch(..) => has_gates = true,
+                Put::State { .. } | Put::Id(_) | Put::Queue(_) => {}
             }
         }
         if has_gates {
             self.need_gates().await?;
         }
-        let (lanes, mut args) = (Lanes::of(lanes).with_namesakes(), Vec::new());
-        push_lanes(&mut args, &lanes);
-        let mut keys = self.lane_keys(&lanes).await;
-        let before_buckets = keys.len();
+
+        let lanes = Lanes::of(lanes).with_namesakes();
+        let mut keys = self.lane_keys(&lanes);
+        // Lua counts keys from 1.
+        let first_bucket_key = keys.len() + 1;
         keys.extend(buckets.iter().map(|bucket| self.keys.state(bucket)));
-        let words = |words: &[&dyn ToString]| {
-            Vec::from_iter(words.iter().map(|word| word.to_string().into_bytes()))
-        };
+
+        let mut args = Vec::new();
+        push_lanes(&mut args, &lanes);
         for item in items {
-            let own = match item {
-                Put::Job { job, over, id_from } => {
-                    job_arguments(job, over.as_deref(), *id_from, &lanes)
-                }
-                Put::Id(id) => words(&[
-                    &"i",
-                    &id.queue,
-                    &id.id,
-                    &letter_of(id.state),
-                    &id.due_ms,
-                    &id.forget_ms,
-                ]),
-                Put::Queue(queue) => {
-                    let [enqueued, completed, failed, dropped] = queue.totals;
-                    let kinds = Vec::from_iter(queue.kinds.iter().map(Name::as_str)).join(" ");
-                    words(&[
-                        &"q",
-                        &queue.queue,
-                        &kinds,
-                        &enqueued,
-                        &completed,
-                        &failed,
-                        &dropped,
-                    ])
-                }
-                Put::State {
-                    bucket,
-                    key,
-                    value,
-                    version,
-                    over,
-                } => {
-                    let place = before_buckets
-                        + 1
-                        + buckets
-                            .iter()
-                            .position(|known| *known == bucket)
-                            .unwrap_or(0);
-                    let mut own = words(&[&"s", bucket, &place, key, over, version]);
-                    own.extend(value.as_ref().map(|value| value.to_vec()));
-                    own
-                }
-                Put::Batch(name, state, [completed, dead, cancelled]) => words(&[
-                    &"b",
-                    name,
-                    &&state.as_str()[..1],
-                    completed,
-                    dead,
-                    cancelled,
-                ]),
-            };
-            args.push(own.len().to_string().into());
-            args.extend(own);
+            let item_args = item_arguments(item, &lanes, &buckets, first_bucket_key);
+            args.push(item_args.len().to_string().into());
+            args.extend(item_args);
         }
+
         // No retry: it would add totals twice, and report its own writes as changes by others.
-        let mut reply = Items::of(
-            self.connection
-                .script(&self.scripts.import, &keys, &args, Repeat::Never)
-                .await?,
-        )?;
+        let reply = self
+            .connection
+            .script(&self.scripts.import, &keys, &args, Repeat::Never)
+            .await?;
+        let mut reply = Items::of(reply)?;
         if reply.len() != items.len() {
             return Err(unexpected("answers for other items"));
         }
+
         items
             .iter()
             .map(|_| Ok(reply.number::<u64>()? == 1))
@@ -175,6 +124,63 @@ impl ImportJobs for RedisStore {
     }
 }
 
+/// The arguments of an item for import.lua. The keys of `buckets` follow each other, from the
+/// number `first_bucket_key` on.
+fn item_arguments(
+    item: &Put,
+    lanes: &Lanes,
+    buckets: &[&Name],
+    first_bucket_key: usize,
+) -> Vec<Vec<u8>> {
+    match item {
+        Put::Job { job, over, id_from } => job_arguments(job, over.as_deref(), *id_from, lanes),
+        Put::Id(id) => {
+            let state = letter_of(id.state);
+            to_arguments(&[&"i", &id.queue, &id.id, &state, &id.due_ms, &id.forget_ms])
+        }
+        Put::Queue(queue) => {
+            let [enqueued, completed, failed, dropped] = &queue.totals;
+            let kinds = Vec::from_iter(queue.kinds.iter().map(Name::as_str)).join(" ");
+            to_arguments(&[
+                &"q",
+                &queue.queue,
+                &kinds,
+                enqueued,
+                completed,
+                failed,
+                dropped,
+            ])
+        }
+        Put::State {
+            bucket,
+            key,
+            value,
+            version,
+            over,
+        } => {
+            let bucket_index = buckets.iter().position(|known| *known == bucket);
+            let bucket_key = first_bucket_key + bucket_index.unwrap_or(0);
+
+            let mut args = to_arguments(&[&"s", bucket, &bucket_key, key, over, version]);
+            if let Some(value) = value {
+                args.push(value.to_vec());
+            }
+            args
+        }
+        Put::Batch(name, state, [completed, dead, cancelled]) => {
+            let state_letter = &state.as_str()[..1];
+            to_arguments(&[&"b", name, &state_letter, completed, dead, cancelled])
+        }
+    }
+}
+
+fn to_arguments(values: &[&dyn ToString]) -> Vec<Vec<u8>> {
+    values
+        .iter()
+        .map(|value| value.to_string().into_bytes())
+        .collect()
+}
+
 /// The arguments of a job for import.lua.
 fn job_arguments(
     exported: &ExportedJob,
@@ -182,8 +188,72 @@ fn job_arguments(
     id_from: u64,
     lanes: &Lanes,
 ) -> Vec<Vec<u8>> {
+    let mut record = record_text(&exported.job, exported.first_due_ms);
+    if exported.is_freed {
+        record = with_final_numbers(record);
+    }
+    let past = encode_past(exported, record.len());
+    let ended_ms = exported.end.map_or(0, |end| end.at_ms);
+
+    // No lease owns this progress any more (`- 0`). Its attempt number distinguishes it from the
+    // progress of a later attempt.
+    let progress = exported
+        .progress
+        .as_ref()
+        .map(|p| format!("- 0 {} {} {} {}", p.attempt, p.at_us, p.percent, p.message));
+
+    let flags = [
+        (exported.has_id, "i"),
+        (exported.holds_key, "h"),
+        (exported.is_first, "f"),
+        (exported.is_member, "m"),
+        (over.is_some(), "o"),
+    ];
+    let flags: String = flags
+        .into_iter()
+        .filter_map(|(is_set, letter)| is_set.then_some(letter))
+        .collect();
+
+    let lane = lanes.number(&Lane::from(&exported.job)).to_string();
+    let mut args = vec![
+        b"j".to_vec(),
+        lane.into(),
+        rid_text(exported.record).into(),
+        record,
+        past,
+        ended_ms.to_string().into(),
+        progress.unwrap_or_default().into(),
+        flags.into(),
+        rid_text(id_from).into(),
+        over.unwrap_or_default().to_vec(),
+    ];
+    for log in &exported.logs {
+        args.extend([
+            log.number().to_string().into(),
+            log.text.as_bytes().to_vec(),
+        ]);
+    }
+    args
+}
+
+/// The job's entry in the hash `past` (lua/includes/past.lua); empty for a job without a history.
+fn encode_past(exported: &ExportedJob, record_bytes: usize) -> Vec<u8> {
+    if exported.is_fresh() {
+        return Vec::new();
+    }
+
+    let mut state = "w";
+    let mut size = 0;
+    let mut expire_ms = 0;
+    let mut forget_ms = 0;
+    if let Some(end) = exported.end {
+        state = letter_of(end.state);
+        size = record_bytes + exported.past_bytes() + PAST_OVERHEAD_BYTES;
+        expire_ms = end.expires_ms.unwrap_or(NEVER_MS);
+        forget_ms = end.forget_ms;
+    }
+
     let ExportedJob {
-        job,
         attempt,
         max_attempts,
         crashes,
@@ -192,66 +262,11 @@ fn job_arguments(
         result,
         ..
     } = exported;
-    let state = exported.end.map_or("w", |end| letter_of(end.state));
-    let record = record_text(job, exported.first_due_ms);
-    let record = if exported.is_freed {
-        with_final_numbers(record)
-    } else {
-        record
-    };
-    let (mut size, mut expire_ms, mut forget_ms, mut at_ms) = (0, 0, 0, 0);
-    if let Some(end) = exported.end {
-        size = record.len() + exported.past_bytes() + PAST_COST;
-        (expire_ms, forget_ms, at_ms) =
-            (end.expires_ms.unwrap_or(NEVER_MS), end.forget_ms, end.at_ms);
-    }
-    let mut past = Vec::new();
-    if !exported.is_fresh() {
-        let (place, length) = (rid_text(exported.place), result.len());
-        let header = format!(
-            "{state} {attempt} {max_attempts} {crashes} {due_ms} {place} {size} {expire_ms} {forget_ms} - 0 {events}\n{length}:"
-        );
-        past = [header.as_bytes(), result, b",", &exported.history].concat();
-    }
-    // No lease owns this progress any more (`- 0`). Its attempt number distinguishes it from the progress of a later attempt.
-    let progress = exported
-        .progress
-        .as_ref()
-        .map(|p| format!("- 0 {} {} {} {}", p.attempt, p.at_us, p.percent, p.message));
-    let marks = [
-        (exported.has_id, "i"),
-        (exported.holds_key, "h"),
-        (exported.is_first, "f"),
-        (exported.is_member, "m"),
-        (over.is_some(), "o"),
-    ];
-    let marks: String = marks
-        .into_iter()
-        .filter_map(|(has, mark)| has.then_some(mark))
-        .collect();
-    let lane = lanes.number(&Lane::from(job)).to_string();
-    let mut args = vec![
-        b"j".to_vec(),
-        lane.into(),
-        rid_text(exported.record).into(),
-        record,
-        past,
-    ];
-    args.extend(
-        [
-            at_ms.to_string(),
-            progress.unwrap_or_default(),
-            marks,
-            rid_text(id_from),
-        ]
-        .map(String::into_bytes),
+    let order = rid_text(exported.place);
+    let result_bytes = result.len();
+    let header = format!(
+        "{state} {attempt} {max_attempts} {crashes} {due_ms} {order} {size} {expire_ms} {forget_ms} - 0 {events}\n{result_bytes}:"
     );
-    args.push(over.unwrap_or_default().to_vec());
-    for log in &exported.logs {
-        args.extend([
-            log.number().to_string().into(),
-            log.text.as_bytes().to_vec(),
-        ]);
-    }
-    args
+
+    [header.as_bytes(), result, b",", &exported.history].concat()
 }

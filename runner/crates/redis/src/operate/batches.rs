@@ -16,22 +16,27 @@ use crate::format::scripts::Script;
 impl Batches for RedisStore {
     async fn batches(&self, query: &BatchQuery) -> Result<Page<BatchSeen>, StoreError> {
         query.check()?;
+
         let cursor = query.cursor.as_deref().unwrap_or("g0");
         let is_scan = cursor
             .strip_prefix('g')
-            .is_some_and(|at| !at.starts_with('+') && at.parse::<u64>().is_ok());
-        if !(is_scan || cursor.starts_with('p') && query.suffix.is_empty()) {
+            .is_some_and(|position| !position.starts_with('+') && position.parse::<u64>().is_ok());
+        let is_valid_cursor = is_scan || (cursor.starts_with('p') && query.suffix.is_empty());
+        if !is_valid_cursor {
             return Err(query.invalid_cursor());
         }
+
         let limit = query.limit.min(BATCH_MAX).to_string();
         let args = [cursor, &limit, &query.prefix, &query.suffix];
         let mut reply = self
             .on_batches(&self.scripts.batches, &args, Repeat::Once)
             .await?;
-        let cursor = Some(reply.text()?).filter(|cursor| !cursor.is_empty());
-        let items = (0..reply.len())
-            .map(|_| read_batch(reply.list()?))
-            .collect::<Result<_, _>>()?;
+
+        let cursor = reply.next_optional_text()?;
+        let mut items = Vec::with_capacity(reply.len());
+        while !reply.is_empty() {
+            items.push(read_batch(reply.list()?)?);
+        }
         Ok(Page { items, cursor })
     }
 
@@ -39,7 +44,11 @@ impl Batches for RedisStore {
         let reply = self
             .on_batches(&self.scripts.batch, &[name], Repeat::Once)
             .await?;
-        (!reply.is_empty()).then(|| read_batch(reply)).transpose()
+
+        if reply.is_empty() {
+            return Ok(None);
+        }
+        read_batch(reply).map(Some)
     }
 
     async fn delete_batch(&self, name: &str) -> Result<BatchDeleted, StoreError> {
@@ -47,6 +56,7 @@ impl Batches for RedisStore {
         let mut reply = self
             .on_batches(&self.scripts.delete_batch, &[name], Repeat::Never)
             .await?;
+
         match reply.text()?.as_str() {
             "done" => Ok(BatchDeleted::Done),
             "notfound" => Ok(BatchDeleted::NotFound),
@@ -61,34 +71,41 @@ impl RedisStore {
         &self,
         script: &Script,
         args: &[&str],
-        repeat: Repeat,
+        resend: Repeat,
     ) -> Result<Items, StoreError> {
         self.need_gates().await?;
+
         let shown = LAST_JOBS_SHOWN.to_string();
         let args = [args, &[shown.as_str()]].concat();
-        Items::of(
-            self.connection
-                .script(script, self.keys.globals(), &args, repeat)
-                .await?,
-        )
+        let reply = self
+            .connection
+            .script(script, self.keys.globals(), &args, resend)
+            .await?;
+        Items::of(reply)
     }
 }
 
 /// Parses a batch of lua/includes/batch_seen.lua.
 fn read_batch(mut items: Items) -> Result<BatchSeen, StoreError> {
+    let name = items.text()?;
+    let state = BatchState::of_letter(&items.text()?);
+    let changed_ms: u64 = items.number()?;
     let mut batch = BatchSeen {
-        name: items.text()?,
-        state: BatchState::of_letter(&items.text()?),
-        changed_ms: Some(items.number()?).filter(|ms| *ms > 0),
+        name,
+        state,
+        changed_ms: (changed_ms > 0).then_some(changed_ms),
         open: items.number()?,
         completed: items.number()?,
         dead: items.number()?,
         cancelled: items.number()?,
         last_jobs: Vec::new(),
     };
+
     let mut jobs = items.list()?;
     while !jobs.is_empty() {
-        if let (Ok(queue), Ok(id)) = (Name::new(&jobs.text()?), JobId::new(&jobs.text()?)) {
+        let queue = Name::new(&jobs.text()?);
+        let id = JobId::new(&jobs.text()?);
+        if let (Ok(queue), Ok(id)) = (queue, id) {
             batch.last_jobs.push(JobRef { queue, id });
         }
     }

@@ -1,8 +1,8 @@
 //! Operator actions on jobs: cancel, reschedule, requeue, delete, edit, release.
 //!
-//! A script must be given every key that it touches, and a job's keys depend on its lane. So each action first looks the
-//! jobs up, and then passes their record ids to the script. Record ids are never reused, so a job that is deleted in
-//! between is simply not found.
+//! A script must be given every key that it touches, and a job's keys depend on its lane. So each
+//! action first looks the jobs up, and then passes their record ids to the script. Record ids are
+//! never reused, so a job that is deleted in between is simply not found.
 
 use async_trait::async_trait;
 use hourhand_core::job::Due;
@@ -21,8 +21,11 @@ use crate::work::settle::push_policy;
 
 /// Jobs that one script changes.
 const STEP: usize = 250;
-/// Most lookups of one job. The lookup is repeated if a newer job may have replaced the job meanwhile.
+/// Most lookups of one job. The lookup is repeated if a newer job may have replaced the job
+/// meanwhile.
 const LOOKUPS_MAX: usize = 3;
+/// A later due time or longer delay is cut to this.
+const DUE_MS_MAX: u64 = u32::MAX as u64 * 10_000;
 
 #[async_trait]
 impl ChangeJobs for RedisStore {
@@ -34,6 +37,7 @@ impl ChangeJobs for RedisStore {
     ) -> Result<Vec<Verdict>, StoreError> {
         let message = message_of(by)?.into_bytes();
         let scripts = &self.scripts;
+
         let (script, options) = match change {
             Change::Cancel(retention) => {
                 let mut options = vec![message];
@@ -48,37 +52,38 @@ impl ChangeJobs for RedisStore {
             Change::Delete => (&scripts.delete, vec![Vec::new()]),
             Change::DeleteDead(until_ms) => (&scripts.delete, vec![until_ms.to_string().into()]),
         };
+
         self.act(script, &options, jobs).await
     }
 
     async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
         edit.check()?;
+
         let requeue = if edit.requeue { "requeue" } else { "" };
-        let payload = edit
-            .payload
-            .as_ref()
-            .map(|payload| [b"=", &payload[..]].concat())
-            .unwrap_or_default();
+        let payload = match &edit.payload {
+            Some(payload) => [b"=", &payload[..]].concat(),
+            None => Vec::new(),
+        };
         let meta = serde_json::json!(edit.meta).to_string();
         let options = [message_of(by)?.into(), requeue.into(), payload, meta.into()];
-        Ok(self
-            .act(&self.scripts.edit, &options, std::slice::from_ref(job))
-            .await?[0])
+
+        let jobs = std::slice::from_ref(job);
+        let verdicts = self.act(&self.scripts.edit, &options, jobs).await?;
+        Ok(verdicts[0])
     }
 
     async fn release(&self, job: &JobRef) -> Result<Verdict, StoreError> {
-        Ok(self
-            .act(&self.scripts.release, &[], std::slice::from_ref(job))
-            .await?[0])
+        let jobs = std::slice::from_ref(job);
+        let verdicts = self.act(&self.scripts.release, &[], jobs).await?;
+        Ok(verdicts[0])
     }
 }
 
 /// A due time for a script: `+ms` from now, or `@ms` since 1970.
 fn due_text(due: Due) -> String {
-    let bounded = |ms: u64| ms.min(u64::from(u32::MAX) * 10_000);
     match due {
-        Due::In(ms) => format!("+{}", bounded(ms)),
-        Due::At(ms) => format!("@{}", bounded(ms)),
+        Due::In(ms) => format!("+{}", ms.min(DUE_MS_MAX)),
+        Due::At(ms) => format!("@{}", ms.min(DUE_MS_MAX)),
     }
 }
 
@@ -91,26 +96,28 @@ impl RedisStore {
         jobs: &[JobRef],
     ) -> Result<Vec<Verdict>, StoreError> {
         let mut verdicts = vec![Verdict::NotFound; jobs.len()];
-        let mut left: Vec<usize> = (0..jobs.len()).collect();
+        let mut pending: Vec<usize> = (0..jobs.len()).collect();
+
         for _ in 0..LOOKUPS_MAX {
-            let refs: Vec<JobRef> = left.iter().map(|i| jobs[*i].clone()).collect();
-            let places = self.locate(&refs).await?;
-            let found: Vec<(usize, Place)> = left
-                .iter()
-                .copied()
-                .zip(places)
-                .filter_map(|(i, place)| place.map(|place| (i, place)))
-                .collect();
-            left.clear();
-            let answers = self.act_on(script, options, &found).await?;
-            for ((i, _), verdict) in found.iter().zip(answers) {
-                verdicts[*i] = verdict;
-                // The job existed a moment ago. A newer job may have its id now.
-                if verdict == Verdict::NotFound {
-                    left.push(*i);
+            let refs: Vec<JobRef> = pending.iter().map(|index| jobs[*index].clone()).collect();
+            let locations = self.locate(&refs).await?;
+            let mut located = Vec::new();
+            for (&index, location) in pending.iter().zip(locations) {
+                if let Some(location) = location {
+                    located.push((index, location));
                 }
             }
-            if left.is_empty() {
+
+            pending.clear();
+            let answers = self.act_on(script, options, &located).await?;
+            for ((index, _), verdict) in located.iter().zip(answers) {
+                verdicts[*index] = verdict;
+                // The job existed a moment ago. A newer job may have its id now.
+                if verdict == Verdict::NotFound {
+                    pending.push(*index);
+                }
+            }
+            if pending.is_empty() {
                 break;
             }
         }
@@ -121,36 +128,45 @@ impl RedisStore {
         &self,
         script: &Script,
         options: &[Vec<u8>],
-        found: &[(usize, Place)],
+        located: &[(usize, Place)],
     ) -> Result<Vec<Verdict>, StoreError> {
-        if found.iter().any(|(_, place)| place.lane.is_for_keys()) {
+        if located
+            .iter()
+            .any(|(_, location)| location.lane.is_for_keys())
+        {
             self.need_gates().await?;
         }
-        let mut verdicts = Vec::with_capacity(found.len());
-        while verdicts.len() < found.len() {
-            let step = &found[verdicts.len()..(verdicts.len() + STEP).min(found.len())];
-            let lanes = Lanes::of(step.iter().map(|(_, place)| place.lane.clone()));
+
+        let mut verdicts = Vec::with_capacity(located.len());
+        while verdicts.len() < located.len() {
+            let remaining = &located[verdicts.len()..];
+            let step = &remaining[..remaining.len().min(STEP)];
+            let lanes = Lanes::of(step.iter().map(|(_, location)| location.lane.clone()));
             // Only a cancel ends jobs, and it changes no finished one.
             let lanes = if script.name == "cancel" {
                 lanes.with_twins()
             } else {
                 lanes.with_namesakes()
             };
+
             let mut args: Vec<Vec<u8>> = vec![READ_BYTES_MAX.to_string().into()];
             push_lanes(&mut args, &lanes);
             args.extend_from_slice(options);
-            for (_, place) in step {
-                args.push(lanes.number(&place.lane).to_string().into());
-                args.push(rid_text(place.record).into());
+            for (_, location) in step {
+                args.push(lanes.number(&location.lane).to_string().into());
+                args.push(rid_text(location.record).into());
             }
-            // A retry would report on jobs that the first call already changed, so a lost reply is an error.
+
+            // A retry would report on jobs that the first call already changed, so a lost reply is
+            // an error.
             let reply = self
                 .connection
-                .script(script, &self.lane_keys(&lanes).await, &args, Repeat::Never)
+                .script(script, &self.lane_keys(&lanes), &args, Repeat::Never)
                 .await?;
-            let before = verdicts.len();
+
+            let count_before = verdicts.len();
             read_verdicts(reply, &mut verdicts)?;
-            if verdicts.len() == before || verdicts.len() > found.len() {
+            if verdicts.len() == count_before || verdicts.len() > located.len() {
                 return Err(unexpected("verdicts for other jobs"));
             }
         }
@@ -161,16 +177,16 @@ impl RedisStore {
 fn read_verdicts(reply: Value, verdicts: &mut Vec<Verdict>) -> Result<(), StoreError> {
     let mut items = Items::of(reply)?;
     while !items.is_empty() {
-        verdicts.push(match items.text()?.as_str() {
+        let verdict = match items.text()?.as_str() {
             "done" => Verdict::Done,
             "asked" => Verdict::Asked,
             "notfound" => Verdict::NotFound,
-            state => Verdict::Conflict(
-                state
-                    .parse()
-                    .map_err(|_| unexpected("an unknown verdict"))?,
-            ),
-        });
+            state => match state.parse() {
+                Ok(state) => Verdict::Conflict(state),
+                Err(_) => return Err(unexpected("an unknown verdict")),
+            },
+        };
+        verdicts.push(verdict);
     }
     Ok(())
 }

@@ -10,12 +10,20 @@ use hourhand_store::{
 };
 
 use crate::RedisStore;
-use crate::connection::Repeat;
+use crate::connection::{NO_ARGUMENTS, Repeat};
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::reply::Items;
 
 /// Lanes that one script counts.
 const LANES_STEP: usize = 150;
+
+/// The lanes and queues that a count covers.
+struct LanesToCount {
+    lanes: Vec<Lane>,
+    paused_queues: Vec<Name>,
+    /// Whether the store may have queues that the count omits.
+    is_partial: bool,
+}
 
 #[async_trait]
 impl CountJobs for RedisStore {
@@ -29,22 +37,22 @@ impl CountJobs for RedisStore {
     }
 
     async fn takes_jobs(&self) -> Result<(), StoreError> {
-        let (keys, none): (_, [&str; 0]) = ([self.keys.global("meta")], []);
+        let keys = [self.keys.global("meta")];
         self.connection
-            .script(&self.scripts.has_room, &keys, &none, Repeat::Once)
+            .script(&self.scripts.has_room, &keys, NO_ARGUMENTS, Repeat::Once)
             .await
             .map(drop)
     }
 }
 
 impl RedisStore {
-    /// Like `count_lanes`, but also treats the queues in `busy` as busy.
-    pub(crate) async fn counts_with(
+    /// Selects the lanes that `which` asks for. The queues in `busy` count as busy.
+    async fn lanes_to_count(
         &self,
         which: Counted<'_>,
         busy: &[Name],
-    ) -> Result<LaneCounts, StoreError> {
-        let (mut lanes, left_out) = match which {
+    ) -> Result<LanesToCount, StoreError> {
+        let (mut lanes, is_partial) = match which {
             Counted::All | Counted::One(_) => (self.all_lanes().await?, false),
             Counted::Busy => (self.listed_lanes().await?, self.has_unlisted_lanes().await?),
             Counted::None => (Vec::new(), true),
@@ -55,13 +63,14 @@ impl RedisStore {
             Counted::None => false,
         };
         lanes.retain(|lane| is_wanted(&lane.queue));
-        let mut queues: BTreeMap<Name, QueueCounts> = BTreeMap::new();
+
         let mut paused = if which == Counted::None {
             Vec::new()
         } else {
             self.paused_queues().await?
         };
         paused.retain(is_wanted);
+
         let listed: HashSet<&Name> = lanes.iter().map(|lane| &lane.queue).collect();
         let unlisted: HashSet<&Name> = paused
             .iter()
@@ -76,7 +85,28 @@ impl RedisStore {
                     .filter(|lane| unlisted.contains(&lane.queue)),
             );
         }
-        for queue in paused {
+
+        Ok(LanesToCount {
+            lanes,
+            paused_queues: paused,
+            is_partial,
+        })
+    }
+
+    /// Like `count_lanes`, but also treats the queues in `busy` as busy.
+    pub(crate) async fn counts_with(
+        &self,
+        which: Counted<'_>,
+        busy: &[Name],
+    ) -> Result<LaneCounts, StoreError> {
+        let LanesToCount {
+            lanes,
+            paused_queues,
+            is_partial,
+        } = self.lanes_to_count(which, busy).await?;
+
+        let mut queues: BTreeMap<Name, QueueCounts> = BTreeMap::new();
+        for queue in paused_queues {
             queues.insert(
                 queue.clone(),
                 QueueCounts {
@@ -85,56 +115,52 @@ impl RedisStore {
                 },
             );
         }
+
         let mut counts = Counts {
             queues: Vec::new(),
             now_ms: 0,
             stale_total: 0,
             orphans: 0,
             quarantined: 0,
-            left_out,
+            left_out: is_partial,
         };
-        let known: HashSet<&Lane> = lanes.iter().collect();
-        let all = Lanes::of(lanes.iter().cloned()).with_namesakes().list;
-        let mut steps: Vec<Lanes> = all
-            .chunks(LANES_STEP)
-            .map(|step| Lanes::of(step.iter().cloned()))
-            .collect();
-        let mut seen = HashSet::new();
+
+        let existing_lanes: HashSet<&Lane> = lanes.iter().collect();
+        let mut counted_queues = HashSet::new();
         let mut backlogs = Backlogs::default();
         let mut waiting = WaitingJobs::default();
-        if steps.is_empty() {
-            steps.push(Lanes::default());
-        }
-        for step in steps {
+
+        for step in split_into_calls(&lanes) {
             let mut args = Vec::new();
             push_lanes(&mut args, &step);
+            let keys = self.lane_keys(&step);
             let reply = self
                 .connection
-                .script(
-                    &self.scripts.counts,
-                    &self.lane_keys(&step).await,
-                    &args,
-                    Repeat::Once,
-                )
+                .script(&self.scripts.counts, &keys, &args, Repeat::Once)
                 .await?;
+
             let mut items = Items::of(reply)?;
             counts.now_ms = items.number()?;
             counts.stale_total = items.number()?;
             counts.orphans = items.number()?;
             counts.quarantined = items.number()?;
+
             for lane in &step.list {
                 let queue = queues
                     .entry(lane.queue.clone())
                     .or_insert_with(|| QueueCounts::none(lane.queue.clone()));
-                if known.contains(lane) {
+                if existing_lanes.contains(lane) {
                     queue.add_kind(&lane.kind);
                 }
-                let jobs = items.number()?;
-                let is_first = seen.insert(lane.queue.clone());
-                waiting.add(lane, jobs);
-                backlogs.add(lane, add_lane(queue, jobs, &mut items, is_first)?);
+
+                let waiting_jobs = items.number()?;
+                let is_first = counted_queues.insert(lane.queue.clone());
+                waiting.add(lane, waiting_jobs);
+                let backlog = add_lane(queue, waiting_jobs, &mut items, is_first)?;
+                backlogs.add(lane, backlog);
             }
         }
+
         counts.queues = queues.into_values().collect();
         Ok(LaneCounts {
             counts,
@@ -146,7 +172,8 @@ impl RedisStore {
     pub(crate) async fn paused_queues(&self) -> Result<Vec<Name>, StoreError> {
         let mut cmd = redis::cmd("SMEMBERS");
         cmd.arg(self.keys.global("paused"));
-        let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut items = self.query_items(&cmd).await?;
+
         let mut queues = Vec::with_capacity(items.len());
         while !items.is_empty() {
             queues.extend(items.text()?.parse::<Name>().ok());
@@ -161,41 +188,55 @@ impl RedisStore {
 
     /// The store's clock, in microseconds since 1970.
     pub(crate) async fn now_us(&self) -> Result<u64, StoreError> {
-        let mut items = Items::of(
-            self.connection
-                .command(&redis::cmd("TIME"), Repeat::Once)
-                .await?,
-        )?;
-        let (seconds, micros): (u64, u64) = (items.number()?, items.number()?);
+        let mut items = self.query_items(&redis::cmd("TIME")).await?;
+        let seconds: u64 = items.number()?;
+        let micros: u64 = items.number()?;
+
         Ok(seconds * 1_000_000 + micros)
     }
 }
 
-/// Adds one lane of counts.lua's reply: the lane's numbers, and its queue's, which each of its lanes repeats. `first`
-/// is true for the first lane of a queue.
+/// The lanes of each script call. There is at least one call, which reads the store's totals.
+fn split_into_calls(lanes: &[Lane]) -> Vec<Lanes> {
+    let all = Lanes::of(lanes.iter().cloned()).with_namesakes().list;
+    if all.is_empty() {
+        return vec![Lanes::default()];
+    }
+
+    all.chunks(LANES_STEP)
+        .map(|step| Lanes::of(step.iter().cloned()))
+        .collect()
+}
+
+/// Adds one lane of counts.lua's reply: the lane's numbers, and its queue's, which each of its
+/// lanes repeats.
 fn add_lane(
     queue: &mut QueueCounts,
     waiting: u64,
     items: &mut Items,
-    first: bool,
+    is_first_of_queue: bool,
 ) -> Result<Backlog, StoreError> {
     let ready: u64 = items.number()?;
-    let (overdue, blocked, held): (u64, u64, u64) =
-        (items.number()?, items.number()?, items.number()?);
-    let oldest: Option<u64> = items.text()?.parse().ok();
+    let overdue: u64 = items.number()?;
+    let blocked: u64 = items.number()?;
+    let prefetched: u64 = items.number()?;
+    let oldest_due_ms = items.next_optional_number()?;
+    let oldest_blocked_ms = items.next_optional_number()?;
     let backlog = Backlog {
-        overdue: Pile::new(overdue, oldest),
-        blocked: Pile::new(blocked, items.text()?.parse().ok()),
-        new_dead: Pile::new(items.number()?, items.text()?.parse().ok()),
+        overdue: Pile::new(overdue, oldest_due_ms),
+        blocked: Pile::new(blocked, oldest_blocked_ms),
+        new_dead: Pile::new(items.number()?, items.next_optional_number()?),
     };
+
     queue.ready += ready;
     queue.overdue += overdue;
     queue.blocked += blocked;
-    queue.scheduled += waiting.saturating_sub(ready + blocked) + held;
-    queue.oldest_due_ms = match (queue.oldest_due_ms, oldest) {
+    queue.scheduled += waiting.saturating_sub(ready + blocked) + prefetched;
+    queue.oldest_due_ms = match (queue.oldest_due_ms, oldest_due_ms) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (a, b) => a.or(b),
     };
+
     queue.completed += items.number::<u64>()?;
     queue.cancelled += items.number::<u64>()?;
     queue.dead += items.number::<u64>()?;
@@ -203,8 +244,14 @@ fn add_lane(
     queue.completed_total = items.number()?;
     queue.failed_total = items.number()?;
     queue.dead_dropped_total = items.number()?;
-    let leases: u64 = items.number()?;
-    queue.running = if first { leases } else { queue.running }.saturating_sub(held);
+
+    // Prefetched jobs have leases, but count as scheduled.
+    let queue_leases: u64 = items.number()?;
+    if is_first_of_queue {
+        queue.running = queue_leases;
+    }
+    queue.running = queue.running.saturating_sub(prefetched);
+
     queue.paused = items.number::<u64>()? > 0;
     Ok(backlog)
 }

@@ -1,4 +1,5 @@
-//! Lists and frees the ids that finished jobs still hold: the Rust side of lua/operate/kept_ids.lua and lua/operate/free_ids.lua.
+//! Lists and frees the ids that finished jobs still hold: the Rust side of lua/operate/kept_ids.lua
+//! and lua/operate/free_ids.lua.
 
 use async_trait::async_trait;
 use hourhand_core::names::{JobId, Name};
@@ -10,7 +11,6 @@ use crate::connection::Repeat;
 use crate::format::record::rid_text;
 use crate::format::reply::Items;
 
-/// Queues that one script looks at.
 const QUEUES_STEP: usize = 250;
 
 #[async_trait]
@@ -21,26 +21,33 @@ impl JobIds for RedisStore {
             None => self.queues().await?,
         };
         let record = named_record(id).map(rid_text).unwrap_or_default();
+
         let mut kept = Vec::new();
         for step in queues.chunks(QUEUES_STEP) {
             let mut args = vec![id.as_str(), &record];
             args.extend(step.iter().map(Name::as_str));
             let script = &self.scripts.kept_ids;
-            let mut items = Items::of(
-                self.connection
-                    .script(script, self.keys.of_jobs(), &args, Repeat::Once)
-                    .await?,
-            )?;
+            let reply = self
+                .connection
+                .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+                .await?;
+            let mut items = Items::of(reply)?;
+
             for queue in step {
-                let (state, due_ms, until_ms) = (items.text()?, items.number()?, items.number()?);
+                let state = items.text()?;
+                let due_ms = items.number()?;
+                let until_ms = items.number()?;
                 let has_record = items.number::<u8>()? > 0;
-                kept.extend(state.parse().ok().map(|state| KeptId {
-                    queue: queue.clone(),
-                    state,
-                    due_ms,
-                    until_ms,
-                    has_record,
-                }));
+
+                if let Ok(state) = state.parse() {
+                    kept.push(KeptId {
+                        queue: queue.clone(),
+                        state,
+                        due_ms,
+                        until_ms,
+                        has_record,
+                    });
+                }
             }
         }
         Ok(kept)
@@ -51,16 +58,14 @@ impl JobIds for RedisStore {
             .iter()
             .flat_map(|job| [job.queue.as_str(), job.id.as_str()])
             .collect();
+
         // No retry: a second run could not report which ids the first run freed.
+        let keys = self.keys.of_jobs();
         let reply = self
             .connection
-            .script(
-                &self.scripts.free_ids,
-                self.keys.of_jobs(),
-                &args,
-                Repeat::Never,
-            )
+            .script(&self.scripts.free_ids, keys, &args, Repeat::Never)
             .await?;
+
         let mut items = Items::of(reply)?;
         ids.iter().map(|_| Ok(items.number::<u8>()? > 0)).collect()
     }

@@ -18,15 +18,18 @@ const KEYS_MAX: usize = 50;
 #[async_trait]
 impl JobKeys for RedisStore {
     async fn keys(&self, names: &[KeyRef]) -> Result<Vec<KeySeen>, StoreError> {
-        let (mut keys, mut rest) = (Vec::new(), names);
+        let mut keys = Vec::new();
+        let mut rest = names;
+
         while !rest.is_empty() {
             let mut args = vec![READ_BYTES_MAX.to_string()];
             args.extend(rest.iter().take(KEYS_MAX).map(gate_of));
             let mut reply = self.on_keys(&self.scripts.keys, &args).await?;
-            let parts = rest
-                .split_at_checked(reply.len())
-                .filter(|(answered, _)| !answered.is_empty());
-            let (answered, others) = parts.ok_or_else(|| unexpected("answers for other keys"))?;
+            if reply.is_empty() || reply.len() > rest.len() {
+                return Err(unexpected("answers for other keys"));
+            }
+
+            let (answered, others) = rest.split_at(reply.len());
             for name in answered {
                 keys.extend(read_key(name, reply.list()?)?);
             }
@@ -42,12 +45,9 @@ impl JobKeys for RedisStore {
         let records: Vec<u64> = (0..reply.len())
             .map(|_| reply.number())
             .collect::<Result<_, _>>()?;
-        Ok(self
-            .views(&records)
-            .await?
-            .into_iter()
-            .map(|(_, view)| view)
-            .collect())
+
+        let views = self.views(&records).await?;
+        Ok(views.into_iter().map(|(_, view)| view).collect())
     }
 
     async fn held_step(
@@ -55,14 +55,11 @@ impl JobKeys for RedisStore {
         queue: Option<&Name>,
         cursor: &str,
     ) -> Result<Page<KeyRef>, StoreError> {
-        let [_, start] = starts_of(queue);
-        let from = format!("o{cursor}").max(start.clone());
-        let mut reply = self
-            .on_keys(
-                &self.scripts.held_step,
-                &[start, from, HELD_STEP.to_string()],
-            )
-            .await?;
+        let [_, ordering_prefix] = starts_of(queue);
+        let from = format!("o{cursor}").max(ordering_prefix.clone());
+        let args = [ordering_prefix, from, HELD_STEP.to_string()];
+        let mut reply = self.on_keys(&self.scripts.held_step, &args).await?;
+
         let mut page = Page {
             cursor: reply.text()?.strip_prefix('o').map(str::to_owned),
             items: Vec::new(),
@@ -79,26 +76,30 @@ impl JobKeys for RedisStore {
         cursor: &str,
         samples: Option<usize>,
     ) -> Result<BacklogStep, StoreError> {
-        let [limits, orders] = starts_of(queue);
+        let [limit_prefix, ordering_prefix] = starts_of(queue);
         let samples = samples
             .map(|samples| samples.to_string())
             .unwrap_or_default();
         let args = [
-            limits,
-            orders,
+            limit_prefix,
+            ordering_prefix,
             cursor.to_owned(),
             BACKLOG_STEP.to_string(),
             samples,
         ];
         let mut reply = self.on_keys(&self.scripts.backlog_step, &args).await?;
+
         let mut page = Page {
-            cursor: Some(reply.text()?).filter(|next| !next.is_empty()),
+            cursor: reply.next_optional_text()?,
             items: Vec::new(),
         };
         let stride = reply.number()?;
         while !reply.is_empty() {
-            page.items
-                .extend(key_of(&reply.text()?).zip(Some(reply.number()?)));
+            let gate = reply.text()?;
+            let jobs = reply.number()?;
+            if let Some(key) = key_of(&gate) {
+                page.items.push((key, jobs));
+            }
         }
         Ok(BacklogStep { page, stride })
     }
@@ -107,38 +108,40 @@ impl JobKeys for RedisStore {
 impl RedisStore {
     /// For a user who may not use gates, the scripts find no keys.
     async fn on_keys(&self, script: &Script, args: &[String]) -> Result<Items, StoreError> {
-        Items::of(
-            self.connection
-                .script(script, self.keys.globals(), args, Repeat::Once)
-                .await?,
-        )
+        let reply = self
+            .connection
+            .script(script, self.keys.globals(), args, Repeat::Once)
+            .await?;
+        Items::of(reply)
     }
 }
 
-/// What the gates of limit keys and of ordering keys begin with, in one queue or in all.
+/// The prefixes of the gates of limit keys and of ordering keys, in one queue or in all.
 fn starts_of(queue: Option<&Name>) -> [String; 2] {
-    queue.map_or_else(
-        || ["l".to_owned(), "o".to_owned()],
-        |queue| [format!("l{queue}:"), format!("o{queue}/")],
-    )
+    match queue {
+        Some(queue) => [format!("l{queue}:"), format!("o{queue}/")],
+        None => ["l".to_owned(), "o".to_owned()],
+    }
 }
 
+/// The name of a key's gate. A limit key has a kind, and an ordering key has none.
 fn gate_of(KeyRef { queue, kind, key }: &KeyRef) -> String {
-    kind.as_ref().map_or_else(
-        || format!("o{queue}/{key}"),
-        |kind| format!("l{queue}:{kind}{KEYED}/{key}"),
-    )
+    match kind {
+        Some(kind) => format!("l{queue}:{kind}{KEYED}/{key}"),
+        None => format!("o{queue}/{key}"),
+    }
 }
 
 fn key_of(gate: &str) -> Option<KeyRef> {
     let (owner, key) = gate.get(1..)?.split_once('/')?;
     let (queue, kind) = match owner.split_once(':') {
-        Some((queue, kind)) => (
-            queue,
-            Some(served_kind(&Name::new(kind).ok()?).into_owned()),
-        ),
+        Some((queue, kind)) => {
+            let kind = Name::new(kind).ok()?;
+            (queue, Some(served_kind(&kind).into_owned()))
+        }
         None => (owner, None),
     };
+
     Some(KeyRef {
         queue: Name::new(queue).ok()?,
         kind,
@@ -151,16 +154,19 @@ fn read_key(name: &KeyRef, mut items: Items) -> Result<Option<KeySeen>, StoreErr
     if items.is_empty() {
         return Ok(None);
     }
-    let (waiting, due, oldest_due_ms) =
-        (items.number()?, items.number()?, items.text()?.parse().ok());
-    let (Ok(id), Ok(kind), Ok(state)) = (
-        JobId::new(&items.text()?),
-        Name::new(&items.text()?),
-        items.text()?.parse(),
-    ) else {
+
+    let waiting = items.number()?;
+    let due = items.number()?;
+    let oldest_due_ms = items.next_optional_number()?;
+
+    let id = JobId::new(&items.text()?);
+    let kind = Name::new(&items.text()?);
+    let state = items.text()?.parse();
+    let (Ok(id), Ok(kind), Ok(state)) = (id, kind, state) else {
         return Ok(None);
     };
-    let (has_run, is_over_rate) = (items.text()? == "1", items.text()? == "1");
+    let has_run = items.text()? == "1";
+    let is_over_rate = items.text()? == "1";
     let first = FirstJob {
         id,
         kind: served_kind(&kind).into_owned(),
@@ -168,6 +174,7 @@ fn read_key(name: &KeyRef, mut items: Items) -> Result<Option<KeySeen>, StoreErr
         has_run,
         is_over_rate,
     };
+
     Ok(Some(KeySeen {
         name: name.clone(),
         waiting,

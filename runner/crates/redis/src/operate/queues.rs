@@ -8,6 +8,7 @@ use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::reply::Items;
+use crate::format::scan::SCAN_START;
 
 /// Most jobs that one purge deletes, and most bytes of records that it reads.
 const PURGE_JOBS: usize = 500;
@@ -20,30 +21,24 @@ const RECALL_STEP: &str = "500";
 #[async_trait]
 impl ManageQueues for RedisStore {
     async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
-        // Use a script, because Redis rejects a plain write at its memory limit, but not this script.
+        // Use a script, because Redis rejects a plain write at its memory limit, but not this
+        // script.
         let args = [queue.as_str()];
+        let keys = self.keys.globals();
         self.connection
-            .script(
-                &self.scripts.pause,
-                self.keys.globals(),
-                &args,
-                Repeat::Once,
-            )
+            .script(&self.scripts.pause, keys, &args, Repeat::Once)
             .await?;
-        self.recall_held(queue, "").await.map(drop)
+
+        self.recall_held(queue, None).await.map(drop)
     }
 
     async fn resume(&self, queue: &Name) -> Result<(), StoreError> {
         for lanes in self.steps_of(queue).await? {
             let mut args: Vec<Vec<u8>> = vec![queue.as_str().into()];
             push_lanes(&mut args, &lanes);
+            let keys = self.lane_keys(&lanes);
             self.connection
-                .script(
-                    &self.scripts.resume,
-                    &self.lane_keys(&lanes).await,
-                    &args,
-                    Repeat::Once,
-                )
+                .script(&self.scripts.resume, &keys, &args, Repeat::Once)
                 .await?;
         }
         Ok(())
@@ -51,40 +46,48 @@ impl ManageQueues for RedisStore {
 
     async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
         let (jobs, mark) = self.purge_up_to(queue, PURGE_JOBS, mark).await?;
-        // Prefetched jobs count as scheduled. Their runners must release them first, and a later step deletes them.
-        let more = jobs > 0 || self.recall_held(queue, &mark.to_string()).await? > 0;
+        // Prefetched jobs count as scheduled. Their runners must release them first, and a later
+        // step deletes them.
+        let more = jobs > 0 || self.recall_held(queue, Some(mark)).await? > 0;
+
         Ok(Purged { jobs, more, mark })
     }
 
     async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError> {
-        Ok(self.purge_up_to(queue, 0, None).await?.1)
+        let (_purged, mark) = self.purge_up_to(queue, 0, None).await?;
+        Ok(mark)
     }
 }
 
 impl RedisStore {
-    /// Deletes at most `jobs` waiting jobs up to the mark. Returns how many, and the mark.
+    /// Deletes at most `max_jobs` waiting jobs up to the mark, a position in the enqueue order.
+    /// Returns how many, and the mark.
     async fn purge_up_to(
         &self,
         queue: &Name,
-        jobs: usize,
+        max_jobs: usize,
         mut mark: Option<u64>,
     ) -> Result<(u64, u64), StoreError> {
         let mut purged = 0;
+
         for lanes in self.steps_of(queue).await? {
             let up_to = mark.map(|mark| mark.to_string()).unwrap_or_default();
             let mut args: Vec<Vec<u8>> = vec![
-                jobs.to_string().into(),
+                max_jobs.to_string().into(),
                 PURGE_BYTES.to_string().into(),
                 up_to.into(),
             ];
             push_lanes(&mut args, &lanes);
-            let keys = self.lane_keys(&lanes).await;
-            let mut reply = Items::of(
-                self.connection
-                    .script(&self.scripts.purge, &keys, &args, Repeat::Never)
-                    .await?,
-            )?;
-            (purged, mark) = (reply.number()?, Some(reply.number()?));
+
+            let keys = self.lane_keys(&lanes);
+            let reply = self
+                .connection
+                .script(&self.scripts.purge, &keys, &args, Repeat::Never)
+                .await?;
+            let mut reply = Items::of(reply)?;
+            purged = reply.number()?;
+            mark = Some(reply.number()?);
+
             if purged > 0 {
                 break;
             }
@@ -92,39 +95,41 @@ impl RedisStore {
         Ok((purged, mark.unwrap_or_default()))
     }
 
-    /// The lanes of a queue, split into at least one script call. Each call ends with all lanes for keys, as a purge needs.
+    /// The lanes of a queue, split into at least one script call. Each call ends with all lanes for
+    /// keys, as a purge needs.
     async fn steps_of(&self, queue: &Name) -> Result<Vec<Lanes>, StoreError> {
-        let (keyed, plain): (Vec<_>, Vec<_>) = self
-            .lanes_of(queue)
-            .await?
-            .list
-            .into_iter()
-            .partition(Lane::is_for_keys);
+        let lanes = self.lanes_of(queue).await?.list;
+        let (keyed, plain): (Vec<_>, Vec<_>) = lanes.into_iter().partition(Lane::is_for_keys);
         if plain.is_empty() {
             return Ok(vec![Lanes::of(keyed)]);
         }
+
         Ok(plain
             .chunks(LANES_STEP)
             .map(|step| Lanes::of([step, &keyed].concat()))
             .collect())
     }
 
-    /// Asks runners to release a queue's prefetched jobs, up to position `mark` in the enqueue order; all of them if `mark`
-    /// is empty. Returns the number of these jobs.
-    async fn recall_held(&self, queue: &Name, mark: &str) -> Result<u64, StoreError> {
-        let (mut cursor, mut held) = ("0".to_owned(), 0);
+    /// Asks runners to release a queue's prefetched jobs, up to position `mark` in the enqueue
+    /// order if there is one. Returns the number of these jobs.
+    async fn recall_held(&self, queue: &Name, mark: Option<u64>) -> Result<u64, StoreError> {
+        let mark = mark.map(|mark| mark.to_string()).unwrap_or_default();
+        let mut cursor = SCAN_START.to_owned();
+        let mut prefetched = 0;
+
         loop {
-            let args = [queue.as_str(), &cursor, RECALL_STEP, mark];
+            let args = [queue.as_str(), &cursor, RECALL_STEP, &mark];
             let script = &self.scripts.recall;
-            let mut reply = Items::of(
-                self.connection
-                    .script(script, self.keys.globals(), &args, Repeat::Once)
-                    .await?,
-            )?;
+            let reply = self
+                .connection
+                .script(script, self.keys.globals(), &args, Repeat::Once)
+                .await?;
+            let mut reply = Items::of(reply)?;
+
             cursor = reply.text()?;
-            held += reply.number::<u64>()?;
-            if cursor == "0" {
-                return Ok(held);
+            prefetched += reply.number::<u64>()?;
+            if cursor == SCAN_START {
+                return Ok(prefetched);
             }
         }
     }

@@ -8,12 +8,14 @@ use hourhand_store::{JobRef, Lane, StoreError};
 use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::record::{Raw, read_view, rid_text};
-use crate::format::reply::{Items, text, unexpected};
+use crate::format::reply::{Items, unexpected};
 
 /// Bytes of records after which a script ends its answer early.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 /// Most jobs of one script.
 const READ_JOBS_MAX: usize = 250;
+/// The items for each job in the reply of lua/operate/view.lua.
+const ITEMS_PER_VIEW: usize = 6;
 
 /// Where a job is stored: its record id and its lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,65 +38,78 @@ impl RedisStore {
             for queue in step {
                 cmd.arg(format!("{queue}/{id}"));
             }
-            let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+
+            let mut items = self.query_items(&cmd).await?;
             while !items.is_empty() {
-                // Skip an entry that is not a number: it is the remembered id of a finished job whose record is gone.
-                records.extend(items.text()?.parse::<u64>().ok());
+                // Skip an entry that is not a number: it is the remembered id of a finished job
+                // whose record is gone.
+                records.extend(items.next_optional_number()?);
             }
         }
         Ok(records)
     }
 
-    /// The places of jobs, in the order of the request.
+    /// The location of a job; `None` if there is no such job.
+    pub(crate) async fn locate_one(&self, job: &JobRef) -> Result<Option<Place>, StoreError> {
+        let mut locations = self.locate(std::slice::from_ref(job)).await?;
+        Ok(locations.pop().flatten())
+    }
+
+    /// The locations of jobs, in the order of the request.
     pub(crate) async fn locate(&self, jobs: &[JobRef]) -> Result<Vec<Option<Place>>, StoreError> {
-        let mut places = Vec::with_capacity(jobs.len());
-        while places.len() < jobs.len() {
-            let step = &jobs[places.len()..(places.len() + READ_JOBS_MAX).min(jobs.len())];
+        let mut locations = Vec::with_capacity(jobs.len());
+
+        while locations.len() < jobs.len() {
+            let remaining = &jobs[locations.len()..];
+            let step = &remaining[..remaining.len().min(READ_JOBS_MAX)];
             let mut args: Vec<String> = vec![READ_BYTES_MAX.to_string()];
             for job in step {
                 let record = named_record(&job.id).map(rid_text).unwrap_or_default();
                 args.extend([job.queue.to_string(), job.id.to_string(), record]);
             }
+
             let script = &self.scripts.locate;
-            let mut reply = Items::of(
-                self.connection
-                    .script(script, self.keys.of_jobs(), &args, Repeat::Once)
-                    .await?,
-            )?;
+            let reply = self
+                .connection
+                .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+                .await?;
+            let mut reply = Items::of(reply)?;
             if reply.is_empty() {
                 return Err(unexpected("places of no jobs"));
             }
+
             for job in step.iter().take(reply.len() / 2) {
-                let (record, kind) = (reply.text()?, reply.text()?);
-                let lane = Name::new(&kind).ok().map(|kind| Lane {
-                    queue: job.queue.clone(),
-                    kind,
+                let record = reply.next_optional_number()?;
+                let kind = Name::new(&reply.text()?).ok();
+
+                let location = record.zip(kind).map(|(record, kind)| Place {
+                    record,
+                    lane: Lane {
+                        queue: job.queue.clone(),
+                        kind,
+                    },
                 });
-                places.push(
-                    record
-                        .parse()
-                        .ok()
-                        .zip(lane)
-                        .map(|(record, lane)| Place { record, lane }),
-                );
+                locations.push(location);
             }
         }
-        Ok(places)
+        Ok(locations)
     }
 
     /// The views of jobs that exist, in the order of the request.
     pub(crate) async fn views(&self, records: &[u64]) -> Result<Vec<(u64, JobView)>, StoreError> {
         let mut views = Vec::with_capacity(records.len());
-        let mut looked = 0;
-        while looked < records.len() {
-            let (some, done) = self.view_some(&records[looked..]).await?;
-            views.extend(some);
-            looked += done;
+        let mut processed = 0;
+
+        while processed < records.len() {
+            let (step_views, step_count) = self.view_some(&records[processed..]).await?;
+            views.extend(step_views);
+            processed += step_count;
         }
         Ok(views)
     }
 
-    /// The views of as many of the first jobs as fit into one script call. Also returns how many records it has processed.
+    /// The views of as many of the first jobs as fit into one script call. Also returns how many
+    /// records it has processed.
     pub(crate) async fn view_some(
         &self,
         records: &[u64],
@@ -102,34 +117,37 @@ impl RedisStore {
         let step = &records[..records.len().min(READ_JOBS_MAX)];
         let mut args: Vec<String> = vec![READ_BYTES_MAX.to_string()];
         args.extend(step.iter().copied().map(rid_text));
+
         let script = &self.scripts.view;
-        let mut reply = Items::of(
-            self.connection
-                .script(script, self.keys.of_jobs(), &args, Repeat::Once)
-                .await?,
-        )?;
+        let reply = self
+            .connection
+            .script(script, self.keys.of_jobs(), &args, Repeat::Once)
+            .await?;
+        let mut reply = Items::of(reply)?;
+
         let now_ms = reply.number()?;
-        let looked = reply.len() / 6;
-        if looked == 0 || looked > step.len() {
+        let processed = reply.len() / ITEMS_PER_VIEW;
+        if processed == 0 || processed > step.len() {
             return Err(unexpected("views of other jobs"));
         }
-        let mut views = Vec::with_capacity(looked);
-        for record in &step[..looked] {
-            let (job, past, lease) = (reply.bytes()?, reply.bytes()?, reply.bytes()?);
-            let runner = text(reply.value()?)?;
-            let (progress, name) = (reply.bytes()?, text(reply.value()?)?);
+
+        let mut views = Vec::with_capacity(processed);
+        for record in &step[..processed] {
             let raw = Raw {
-                record: &job,
-                past: &past,
-                lease: &lease,
-                runner: &runner,
-                progress: &progress,
-                name: &name,
+                record: &reply.bytes()?,
+                past: &reply.bytes()?,
+                lease: &reply.bytes()?,
+                runner: &reply.text()?,
+                progress: &reply.bytes()?,
+                name: &reply.text()?,
             };
-            views.extend(read_view(*record, raw, now_ms).map(|view| (*record, view)));
+            if let Some(view) = read_view(*record, raw, now_ms) {
+                views.push((*record, view));
+            }
         }
+
         self.note_blocked(&mut views).await?;
-        Ok((views, looked))
+        Ok((views, processed))
     }
 
     /// For each due job with a key, records whether the key blocks it from starting.
@@ -141,16 +159,20 @@ impl RedisStore {
         if due.is_empty() || !self.keys.may_use_gates() {
             return Ok(());
         }
+
         let records: Vec<String> = due.iter().map(|(record, _)| rid_text(*record)).collect();
         let script = &self.scripts.blocked;
-        let mut reply = Items::of(
-            self.connection
-                .script(script, self.keys.globals(), &records, Repeat::Once)
-                .await?,
-        )?;
+        let reply = self
+            .connection
+            .script(script, self.keys.globals(), &records, Repeat::Once)
+            .await?;
+        let mut reply = Items::of(reply)?;
+
         for (_, view) in &mut due {
-            let standing = text(reply.value()?)?;
-            view.blocked = standing.strip_prefix('-').map(|by| Blocked {
+            // Empty if the job may start. Otherwise `-`, and the id of the blocking job if there is
+            // one.
+            let status = reply.text()?;
+            view.blocked = status.strip_prefix('-').map(|by| Blocked {
                 by: JobId::new(by).ok(),
             });
         }

@@ -6,7 +6,7 @@ use hourhand_store::{Canaries, StoreError, StoredCanaries};
 
 use crate::RedisStore;
 use crate::connection::Repeat;
-use crate::format::reply::{Items, text};
+use crate::format::reply::text;
 
 #[async_trait]
 impl Canaries for RedisStore {
@@ -15,7 +15,8 @@ impl Canaries for RedisStore {
         cmd.arg(self.keys.global("meta"))
             .arg("canaries_version")
             .arg("canaries");
-        let mut items = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut items = self.query_items(&cmd).await?;
+
         Ok(StoredCanaries {
             version: items.text()?.parse().unwrap_or(0),
             record: items.text()?,
@@ -24,16 +25,15 @@ impl Canaries for RedisStore {
 
     async fn change_canaries(&self, version: u64, record: &str) -> Result<Option<u64>, StoreError> {
         check_canaries(record)?;
-        let (script, known) = (&self.scripts.change_canaries, version.to_string());
+
+        let script = &self.scripts.change_canaries;
+        let expected_version = version.to_string();
+        let args = [expected_version.as_str(), record];
         let reply = self
             .connection
-            .script(
-                script,
-                self.keys.of_jobs(),
-                &[known.as_str(), record],
-                Repeat::Once,
-            )
+            .script(script, self.keys.of_jobs(), &args, Repeat::Once)
             .await?;
+
         Ok(text(reply)?.parse().ok())
     }
 }

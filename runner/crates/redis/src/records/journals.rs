@@ -1,4 +1,5 @@
-//! Journals of attempts: the Rust side of write_journals.lua, copy_journal.lua and prune_journals.lua in lua/records.
+//! Journals of attempts: the Rust side of write_journals.lua, copy_journal.lua and
+//! prune_journals.lua in lua/records.
 
 use std::time::Duration;
 
@@ -12,11 +13,10 @@ use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::record::rid_text;
-use crate::format::reply::{Items, number, text};
+use crate::format::reply::{number, text};
 use crate::operate::view::Place;
 use crate::work::settle::{fitting, read_settled};
 
-/// Journals that one script looks at.
 const STEP: u64 = 500;
 /// How often all journals are checked for pruning.
 const PRUNE_EVERY: Duration = Duration::from_secs(300);
@@ -27,37 +27,19 @@ const ATTEMPTS: u32 = hourhand_core::job::MAX_ATTEMPTS_MAX;
 impl Journals for RedisStore {
     async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError> {
         check_journals(journals)?;
+
         let mut settled = Vec::with_capacity(journals.len());
         while settled.len() < journals.len() {
             let rest = &journals[settled.len()..];
             let step = fitting(rest.iter().map(|write| write.journal.len()));
-            let args = rest[..step].iter().flat_map(
-                |JournalWrite {
-                     lease,
-                     attempt,
-                     journal,
-                 }| {
-                    let (record, session) = (rid_text(lease.record), lease.session.to_string());
-                    let texts = [
-                        record,
-                        session,
-                        lease.token.to_string(),
-                        attempt.to_string(),
-                    ];
-                    texts
-                        .map(String::into_bytes)
-                        .into_iter()
-                        .chain([journal.to_vec()])
-                },
-            );
-            let (keys, args) = (
-                [self.keys.of_jobs(), &self.keys.journals()].concat(),
-                Vec::from_iter(args),
-            );
+
+            let keys = [self.keys.of_jobs(), &self.keys.journals()].concat();
+            let args: Vec<Vec<u8>> = rest[..step].iter().flat_map(journal_arguments).collect();
             let reply = self
                 .connection
                 .script(&self.scripts.write_journals, &keys, &args, Repeat::Once)
                 .await?;
+
             // The user may have got the permission after the connection was opened.
             self.keys.learn_journals(true);
             settled.extend(read_settled(reply, step)?);
@@ -70,7 +52,7 @@ impl Journals for RedisStore {
         job: &JobRef,
         journal: &StoredJournal,
     ) -> Result<bool, StoreError> {
-        let Some(Place { record, lane }) = self.place_of(job).await? else {
+        let Some(Place { record, lane }) = self.locate_one(job).await? else {
             return Ok(false);
         };
         let StoredJournal {
@@ -78,13 +60,16 @@ impl Journals for RedisStore {
             at_ms,
             journal,
         } = journal;
+
         let lanes = Lanes::of([lane]).with_namesakes();
-        let mut keys = self.lane_keys(&lanes).await;
+        let mut keys = self.lane_keys(&lanes);
         keys.extend(self.keys.journals());
+
         let texts = [rid_text(record), attempt.to_string(), at_ms.to_string()];
         let mut args = Vec::from(texts.map(String::into_bytes));
         args.push(journal.to_vec());
         push_lanes(&mut args, &lanes);
+
         let reply = self
             .connection
             .script(&self.scripts.copy_journal, &keys, &args, Repeat::Once)
@@ -97,93 +82,122 @@ impl Journals for RedisStore {
         job: &JobRef,
         attempt: Option<u32>,
     ) -> Result<Option<StoredJournal>, StoreError> {
-        let Some(place) = self.place_of(job).await? else {
+        let Some(location) = self.locate_one(job).await? else {
             return Ok(None);
         };
-        let Some((_, view)) = self.views(&[place.record]).await?.pop() else {
+        let Some((_, view)) = self.views(&[location.record]).await?.pop() else {
             return Ok(None);
         };
-        let record = rid_text(place.record);
-        let attempts: Vec<u32> =
-            attempt.map_or_else(|| (1..=ATTEMPTS).collect(), |attempt| vec![attempt]);
-        let [journals, by_age] = self.keys.journals();
-        let mut cmd = redis::cmd("ZMSCORE");
-        cmd.arg(by_age);
-        for attempt in &attempts {
-            cmd.arg(format!("{record}:{attempt}"));
-        }
-        let mut times = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
-        let mut last = None;
-        for attempt in attempts {
-            let at_ms = times.text()?.parse::<f64>().ok().map(|at| at as u64);
-            last = last.max(at_ms.map(|at_ms| (at_ms, attempt)));
-        }
+        let record = rid_text(location.record);
+
+        let newest = self.newest_journal(&record, attempt).await?;
         let now_ms = self.now_ms().await?;
-        let Some((at_ms, attempt)) = last.filter(|(at_ms, _)| at_ms + JOURNAL_MS_MAX > now_ms)
-        else {
+        let Some((at_ms, attempt)) = newest else {
             return Ok(None);
         };
-        let list = redis::cmd("HGET").arg(&journals).arg(&record).clone();
-        let list = text(self.connection.command(&list, Repeat::Once).await?)?;
-        // The journals are those of a job that was replaced: see lua/includes/journals.lua.
-        if list
-            .lines()
-            .nth(1)
-            .is_some_and(|enqueued| enqueued != view.job.enqueued_ms.to_string())
+        let has_expired = at_ms + JOURNAL_MS_MAX <= now_ms;
+        if has_expired {
+            return Ok(None);
+        }
+
+        // The journals may be those of a job that was replaced: see lua/includes/journals.lua.
+        let [journals, _] = self.keys.journals();
+        let get_list = redis::cmd("HGET").arg(&journals).arg(&record).clone();
+        let list = text(self.connection.command(&get_list, Repeat::Once).await?)?;
+        if let Some(enqueued_ms) = list.lines().nth(1)
+            && enqueued_ms != view.job.enqueued_ms.to_string()
         {
             return Ok(None);
         }
+
         let mut cmd = redis::cmd("HGET");
         cmd.arg(journals).arg(format!("{record}:{attempt}"));
         let reply = self.connection.command(&cmd, Repeat::Once).await?;
         let redis::Value::BulkString(stored) = reply else {
             return Ok(None);
         };
-        let begin = stored
-            .iter()
-            .position(|byte| *byte == b'\n')
-            .map_or(stored.len(), |at| at + 1);
+
+        let body_start = match stored.iter().position(|byte| *byte == b'\n') {
+            Some(header_end) => header_end + 1,
+            None => stored.len(),
+        };
         Ok(Some(StoredJournal {
             attempt,
             at_ms,
-            journal: Bytes::from(stored).slice(begin..),
+            journal: Bytes::from(stored).slice(body_start..),
         }))
     }
 }
 
+/// The arguments of a journal for write_journals.lua.
+fn journal_arguments(write: &JournalWrite) -> [Vec<u8>; 5] {
+    [
+        rid_text(write.lease.record).into(),
+        write.lease.session.to_string().into(),
+        write.lease.token.to_string().into(),
+        write.attempt.to_string().into(),
+        write.journal.to_vec(),
+    ]
+}
+
 impl RedisStore {
-    async fn place_of(&self, job: &JobRef) -> Result<Option<Place>, StoreError> {
-        Ok(self
-            .locate(std::slice::from_ref(job))
-            .await?
-            .into_iter()
-            .flatten()
-            .next())
+    /// The timestamp and the attempt of a job's newest journal, or of the journal of `attempt`.
+    async fn newest_journal(
+        &self,
+        record: &str,
+        attempt: Option<u32>,
+    ) -> Result<Option<(u64, u32)>, StoreError> {
+        let attempts = match attempt {
+            Some(attempt) => attempt..=attempt,
+            None => 1..=ATTEMPTS,
+        };
+
+        let [_, by_age] = self.keys.journals();
+        let mut cmd = redis::cmd("ZMSCORE");
+        cmd.arg(by_age);
+        for attempt in attempts.clone() {
+            cmd.arg(format!("{record}:{attempt}"));
+        }
+        let mut timestamps = self.query_items(&cmd).await?;
+
+        let mut newest = None;
+        for attempt in attempts {
+            if let Some(at_ms) = timestamps.next_score()? {
+                newest = newest.max(Some((at_ms, attempt)));
+            }
+        }
+        Ok(newest)
     }
 
-    /// Removes the journals that are too old, or whose jobs are gone. Runs at most once per `PRUNE_EVERY`.
+    /// Removes the journals that are too old, or whose jobs are gone. Runs at most once per
+    /// [`PRUNE_EVERY`].
     pub(crate) async fn prune_journals(&self) -> Result<(), StoreError> {
         let now = monotonic();
-        let is_time = |last: Monotonic| now.saturating_duration_since(last) >= PRUNE_EVERY;
-        if !self.journals_pruned.lock().is_none_or(is_time) {
+        let is_long_ago = |last: Monotonic| now.saturating_duration_since(last) >= PRUNE_EVERY;
+        if !self.journals_pruned.lock().is_none_or(is_long_ago) {
             return Ok(());
         }
+
         let [journals, by_age] = self.keys.journals();
         let keys = [&journals, &by_age, self.keys.global("jobs")];
-        let (script, mut place) = (&self.scripts.prune_journals, 1);
+        let script = &self.scripts.prune_journals;
+
+        // The script returns the position to continue from, or 0 at the end.
+        let mut position = 1;
         loop {
-            let args = [JOURNAL_MS_MAX, STEP, place].map(|number| number.to_string());
-            place = match self
+            let args = [JOURNAL_MS_MAX, STEP, position].map(|number| number.to_string());
+            let reply = self
                 .connection
                 .script(script, &keys, &args, Repeat::Once)
-                .await
-            {
+                .await;
+            position = match reply {
                 Ok(reply) => number(reply)?,
                 // This Redis user has no permission for journals, so it has written none.
                 Err(StoreError::Refused(_)) => 0,
                 Err(error) => return Err(error),
             };
-            if place == 0 {
+
+            if position == 0 {
                 *self.journals_pruned.lock() = Some(now);
                 return Ok(());
             }

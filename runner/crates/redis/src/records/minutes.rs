@@ -9,10 +9,10 @@ use hourhand_store::records::minutes::{
 use hourhand_store::{KindMinute, MinuteCounts, SessionId, StoreError};
 
 use crate::RedisStore;
-use crate::connection::Repeat;
+use crate::connection::{NO_ARGUMENTS, Repeat};
 use crate::format::reply::Items;
 
-/// Minutes that one script reads.
+const MICROS_PER_MINUTE: u64 = 60_000_000;
 const STEP: u64 = 20;
 
 #[async_trait]
@@ -24,14 +24,16 @@ impl MinuteCounts for RedisStore {
         minutes: &[KindMinute],
     ) -> Result<(), StoreError> {
         check_counts(session, minutes)?;
-        let mut reported: BTreeMap<u64, Vec<&KindMinute>> = BTreeMap::new();
+
+        let mut by_minute: BTreeMap<u64, Vec<&KindMinute>> = BTreeMap::new();
         for kind in minutes {
-            reported.entry(kind.minute).or_default().push(kind);
+            by_minute.entry(kind.minute).or_default().push(kind);
         }
-        if reported.is_empty() {
+        if by_minute.is_empty() {
             return Ok(());
         }
-        let keys: Vec<String> = reported
+
+        let keys: Vec<String> = by_minute
             .keys()
             .map(|minute| self.keys.minute(*minute))
             .collect();
@@ -43,9 +45,10 @@ impl MinuteCounts for RedisStore {
         ];
         let mut args = vec![session.to_string()];
         args.extend(numbers.map(|number| number.to_string()));
-        for (minute, kinds) in reported {
+        for (minute, kinds) in by_minute {
             args.extend([minute.to_string(), lines(kinds.into_iter())]);
         }
+
         // Safe to retry: the script recognises a duplicate report by its number.
         self.connection
             .script(&self.scripts.count_runs, &keys, &args, Repeat::Once)
@@ -54,22 +57,26 @@ impl MinuteCounts for RedisStore {
     }
 
     async fn runs_since(&self, minute: u64) -> Result<Vec<KindMinute>, StoreError> {
-        let (mut next, mut kinds) = (minute, Vec::new());
+        let mut next_minute = minute;
+        let mut kinds = Vec::new();
+
         loop {
-            let (now, texts) = self.read_minutes(next).await?;
-            let first = now.saturating_sub(MINUTES_KEPT - 1);
-            if next < first {
-                // The store's current minute is known only from the reply. Skip ahead to the oldest minute that is kept.
-                next = first;
+            let (current_minute, texts) = self.read_minutes(next_minute).await?;
+            let oldest_kept = current_minute.saturating_sub(MINUTES_KEPT - 1);
+            if next_minute < oldest_kept {
+                // The store's current minute is known only from the reply. Skip ahead to the oldest
+                // minute that is kept.
+                next_minute = oldest_kept;
                 continue;
             }
+
             for text in texts {
-                if next <= now {
-                    kinds.extend(Minute::read(next, &text).into_kinds());
+                if next_minute <= current_minute {
+                    kinds.extend(Minute::read(next_minute, &text).into_kinds());
                 }
-                next = next.saturating_add(1);
+                next_minute = next_minute.saturating_add(1);
             }
-            if next > now {
+            if next_minute > current_minute {
                 return Ok(kinds);
             }
         }
@@ -77,29 +84,29 @@ impl MinuteCounts for RedisStore {
 }
 
 impl RedisStore {
-    /// The store's current minute, and the texts of up to `STEP` minutes from `first` on.
+    /// The store's current minute, and the texts of up to [`STEP`] minutes from `first` on.
     async fn read_minutes(&self, first: u64) -> Result<(u64, Vec<String>), StoreError> {
         let keys: Vec<String> = (0..STEP)
             .map(|minute| self.keys.minute(first.saturating_add(minute)))
             .collect();
-        let none: [&str; 0] = [];
         let reply = self
             .connection
-            .script(&self.scripts.runs_since, &keys, &none, Repeat::Once)
+            .script(&self.scripts.runs_since, &keys, NO_ARGUMENTS, Repeat::Once)
             .await?;
+
         let mut items = Items::of(reply)?;
-        let now = items.number()?;
+        let current_minute = items.number()?;
         let mut texts = Vec::with_capacity(items.len());
         while !items.is_empty() {
             texts.push(items.text()?);
         }
-        Ok((now, texts))
+        Ok((current_minute, texts))
     }
 
     /// The keys of all minutes that may have counts.
     pub(crate) async fn minute_keys(&self) -> Result<Vec<String>, StoreError> {
-        let now = self.now_us().await? / 60_000_000;
-        let kept = now.saturating_sub(MINUTES_KEPT - 1)..=now + 1;
+        let current_minute = self.now_us().await? / MICROS_PER_MINUTE;
+        let kept = current_minute.saturating_sub(MINUTES_KEPT - 1)..=current_minute + 1;
         Ok(kept.map(|minute| self.keys.minute(minute)).collect())
     }
 }

@@ -13,26 +13,36 @@ use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::reply::{Items, unexpected};
-use crate::format::scan::step_of;
+use crate::format::scan::{SCAN_START, scan_command};
 use crate::work::commit::{part_number, record_parts};
 
 /// Schedules of a page.
 const PAGE: usize = 1_000;
 
+/// The lanes in which a change of schedules searches for the jobs to withdraw.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LanesToWithdrawFrom {
+    Plain,
+    /// Needs the permission for gates.
+    PlainAndKeyed,
+}
+
 #[async_trait]
 impl Schedules for RedisStore {
     async fn schedules(&self, cursor: Option<String>) -> Result<Page<StoredSchedule>, StoreError> {
-        let from = cursor.as_deref().unwrap_or("0");
+        let from = cursor.as_deref().unwrap_or(SCAN_START);
         if from.parse::<u64>().is_err() {
             return Err(invalid_cursor(from));
         }
-        let [all, _] = self.keys.schedules();
-        let mut cmd = redis::cmd("HSCAN");
-        cmd.arg(all).arg(from).arg("COUNT").arg(PAGE);
-        let (cursor, mut fields) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
+
+        let [hash_key, _] = self.keys.schedules();
+        let cmd = scan_command("HSCAN", &hash_key, from, PAGE);
+        let (cursor, mut fields) = self.scan_step(&cmd).await?;
+
         let mut items = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
-            let (name, text) = (fields.text()?, fields.text()?);
+            let name = fields.text()?;
+            let text = fields.text()?;
             // Skip a schedule with an invalid name, which no command would accept.
             items.extend(Name::new(&name).ok().and_then(|name| read(name, &text)));
         }
@@ -43,13 +53,15 @@ impl Schedules for RedisStore {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let [all, _] = self.keys.schedules();
+
+        let [hash_key, _] = self.keys.schedules();
         let mut cmd = redis::cmd("HMGET");
-        cmd.arg(all);
+        cmd.arg(hash_key);
         for name in names {
             cmd.arg(name.as_str());
         }
-        let mut fields = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut fields = self.query_items(&cmd).await?;
+
         let mut found = Vec::with_capacity(names.len());
         for name in names {
             found.extend(read(name.clone(), &fields.text()?));
@@ -59,16 +71,17 @@ impl Schedules for RedisStore {
 
     async fn schedules_due(&self) -> Result<Vec<StoredSchedule>, StoreError> {
         let now_ms = self.now_ms().await?;
-        let [_, due] = self.keys.schedules();
+        let [_, index_key] = self.keys.schedules();
         let mut cmd = redis::cmd("ZRANGE");
-        cmd.arg(due)
+        cmd.arg(index_key)
             .arg("-inf")
             .arg(now_ms)
             .arg("BYSCORE")
             .arg("LIMIT")
             .arg(0)
             .arg(BATCH_MAX);
-        let mut found = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut found = self.query_items(&cmd).await?;
+
         let mut names = Vec::with_capacity(found.len());
         while !found.is_empty() {
             names.extend(Name::new(&found.text()?).ok());
@@ -84,36 +97,43 @@ impl Schedules for RedisStore {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
-        if changes
-            .iter()
-            .flat_map(|change| &change.jobs)
-            .any(|job| job.key().is_some())
-        {
+
+        let mut new_jobs = changes.iter().flat_map(|change| &change.jobs);
+        if new_jobs.any(|job| job.key().is_some()) {
             self.need_gates().await?;
         }
-        if let Some(answers) = self.send_changes(changes, false).await? {
+
+        let answers = self
+            .send_changes(changes, LanesToWithdrawFrom::Plain)
+            .await?;
+        if let Some(answers) = answers {
             self.connection.store_database().await;
             return Ok(answers);
         }
-        // Only then, so that a user who may not use gates can change other schedules.
+
+        // Keyed lanes come second, so that a user who may not use gates can change other schedules.
         self.need_gates().await?;
-        self.send_changes(changes, true)
+        self.send_changes(changes, LanesToWithdrawFrom::PlainAndKeyed)
             .await?
             .ok_or_else(|| unexpected("a job in an unknown lane"))
     }
 }
 
 impl RedisStore {
-    /// Recomputes the earliest wake-up time of all schedules, which heartbeats read. A script call without changes does that.
+    /// Recomputes the earliest wake-up time of all schedules, which heartbeats read. A script call
+    /// without changes does that.
     pub(crate) async fn change_schedules_meta(&self) -> Result<(), StoreError> {
-        self.send_changes(&[], false).await.map(drop)
+        self.send_changes(&[], LanesToWithdrawFrom::Plain)
+            .await
+            .map(drop)
     }
 
-    /// Returns `None`, and writes nothing, if a job to withdraw is in a lane for keys and `with_keys` is false.
+    /// Returns `None`, and writes nothing, if a job to withdraw is in a keyed lane that
+    /// `withdraw_from` excludes.
     async fn send_changes(
         &self,
         changes: &[ScheduleChange],
-        with_keys: bool,
+        withdraw_from: LanesToWithdrawFrom,
     ) -> Result<Option<Vec<ScheduleChanged>>, StoreError> {
         let jobs = changes
             .iter()
@@ -123,73 +143,36 @@ impl RedisStore {
             .iter()
             .flat_map(|change| &change.withdrawn)
             .map(|(lane, _)| lane.clone());
-        let for_keys = withdrawn
-            .clone()
-            .filter(|_| with_keys)
-            .map(|lane| lane.for_keys());
-        let lanes = Lanes::of(jobs.chain(withdrawn).chain(for_keys));
-        let mut keys = self.lane_keys(&lanes).await;
-        keys.extend(self.keys.schedules());
-        let text = |number: usize| number.to_string().into_bytes();
-        let mut args: Vec<Vec<u8>> = Vec::new();
-        push_lanes(&mut args, &lanes);
-        args.push(text(SCHEDULES_MAX));
-        for change in changes {
-            let becomes = change.becomes.as_ref();
-            let wake = becomes
-                .and_then(|text| text.wake_ms)
-                .map(|ms| ms.to_string())
-                .unwrap_or_default();
-            let record = becomes.map(|text| text.record.as_str()).unwrap_or_default();
-            let before = change
-                .before_ms
-                .map(|ms| ms.to_string())
-                .unwrap_or_default();
-            args.extend(
-                [
-                    change.name.as_str(),
-                    &change.version.to_string(),
-                    &wake,
-                    record,
-                    &before,
-                ]
-                .map(Vec::from),
-            );
-            args.push(text(change.withdrawn.len()));
-            for (lane, id) in &change.withdrawn {
-                args.extend([text(lanes.number(lane)), id.as_str().into()]);
-            }
-            args.push(text(change.jobs.len()));
-            for job in &change.jobs {
-                let (before, mut after) = record_parts(job);
-                after.extend_from_slice(&job.payload);
-                let id = job
-                    .id
-                    .as_ref()
-                    .map(|id| id.as_str().into())
-                    .unwrap_or_default();
-                let Due::At(due_ms) = job.due else {
-                    return Err(unexpected("a slot without a time"));
-                };
-                let (lane, part) = (
-                    text(lanes.number(&Lane::from(job))),
-                    part_number(job.priority).into(),
-                );
-                args.extend([lane, part, id, due_ms.to_string().into(), before, after]);
+        let mut lanes = Lanes::of(jobs.chain(withdrawn.clone()));
+        if withdraw_from == LanesToWithdrawFrom::PlainAndKeyed {
+            for lane in withdrawn {
+                lanes.place(&lane.for_keys());
             }
         }
+
+        let mut keys = self.lane_keys(&lanes);
+        keys.extend(self.keys.schedules());
+
+        let mut args: Vec<Vec<u8>> = Vec::new();
+        push_lanes(&mut args, &lanes);
+        args.push(SCHEDULES_MAX.to_string().into());
+        for change in changes {
+            push_change(&mut args, change, &lanes)?;
+        }
+
         let scripts = &self.scripts;
-        let brings = changes.iter().any(|change| !change.jobs.is_empty());
-        let script = if brings {
+        let creates_jobs = changes.iter().any(|change| !change.jobs.is_empty());
+        let script = if creates_jobs {
             &scripts.change_schedules
         } else {
             &scripts.withdraw_schedules
         };
-        let mut items = Items::of(
-            self.connection
-                .script(script, &keys, &args, Repeat::Once)
-                .await?,
-        )?;
+        let reply = self
+            .connection
+            .script(script, &keys, &args, Repeat::Once)
+            .await?;
+        let mut items = Items::of(reply)?;
+
         let mut answers = Vec::with_capacity(changes.len());
         while !items.is_empty() {
             answers.push(match items.text()?.as_str() {
@@ -205,10 +188,60 @@ impl RedisStore {
     }
 }
 
+/// Appends the arguments of one change: the schedule, the jobs to withdraw, and the jobs to create.
+fn push_change(
+    args: &mut Vec<Vec<u8>>,
+    change: &ScheduleChange,
+    lanes: &Lanes,
+) -> Result<(), StoreError> {
+    let decimal = |number: usize| number.to_string().into_bytes();
+    let optional_time = |ms: Option<u64>| ms.map(|ms| ms.to_string()).unwrap_or_default();
+
+    let (wake_ms, record) = match &change.becomes {
+        Some(schedule) => (schedule.wake_ms, schedule.record.as_str()),
+        None => (None, ""),
+    };
+    args.extend([
+        change.name.as_str().into(),
+        change.version.to_string().into(),
+        optional_time(wake_ms).into(),
+        record.into(),
+        optional_time(change.before_ms).into(),
+    ]);
+
+    args.push(decimal(change.withdrawn.len()));
+    for (lane, id) in &change.withdrawn {
+        args.extend([decimal(lanes.number(lane)), id.as_str().into()]);
+    }
+
+    args.push(decimal(change.jobs.len()));
+    for job in &change.jobs {
+        let Due::At(due_ms) = job.due else {
+            return Err(unexpected("a slot without a time"));
+        };
+        let id = job.id.as_ref().map_or("", |id| id.as_str());
+        let (before_id, mut after_times) = record_parts(job);
+        after_times.extend_from_slice(&job.payload);
+
+        args.extend([
+            decimal(lanes.number(&Lane::from(job))),
+            part_number(job.priority).into(),
+            id.into(),
+            due_ms.to_string().into(),
+            before_id,
+            after_times,
+        ]);
+    }
+    Ok(())
+}
+
 /// Parses `version wake_ms record`. `None` if there is none, or it is damaged.
 pub(crate) fn read(name: Name, text: &str) -> Option<StoredSchedule> {
     let mut parts = text.splitn(3, ' ');
-    let (version, wake, record) = (parts.next()?.parse().ok()?, parts.next()?, parts.next()?);
+    let version = parts.next()?.parse().ok()?;
+    let wake = parts.next()?;
+    let record = parts.next()?;
+
     Some(StoredSchedule {
         name,
         version,

@@ -1,5 +1,6 @@
-//! Reads and changes the state of handlers: the Rust side of lua/records/state_read.lua, lua/records/state_set.lua,
-//! lua/records/state_change.lua and lua/records/state_delete.lua. Also lists buckets and entries for operators.
+//! Reads and changes the state of handlers: the Rust side of lua/records/state_read.lua,
+//! lua/records/state_set.lua, lua/records/state_change.lua and lua/records/state_delete.lua. Also
+//! lists buckets and entries for operators.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use hourhand_store::{HandlerState, Page, StoreError};
 use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::reply::{Items, number, unexpected};
-use crate::format::scan::step_of;
+use crate::format::scan::{SCAN_START, scan_command};
 
 /// Buckets of a page.
 const PAGE_BUCKETS: usize = 500;
@@ -61,6 +62,7 @@ pub(crate) fn read_holding(text: &str) -> Option<(u64, u64)> {
 impl HandlerState for RedisStore {
     async fn read_state(&self, bucket: &Name, keys: &[String]) -> Result<StateFound, StoreError> {
         check_state_keys(keys)?;
+
         let mut args = vec![bucket.as_str()];
         args.extend(keys.iter().map(String::as_str));
         let script = &self.scripts.state_read;
@@ -68,12 +70,15 @@ impl HandlerState for RedisStore {
             .connection
             .script(script, &self.bucket_keys(bucket), &args, Repeat::Once)
             .await?;
+
         let mut items = Items::of(reply)?;
-        let (entries, bytes) = (items.number()?, items.number()?);
+        let entries = items.number()?;
+        let bytes = items.number()?;
         let mut values = Vec::with_capacity(keys.len());
         for _ in keys {
             values.push(read_value(&items.bytes()?));
         }
+
         Ok(StateFound {
             values,
             entries,
@@ -82,19 +87,14 @@ impl HandlerState for RedisStore {
     }
 
     async fn buckets(&self, cursor: Option<String>) -> Result<Page<BucketSeen>, StoreError> {
-        let from = match &cursor {
-            None => "-".to_owned(),
-            Some(after) => format!("({}", Name::new(after).map_err(|_| invalid_cursor(after))?),
+        let after = match &cursor {
+            Some(name) => Some(Name::new(name).map_err(|_| invalid_cursor(name))?),
+            None => None,
         };
-        let mut cmd = redis::cmd("ZRANGE");
-        cmd.arg(self.keys.global("buckets"))
-            .arg(from)
-            .arg("+")
-            .arg("BYLEX");
-        cmd.arg("LIMIT").arg(0).arg(PAGE_BUCKETS);
-        let mut names = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut names = self.bucket_names(after.as_ref(), PAGE_BUCKETS).await?;
+
         let mut buckets: Vec<Name> = Vec::with_capacity(names.len());
-        let full = names.len() == PAGE_BUCKETS;
+        let is_page_full = names.len() == PAGE_BUCKETS;
         while !names.is_empty() {
             buckets.extend(Name::new(&names.text()?).ok());
         }
@@ -104,22 +104,28 @@ impl HandlerState for RedisStore {
                 cursor: None,
             });
         }
+
         let mut cmd = redis::cmd("HMGET");
         cmd.arg(self.keys.global("holdings"));
         for bucket in &buckets {
             cmd.arg(bucket.as_str());
         }
-        let mut holdings = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut sizes = self.query_items(&cmd).await?;
+
         let mut items = Vec::with_capacity(buckets.len());
-        let cursor = buckets.last().filter(|_| full).map(Name::to_string);
+        let cursor = match buckets.last() {
+            Some(last) if is_page_full => Some(last.to_string()),
+            _ => None,
+        };
         for bucket in buckets {
             // The bucket may have been emptied meanwhile.
-            let holding = read_holding(&holdings.text()?);
-            items.extend(holding.map(|(entries, bytes)| BucketSeen {
-                bucket,
-                entries,
-                bytes,
-            }));
+            if let Some((entries, bytes)) = read_holding(&sizes.text()?) {
+                items.push(BucketSeen {
+                    bucket,
+                    entries,
+                    bytes,
+                });
+            }
         }
         Ok(Page { items, cursor })
     }
@@ -129,19 +135,18 @@ impl HandlerState for RedisStore {
         bucket: &Name,
         cursor: Option<String>,
     ) -> Result<Page<StateEntry>, StoreError> {
-        let from = cursor.as_deref().unwrap_or("0");
+        let from = cursor.as_deref().unwrap_or(SCAN_START);
         if from.parse::<u64>().is_err() {
             return Err(invalid_cursor(from));
         }
-        let mut cmd = redis::cmd("HSCAN");
-        cmd.arg(self.keys.state(bucket))
-            .arg(from)
-            .arg("COUNT")
-            .arg(PAGE_ENTRIES);
-        let (cursor, mut fields) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
+
+        let cmd = scan_command("HSCAN", &self.keys.state(bucket), from, PAGE_ENTRIES);
+        let (cursor, mut fields) = self.scan_step(&cmd).await?;
+
         let mut items = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
-            let (key, value) = (fields.text()?, fields.bytes()?);
+            let key = fields.text()?;
+            let value = fields.bytes()?;
             // A damaged entry is skipped. The doctor reports it.
             items.extend(read_value(&value).map(|found| StateEntry { key, found }));
         }
@@ -150,14 +155,15 @@ impl HandlerState for RedisStore {
 
     async fn set_state(&self, bucket: &Name, key: &str, value: &[u8]) -> Result<u64, StoreError> {
         check_state_entry(key, value)?;
+
         let args = [bucket.as_str().as_bytes(), key.as_bytes(), value];
         let script = &self.scripts.state_set;
         // Safe to retry: a second run sets the same value again.
-        number(
-            self.connection
-                .script(script, &self.bucket_keys(bucket), &args, Repeat::Once)
-                .await?,
-        )
+        let reply = self
+            .connection
+            .script(script, &self.bucket_keys(bucket), &args, Repeat::Once)
+            .await?;
+        number(reply)
     }
 
     async fn change_state(&self, effects: &StateEffects) -> Result<bool, StoreError> {
@@ -180,6 +186,7 @@ impl HandlerState for RedisStore {
 
     async fn delete_state(&self, bucket: &Name, key: &str) -> Result<bool, StoreError> {
         check_state_keys(&[key])?;
+
         let args = [bucket.as_str(), key];
         let script = &self.scripts.state_delete;
         // No retry: a second run would report the entry as missing.
@@ -198,31 +205,39 @@ impl HandlerState for RedisStore {
             .connection
             .script(script, &self.bucket_keys(bucket), &args, Repeat::Never)
             .await?;
+
         let mut items = Items::of(reply)?;
-        let (deleted, left): (u64, u64) = (items.number()?, items.number()?);
-        Ok((deleted, left > 0))
+        let deleted: u64 = items.number()?;
+        let remaining: u64 = items.number()?;
+        Ok((deleted, remaining > 0))
     }
 }
 
 impl RedisStore {
+    /// The first `limit` names of buckets that sort after `after`.
+    async fn bucket_names(&self, after: Option<&Name>, limit: usize) -> Result<Items, StoreError> {
+        let from = match after {
+            Some(bucket) => format!("({bucket}"),
+            None => "-".to_owned(),
+        };
+
+        let mut cmd = redis::cmd("ZRANGE");
+        cmd.arg(self.keys.global("buckets"));
+        cmd.arg(from).arg("+").arg("BYLEX");
+        cmd.arg("LIMIT").arg(0).arg(limit);
+        self.query_items(&cmd).await
+    }
+
     /// The next bucket in order of name.
     pub(crate) async fn bucket_behind(
         &self,
         bucket: Option<&Name>,
     ) -> Result<Option<Name>, StoreError> {
-        let from = bucket.map_or("-".to_owned(), |bucket| format!("({bucket}"));
-        let mut cmd = redis::cmd("ZRANGE");
-        cmd.arg(self.keys.global("buckets"))
-            .arg(from)
-            .arg("+")
-            .arg("BYLEX")
-            .arg("LIMIT")
-            .arg(0)
-            .arg(1);
-        let mut names = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut names = self.bucket_names(bucket, 1).await?;
         if names.is_empty() {
             return Ok(None);
         }
+
         // An invalid name is an error: returning `None` would silently end the iteration early.
         let text = names.text()?;
         Name::new(&text)

@@ -7,36 +7,40 @@ use hourhand_store::{ApiTokens, StoreError, StoredToken, TOKENS_MAX};
 
 use crate::RedisStore;
 use crate::connection::Repeat;
-use crate::format::reply::{Items, number, text, unexpected};
+use crate::format::reply::{number, text, unexpected};
 
 #[async_trait]
 impl ApiTokens for RedisStore {
     async fn tokens(&self) -> Result<Vec<StoredToken>, StoreError> {
         let mut cmd = redis::cmd("HGETALL");
         cmd.arg(self.keys.tokens());
-        let mut fields = Items::of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        let mut fields = self.query_items(&cmd).await?;
+
         let mut tokens = Vec::with_capacity(fields.len() / 2);
         while !fields.is_empty() {
-            let (name, record) = (fields.text()?, fields.text()?);
-            // Skip a token with an invalid name: the API could not refer to it, so it does not accept it either.
-            tokens.extend(
-                Name::new(&name)
-                    .ok()
-                    .map(|name| StoredToken { name, record }),
-            );
+            let name = fields.text()?;
+            let record = fields.text()?;
+            // Skip a token with an invalid name: the API could not refer to it, so it does not
+            // accept it either.
+            if let Ok(name) = Name::new(&name) {
+                tokens.push(StoredToken { name, record });
+            }
         }
+
         tokens.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(tokens)
     }
 
     async fn add_token(&self, token: &StoredToken) -> Result<bool, StoreError> {
         check_token(token)?;
+
         let args = [&TOKENS_MAX.to_string(), token.name.as_str(), &token.record];
         let script = &self.scripts.add_token;
         let reply = self
             .connection
             .script(script, &[self.keys.tokens()], &args, Repeat::Once)
             .await?;
+
         match text(reply)?.as_str() {
             "added" => Ok(true),
             "taken" => Ok(false),
@@ -48,7 +52,9 @@ impl ApiTokens for RedisStore {
     async fn revoke_token(&self, name: &Name) -> Result<bool, StoreError> {
         let mut cmd = redis::cmd("HDEL");
         cmd.arg(self.keys.tokens()).arg(name.as_str());
+
         // No retry: a second run would report the token as missing.
-        Ok(number::<u64>(self.connection.command(&cmd, Repeat::Never).await?)? > 0)
+        let deleted = self.connection.command(&cmd, Repeat::Never).await?;
+        Ok(number::<u64>(deleted)? > 0)
     }
 }

@@ -1,6 +1,6 @@
-//! Claims from one shard after the other. A runner gets the jobs of the first shard that has any, so that they don't wait
-//! for a slow shard. While any shard has a backlog, a claim skips a priority if another shard may have due jobs of a higher
-//! one.
+//! Claims from one shard after the other. A runner gets the jobs of the first shard that has any,
+//! so that they don't wait for a slow shard. While any shard has a backlog, a claim skips a
+//! priority if another shard may have due jobs of a higher one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,8 +43,8 @@ struct Claiming {
     /// The head (next due times) of each lane, by shard and index of the lane.
     heads: BTreeMap<(usize, usize), LaneHead>,
     damaged: u64,
-    /// The slowest clock among the shards that returned jobs, or else among all that answered. With this clock, no job
-    /// starts early.
+    /// The slowest clock among the shards that returned jobs, or else among all that answered. With
+    /// this clock, no job starts early.
     clock: Option<StoreClock>,
     /// The session's beat to return to the runner.
     beat: u64,
@@ -54,7 +54,7 @@ impl Claiming {
     /// The indexes of the request's lanes that are claimed in this shard.
     fn lanes_in(&self, shard: usize) -> Vec<usize> {
         (0..self.at_home.len())
-            .filter(|n| shard == HOME || !self.at_home[*n])
+            .filter(|index| shard == HOME || !self.at_home[*index])
             .collect()
     }
 
@@ -62,32 +62,35 @@ impl Claiming {
         self.due.len() + self.ahead.len() > 0
     }
 
-    fn has_enough(&self) -> bool {
-        let bytes: usize = self
-            .due
-            .iter()
-            .chain(&self.ahead)
-            .map(|job| job.job.payload.len())
-            .sum();
-        let is_full = self.rest.due_max == 0 && (!self.due.is_empty() || self.rest.ahead_max == 0);
-        self.has_jobs() && (is_full || self.rest.beat > 0 || bytes >= BATCH_PAYLOAD_BYTES_MAX)
+    fn jobs(&self) -> impl Iterator<Item = &ClaimedJob> {
+        self.due.iter().chain(&self.ahead)
     }
 
+    /// Whether the claim returns now, without asking more shards.
+    fn has_enough(&self) -> bool {
+        let bytes: usize = self.jobs().map(|job| job.job.payload.len()).sum();
+        let is_full = self.rest.due_max == 0 && (!self.due.is_empty() || self.rest.ahead_max == 0);
+        // The jobs of a runner must not wait for a slow shard.
+        let is_for_runner = self.rest.beat > 0;
+
+        self.has_jobs() && (is_full || is_for_runner || bytes >= BATCH_PAYLOAD_BYTES_MAX)
+    }
+
+    /// Adds a claimed job, and reduces the remaining request by it.
     fn add_job(&mut self, job: ClaimedJob, is_due: bool) {
-        let rest = &mut self.rest;
-        rest.first_token += 1;
-        rest.suspect &= !job.is_suspect();
-        for claim in rest
-            .lanes
-            .iter_mut()
-            .filter(|claim| *claim.lane.served_kind() == job.job.kind)
-        {
-            claim.kind_max = claim.kind_max.map(|most| most.saturating_sub(1));
+        let remaining = &mut self.rest;
+        remaining.first_token += 1;
+        remaining.suspect &= !job.is_suspect();
+        for claim in &mut remaining.lanes {
+            if *claim.lane.served_kind() == job.job.kind {
+                claim.kind_max = claim.kind_max.map(|max| max.saturating_sub(1));
+            }
         }
+
         let (room, jobs) = if is_due {
-            (&mut rest.due_max, &mut self.due)
+            (&mut remaining.due_max, &mut self.due)
         } else {
-            (&mut rest.ahead_max, &mut self.ahead)
+            (&mut remaining.ahead_max, &mut self.ahead)
         };
         *room = room.saturating_sub(1);
         jobs.push(job);
@@ -103,14 +106,14 @@ impl Claiming {
             ..
         } = self;
         jobs.extend(ahead);
+
         let mut heads = vec![LaneHead::default(); request.lanes.len()];
-        self.heads
-            .into_iter()
-            .for_each(|((_, n), head)| heads[n] = heads[n].or_earlier(head));
-        let (now_us, next_due_ms) = (
-            clock.map_or(0, |clock| clock.now_us()),
-            request.next_due_ms(&jobs, &heads),
-        );
+        for ((_shard, index), head) in self.heads {
+            heads[index] = heads[index].or_earlier(head);
+        }
+
+        let now_us = clock.map_or(0, |clock| clock.now_us());
+        let next_due_ms = request.next_due_ms(&jobs, &heads);
         Claimed {
             jobs,
             now_us,
@@ -130,38 +133,31 @@ impl ClaimJobs for ClusterStore {
         for shard in self.spread_map().await? {
             self.try_relay(shard).await;
         }
-        let lanes: BTreeSet<Lane> = self
-            .in_all(|shard| shard.lanes())
-            .await?
-            .into_iter()
-            .flatten()
-            .collect();
+
+        let per_shard = self.in_all(|shard| shard.lanes()).await?;
+        let lanes: BTreeSet<Lane> = per_shard.into_iter().flatten().collect();
         Ok(lanes.into_iter().collect())
     }
 
     async fn claim(&self, request: &ClaimRequest) -> Result<Claimed, StoreError> {
         check_claim(request)?;
-        // Heartbeats refresh the map, and signals show which shards have due jobs. A caller without a beat gets neither.
-        let looks_at_all = request.beat == 0;
-        if looks_at_all {
+        // Heartbeats refresh the map, and signals show which shards have due jobs. A caller without
+        // a beat gets neither.
+        let asks_all_shards = request.beat == 0;
+        if asks_all_shards {
             self.relay_all().await?;
         }
+
         let map = self.map();
         if map.is_single() {
             let claimed = self.home().claim(request).await?;
             self.note_beat(request, HOME, claimed.beat);
             return Ok(claimed);
         }
-        // Of a kind that gets its keys from payloads, only the lane for keys has the limits.
-        let with_limits = request.lanes.iter().filter(|claim| claim.fleet.is_some());
-        let limited: BTreeSet<_> = with_limits.map(|claim| claim.lane.served_kind()).collect();
-        let runs_at_home = |claim: &LaneClaim| {
-            limited.contains(&claim.lane.served_kind())
-                || self.0.with_state.lock().contains(&claim.lane.kind)
-        };
+
         let mut claiming = Claiming {
             rest: request.clone(),
-            at_home: request.lanes.iter().map(runs_at_home).collect(),
+            at_home: self.home_only_lanes(request),
             due: Vec::new(),
             ahead: Vec::new(),
             heads: BTreeMap::new(),
@@ -169,24 +165,26 @@ impl ClaimJobs for ClusterStore {
             clock: None,
             beat: request.beat,
         };
+
         let unmoved = self.move_home(&map, request, &claiming.at_home).await?;
-        claiming.heads.extend(
-            unmoved
-                .iter()
-                .map(|lane| ((lane.shard, lane.place), lane.head)),
-        );
-        let mut turns = self.turns(&map, &claiming, looks_at_all);
+        for lane in &unmoved {
+            claiming.heads.insert((lane.shard, lane.place), lane.head);
+        }
+
+        let mut turns = self.turns(&map, &claiming, asks_all_shards);
         while !turns.is_empty() && !claiming.has_enough() {
             turns.sort_by_key(|(_, highest)| *highest);
-            let is_drained = !looks_at_all
+            let is_backlog_free = !asks_all_shards
                 && turns
                     .iter()
-                    .all(|(shard, _)| self.0.shards[*shard].heads.lock().is_drained);
+                    .all(|(shard, _)| self.head_cache(*shard).lock().is_drained);
             let (shard, _) = turns.remove(0);
-            let lowest = turns
-                .first()
-                .filter(|_| !is_drained)
-                .map_or(Priority::Low, |(_, highest)| *highest);
+
+            // With a backlog, skip the priorities below those that the next shard may have.
+            let lowest = match turns.first() {
+                Some(&(_, highest_of_next)) if !is_backlog_free => highest_of_next,
+                _ => Priority::Low,
+            };
             match self.claim_in(shard, lowest, &mut claiming).await? {
                 Left::Nothing => {}
                 Left::Lower(highest) => turns.push((shard, highest)),
@@ -198,29 +196,8 @@ impl ClaimJobs for ClusterStore {
                 }
             }
         }
-        for Unmoved { shard, place, .. } in unmoved.into_iter().filter(|lane| lane.has_backlog) {
-            // Shard 0 may have run out of this lane's jobs now.
-            if claiming
-                .due
-                .iter()
-                .chain(&claiming.ahead)
-                .any(|job| job.lane == request.lanes[place].lane)
-            {
-                claiming.heads.insert((shard, place), MAY_BE_DUE);
-            }
-        }
-        for shard in map.used() {
-            let heads = self.0.shards[shard].heads.lock();
-            for n in claiming.lanes_in(shard) {
-                let known = heads
-                    .of(&request.lanes[n].lane)
-                    .filter(|_| !claiming.at_home[n]);
-                claiming
-                    .heads
-                    .entry((shard, n))
-                    .or_insert(known.unwrap_or(MAY_BE_DUE));
-            }
-        }
+
+        self.complete_heads(&map, request, &unmoved, &mut claiming);
         Ok(claiming.answer(request))
     }
 
@@ -231,32 +208,87 @@ impl ClaimJobs for ClusterStore {
 }
 
 impl ClusterStore {
-    /// The shards to ask, at least one, in random order. Each comes with the highest priority that may be due there.
-    fn turns(&self, map: &Map, claiming: &Claiming, looks_at_all: bool) -> Vec<(usize, Priority)> {
-        let request = &claiming.rest;
-        let mut all = map.used();
-        all.retain(|shard| *shard == HOME || !claiming.lanes_in(*shard).is_empty());
-        let chance = getrandom::u64().unwrap_or(request.first_token);
-        all.sort_by_key(|shard| hash(&(chance ^ *shard as u64).to_le_bytes()));
-        let may_have = |shard: &usize| {
-            let heads = self.0.shards[*shard].heads.lock();
-            claiming
-                .lanes_in(*shard)
-                .into_iter()
-                .any(|n| claiming.at_home[n] || heads.may_have(&request.lanes[n].lane, request))
+    /// For each lane of the request, whether its jobs run in shard 0 alone: its kind has state, or
+    /// limits over all runners.
+    fn home_only_lanes(&self, request: &ClaimRequest) -> Vec<bool> {
+        // Of a kind that gets its keys from payloads, only the lane for keys has the limits.
+        let with_limits = request.lanes.iter().filter(|claim| claim.fleet.is_some());
+        let limited_kinds: BTreeSet<_> =
+            with_limits.map(|claim| claim.lane.served_kind()).collect();
+
+        let is_home_only = |claim: &LaneClaim| {
+            limited_kinds.contains(&claim.lane.served_kind())
+                || self.0.with_state.lock().contains(&claim.lane.kind)
         };
-        let likely: Vec<usize> = all.iter().copied().filter(may_have).collect();
-        let asked = if looks_at_all || likely.is_empty() {
-            all
+        request.lanes.iter().map(is_home_only).collect()
+    }
+
+    /// Fills in the next due times that the claim did not read: from the cache, or as due now.
+    fn complete_heads(
+        &self,
+        map: &Map,
+        request: &ClaimRequest,
+        unmoved: &[Unmoved],
+        claiming: &mut Claiming,
+    ) {
+        for backlog in unmoved.iter().filter(|lane| lane.has_backlog) {
+            // Shard 0 may have run out of this lane's jobs now.
+            let lane = &request.lanes[backlog.place].lane;
+            if claiming.jobs().any(|job| job.lane == *lane) {
+                claiming
+                    .heads
+                    .insert((backlog.shard, backlog.place), MAY_BE_DUE);
+            }
+        }
+
+        for shard in map.used() {
+            let cache = self.head_cache(shard).lock();
+            for index in claiming.lanes_in(shard) {
+                let head = match cache.of(&request.lanes[index].lane) {
+                    Some(cached) if !claiming.at_home[index] => cached,
+                    _ => MAY_BE_DUE,
+                };
+                claiming.heads.entry((shard, index)).or_insert(head);
+            }
+        }
+    }
+
+    /// The shards to ask, at least one, in random order. Each comes with the highest priority that
+    /// may be due there.
+    fn turns(
+        &self,
+        map: &Map,
+        claiming: &Claiming,
+        asks_all_shards: bool,
+    ) -> Vec<(usize, Priority)> {
+        let request = &claiming.rest;
+        let mut shuffled = map.used();
+        shuffled.retain(|shard| *shard == HOME || !claiming.lanes_in(*shard).is_empty());
+
+        let seed = getrandom::u64().unwrap_or(request.first_token);
+        shuffled.sort_by_key(|shard| hash(&(seed ^ *shard as u64).to_le_bytes()));
+
+        let may_have_jobs = |shard: &usize| {
+            let cache = self.head_cache(*shard).lock();
+            claiming.lanes_in(*shard).into_iter().any(|index| {
+                claiming.at_home[index] || cache.may_have(&request.lanes[index].lane, request)
+            })
+        };
+        let likely: Vec<usize> = shuffled.iter().copied().filter(may_have_jobs).collect();
+        let asked = if asks_all_shards || likely.is_empty() {
+            shuffled
         } else {
             likely
         };
+
         asked
             .into_iter()
-            .map(|shard| (shard, self.0.shards[shard].heads.lock().highest()))
+            .map(|shard| (shard, self.head_cache(shard).lock().highest()))
             .collect()
     }
 
+    /// Claims jobs down to the priority `lowest` in one shard, adds them to `claiming`, and caches
+    /// the shard's next due times.
     async fn claim_in(
         &self,
         shard: usize,
@@ -266,10 +298,11 @@ impl ClusterStore {
         let Some(beat) = self.beat_in(&claiming.rest, shard) else {
             return Ok(Left::Unknown);
         };
-        let places = claiming.lanes_in(shard);
-        let lanes = places
+
+        let lane_indexes = claiming.lanes_in(shard);
+        let lanes = lane_indexes
             .iter()
-            .map(|n| claiming.rest.lanes[*n].clone())
+            .map(|index| claiming.rest.lanes[*index].clone())
             .collect();
         let request = ClaimRequest {
             lanes,
@@ -277,11 +310,14 @@ impl ClusterStore {
             session: claiming.rest.session.clone(),
             ..claiming.rest
         };
-        let heads = &self.0.shards[shard].heads;
-        let changes = heads.lock().changes;
+
+        let cache = self.head_cache(shard);
+        let cache_generation = cache.lock().changes;
         let claimed = self.shard(shard).claim_down_to(&request, lowest).await?;
-        let arrived = monotonic();
-        let clock = StoreClock::new(claimed.now_us, arrived);
+
+        // Keep the slowest clock. The first shard with jobs replaces those without.
+        let received_at = monotonic();
+        let clock = StoreClock::new(claimed.now_us, received_at);
         if !claiming.has_jobs() && !claimed.jobs.is_empty() {
             claiming.clock = None;
         }
@@ -289,46 +325,44 @@ impl ClusterStore {
             .clock
             .into_iter()
             .chain([clock])
-            .min_by_key(|clock| clock.us_at(arrived));
+            .min_by_key(|clock| clock.us_at(received_at));
+
         if claimed.beat < beat {
             return Ok(Left::Unknown);
         }
-        claiming.beat = claiming
-            .beat
-            .max(self.note_beat(&claiming.rest, shard, claimed.beat));
+        let runner_beat = self.note_beat(&claiming.rest, shard, claimed.beat);
+        claiming.beat = claiming.beat.max(runner_beat);
         claiming.damaged += claimed.damaged;
+
         let now_ms = claimed.now_us / 1_000;
-        let lower = Priority::ALL.into_iter().find(|lower| *lower > lowest);
-        let last = claimed
+        let next_lower = Priority::ALL.into_iter().find(|lower| *lower > lowest);
+        let last_due = claimed
             .jobs
             .iter()
             .rfind(|job| job.due_ms <= now_ms && !job.is_suspect());
-        let priority = last.map(|job| job.job.priority).or(lower);
+        let highest_left = last_due.map(|job| job.job.priority).or(next_lower);
+
         for mut job in claimed.jobs {
             let is_due = job.due_ms <= now_ms;
             job.lease.record = with_shard(shard, job.lease.record);
             claiming.add_job(job, is_due);
         }
-        claiming.heads.extend(
-            places
-                .iter()
-                .zip(&claimed.heads)
-                .map(|(n, head)| ((shard, *n), *head)),
-        );
+        for (&index, &head) in lane_indexes.iter().zip(&claimed.heads) {
+            claiming.heads.insert((shard, index), head);
+        }
+
         let has_more_by = |ms| claimed.next_due_ms.is_some_and(|due_ms| due_ms <= ms);
-        let mut heads = heads.lock();
-        (heads.clock, heads.is_drained) = (Some(clock), !has_more_by(now_ms));
-        heads.keep(
-            changes,
-            request
-                .lanes
-                .into_iter()
-                .map(|claim| claim.lane)
-                .zip(claimed.heads),
-            priority,
-        );
-        Ok(lower
-            .filter(|_| has_more_by(now_ms + request.look_ahead_ms))
-            .map_or(Left::Nothing, Left::Lower))
+        let mut cache = cache.lock();
+        cache.clock = Some(clock);
+        cache.is_drained = !has_more_by(now_ms);
+        let lanes = request.lanes.into_iter().map(|claim| claim.lane);
+        cache.keep(cache_generation, lanes.zip(claimed.heads), highest_left);
+
+        match next_lower {
+            Some(priority) if has_more_by(now_ms + request.look_ahead_ms) => {
+                Ok(Left::Lower(priority))
+            }
+            _ => Ok(Left::Nothing),
+        }
     }
 }

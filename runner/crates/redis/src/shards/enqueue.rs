@@ -18,37 +18,40 @@ impl EnqueueJobs for ClusterStore {
     async fn enqueue(&self, jobs: &[NewJob]) -> Result<Vec<Enqueued>, StoreError> {
         check_batch(jobs)?;
         self.check_due_times(jobs).await.map_err(before_writing)?;
+
         let mut answers = vec![None; jobs.len()];
-        let mut failed = None;
-        for tries in 0..TRIES {
-            failed = self.enqueue_rest(jobs, &mut answers, tries > 0).await.err();
-            if failed.is_some() {
+        let mut failure = None;
+        for attempt in 0..TRIES {
+            let is_retry = attempt > 0;
+            if let Err(error) = self.enqueue_rest(jobs, &mut answers, is_retry).await {
+                failure = Some(error);
                 break;
-            } else if answers.iter().all(Option::is_some) {
+            }
+            if answers.iter().all(Option::is_some) {
                 return Ok(answers.into_iter().flatten().collect());
             }
         }
-        let error = failed.unwrap_or_else(|| self.always_refused());
-        Err(
-            if error.is_unsure() || answers.iter().all(Option::is_none) {
-                error
-            } else {
-                in_part(&error)
-            },
-        )
+
+        let error = failure.unwrap_or_else(|| self.always_refused());
+        if error.is_unsure() || answers.iter().all(Option::is_none) {
+            Err(error)
+        } else {
+            Err(in_part(&error))
+        }
     }
 }
 
 impl ClusterStore {
-    /// Checks that no due time is too far ahead: the only input check that needs the store's clock. It runs first, so that
-    /// no shard stores its jobs while another rejects the call.
+    /// Checks that no due time is too far ahead: the only input check that needs the store's clock.
+    /// It runs first, so that no shard stores its jobs while another rejects the call.
     async fn check_due_times(&self, jobs: &[NewJob]) -> Result<(), StoreError> {
-        let beyond = |limit| {
+        let first_due_after = |limit_ms| {
             jobs.iter()
-                .position(|job| matches!(job.due, Due::At(ms) if ms > limit))
+                .position(|job| matches!(job.due, Due::At(ms) if ms > limit_ms))
         };
-        if beyond(DELAY_MS_MAX).is_some()
-            && let Some(index) = beyond(self.home().now_ms().await? + DELAY_MS_MAX)
+
+        if first_due_after(DELAY_MS_MAX).is_some()
+            && let Some(index) = first_due_after(self.home().now_ms().await? + DELAY_MS_MAX)
         {
             let (_, due_ms) = jobs[index].times(0);
             return Err(StoreError::Invalid(format!(
@@ -63,22 +66,34 @@ impl ClusterStore {
         &self,
         jobs: &[NewJob],
         answers: &mut [Option<Enqueued>],
-        again: bool,
+        is_retry: bool,
     ) -> Result<(), StoreError> {
-        let rest: Vec<usize> = (0..jobs.len()).filter(|n| answers[*n].is_none()).collect();
-        let wishes: Vec<Wish<'_>> = rest.iter().map(|n| Wish::from(&jobs[*n])).collect();
-        let (places, version) = self.place(&wishes, again).await.map_err(before_writing)?;
-        let mut placed = Vec::with_capacity(rest.len());
-        for (n, place) in rest.into_iter().zip(places) {
-            match place {
-                Place::In(shard) | Place::Beside(shard) => placed.push((shard, (n, place))),
+        let unanswered: Vec<usize> = (0..jobs.len())
+            .filter(|index| answers[*index].is_none())
+            .collect();
+        let requests: Vec<Wish<'_>> = unanswered
+            .iter()
+            .map(|index| Wish::from(&jobs[*index]))
+            .collect();
+        let (placements, version) = self
+            .place(&requests, is_retry)
+            .await
+            .map_err(before_writing)?;
+
+        let mut placed = Vec::with_capacity(unanswered.len());
+        for (index, placement) in unanswered.into_iter().zip(placements) {
+            match placement {
+                Place::In(shard) | Place::Beside(shard) => placed.push((shard, (index, placement))),
                 Place::Behind(shard) => return self.relay(shard).await.map_err(before_writing),
                 Place::Taken(state, due_ms) => {
-                    let Some(id) = &jobs[n].id else { continue };
-                    let is_kept = self.is_kept(&jobs[n], id).await.map_err(before_writing)?;
-                    answers[n] = Some(Enqueued {
+                    let Some(id) = &jobs[index].id else { continue };
+                    let is_duplicate = self
+                        .is_kept(&jobs[index], id)
+                        .await
+                        .map_err(before_writing)?;
+                    answers[index] = Some(Enqueued {
                         id: id.clone(),
-                        disposition: if is_kept {
+                        disposition: if is_duplicate {
                             Disposition::Kept
                         } else {
                             Disposition::Conflict
@@ -89,90 +104,109 @@ impl ClusterStore {
                 }
             }
         }
+
         let groups = grouped(placed);
         let map = self.map();
         // No new job leads to a shard beyond the current count.
         let overfull = map.overfull.keys().filter(|shard| **shard < map.shards());
         let shards: BTreeSet<usize> = groups.keys().chain(overfull).copied().collect();
         if shards.len() > 1 {
-            // Check all shards first. Otherwise each retry would succeed only in part, for as long as a node is down or full.
-            let asked = each(shards, |shard| self.has_room(shard, version))
+            // Check all shards first. Otherwise each retry would succeed only in part, for as long
+            // as a node is down or full.
+            let is_map_current = each(shards, |shard| self.has_room(shard, version))
                 .await
                 .map_err(before_writing)?;
-            if asked.contains(&false) {
+            if is_map_current.contains(&false) {
                 return Ok(());
             }
         }
+
         let calls: Vec<_> = groups
             .iter()
-            .map(|(shard, some)| self.enqueue_in(*shard, version, jobs, some))
+            .map(|(shard, group)| self.enqueue_in(*shard, version, jobs, group))
             .collect();
-        let (mut errors, mut unanswered) = (Vec::new(), 0);
-        for (some, answer) in groups.values().zip(join_all(calls).await) {
-            match answer {
-                Ok(Some(enqueued)) => some
-                    .iter()
-                    .zip(enqueued)
-                    .for_each(|((n, _), it)| answers[*n] = Some(it)),
-                Ok(None) => unanswered += 1,
+        let mut errors = Vec::new();
+        let mut was_any_rejected = false;
+        for (group, result) in groups.values().zip(join_all(calls).await) {
+            match result {
+                Ok(Some(shard_answers)) => {
+                    for ((index, _), answer) in group.iter().zip(shard_answers) {
+                        answers[*index] = Some(answer);
+                    }
+                }
+                Ok(None) => was_any_rejected = true,
                 Err(error) => errors.push(error),
             }
         }
-        let Some(first) = errors.first() else {
-            return Ok(());
-        };
-        // An error such as `Unreplicated` describes all jobs of the call, so return it only if every shard failed in the same way.
-        let is_alike = |error: &StoreError| {
-            std::mem::discriminant(error) == std::mem::discriminant(first) && error.is_unsure()
-        };
-        let says_all = !errors.iter().any(StoreError::is_unsure)
-            || unanswered == 0 && errors.iter().all(is_alike);
-        Err(if says_all {
-            first.clone()
-        } else {
-            in_part(first)
-        })
+
+        combine_shard_errors(&errors, was_any_rejected)
     }
 
     /// Whether a job whose id is [taken](Place::Taken) is a duplicate. Otherwise it is in conflict.
     pub(super) async fn is_kept(&self, job: &NewJob, id: &JobId) -> Result<bool, StoreError> {
         let holders = self.find(Some(&job.queue), id).await?;
-        let is_same_kind = holders.iter().all(|it| it.job.kind == job.kind);
+        let is_same_kind = holders.iter().all(|holder| holder.job.kind == job.kind);
         let is_same_job = holders
             .iter()
-            .any(|it| is_same_row(&it.job.meta, &job.meta));
+            .any(|holder| is_same_row(&holder.job.meta, &job.meta));
 
-        Ok(job.on_conflict == OnConflict::Keep && is_same_kind || is_same_job)
+        Ok((job.on_conflict == OnConflict::Keep && is_same_kind) || is_same_job)
     }
 
-    /// Fails if the shard accepts no new jobs. Returns false if the map has changed, so that the jobs may belong in another shard.
+    /// Fails if the shard accepts no new jobs. Returns false if the map has changed, so that the
+    /// jobs may belong in another shard.
     async fn has_room(&self, shard: usize, version: u64) -> Result<bool, StoreError> {
-        Ok(self
-            .unless_refused(shard, version, self.check_room(shard).await)
-            .await?
-            .is_some())
+        let result = self.check_room(shard).await;
+        let accepted = self.unless_refused(shard, version, result).await?;
+        Ok(accepted.is_some())
     }
 
+    /// Enqueues the jobs whose indexes are in `group`. `None` if the shard's guard rejected them.
     async fn enqueue_in(
         &self,
         shard: usize,
         version: u64,
         jobs: &[NewJob],
-        some: &[(usize, Place)],
+        group: &[(usize, Place)],
     ) -> Result<Option<Vec<Enqueued>>, StoreError> {
         let mut guard = Guard::of(version);
-        some.iter()
-            .for_each(|(n, place)| guard.add(Wish::from(&jobs[*n]), *place));
-        let jobs: Cow<'_, [NewJob]> = match some.len() == jobs.len() {
-            true => jobs.into(),
-            false => some.iter().map(|(n, _)| jobs[*n].clone()).collect(),
+        for &(index, placement) in group {
+            guard.add(Wish::from(&jobs[index]), placement);
+        }
+
+        let jobs: Cow<'_, [NewJob]> = if group.len() == jobs.len() {
+            jobs.into()
+        } else {
+            group
+                .iter()
+                .map(|(index, _)| jobs[*index].clone())
+                .collect()
         };
-        self.unless_refused(
-            shard,
-            version,
-            self.guarded(shard, guard).enqueue(&jobs).await,
-        )
-        .await
+
+        let result = self.guarded(shard, guard).enqueue(&jobs).await;
+        self.unless_refused(shard, version, result).await
+    }
+}
+
+/// Turns the errors of the shards into the result of the whole enqueue. `was_any_rejected` is true
+/// if the guard of another shard rejected its jobs.
+fn combine_shard_errors(errors: &[StoreError], was_any_rejected: bool) -> Result<(), StoreError> {
+    let Some(first) = errors.first() else {
+        return Ok(());
+    };
+    if !errors.iter().any(StoreError::is_unsure) {
+        return Err(first.clone());
+    }
+
+    // An error such as `Unreplicated` describes all jobs of the call, so return it only if every
+    // shard failed in the same way.
+    let is_like_first = |error: &StoreError| {
+        std::mem::discriminant(error) == std::mem::discriminant(first) && error.is_unsure()
+    };
+    if !was_any_rejected && errors.iter().all(is_like_first) {
+        Err(first.clone())
+    } else {
+        Err(in_part(first))
     }
 }
 

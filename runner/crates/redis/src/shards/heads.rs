@@ -1,4 +1,5 @@
-//! Merges the wake-up signals of all shards and caches their next due times, so that a claim skips shards in which nothing is due.
+//! Merges the wake-up signals of all shards and caches their next due times, so that a claim skips
+//! shards in which nothing is due.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -11,14 +12,16 @@ use tokio::task::JoinSet;
 
 use super::ClusterStore;
 
-/// Most signals that are buffered for the receiver. On overflow, the shards report that signals were missed.
+/// Most signals that are buffered for the receiver. On overflow, the shards report that signals
+/// were missed.
 const WAITING_MAX: usize = 1_024;
 
-/// How long a shard with only low-priority jobs due is passed over. This is limited, because no signal is sent when a
-/// scheduled job becomes due.
+/// How long a shard with only low-priority jobs due is passed over. This is limited, because no
+/// signal is sent when a scheduled job becomes due.
 const LOW_FOR: Duration = Duration::from_millis(50);
 
-/// A cache of a shard's next due time for each lane. Claims fill it, signals update it, and each heartbeat clears it.
+/// A cache of a shard's next due time for each lane. Claims fill it, signals update it, and each
+/// heartbeat clears it.
 #[derive(Default)]
 pub(super) struct Heads {
     lanes: HashMap<Lane, LaneHead>,
@@ -40,19 +43,22 @@ impl Heads {
 
     /// The highest priority that may be due.
     pub(super) fn highest(&self) -> Priority {
-        let holds = |(priority, since): &(Priority, Monotonic)| {
-            *priority != Priority::Low || monotonic() < *since + LOW_FOR
-        };
-        self.priority
-            .filter(holds)
-            .map_or(Priority::High, |(priority, _)| priority)
+        match self.priority {
+            None => Priority::High,
+            Some((Priority::Low, since)) if monotonic() >= since + LOW_FOR => Priority::High,
+            Some((priority, _)) => priority,
+        }
     }
 
     /// Whether a claim may get a job of this lane.
     pub(super) fn may_have(&self, lane: &Lane, request: &ClaimRequest) -> bool {
-        let Some((head, clock)) = self.of(lane).zip(self.clock) else {
-            return self.of(lane) != Some(LaneHead::default());
+        let Some(head) = self.of(lane) else {
+            return true;
         };
+        let Some(clock) = self.clock else {
+            return head != LaneHead::default();
+        };
+
         let horizon_ms = clock.now_us() / 1_000 + request.look_ahead_ms + 1;
         [head.due_ms, head.suspect_ms]
             .into_iter()
@@ -60,14 +66,15 @@ impl Heads {
             .any(|due_ms| due_ms <= horizon_ms)
     }
 
-    /// Caches the heads from a reply, unless they may be stale. `changes` is the counter's value when the call was sent.
+    /// Caches the heads from a reply, unless a signal or heartbeat has come since the call was
+    /// sent.
     pub(super) fn keep(
         &mut self,
-        changes: u64,
+        generation_at_send: u64,
         heads: impl Iterator<Item = (Lane, LaneHead)>,
         priority: Option<Priority>,
     ) {
-        if self.listeners > 0 && self.changes == changes {
+        if self.listeners > 0 && self.changes == generation_at_send {
             self.lanes.extend(heads);
             self.priority = priority.map(|priority| (priority, monotonic()));
         }
@@ -75,7 +82,9 @@ impl Heads {
 
     /// Applies the signal for a job that is due earlier than all other jobs of its priority.
     fn signalled(&mut self, lane: &Lane, due_ms: u64) {
-        (self.changes, self.priority) = (self.changes + 1, None);
+        self.changes += 1;
+        self.priority = None;
+
         if let Some(head) = self.lanes.get_mut(lane) {
             *head = head.or_earlier(LaneHead {
                 due_ms: Some(due_ms),
@@ -85,7 +94,8 @@ impl Heads {
     }
 
     pub(super) fn forget(&mut self) {
-        (self.changes, self.priority) = (self.changes + 1, None);
+        self.changes += 1;
+        self.priority = None;
         self.lanes.clear();
     }
 }
@@ -98,10 +108,9 @@ impl WakeSignals for ClusterStore {
     }
 
     fn tell_heads(&self, are_wanted: bool) {
-        self.0
-            .shards
-            .iter()
-            .for_each(|shard| shard.store.tell_heads(are_wanted));
+        for shard in &self.0.shards {
+            shard.store.tell_heads(are_wanted);
+        }
     }
 
     fn tells_heads_of(&self, lane: &Lane) -> bool {
@@ -110,68 +119,78 @@ impl WakeSignals for ClusterStore {
 }
 
 impl ClusterStore {
-    /// Stores the next due time of a lane in one shard. Returns the earliest of all shards, if each is known.
+    /// Stores the next due time of a lane in one shard. Returns the earliest of all shards, if each
+    /// is known and the lane has no suspects.
     fn merge(&self, shard: usize, lane: &Lane, due_ms: Option<u64>) -> Option<LaneHead> {
-        self.0.shards[shard]
-            .heads
+        self.head_cache(shard)
             .lock()
             .lanes
             .entry(lane.clone())
             .or_default()
             .due_ms = due_ms;
-        let earlier = |all: LaneHead, shard: usize| {
-            Some(all.or_earlier(self.0.shards[shard].heads.lock().of(lane)?))
-        };
-        self.map()
-            .used()
-            .into_iter()
-            .try_fold(LaneHead::default(), earlier)
-            .filter(|all| all.suspect_ms.is_none())
+
+        let used_shards = self.map().used();
+        let mut earliest = LaneHead::default();
+        for shard in used_shards {
+            let head = self.head_cache(shard).lock().of(lane)?;
+            earliest = earliest.or_earlier(head);
+        }
+
+        earliest.suspect_ms.is_none().then_some(earliest)
     }
 
+    /// Runs a listener for each used shard, also for shards that are added later.
     async fn listen_to_all(self, sender: mpsc::Sender<Wake>) {
-        let (mut maps, mut heard, mut listeners) =
-            (self.0.map.subscribe(), BTreeSet::new(), JoinSet::new());
+        let mut maps = self.0.map.subscribe();
+        let mut shards_with_listener = BTreeSet::new();
+        let mut listeners = JoinSet::new();
+
         while !sender.is_closed() {
-            for shard in self
-                .map()
-                .used()
-                .into_iter()
-                .filter(|shard| heard.insert(*shard))
-            {
-                listeners.spawn(self.clone().listen_to(shard, sender.clone()));
+            for shard in self.map().used() {
+                if shards_with_listener.insert(shard) {
+                    listeners.spawn(self.clone().listen_to(shard, sender.clone()));
+                }
             }
             tokio::select! {
                 _ = maps.changed() => {}
                 () = sender.closed() => {}
             }
         }
+
         listeners.join_all().await;
     }
 
+    /// Applies a shard's signals to its cache and passes them on, until the receiver is dropped.
     async fn listen_to(self, shard: usize, sender: mpsc::Sender<Wake>) {
-        let (mut wakes, heads) = (self.shard(shard).wakes(), &self.0.shards[shard].heads);
-        heads.lock().listeners += 1;
+        let mut wakes = self.shard(shard).wakes();
+        let cache = self.head_cache(shard);
+        cache.lock().listeners += 1;
+
         loop {
             let mut wake = tokio::select! {
                 Some(wake) = wakes.recv() => wake,
                 () = sender.closed() => break,
             };
+
             match &mut wake {
-                Wake::Due { lane, due_ms } => heads.lock().signalled(lane, *due_ms),
-                Wake::Missed => heads.lock().forget(),
+                Wake::Due { lane, due_ms } => cache.lock().signalled(lane, *due_ms),
+                Wake::Missed => cache.lock().forget(),
                 Wake::Heads(lanes) => lanes.retain_mut(|(lane, due_ms)| {
-                    self.merge(shard, lane, *due_ms)
-                        .inspect(|all| *due_ms = all.due_ms)
-                        .is_some()
+                    let Some(earliest) = self.merge(shard, lane, *due_ms) else {
+                        return false;
+                    };
+                    *due_ms = earliest.due_ms;
+                    true
                 }),
                 Wake::Recall(_) => {}
             }
+
             // Ignore the error: if the receiver is gone, the `select!` above ends the loop.
             let _ = sender.send(wake).await;
         }
-        let mut heads = heads.lock();
-        heads.listeners -= 1;
-        heads.forget();
+
+        let mut cache = cache.lock();
+        cache.listeners -= 1;
+        cache.forget();
     }
 }

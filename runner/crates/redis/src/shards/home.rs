@@ -1,5 +1,5 @@
-//! Forwards to shard 0 the operations on data that exists once per namespace, and the export and import of a namespace with
-//! one shard.
+//! Forwards to shard 0 the operations on data that exists once per namespace, and the export and
+//! import of a namespace with one shard.
 
 use std::sync::Arc;
 
@@ -26,12 +26,12 @@ impl ClusterStore {
     /// When a shard is unavailable or refuses.
     pub async fn parts(&self) -> Result<Vec<Arc<dyn Store>>, StoreError> {
         self.relay_all().await?;
-        Ok(self
-            .map()
-            .used()
-            .into_iter()
-            .map(|shard| Arc::new(self.shard(shard).clone()) as _)
-            .collect())
+
+        let mut stores: Vec<Arc<dyn Store>> = Vec::new();
+        for shard in self.map().used() {
+            stores.push(Arc::new(self.shard(shard).clone()));
+        }
+        Ok(stores)
     }
 
     /// Returns shard 0, or an error if other shards have had jobs.
@@ -48,7 +48,11 @@ impl ClusterStore {
 
 /// Implements the methods of a trait by forwarding them to another store.
 macro_rules! forward {
-    ($name:ident for $this:ident => $store:expr; $(fn $method:ident($($arg:ident: $type:ty),*) -> $answer:ty;)* $({ $($more:tt)* })?) => {
+    (
+        $name:ident for $this:ident => $store:expr;
+        $(fn $method:ident($($arg:ident: $type:ty),*) -> $answer:ty;)*
+        $({ $($more:tt)* })?
+    ) => {
         #[async_trait]
         impl $name for ClusterStore {
             $(async fn $method(&self, $($arg: $type),*) -> Result<$answer, StoreError> {
@@ -136,7 +140,11 @@ forward! {
     fn reserve_numbers(count: u64) -> u64;
     fn put(items: &[Put]) -> Vec<bool>;
     {
-        async fn import(&self, source: &Source, items: &[Exported]) -> Result<Vec<Imported>, StoreError> {
+        async fn import(
+            &self,
+            source: &Source,
+            items: &[Exported],
+        ) -> Result<Vec<Imported>, StoreError> {
             copy::import(self, source, items).await
         }
     }

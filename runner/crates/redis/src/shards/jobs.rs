@@ -15,8 +15,8 @@ use super::{ClusterStore, HOME, by_shard, in_shards};
 use crate::RedisStore;
 use crate::operate::list::list_of;
 
-/// The shards to search before shard 0, where a moving job ends up. Version 0.3 printed lasting names without the shard. Such a
-/// name is first that of a job in shard 0.
+/// The shards to search before shard 0, where a moving job ends up. Version 0.3 printed lasting
+/// names without the shard. Such a name is first that of a job in shard 0.
 pub(super) fn searched_first(map: &Map, jobs: &[JobRef]) -> Vec<usize> {
     if jobs.iter().any(|job| lasting_record(&job.id).is_some()) {
         map.used()
@@ -28,44 +28,44 @@ pub(super) fn searched_first(map: &Map, jobs: &[JobRef]) -> Vec<usize> {
 impl ClusterStore {
     /// The shard that holds this job; shard 0 if there is no such job.
     async fn shard_with(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
-        let (map, jobs) = (self.read_map().await?, std::slice::from_ref(job));
-        for shard in searched_first(&map, jobs) {
-            if self
-                .shard(shard)
-                .locate(jobs)
-                .await?
-                .iter()
-                .any(Option::is_some)
-            {
+        let map = self.read_map().await?;
+
+        for shard in searched_first(&map, std::slice::from_ref(job)) {
+            if self.shard(shard).locate_one(job).await?.is_some() {
                 return Ok(self.shard(shard));
             }
         }
         Ok(self.home())
     }
 
-    /// The same after all outboxes were emptied, so that a job on its way is found too.
+    /// Like [`Self::shard_with`], but empties all outboxes first, so that a moving job is found
+    /// too.
     async fn shard_after_relay(&self, job: &JobRef) -> Result<&RedisStore, StoreError> {
         self.relay_all().await?;
         self.shard_with(job).await
     }
 
-    /// Applies the change in this shard to the jobs that were not found so far, and updates their verdicts.
+    /// Applies the change in this shard to the jobs that were not found so far, and updates their
+    /// verdicts.
     async fn change_in(
         &self,
         shard: usize,
         jobs: &[JobRef],
-        (change, by): (Change, &str),
+        change: Change,
+        by: &str,
         verdicts: &mut [Verdict],
     ) -> Result<(), StoreError> {
-        let left: Vec<usize> = (0..jobs.len())
-            .filter(|n| verdicts[*n] == Verdict::NotFound)
+        let indexes: Vec<usize> = (0..jobs.len())
+            .filter(|index| verdicts[*index] == Verdict::NotFound)
             .collect();
-        let some: Vec<JobRef> = left.iter().map(|n| jobs[*n].clone()).collect();
-        if !some.is_empty() {
-            let answers = self.shard(shard).change(&some, change, by).await?;
-            left.into_iter()
-                .zip(answers)
-                .for_each(|(n, verdict)| verdicts[n] = verdict);
+        if indexes.is_empty() {
+            return Ok(());
+        }
+
+        let not_found: Vec<JobRef> = indexes.iter().map(|index| jobs[*index].clone()).collect();
+        let answers = self.shard(shard).change(&not_found, change, by).await?;
+        for (index, verdict) in indexes.into_iter().zip(answers) {
+            verdicts[index] = verdict;
         }
         Ok(())
     }
@@ -79,10 +79,12 @@ impl FindJobs for ClusterStore {
             self.relay_all().await?;
             found = self.in_all(|shard| shard.find(queue, id)).await?.concat();
         }
-        // A job that is moving between shards may be found in both. For a lasting name, the first shard counts.
+
+        // A job that is moving between shards may be found in both. For a lasting name, the first
+        // shard counts.
         found.sort_by(|a, b| a.job.queue.cmp(&b.job.queue));
         found.dedup_by(|a, b| {
-            a.job == b.job || a.job.queue == b.job.queue && lasting_record(id).is_some()
+            a.job == b.job || (a.job.queue == b.job.queue && lasting_record(id).is_some())
         });
         Ok(found)
     }
@@ -106,8 +108,8 @@ impl FindJobs for ClusterStore {
 
 #[async_trait]
 impl ChangeJobs for ClusterStore {
-    /// Searches in the order in which a job can move, so that none is missed: from an outbox into its shard, then through
-    /// that shard's outbox into shard 0.
+    /// Searches in the order in which a job can move, so that none is missed: from an outbox into
+    /// its shard, then through that shard's outbox into shard 0.
     async fn change(
         &self,
         jobs: &[JobRef],
@@ -115,30 +117,34 @@ impl ChangeJobs for ClusterStore {
         by: &str,
     ) -> Result<Vec<Verdict>, StoreError> {
         let mut verdicts = vec![Verdict::NotFound; jobs.len()];
-        let mut relayed = self.relay_all().await;
+        let mut relay_result = self.relay_all().await;
         if self.map().is_single() {
-            relayed?;
+            relay_result?;
             return self.home().change(jobs, change, by).await;
         }
-        let changed: Result<(), StoreError> = async {
+
+        let change_result: Result<(), StoreError> = async {
             for shard in searched_first(&self.map(), jobs) {
-                self.change_in(shard, jobs, (change, by), &mut verdicts)
+                self.change_in(shard, jobs, change, by, &mut verdicts)
                     .await?;
             }
-            if relayed.is_ok() && verdicts.contains(&Verdict::NotFound) {
-                relayed = self.relay_all().await;
+
+            if relay_result.is_ok() && verdicts.contains(&Verdict::NotFound) {
+                relay_result = self.relay_all().await;
             }
-            self.change_in(HOME, jobs, (change, by), &mut verdicts)
+            self.change_in(HOME, jobs, change, by, &mut verdicts)
                 .await?;
+
             // A job that was not found may be in an outbox.
             if verdicts.contains(&Verdict::NotFound) {
-                relayed
+                relay_result
             } else {
                 Ok(())
             }
         }
         .await;
-        match changed {
+
+        match change_result {
             Ok(()) => Ok(verdicts),
             Err(error) if verdicts.iter().all(|verdict| *verdict == Verdict::NotFound) => {
                 Err(error)
@@ -153,10 +159,8 @@ impl ChangeJobs for ClusterStore {
     async fn amend(&self, job: &JobRef, edit: &Amendment, by: &str) -> Result<Verdict, StoreError> {
         match self.shard_with(job).await?.amend(job, edit, by).await? {
             Verdict::NotFound => {
-                self.shard_after_relay(job)
-                    .await?
-                    .amend(job, edit, by)
-                    .await
+                let shard = self.shard_after_relay(job).await?;
+                shard.amend(job, edit, by).await
             }
             verdict => Ok(verdict),
         }
@@ -183,8 +187,9 @@ impl JobIds for ClusterStore {
 
     async fn free_ids(&self, ids: &[JobRef]) -> Result<Vec<bool>, StoreError> {
         let freed = self.in_all(|shard| shard.free_ids(ids)).await?;
+
         Ok((0..ids.len())
-            .map(|n| freed.iter().any(|in_shard| in_shard[n]))
+            .map(|index| freed.iter().any(|in_shard| in_shard[index]))
             .collect())
     }
 }
@@ -193,7 +198,9 @@ impl JobIds for ClusterStore {
 impl JobLogs for ClusterStore {
     async fn write_logs(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError> {
         check_logs(logs)?;
-        let write = |shard, some: Vec<_>| async move { self.shard(shard).write_logs(&some).await };
+
+        let write =
+            |shard, group: Vec<_>| async move { self.shard(shard).write_logs(&group).await };
         by_shard(in_shards(logs, |log| &mut log.lease), write).await
     }
 
@@ -206,8 +213,9 @@ impl JobLogs for ClusterStore {
 impl Journals for ClusterStore {
     async fn write_journals(&self, journals: &[JournalWrite]) -> Result<Vec<Settled>, StoreError> {
         check_journals(journals)?;
+
         let write =
-            |shard, some: Vec<_>| async move { self.shard(shard).write_journals(&some).await };
+            |shard, group: Vec<_>| async move { self.shard(shard).write_journals(&group).await };
         by_shard(in_shards(journals, |journal| &mut journal.lease), write).await
     }
 

@@ -1,8 +1,9 @@
-//! The shard map of a namespace: which shard a new job goes to, and which shards may hold an older one. Does no IO.
+//! The shard map of a namespace: which shard a new job goes to, and which shards may hold an older
+//! one. Does no IO.
 //!
-//! The map is a set of facts, each with the version at which it was last set: `shards 4`, `buckets 2 orders`, `used 3`,
-//! `overfull 0`, `room 0`. Each shard stores a copy. No fact is ever removed, so any two copies can be merged. Of two
-//! values for one setting, the newer one applies.
+//! The map is a set of facts, each with the version at which it was last set: `shards 4`,
+//! `buckets 2 orders`, `used 3`, `overfull 0`, `room 0`. Each shard stores a copy. No fact is ever
+//! removed, so any two copies can be merged. Of two values for one setting, the newer one applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ pub(super) struct Map {
     buckets: BTreeMap<Name, Numbers>,
     /// The shards other than shard 0 that have ever had jobs.
     used: BTreeSet<usize>,
-    /// The shards in which every enqueue needs room (room.rs), each with the version of that fact.
+    /// The shards in which every enqueue needs room (capacity.rs), each with the version of that
+    /// fact.
     pub(super) overfull: BTreeMap<usize, u64>,
 }
 
@@ -43,41 +45,52 @@ impl Numbers {
 impl Map {
     /// Builds the map from its facts. Invalid facts are ignored.
     pub(super) fn of(facts: Facts) -> Self {
-        let mut stated: Vec<(u64, &str)> = facts
+        let mut oldest_first: Vec<(u64, &str)> = facts
             .iter()
             .map(|(fact, version)| (*version, &**fact))
             .collect();
-        stated.sort_unstable();
+        oldest_first.sort_unstable();
+
         let mut map = Self::default();
-        for (version, fact) in stated {
+        for (version, fact) in oldest_first {
             map.version = version;
-            let mut words = fact.split(' ');
-            match (
-                words.next(),
-                words.next().map(str::parse),
-                words.next().map(Name::new),
-            ) {
-                (Some("shards"), Some(Ok(n @ 1..=SHARDS_MAX)), None) => map.shards.0.push(n),
-                (Some("buckets"), Some(Ok(n @ 1..=SHARDS_MAX)), Some(Ok(queue))) => {
-                    map.buckets.entry(queue).or_default().0.push(n);
-                }
-                (Some("used"), Some(Ok(shard @ 1..SHARDS_MAX)), None) => _ = map.used.insert(shard),
-                (Some("overfull"), Some(Ok(shard @ 0..SHARDS_MAX)), None) => {
-                    _ = map.overfull.insert(shard, version)
-                }
-                (Some("room"), Some(Ok(shard)), None) => _ = map.overfull.remove(&shard),
-                _ => {}
-            }
+            map.apply_fact(fact, version);
         }
         Self { facts, ..map }
+    }
+
+    fn apply_fact(&mut self, fact: &str, version: u64) {
+        let mut words = fact.split(' ');
+        let name = words.next().unwrap_or_default();
+        let Some(Ok(number)) = words.next().map(str::parse::<usize>) else {
+            return;
+        };
+        let queue = words.next().map(Name::new);
+
+        match (name, number, queue) {
+            ("shards", count @ 1..=SHARDS_MAX, None) => self.shards.0.push(count),
+            ("buckets", count @ 1..=SHARDS_MAX, Some(Ok(queue))) => {
+                self.buckets.entry(queue).or_default().0.push(count);
+            }
+            ("used", shard @ 1..SHARDS_MAX, None) => {
+                self.used.insert(shard);
+            }
+            ("overfull", shard @ 0..SHARDS_MAX, None) => {
+                self.overfull.insert(shard, version);
+            }
+            ("room", shard, None) => {
+                self.overfull.remove(&shard);
+            }
+            _ => {}
+        }
     }
 
     /// Merges this map with the facts of another copy.
     pub(super) fn with(&self, others: &Facts) -> Self {
         let mut facts = self.facts.clone();
         for (fact, version) in others {
-            let known = facts.entry(fact.clone()).or_default();
-            *known = (*known).max(*version);
+            let newest_version = facts.entry(fact.clone()).or_default();
+            *newest_version = (*newest_version).max(*version);
         }
         Self::of(facts)
     }
@@ -100,7 +113,7 @@ impl Map {
         let all = self
             .buckets
             .iter()
-            .map(|(queue, numbers)| (queue.clone(), numbers.now().min(self.shards())));
+            .map(|(queue, history)| (queue.clone(), history.now().min(self.shards())));
         all.filter(|(_, buckets)| *buckets > 1).collect()
     }
 
@@ -109,7 +122,7 @@ impl Map {
         [HOME].into_iter().chain(self.others()).collect()
     }
 
-    /// Like `used`, without shard 0.
+    /// Like [`Self::used`], without shard 0.
     pub(super) fn others(&self) -> Vec<usize> {
         self.used.iter().copied().collect()
     }
@@ -123,38 +136,53 @@ impl Map {
         self.used.is_empty()
     }
 
-    /// The shard of a new job. The hash of its id selects its bucket; without an id, the random number `chance` does.
-    pub(super) fn place(&self, queue: &Name, id: Option<&JobId>, chance: u64) -> usize {
-        let within = id.map_or(chance, |id| hash(id.as_str().as_bytes()));
-        shard_of(queue, within, self.shards(), self.buckets_of(queue))
+    /// The shard of a new job. The hash of its id selects its bucket; without an id, `random` does.
+    pub(super) fn place(&self, queue: &Name, id: Option<&JobId>, random: u64) -> usize {
+        let job_hash = match id {
+            Some(id) => hash(id.as_str().as_bytes()),
+            None => random,
+        };
+        shard_of(queue, job_hash, self.shards(), self.buckets_of(queue))
     }
 
-    /// The shards in which this map or an earlier one may have placed a job with this id. Shard 0 is among them.
+    /// The shards in which this map or an earlier one may have placed a job with this id. Shard 0
+    /// is among them.
     pub(super) fn places(&self, queue: &Name, id: &JobId) -> Vec<usize> {
-        let (within, one) = (hash(id.as_str().as_bytes()), Numbers::default());
-        let buckets = self.buckets.get(queue).unwrap_or(&one);
+        let job_hash = hash(id.as_str().as_bytes());
+        let never_set = Numbers::default();
+        let bucket_history = self.buckets.get(queue).unwrap_or(&never_set);
+
         let all = self.shards.ever().flat_map(|shards| {
-            buckets
+            bucket_history
                 .ever()
-                .map(move |n| shard_of(queue, within, shards, n))
+                .map(move |buckets| shard_of(queue, job_hash, shards, buckets))
         });
-        all.filter(|shard| self.is_used(*shard))
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect()
+        let used: BTreeSet<usize> = all.filter(|shard| self.is_used(*shard)).collect();
+        used.into_iter().collect()
     }
 }
 
-fn shard_of(queue: &Name, within: u64, shards: usize, buckets: usize) -> usize {
-    let first = hash(queue.as_str().as_bytes()) % shards as u64;
-    (first + within % buckets.min(shards) as u64) as usize % shards
+/// A queue's buckets lie in consecutive shards, from the shard that the queue's name hashes to.
+fn shard_of(queue: &Name, job_hash: u64, shards: usize, buckets: usize) -> usize {
+    let first_shard = hash(queue.as_str().as_bytes()) % shards as u64;
+    let bucket = job_hash % buckets.min(shards) as u64;
+
+    (first_shard + bucket) as usize % shards
 }
 
-/// FNV-1a, mixed once more so that its low bits depend on all others. Changing this function changes the data layout.
+/// FNV-1a, mixed once more so that its low bits depend on all others. Changing this function
+/// changes the data layout.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, step);
-    (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x100_0000_01b3;
+    const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+
+    let mut state = FNV_OFFSET_BASIS;
+    for &byte in bytes {
+        state = (state ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+    }
+
+    (state ^ (state >> 32)).wrapping_mul(GOLDEN_RATIO) >> 32
 }
 
 #[cfg(test)]
@@ -178,10 +206,13 @@ mod tests {
 
     #[test]
     fn ids_are_spread_evenly_and_as_in_every_other_version() {
-        let (map, (queue, ids)) = (map(&["shards 4", "buckets 4 orders"]), orders());
+        let map = map(&["shards 4", "buckets 4 orders"]);
+        let (queue, ids) = orders();
+
         let mut jobs = [0; 4];
-        ids.iter()
-            .for_each(|id| jobs[map.place(&queue, Some(id), 0)] += 1);
+        for id in &ids {
+            jobs[map.place(&queue, Some(id), 0)] += 1;
+        }
         assert_eq!(jobs, [978, 989, 1036, 997]);
     }
 
@@ -197,16 +228,14 @@ mod tests {
             "buckets 4 orders",
             "shards 2",
         ];
-        let (last, (queue, ids)) = (map(&facts), orders());
+        let last = map(&facts);
+        let (queue, ids) = orders();
+
         for earlier in (0..=facts.len()).map(|n| map(&facts[..n])) {
-            assert!(
-                ids.iter()
-                    .all(|id| last.places(&queue, id).contains(&earlier.place(
-                        &queue,
-                        Some(id),
-                        0
-                    )))
-            );
+            for id in &ids {
+                let earlier_shard = earlier.place(&queue, Some(id), 0);
+                assert!(last.places(&queue, id).contains(&earlier_shard));
+            }
         }
     }
 

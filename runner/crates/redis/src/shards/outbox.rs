@@ -1,7 +1,9 @@
-//! Relays the outbox of a shard (lua/includes/outbox.lua): reads its first entries, delivers them to their shards, and then
-//! removes them. Any number of programs may relay at once, and may crash at any point.
+//! Relays the outbox of a shard (lua/includes/outbox.lua): reads its first entries, delivers them
+//! to their shards, and then removes them. Any number of programs may relay at once, and may crash
+//! at any point.
 //!
-//! The program that writes to an outbox relays it at once. Each heartbeat relays the entries that other programs have left behind.
+//! The program that writes to an outbox relays it at once. Each heartbeat relays the entries that
+//! other programs have left behind.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,13 +13,13 @@ use hourhand_core::clock::monotonic;
 use hourhand_core::job::Job;
 use hourhand_core::throttled::Throttled;
 use hourhand_core::troubles::Trouble;
-use hourhand_store::checks::random_text;
 use hourhand_store::work::skipped_children;
 use hourhand_store::{BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Lane, StoreError};
 use parking_lot::Mutex;
 
 use super::placing::{Guard, Relayed, TRIES, Wish};
 use super::{ClusterStore, HOME, SHARDS_MAX, grouped};
+use crate::connection::replicas::EnqueueSize;
 use crate::connection::{OnceCall, Repeat};
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::record::{lane_in, read_record_with};
@@ -31,12 +33,19 @@ static SAID: Mutex<Throttled> = Mutex::new(Throttled::new());
 #[derive(Clone, Copy)]
 enum Way {
     Open,
-    /// Too few replicas have the entries up to this number, so they stay in the outbox. Later entries stay too, and are
-    /// delivered without waiting for replicas.
+    /// Too few replicas have the entries up to this number, so they stay in the outbox. Later
+    /// entries stay too, and are delivered without waiting for replicas.
     Unreplicated(u64),
     Closed,
 }
 
+// The letters of lua/includes/outbox.lua. A job with any other letter moves without its id.
+const NEW_JOB: char = 'n';
+/// A new job that may take its id from a finished job.
+const NEW_JOB_TAKING_ID: char = 'c';
+const JOB_MOVING_WITH_ID: char = 'm';
+
+/// A job on its way to another shard.
 struct Entry {
     text: Bytes,
     number: u64,
@@ -47,17 +56,19 @@ struct Entry {
 }
 
 impl Entry {
+    /// Parses `number shard letter length\n`, then `length` bytes for arrive.lua, then the record.
     fn read(text: Bytes) -> Option<Self> {
-        let end = text.iter().position(|byte| *byte == b'\n')?;
-        let mut words = std::str::from_utf8(&text[..end]).ok()?.split(' ');
+        let header_end = text.iter().position(|byte| *byte == b'\n')?;
+        let mut words = std::str::from_utf8(&text[..header_end]).ok()?.split(' ');
         let number = words.next()?.parse().ok()?;
-        let shard = words
-            .next()?
-            .parse()
-            .ok()
-            .filter(|shard| *shard < SHARDS_MAX)?;
+        let shard = words.next()?.parse().ok()?;
+        if shard >= SHARDS_MAX {
+            return None;
+        }
         let letter = words.next()?.parse::<char>().ok()?.to_ascii_lowercase();
-        let record = text[end + 1..].get(words.next()?.parse().ok()?..)?;
+        let skipped_bytes: usize = words.next()?.parse().ok()?;
+
+        let record = text[header_end + 1..].get(skipped_bytes..)?;
         let (job, _) = read_record_with(0, record, |name| name.parse().ok(), |_| Bytes::new())?;
         Some(Self {
             number,
@@ -73,14 +84,16 @@ impl Entry {
         self.job.key().is_some() || self.job.batch().is_some()
     }
 
-    /// The input for choosing the entry's shard. An existing job that moves goes to shard 0, and needs no check of its id.
+    /// The input for choosing the entry's shard. An existing job that moves goes to shard 0, and
+    /// needs no check of its id.
     fn wish(&self, from: usize) -> Wish<'_> {
-        let is_new = matches!(self.letter, 'n' | 'c');
+        let is_new = matches!(self.letter, NEW_JOB | NEW_JOB_TAKING_ID);
+
         Wish {
             queue: &self.job.queue,
-            id: Some(&self.job.id).filter(|_| is_new),
+            id: is_new.then_some(&self.job.id),
             has_gate: self.has_gate() || !is_new,
-            takes_id: self.letter == 'c',
+            takes_id: self.letter == NEW_JOB_TAKING_ID,
             relayed: Some(Relayed {
                 from,
                 to: self.shard,
@@ -91,26 +104,29 @@ impl Entry {
 }
 
 impl ClusterStore {
-    /// Relays the entries that a shard's outbox has now. If delivery to one shard fails, it still delivers to the others.
+    /// Relays the entries that a shard's outbox has now. If delivery to one shard fails, it still
+    /// delivers to the others.
     pub(super) async fn relay(&self, shard: usize) -> Result<(), StoreError> {
-        let mut left = BTreeSet::from([shard]);
+        let mut pending = BTreeSet::from([shard]);
+
         for _ in 0..TRIES {
-            let Some(from) = left.pop_first() else { break };
-            let relayed = self.relay_one(from).await;
-            self.0.shards[from]
-                .is_stuck
-                .store(relayed.is_err(), Relaxed);
-            left.extend(relayed?);
+            let Some(from) = pending.pop_first() else {
+                break;
+            };
+            let result = self.relay_one(from).await;
+            self.0.shards[from].is_stuck.store(result.is_err(), Relaxed);
+            pending.extend(result?);
         }
-        if left.is_empty() {
+
+        if pending.is_empty() {
             Ok(())
         } else {
             Err(self.always_refused())
         }
     }
 
-    /// Like `relay`, for a caller whose own work is done: errors are only logged. If the last relay failed, this one runs
-    /// in the background.
+    /// Like [`Self::relay`], for a caller whose own work is done: errors are only logged. If the
+    /// last relay failed, this one runs in the background.
     pub(super) async fn try_relay(&self, shard: usize) {
         if self.0.shards[shard].is_stuck.load(Relaxed) {
             self.relay_soon(shard)
@@ -146,40 +162,50 @@ impl ClusterStore {
 
     /// Relays one outbox. Returns the target shards that forwarded entries into their own outboxes.
     async fn relay_one(&self, from: usize) -> Result<Vec<usize>, StoreError> {
-        let _alone = self.0.shards[from].relaying.lock().await;
+        let _relay_guard = self.0.shards[from].relaying.lock().await;
         let (newest, mut entries) = self.read_outbox(from, 0, &[]).await?;
-        let (mut ways, mut passed_on, mut failed) = ([Way::Open; SHARDS_MAX], Vec::new(), None);
+
+        let mut targets = [Way::Open; SHARDS_MAX];
+        let mut forwarding_shards = Vec::new();
+        let mut first_error = None;
         while entries.first().is_some_and(|first| first.number <= newest) {
             let mut arrived = Vec::new();
-            for (to, some) in grouped(entries.iter().map(|entry| (entry.shard, entry))) {
-                let after = match ways[to] {
+            for (to, group) in grouped(entries.iter().map(|entry| (entry.shard, entry))) {
+                let unreplicated_up_to = match targets[to] {
                     Way::Open => None,
                     Way::Unreplicated(number) => Some(number),
                     Way::Closed => continue,
                 };
-                let (delivered, ()) =
-                    tokio::join!(self.deliver(from, to, after, &some), self.note_if_full(to));
+
+                let (delivered, ()) = tokio::join!(
+                    self.deliver(from, to, unreplicated_up_to, &group),
+                    self.note_if_full(to)
+                );
                 match &delivered {
-                    Ok(passes_on) if after.is_none() => {
-                        passed_on.extend(*passes_on);
-                        arrived.extend(some);
+                    Ok(forwarding_shard) if unreplicated_up_to.is_none() => {
+                        forwarding_shards.extend(*forwarding_shard);
+                        arrived.extend(group);
                     }
                     Ok(_) | Err(StoreError::Unreplicated(_)) => {
-                        ways[to] = Way::Unreplicated(some[some.len() - 1].number)
+                        targets[to] = Way::Unreplicated(group[group.len() - 1].number)
                     }
-                    Err(_) => ways[to] = Way::Closed,
+                    Err(_) => targets[to] = Way::Closed,
                 }
-                failed = failed.or(delivered.err());
+                first_error = first_error.or(delivered.err());
             }
-            (_, entries) = self
-                .read_outbox(from, entries[entries.len() - 1].number, &arrived)
-                .await?;
+
+            let last_read = entries[entries.len() - 1].number;
+            (_, entries) = self.read_outbox(from, last_read, &arrived).await?;
         }
-        failed.map_or(Ok(passed_on), Err)
+
+        match first_error {
+            Some(error) => Err(error),
+            None => Ok(forwarding_shards),
+        }
     }
 
-    /// Removes the entries that have `arrived`. Returns the number of the newest entry, and the first entries with a number
-    /// above `after`.
+    /// Removes the entries that have `arrived`. Returns the number of the newest entry, and the
+    /// first entries with a number above `after`.
     async fn read_outbox(
         &self,
         shard: usize,
@@ -188,32 +214,29 @@ impl ClusterStore {
     ) -> Result<(u64, Vec<Entry>), StoreError> {
         let store = self.shard(shard);
         let [_, keys @ ..] = store.keys.of_shards();
+
         let mut args = vec![
             BATCH_MAX.to_string(),
             BATCH_PAYLOAD_BYTES_MAX.to_string(),
             after.to_string(),
         ];
-        for Entry {
-            number,
-            letter,
-            job,
-            ..
-        } in arrived
-        {
-            let moved = if *letter == 'm' {
-                format!("{}/{}", job.queue, job.id)
+        for entry in arrived {
+            let moved_id = if entry.letter == JOB_MOVING_WITH_ID {
+                format!("{}/{}", entry.job.queue, entry.job.id)
             } else {
                 String::new()
             };
-            args.extend([number.to_string(), moved]);
+            args.extend([entry.number.to_string(), moved_id]);
         }
-        let mut reply = Items::of(
-            store
-                .connection
-                .script(&store.scripts.read_outbox, &keys, &args, Repeat::Once)
-                .await?,
-        )?;
-        let (newest, mut entries) = (reply.text()?.parse().unwrap_or(u64::MAX), Vec::new());
+
+        let reply = store
+            .connection
+            .script(&store.scripts.read_outbox, &keys, &args, Repeat::Once)
+            .await?;
+        let mut reply = Items::of(reply)?;
+
+        let newest = reply.next_optional_number()?.unwrap_or(u64::MAX);
+        let mut entries = Vec::new();
         while !reply.is_empty() {
             let damaged = || unexpected(&format!("an entry of {} is no job", keys[0]));
             entries.push(Entry::read(reply.bytes()?).ok_or_else(damaged)?);
@@ -221,49 +244,58 @@ impl ClusterStore {
         Ok((newest, entries))
     }
 
-    /// Delivers entries to shard `to`. Only that shard can detect a duplicate delivery, so an entry goes there even if it
-    /// now belongs in another shard. `to` then forwards it through its own outbox, and this function returns `to`. `after`
-    /// is the number in [`Way::Unreplicated`].
+    /// Delivers entries to shard `to`. Only that shard can detect a duplicate delivery, so an entry
+    /// goes there even if it now belongs in another shard. `to` then forwards it through its own
+    /// outbox, and this function returns `to`. `unreplicated_up_to` is the number in
+    /// [`Way::Unreplicated`].
     async fn deliver(
         &self,
         from: usize,
         to: usize,
-        after: Option<u64>,
+        unreplicated_up_to: Option<u64>,
         entries: &[&Entry],
     ) -> Result<Option<usize>, StoreError> {
         let store = self.shard(to);
         if entries.iter().any(|entry| entry.has_gate()) {
             store.need_gates().await?;
         }
+
         let lanes = Lanes::of(entries.iter().map(|entry| entry.lane.clone()));
         let [_, outbox, _] = store.keys.of_shards();
-        let keys = [store.lane_keys(&lanes).await, vec![outbox, String::new()]].concat();
+        let keys = [store.lane_keys(&lanes), vec![outbox, String::new()]].concat();
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let wishes: Vec<Wish<'_>> = entries.iter().map(|entry| entry.wish(from)).collect();
-        for tries in 0..TRIES {
-            // A job may be sent to shard 0 because its own shard rejected it, and must not be sent back.
-            let (places, version) = self.place(&wishes, tries > 0 || to == HOME).await?;
-            let (mut guard, mut passes_on) = (Guard::of(version), false);
+        let requests: Vec<Wish<'_>> = entries.iter().map(|entry| entry.wish(from)).collect();
+
+        for attempt in 0..TRIES {
+            // A job may be sent to shard 0 because its own shard rejected it, and must not be sent
+            // back.
+            let asks_own_shard = attempt > 0 || to == HOME;
+            let (placements, version) = self.place(&requests, asks_own_shard).await?;
+
+            let mut guard = Guard::of(version);
+            let mut forwards = false;
             let mut args: Vec<Vec<u8>> = vec![
                 ONCE_SECONDS.into(),
                 from.to_string().into(),
-                after.unwrap_or(0).to_string().into(),
+                unreplicated_up_to.unwrap_or(0).to_string().into(),
             ];
             push_lanes(&mut args, &lanes);
-            for (entry, place) in entries.iter().zip(places) {
-                let fate = match place.shard() {
+            for (entry, placement) in entries.iter().zip(placements) {
+                let destination = match placement.shard() {
                     Some(shard) if shard == to => {
-                        guard.add(entry.wish(from), place);
+                        guard.add(entry.wish(from), placement);
                         String::new()
                     }
                     Some(shard) => {
-                        passes_on = true;
+                        forwards = true;
                         shard.to_string()
                     }
+                    // A job in another shard has the id.
                     None => "-".to_owned(),
                 };
-                args.extend([entry.text.to_vec(), fate.into()]);
+                args.extend([entry.text.to_vec(), destination.into()]);
             }
+
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let call = OnceCall {
                 script: &store.scripts.arrive,
@@ -271,21 +303,24 @@ impl ClusterStore {
                 once_at: keys.len() - 1,
                 args: &args,
             };
-            let mut once = store.keys.once(&random_text(20)?);
+
+            let mut reply_key = store.keys.random_reply_key()?;
             let mut guarded = self.guarded(to, guard);
-            guarded.replicas.take_if(|_| after.is_some());
-            let answer = guarded.run_enqueue(call, &mut once, false).await;
-            if let Some(skipped) = self
-                .unless_refused(to, version, answer)
-                .await?
-                .map(text)
-                .transpose()?
-            {
-                if !skipped.is_empty() {
-                    skipped_children::log_arrived(&skipped.lines().collect::<Vec<_>>());
-                }
-                return Ok(passes_on.then_some(to));
+            if unreplicated_up_to.is_some() {
+                guarded.replicas = None;
             }
+            let result = guarded
+                .run_enqueue(call, &mut reply_key, EnqueueSize::Bulk)
+                .await;
+            let Some(reply) = self.unless_refused(to, version, result).await? else {
+                continue;
+            };
+
+            let skipped = text(reply)?;
+            if !skipped.is_empty() {
+                skipped_children::log_arrived(&skipped.lines().collect::<Vec<_>>());
+            }
+            return Ok(forwards.then_some(to));
         }
         Err(self.always_refused())
     }

@@ -1,4 +1,5 @@
-//! Applies the rows of an outbox table in the shards of their jobs. Each shard records the results of its rows.
+//! Applies the rows of an outbox table in the shards of their jobs. Each shard records the results
+//! of its rows.
 
 use std::collections::{HashMap, HashSet};
 
@@ -16,9 +17,11 @@ use super::{ClusterStore, HOME, each, grouped};
 impl OutboxRows for ClusterStore {
     async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
         call.check()?;
+
         let mut answers = vec![None; call.rows.len()];
-        for tries in 0..TRIES {
-            self.apply_unanswered(call, &mut answers, tries > 0).await?;
+        for attempt in 0..TRIES {
+            let is_retry = attempt > 0;
+            self.apply_unanswered(call, &mut answers, is_retry).await?;
             if answers.iter().all(Option::is_some) {
                 return Ok(answers.into_iter().flatten().collect());
             }
@@ -31,14 +34,10 @@ impl OutboxRows for ClusterStore {
         database: &Name,
         rows: &[RowId],
     ) -> Result<HashMap<RowId, RowResult>, StoreError> {
-        let mut results = HashMap::new();
-        for of_shard in self
+        let per_shard = self
             .in_all(|shard| shard.row_results(database, rows))
-            .await?
-        {
-            results.extend(of_shard);
-        }
-        Ok(results)
+            .await?;
+        Ok(per_shard.into_iter().flatten().collect())
     }
 
     async fn forget_row_results(
@@ -58,48 +57,59 @@ impl ClusterStore {
         &self,
         call: &RowCall,
         answers: &mut [Option<RowReply>],
-        again: bool,
+        is_retry: bool,
     ) -> Result<(), StoreError> {
-        let rest: Vec<usize> = (0..answers.len())
-            .filter(|n| answers[*n].is_none())
+        let unanswered: Vec<usize> = (0..answers.len())
+            .filter(|index| answers[*index].is_none())
             .collect();
-        let actions: Vec<&RowAction> = rest.iter().map(|n| &call.rows[*n].action).collect();
+        let actions: Vec<&RowAction> = unanswered
+            .iter()
+            .map(|index| &call.rows[*index].action)
+            .collect();
 
-        let mut stored = self.locate_targets(&actions).await?.into_iter();
+        let mut stored_placements = self.locate_targets(&actions).await?.into_iter();
         let new_jobs: Vec<Wish<'_>> = actions
             .iter()
             .filter(|action| matches!(action, RowAction::Enqueue(..)))
             .map(|action| wish_of(action))
             .collect();
-        let (new_places, version) = self.place(&new_jobs, again).await?;
-        let mut new_places = new_places.into_iter();
+        let (new_placements, version) = self.place(&new_jobs, is_retry).await?;
+        let mut new_placements = new_placements.into_iter();
 
         let mut placed = Vec::new();
-        let mut last_places = HashMap::new();
+        let mut last_placements = HashMap::new();
         let mut postponed = HashSet::new();
-        for (n, action) in rest.into_iter().zip(actions) {
+        for (index, action) in unanswered.into_iter().zip(actions) {
             let job = action.place();
-            let earlier = last_places.get(&job).copied();
-            let place = match action {
-                RowAction::Enqueue(..) => new_places.next(),
-                _ => earlier.or(stored.next()),
+            let earlier = last_placements.get(&job).copied();
+            let placement = match action {
+                RowAction::Enqueue(..) => new_placements.next(),
+                _ => {
+                    // Always advance: each cancel and reschedule has an item.
+                    let stored = stored_placements.next();
+                    earlier.or(stored)
+                }
             };
 
-            match (place, action) {
+            match (placement, action) {
                 _ if postponed.contains(&job) => {}
                 (Some(Place::Behind(shard)), _) => return self.relay(shard).await,
-                (Some(place @ (Place::In(shard) | Place::Beside(shard))), _) => {
-                    last_places.insert(job, place);
-                    placed.push((shard, (n, place)));
+                (Some(placement @ (Place::In(shard) | Place::Beside(shard))), _) => {
+                    last_placements.insert(job, placement);
+                    placed.push((shard, (index, placement)));
                 }
                 // The earlier row may free the id.
-                _ if earlier.is_some() => _ = postponed.insert(job),
+                _ if earlier.is_some() => {
+                    postponed.insert(job);
+                }
                 (Some(Place::Taken(state, due_ms)), RowAction::Enqueue(new_job, _)) => {
                     let Some(id) = &new_job.id else { continue };
-                    answers[n] = Some(match self.is_kept(new_job, id).await? {
-                        true => RowReply::Result(RowResult::Kept),
-                        false => RowReply::Conflict(state, due_ms),
-                    });
+                    let reply = if self.is_kept(new_job, id).await? {
+                        RowReply::Result(RowResult::Kept)
+                    } else {
+                        RowReply::Conflict(state, due_ms)
+                    };
+                    answers[index] = Some(reply);
                 }
                 _ => {}
             }
@@ -111,14 +121,15 @@ impl ClusterStore {
         })
         .await?;
         for (rows, shard_answers) in groups.values().zip(applied) {
-            for ((n, _), answer) in rows.iter().zip(shard_answers.unwrap_or_default()) {
-                answers[*n] = Some(answer);
+            for ((index, _), answer) in rows.iter().zip(shard_answers.unwrap_or_default()) {
+                answers[*index] = Some(answer);
             }
         }
         Ok(())
     }
 
-    /// The place of the stored job of each cancel and reschedule. Searches in the order in which a job can move.
+    /// The shard of the stored job of each cancel and reschedule. Searches in the order in which a
+    /// job can move.
     async fn locate_targets(&self, actions: &[&RowAction]) -> Result<Vec<Place>, StoreError> {
         let mut jobs: Vec<JobRef> = Vec::new();
         for action in actions {
@@ -126,25 +137,25 @@ impl ClusterStore {
                 jobs.push(target.job.clone());
             }
         }
-        let mut places = vec![Place::In(HOME); jobs.len()];
+        let mut placements = vec![Place::In(HOME); jobs.len()];
         if jobs.is_empty() {
-            return Ok(places);
+            return Ok(placements);
         }
 
         self.relay_all().await?;
-        // For a name that several shards know, the first counts.
+        // If several shards have a job with this name, the first shard counts.
         for shard in searched_first(&self.map(), &jobs).into_iter().rev() {
             let found = self.shard(shard).locate(&jobs).await?;
-            for (place, found) in places.iter_mut().zip(found) {
+            for (placement, found) in placements.iter_mut().zip(found) {
                 if found.is_some() {
-                    *place = Place::Beside(shard);
+                    *placement = Place::Beside(shard);
                 }
             }
         }
-        if places.contains(&Place::In(HOME)) {
+        if placements.contains(&Place::In(HOME)) {
             self.relay_all().await?;
         }
-        Ok(places)
+        Ok(placements)
     }
 
     /// `None` if a job belongs in another shard by now.
@@ -157,17 +168,17 @@ impl ClusterStore {
     ) -> Result<Option<Vec<RowReply>>, StoreError> {
         let mut guard = Guard::of(version);
         let mut commands = Vec::with_capacity(rows.len());
-        for (n, place) in rows {
-            guard.add(wish_of(&call.rows[*n].action), *place);
-            commands.push(call.rows[*n].clone());
+        for (index, placement) in rows {
+            guard.add(wish_of(&call.rows[*index].action), *placement);
+            commands.push(call.rows[*index].clone());
         }
 
-        let part = RowCall {
+        let shard_call = RowCall {
             database: call.database.clone(),
             retention: call.retention,
             rows: commands,
         };
-        let answers = self.guarded(shard, guard).apply_rows(&part).await;
+        let answers = self.guarded(shard, guard).apply_rows(&shard_call).await;
         self.unless_refused(shard, version, answers).await
     }
 }

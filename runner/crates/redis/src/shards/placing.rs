@@ -1,8 +1,8 @@
 //! Chooses the shards of new jobs, so that an id belongs to one job in all of them (rule 13).
 //!
-//! Before a job with an id is written, every other shard that may hold the id is checked (lua/shards/ask_ids.lua). Two callers
-//! with the same id may still choose different shards at the same moment. Then lua/includes/guard.lua rejects one caller,
-//! which chooses again:
+//! Before a job with an id is written, every other shard that may hold the id is checked
+//! (lua/shards/ask_ids.lua). Two callers with the same id may still choose different shards at the
+//! same moment. Then lua/includes/guard.lua rejects one caller, which chooses again:
 //!
 //! - If they have different maps: a shard gets the newer map before it is asked, and refuses older ones from then on.
 //! - If only one job must be in shard 0: its id is reserved in the shards that are asked.
@@ -22,10 +22,12 @@ use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::connection::errors::shard_changed;
 use crate::format::keys::Keys;
+use crate::format::lanes::needs_gates;
 use crate::format::record::rid_text;
 use crate::format::reply::{Items, text, unexpected};
 
-/// Most tries to choose the shards for one call. The first job of each shard changes the map, which can force another try.
+/// Most tries to choose the shards for one call. The first job of each shard changes the map, which
+/// can force another try.
 pub(super) const TRIES: usize = 2 * super::SHARDS_MAX;
 
 /// The properties of a new job that determine its shard.
@@ -35,12 +37,14 @@ pub(super) struct Wish<'a> {
     pub(super) id: Option<&'a JobId>,
     /// Whether it has a key or a batch, and so must be in shard 0.
     pub(super) has_gate: bool,
-    /// Whether the job may take over the id of a finished job. Without a gate, it does so atomically, in the finished job's shard.
+    /// Whether the job may take over the id of a finished job. Without a gate, it does so
+    /// atomically, in the finished job's shard.
     pub(super) takes_id: bool,
     pub(super) relayed: Option<Relayed>,
 }
 
-/// The entry of an outbox that holds a new job. If shard `to` has taken it before, its id stays with the job there.
+/// The entry of an outbox that holds a new job. If shard `to` has taken it before, its id stays
+/// with the job there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Relayed {
     pub(super) from: usize,
@@ -48,12 +52,38 @@ pub(super) struct Relayed {
     pub(super) number: u64,
 }
 
+impl Wish<'_> {
+    /// The job's three arguments for lua/shards/ask_ids.lua in `shard`.
+    fn id_query_arguments(&self, shard: usize, reserves_id: bool) -> [String; 3] {
+        let queue_and_id = format!("{}/{}", self.queue, self.id.map_or("", JobId::as_str));
+        let record_id = self.id.and_then(named_record).map(rid_text);
+
+        let mut flags = String::new();
+        if !self.has_gate {
+            // The job can follow earlier jobs with its id into that shard.
+            flags.push('f');
+        } else if self.takes_id {
+            flags.push('t');
+        }
+        if reserves_id {
+            flags.push('r');
+        }
+        if let Some(entry) = self.relayed
+            && entry.to == shard
+        {
+            flags += &format!(" {} {}", entry.from, entry.number);
+        }
+
+        [queue_and_id, record_id.unwrap_or_default(), flags]
+    }
+}
+
 impl<'a> From<&'a NewJob> for Wish<'a> {
     fn from(job: &'a NewJob) -> Self {
         Self {
             queue: &job.queue,
             id: job.id.as_ref(),
-            has_gate: job.key().is_some() || job.batch().is_some(),
+            has_gate: needs_gates(job),
             takes_id: matches!(
                 job.on_conflict,
                 OnConflict::Replace | OnConflict::Reschedule
@@ -70,7 +100,8 @@ pub(super) enum Place {
     In(usize),
     /// Into this shard, where an existing job holds the same id, or had it and may still run.
     Beside(usize),
-    /// Nowhere: the job must be in shard 0, but a job in another shard holds its id. The fields are that job's state and due time.
+    /// Nowhere: the job must be in shard 0, but a job in another shard holds its id. The fields are
+    /// that job's state and due time.
     Taken(State, u64),
     /// Nowhere yet: the job with its id is in the outbox of this shard.
     Behind(usize),
@@ -89,12 +120,16 @@ impl Place {
 #[derive(Debug, Clone, Copy)]
 enum Said {
     Free,
+    /// The id is reserved for a job in shard 0.
     Reserved,
+    /// The job with this id is in the shard's outbox.
     Moving,
+    /// A job with this state and due time holds the id.
     Has(State, u64),
 }
 
-/// The assumptions under which a shard was chosen. lua/includes/guard.lua checks that they still hold.
+/// The assumptions under which a shard was chosen. lua/includes/guard.lua checks that they still
+/// hold.
 #[derive(Debug)]
 pub(crate) struct Guard {
     argument: String,
@@ -117,22 +152,27 @@ impl Guard {
     }
 
     /// Adds a job that the call writes.
-    pub(super) fn add(&mut self, wish: Wish<'_>, place: Place) {
-        let Some(id) = wish.id else { return };
-        let sign = match place {
+    pub(super) fn add(&mut self, request: Wish<'_>, placement: Place) {
+        let Some(id) = request.id else { return };
+
+        // `-`: the id must not be reserved for shard 0. `+`: a job in this shard must have the id.
+        let sign = match placement {
             Place::In(1..) => '-',
             Place::Beside(_) if named_record(id).is_none() => '+',
             Place::Beside(1..) => '-',
             _ => return,
         };
+
         // Writing to a string does not fail.
-        let _ = write!(self.argument, "\n{sign}{}/{id}", wish.queue);
+        let _ = write!(self.argument, "\n{sign}{}/{id}", request.queue);
     }
 
     /// Adds a job that the call puts into the outbox.
-    pub(super) fn post(&mut self, wish: Wish<'_>, shard: usize) {
-        self.posted
-            .extend(wish.id.map(|id| ((wish.queue.clone(), id.clone()), shard)));
+    pub(super) fn post(&mut self, request: Wish<'_>, shard: usize) {
+        if let Some(id) = request.id {
+            self.posted
+                .insert((request.queue.clone(), id.clone()), shard);
+        }
     }
 
     pub(super) fn posts(&self) -> bool {
@@ -154,150 +194,118 @@ impl Guard {
 }
 
 impl ClusterStore {
-    /// Chooses the place of each job, and returns the places with the map's version. Jobs with the same id get the same
-    /// place, and so do the jobs of one queue without ids. The caller sets `again` when it retries after a rejection by the
-    /// guard.
+    /// Chooses the shard of each job, and returns the placements with the map's version. Jobs with
+    /// the same id get the same placement, and so do the jobs of one queue without ids. A retry
+    /// sets `asks_own_shard`, because the job's own shard may have rejected the id as reserved.
     pub(super) async fn place(
         &self,
-        wishes: &[Wish<'_>],
-        again: bool,
+        requests: &[Wish<'_>],
+        asks_own_shard: bool,
     ) -> Result<(Vec<Place>, u64), StoreError> {
         if self.map().version == 0 {
-            return Ok((
-                vec![Place::In(HOME); wishes.len()],
-                self.version_without_map(),
-            ));
+            let placements = vec![Place::In(HOME); requests.len()];
+            return Ok((placements, self.version_without_map()));
         }
-        let (wishes, numbers) = distinct(wishes);
-        let chance = getrandom::u64().unwrap_or(0);
-        let mut at_home: Vec<bool> = wishes.iter().map(|wish| wish.has_gate).collect();
+
+        let (requests, request_indexes) = distinct(requests);
+        let random = getrandom::u64().unwrap_or(0);
+        let mut needs_home: Vec<bool> = requests.iter().map(|request| request.has_gate).collect();
+
         loop {
             let map = self.map();
-            let shard_of = |n: usize| {
-                if at_home[n] {
+            let shard_of = |index: usize| {
+                if needs_home[index] {
                     HOME
                 } else {
-                    map.place(wishes[n].queue, wishes[n].id, chance)
+                    map.place(requests[index].queue, requests[index].id, random)
                 }
             };
-            let shards: Vec<usize> = (0..wishes.len()).map(shard_of).collect();
+            let shards: Vec<usize> = (0..requests.len()).map(shard_of).collect();
+
             if let Some(new) = shards.iter().find(|shard| !map.is_used(**shard)) {
                 self.add_fact(format!("used {new}")).await?;
                 continue;
             }
-            each(BTreeSet::from_iter(shards.clone()), |shard| {
-                self.fence(shard, &map)
-            })
-            .await?;
-            let mut questions = Vec::new();
-            for (n, wish) in wishes.iter().enumerate() {
-                let Some(id) = wish.id else { continue };
-                // An id that contains a record id may have been generated by any shard.
-                let places = if named_record(id).is_some() {
-                    map.used()
-                } else {
-                    map.places(wish.queue, id)
-                };
-                // On a retry, ask the job's own shard too: it may have rejected the id as reserved.
-                let asked = places
+            let distinct_shards = BTreeSet::from_iter(shards.clone());
+            each(distinct_shards, |shard| self.fence(shard, &map)).await?;
+
+            let queries = id_queries(&map, &requests, &shards, asks_own_shard);
+            let query_shard = |shard, indexes: Vec<usize>| {
+                let jobs = indexes
                     .into_iter()
-                    .filter(|shard| *shard != shards[n] || again && *shard != HOME);
-                questions.extend(asked.map(|shard| (shard, n)));
-            }
-            let ask = |shard, some: Vec<usize>| {
-                self.ask_ids(
-                    shard,
-                    &map,
-                    some.into_iter().map(|n| (wishes[n], at_home[n])).collect(),
-                )
+                    .map(|index| (requests[index], needs_home[index]));
+                self.ask_ids(shard, &map, jobs.collect())
             };
-            let answers = by_shard(questions.clone(), ask).await?;
-            let mut places: Vec<Place> = shards.into_iter().map(Place::In).collect();
-            let mut is_final = true;
-            for ((shard, n), said) in questions.into_iter().zip(answers) {
-                match said {
-                    Said::Free => {}
-                    Said::Reserved => is_final &= std::mem::replace(&mut at_home[n], true),
-                    Said::Moving => places[n] = Place::Behind(shard),
-                    Said::Has(state, due_ms) if wishes[n].has_gate => {
-                        places[n] = Place::Taken(state, due_ms)
+            let statuses = by_shard(queries.clone(), query_shard).await?;
+
+            let mut placements: Vec<Place> = shards.into_iter().map(Place::In).collect();
+            let mut must_choose_again = false;
+            for ((shard, index), status) in queries.into_iter().zip(statuses) {
+                match status {
+                    Said::Reserved if !needs_home[index] => {
+                        needs_home[index] = true;
+                        must_choose_again = true;
                     }
-                    Said::Has(..) => places[n] = Place::Beside(shard),
+                    Said::Free | Said::Reserved => {}
+                    Said::Moving => placements[index] = Place::Behind(shard),
+                    Said::Has(state, due_ms) if requests[index].has_gate => {
+                        placements[index] = Place::Taken(state, due_ms);
+                    }
+                    Said::Has(..) => placements[index] = Place::Beside(shard),
                 }
             }
-            if is_final {
-                return Ok((
-                    numbers.into_iter().map(|n| places[n]).collect(),
-                    map.version,
-                ));
+
+            if !must_choose_again {
+                let in_given_order = request_indexes.into_iter().map(|index| placements[index]);
+                return Ok((in_given_order.collect(), map.version));
             }
         }
     }
 
-    /// Asks a shard for the status of the jobs' ids. The flag beside each job reserves its id for shard 0.
+    /// Asks a shard for the status of the jobs' ids. The flag beside each job reserves its id for
+    /// shard 0.
     async fn ask_ids(
         &self,
         shard: usize,
         map: &Map,
-        asked: Vec<(Wish<'_>, bool)>,
+        jobs: Vec<(Wish<'_>, bool)>,
     ) -> Result<Vec<Said>, StoreError> {
         self.fence(shard, map).await?;
+
         let store = self.shard(shard);
         let [.., reserved] = store.keys.of_shards();
         let keys = [store.keys.of_jobs(), &[reserved]].concat();
-        let mut args = Vec::with_capacity(3 * asked.len());
-        for (wish, reserves) in &asked {
-            args.push(format!(
-                "{}/{}",
-                wish.queue,
-                wish.id.map_or("", JobId::as_str)
-            ));
-            args.push(
-                wish.id
-                    .and_then(named_record)
-                    .map(rid_text)
-                    .unwrap_or_default(),
-            );
-            let letter = if wish.has_gate {
-                wish.takes_id.then_some('t')
-            } else {
-                Some('f')
-            };
-            let mut how: String = [letter, reserves.then_some('r')]
-                .into_iter()
-                .flatten()
-                .collect();
-            how.extend(
-                wish.relayed
-                    .filter(|it| it.to == shard)
-                    .map(|it| format!(" {} {}", it.from, it.number)),
-            );
-            args.push(how);
+        let mut args = Vec::with_capacity(3 * jobs.len());
+        for (request, reserves_id) in &jobs {
+            args.extend(request.id_query_arguments(shard, *reserves_id));
         }
-        let mut reply = Items::of(
-            store
-                .connection
-                .script(&store.scripts.ask_ids, &keys, &args, Repeat::Once)
-                .await?,
-        )?;
-        let mut answers = Vec::with_capacity(asked.len());
-        for _ in &asked {
+
+        let reply = store
+            .connection
+            .script(&store.scripts.ask_ids, &keys, &args, Repeat::Once)
+            .await?;
+        let mut reply = Items::of(reply)?;
+
+        let mut statuses = Vec::with_capacity(jobs.len());
+        for _ in &jobs {
             let answer = reply.text()?;
             let (word, number) = answer.split_once(' ').unwrap_or((&answer, "0"));
             let number = number
                 .parse()
                 .map_err(|_| unexpected("not a whole number"))?;
-            answers.push(match word {
+
+            let status = match word {
                 "free" => Said::Free,
                 "moving" if self.arrived_from(shard).await? < number => Said::Moving,
                 "moving" | "reserved" => Said::Reserved,
-                state => Said::Has(
-                    state.parse().map_err(|_| unexpected("an unknown state"))?,
-                    number,
-                ),
-            });
+                state => {
+                    let state = state.parse().map_err(|_| unexpected("an unknown state"))?;
+                    Said::Has(state, number)
+                }
+            };
+            statuses.push(status);
         }
-        Ok(answers)
+        Ok(statuses)
     }
 
     /// The number of the last entry of this shard's outbox that has arrived in shard 0.
@@ -305,11 +313,9 @@ impl ClusterStore {
         let mut cmd = redis::cmd("HGET");
         cmd.arg(self.home().keys.global("meta"))
             .arg(format!("arrived:{shard}"));
-        Ok(
-            text(self.home().connection.command(&cmd, Repeat::Once).await?)?
-                .parse()
-                .unwrap_or(0),
-        )
+
+        let reply = self.home().connection.command(&cmd, Repeat::Once).await?;
+        Ok(text(reply)?.parse().unwrap_or(0))
     }
 
     /// The shard's store with this guard, for one call that creates jobs.
@@ -320,66 +326,98 @@ impl ClusterStore {
         }
     }
 
-    /// Checks the result of a guarded call that used this `version` of the map. `None` if the guard rejected the call: the
-    /// caller then chooses the shards again.
+    /// Checks the result of a guarded call that used this `version` of the map. `None` if the guard
+    /// rejected the call: the caller then chooses the shards again.
     pub(super) async fn unless_refused<T>(
         &self,
         shard: usize,
         version: u64,
-        answer: Result<T, StoreError>,
+        result: Result<T, StoreError>,
     ) -> Result<Option<T>, StoreError> {
-        match answer {
+        match result {
             Err(error) if error.is_caused_by(Cause::ShardChanged) => {
-                if !self
-                    .share_map(shard)
-                    .await
-                    .map_err(before_writing)?
-                    .has_version
-                {
+                let shard_copy = self.share_map(shard).await.map_err(before_writing)?;
+                if !shard_copy.has_version {
                     self.search_before_writing().await.map_err(before_writing)?;
                 }
                 Ok(None)
             }
-            // A full Redis rejects the call before the guard runs. Choose again if the map is newer: shards may have been
-            // added to make room.
+            // A full Redis rejects the call before the guard runs. Choose again if the map is
+            // newer: shards may have been added to make room.
             Err(StoreError::Full(_))
                 if self.read_map().await.is_ok_and(|map| map.version > version) =>
             {
                 Ok(None)
             }
-            answer => answer.map(Some),
+            result => result.map(Some),
         }
     }
 
     /// The error after [`TRIES`] refusals.
     pub(super) fn always_refused(&self) -> StoreError {
-        shard_changed(self.home().connection.place())
+        shard_changed(self.home().connection.label())
     }
 }
 
-/// Converts an error from before any job was written, so that the caller can be sure that no job is stored.
+/// Converts an error from before any job was written, so that the caller can be sure that no job is
+/// stored.
 pub(super) fn before_writing(error: StoreError) -> StoreError {
     match error {
-        StoreError::Unreachable(why) | StoreError::Unreplicated(why) => StoreError::NotReady(why),
+        StoreError::Unreachable(reason) | StoreError::Unreplicated(reason) => {
+            StoreError::NotReady(reason)
+        }
         error => error,
     }
 }
 
-/// Deduplicates the wishes by queue and id. Also returns, for each given wish, its index in the deduplicated list.
-fn distinct<'a>(wishes: &[Wish<'a>]) -> (Vec<Wish<'a>>, Vec<usize>) {
-    let (mut distinct, mut known) = (Vec::new(), HashMap::new());
-    let number = |wish: &Wish<'a>| {
-        let number = *known
-            .entry((wish.queue, wish.id.ok_or(wish.has_gate)))
-            .or_insert_with(|| {
-                distinct.push(*wish);
-                distinct.len() - 1
-            });
-        distinct[number].has_gate |= wish.has_gate;
-        distinct[number].takes_id |= wish.takes_id;
-        distinct[number].relayed = distinct[number].relayed.max(wish.relayed);
-        number
-    };
-    let numbers = wishes.iter().map(number).collect();
-    (distinct, numbers)
+/// The ids to check in shards that may hold them, each as a shard and an index into `requests`.
+fn id_queries(
+    map: &Map,
+    requests: &[Wish<'_>],
+    chosen_shards: &[usize],
+    asks_own_shard: bool,
+) -> Vec<(usize, usize)> {
+    let mut queries = Vec::new();
+
+    for (index, request) in requests.iter().enumerate() {
+        let Some(id) = request.id else { continue };
+        // An id that contains a record id may have been generated by any shard.
+        let candidates = if named_record(id).is_some() {
+            map.used()
+        } else {
+            map.places(request.queue, id)
+        };
+
+        for shard in candidates {
+            if shard != chosen_shards[index] || (asks_own_shard && shard != HOME) {
+                queries.push((shard, index));
+            }
+        }
+    }
+    queries
+}
+
+/// Merges the requests with the same queue and id. Also returns, for each given request, its index
+/// in the merged list.
+fn distinct<'a>(requests: &[Wish<'a>]) -> (Vec<Wish<'a>>, Vec<usize>) {
+    let mut merged = Vec::new();
+    let mut index_by_key = HashMap::new();
+    let mut indexes = Vec::with_capacity(requests.len());
+
+    for request in requests {
+        // Jobs without ids share a shard, but those with gates don't draw the others into shard 0.
+        let is_gated_without_id = request.id.is_none() && request.has_gate;
+        let key = (request.queue, request.id, is_gated_without_id);
+        let index = *index_by_key.entry(key).or_insert_with(|| {
+            merged.push(*request);
+            merged.len() - 1
+        });
+
+        let entry = &mut merged[index];
+        entry.has_gate |= request.has_gate;
+        entry.takes_id |= request.takes_id;
+        entry.relayed = entry.relayed.max(request.relayed);
+        indexes.push(index);
+    }
+    (merged, indexes)
 }

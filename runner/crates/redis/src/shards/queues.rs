@@ -24,12 +24,12 @@ impl CountJobs for ClusterStore {
             && shards.len() > 1
             && shards.iter().any(|shard| shard.counts.left_out)
         {
-            // A queue that is busy in one shard may be idle in another, which leaves it out but holds part of its totals.
-            // So count again.
+            // A queue that is busy in one shard may be idle in another, which leaves it out but
+            // holds part of its totals. So count again.
             let busy: Vec<Name> = shards
                 .iter()
                 .flat_map(|shard| &shard.counts.queues)
-                .map(|it| it.queue.clone())
+                .map(|queue| queue.queue.clone())
                 .collect();
             shards = self.in_all(|shard| shard.counts_with(which, &busy)).await?;
         }
@@ -53,7 +53,8 @@ impl CountJobs for ClusterStore {
                 .and_modify(|sum| sum.add(queue))
                 .or_insert_with(|| queue.clone());
         }
-        let sum = |of: fn(&Counts) -> u64| shards.iter().map(of).sum();
+
+        let sum = |field: fn(&Counts) -> u64| shards.iter().map(field).sum();
         let counts = Counts {
             queues: queues.into_values().collect(),
             now_ms: shards[HOME].now_ms,
@@ -76,9 +77,11 @@ impl CountJobs for ClusterStore {
 
 #[async_trait]
 impl ManageQueues for ClusterStore {
-    // Pause shard 0 before reading the map: a concurrent `set_shards` copies the paused queues from shard 0.
+    // Pause shard 0 before reading the map: a concurrent `set_shards` copies the paused queues from
+    // shard 0.
     async fn pause(&self, queue: &Name) -> Result<(), StoreError> {
         self.home().pause(queue).await?;
+
         let others = 1..self.read_map().await?.most_shards();
         each(others, |shard| self.shard(shard).pause(queue))
             .await
@@ -88,6 +91,7 @@ impl ManageQueues for ClusterStore {
 
     async fn resume(&self, queue: &Name) -> Result<(), StoreError> {
         self.home().resume(queue).await?;
+
         let others = 1..self.read_map().await?.most_shards();
         each(others, |shard| self.shard(shard).resume(queue))
             .await
@@ -95,12 +99,14 @@ impl ManageQueues for ClusterStore {
             .map_err(in_part)
     }
 
-    /// The caller passes the purge mark of shard 0. This store keeps the marks of the other shards between steps.
+    /// The caller passes the purge mark of shard 0. This store keeps the marks of the other shards
+    /// between steps.
     async fn purge_step(&self, queue: &Name, mark: Option<u64>) -> Result<Purged, StoreError> {
         let mark = match mark {
             Some(mark) => mark,
             None => self.purge_mark(queue).await?,
         };
+
         let others = self.0.purges.lock().get(queue).cloned().unwrap_or_default();
         let marks: Vec<(usize, u64)> = [(HOME, mark)].into_iter().chain(others).collect();
         let steps = each(marks.clone(), |(shard, mark)| {
@@ -112,6 +118,7 @@ impl ManageQueues for ClusterStore {
         } else {
             steps?
         };
+
         let more = steps.iter().any(|step| step.more);
         if !more {
             self.0.purges.lock().remove(queue);
@@ -125,8 +132,10 @@ impl ManageQueues for ClusterStore {
 
     async fn purge_mark(&self, queue: &Name) -> Result<u64, StoreError> {
         self.relay_all().await?;
-        let shards: Vec<usize> = self.map().used().into_iter().collect();
+
+        let shards = self.map().used();
         let marks = each(shards.clone(), |shard| self.shard(shard).purge_mark(queue)).await?;
+
         let others = shards.into_iter().zip(marks.iter().copied()).skip(1);
         self.0.purges.lock().insert(queue.clone(), others.collect());
         Ok(marks[HOME])
@@ -143,16 +152,19 @@ fn in_part(error: StoreError) -> StoreError {
 impl ClusterStore {
     /// Copies the paused queues from the other shards to a shard that is new or has lost data.
     pub(super) async fn restore_pauses(&self, shard: usize) -> Result<(), StoreError> {
-        let from = if shard == HOME {
+        let sources = if shard == HOME {
             self.map().others()
         } else {
             vec![HOME]
         };
-        // Read this shard's pauses first: a resume reaches shard 0 first, so this order doesn't undo it.
-        let own = self.paused_in(shard).await?;
-        for from in from {
-            for queue in &self.paused_in(from).await? - &own {
-                self.shard(shard).pause(&queue).await?;
+
+        // Read this shard's pauses first: a resume reaches shard 0 first, so this order doesn't
+        // undo it.
+        let already_paused = self.paused_in(shard).await?;
+        for source in sources {
+            let paused = self.paused_in(source).await?;
+            for queue in paused.difference(&already_paused) {
+                self.shard(shard).pause(queue).await?;
             }
         }
         Ok(())
@@ -172,20 +184,18 @@ impl ClusterStore {
                     }
                 }
             }
+
             // A pause or resume during the copy may have been overwritten: then copy again.
-            let copied = std::mem::replace(&mut wanted, self.paused_in(HOME).await?);
-            if copied == wanted {
+            let paused_now = self.paused_in(HOME).await?;
+            if paused_now == wanted {
                 return Ok(());
             }
+            wanted = paused_now;
         }
     }
 
     pub(super) async fn paused_in(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
-        Ok(self
-            .shard(shard)
-            .paused_queues()
-            .await?
-            .into_iter()
-            .collect())
+        let queues = self.shard(shard).paused_queues().await?;
+        Ok(queues.into_iter().collect())
     }
 }

@@ -1,13 +1,16 @@
-//! Keeps each shard near its memory limit, although it must take the jobs that other shards have accepted.
+//! Keeps each shard near its memory limit, although it must take the jobs that other shards have
+//! accepted.
 //!
-//! A full shard still takes jobs from outboxes, because stored jobs must run. It is then noted as overfull in the map, and
-//! every enqueue needs room there too, as it would without shards. Any job may lead to another one for that shard.
+//! A full shard still takes jobs from outboxes, because stored jobs must run. It is then noted as
+//! overfull in the map, and every enqueue needs room there too, as it would without shards. Any job
+//! may lead to another one for that shard.
 
 use hourhand_store::{CountJobs, StoreError};
 
 use super::ClusterStore;
 
-/// A shard counts as overfull for at least this long. Each change of the map costs all callers a retry.
+/// A shard counts as overfull for at least this long. Each change of the map costs all callers a
+/// retry.
 const OVERFULL_MS: u64 = 2_000;
 
 impl ClusterStore {
@@ -18,17 +21,21 @@ impl ClusterStore {
 
     pub(super) async fn is_full(&self, shard: usize) -> Result<bool, StoreError> {
         match self.check_room(shard).await {
+            Ok(()) => Ok(false),
             Err(StoreError::Full(_)) => Ok(true),
-            checked => checked.map(|()| false),
+            Err(error) => Err(error),
         }
     }
 
-    /// Call it with each delivery to a shard. After a failure, the next delivery tries again.
+    /// Marks a full shard as overfull in the map. Call it with each delivery to a shard. After a
+    /// failure, the next delivery tries again.
     pub(super) async fn note_if_full(&self, shard: usize) {
-        if !self.map().overfull.contains_key(&shard)
-            && self.is_full(shard).await == Ok(true)
-            && self.add_fact(format!("overfull {shard}")).await.is_ok()
-        {
+        let is_marked = self.map().overfull.contains_key(&shard);
+        if is_marked || self.is_full(shard).await != Ok(true) {
+            return;
+        }
+
+        if self.add_fact(format!("overfull {shard}")).await.is_ok() {
             tracing::warn!(
                 shard,
                 "a full shard had to take jobs: all shards refuse new jobs until it has room"
@@ -37,15 +44,14 @@ impl ClusterStore {
         }
     }
 
-    /// Notes in the background which overfull shards have room again. `now_ms` is the clock of shard 0, as in the versions
-    /// of facts. After a failure, the next heartbeat tries again.
+    /// Notes in the background which overfull shards have room again. `now_ms` is the clock of
+    /// shard 0, as in the versions of facts. After a failure, the next heartbeat tries again.
     pub(super) fn note_room(&self, now_ms: u64) {
-        for (&shard, _) in self
-            .map()
-            .overfull
-            .iter()
-            .filter(|(_, since)| **since + OVERFULL_MS <= now_ms)
-        {
+        for (&shard, &since_ms) in &self.map().overfull {
+            if now_ms < since_ms + OVERFULL_MS {
+                continue;
+            }
+
             let store = self.clone();
             tokio::spawn(async move {
                 store.check_room(shard).await?;

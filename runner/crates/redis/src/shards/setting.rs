@@ -61,9 +61,11 @@ impl ClusterStore {
                 "{shards} shards: expected 1 to {SHARDS_MAX}"
             )));
         }
+
         self.search(IfNone::StoreVersion).await?;
         // Check that each shard can be used before changing anything.
         each(0..shards, |shard| self.exchange(shard, &[])).await?;
+
         let map = self.read_map().await?;
         self.copy_pauses(shards).await?;
         if map.shards() != shards {
@@ -71,6 +73,7 @@ impl ClusterStore {
             // A queue that was paused meanwhile is not paused in the new shards yet.
             self.copy_pauses(shards).await?;
         }
+
         self.spread_map().await.map(drop)
     }
 
@@ -86,6 +89,7 @@ impl ClusterStore {
                 map.shards()
             )));
         }
+
         let fact = format!("buckets {buckets} {queue}");
         let settings = map
             .facts
@@ -96,6 +100,7 @@ impl ClusterStore {
                 "this namespace has had {SETTINGS_MAX} different settings of buckets, which is the limit: use one of them"
             )));
         }
+
         if map.buckets_of(queue) != buckets {
             self.add_fact(fact).await?;
         }
@@ -110,6 +115,7 @@ impl ClusterStore {
         let map = self.read_map().await?;
         let shown: BTreeSet<usize> = (0..map.shards()).chain(map.used()).collect();
         let items = each(shown, |shard| self.look_at(shard)).await?;
+
         Ok(Sharding {
             shards: map.shards(),
             buckets: map.buckets(),
@@ -120,10 +126,12 @@ impl ClusterStore {
     async fn look_at(&self, shard: usize) -> Result<ShardSeen, StoreError> {
         let store = self.shard(shard);
         let queues = store.counts().await?.queues;
-        let sum = |of: fn(&QueueCounts) -> u64| queues.iter().map(of).sum();
+        let sum = |field: fn(&QueueCounts) -> u64| queues.iter().map(field).sum();
+        let (_tag, slot) = TAGS[shard];
+
         Ok(ShardSeen {
             shard,
-            slot: TAGS[shard].1,
+            slot,
             node: store.connection.server().await?.info.addr().to_string(),
             waiting: sum(|queue| queue.scheduled + queue.ready + queue.blocked),
             running: sum(|queue| queue.running),
@@ -146,12 +154,14 @@ impl ClusterStore {
         Ok(copy)
     }
 
-    /// Sends the current map to all shards that have had jobs. Returns the shards whose outboxes have entries.
+    /// Sends the current map to all shards that have had jobs. Returns the shards whose outboxes
+    /// have entries.
     pub(super) async fn spread_map(&self) -> Result<Vec<usize>, StoreError> {
-        let at_home = self.share_map_at_home().await?;
+        let home_copy = self.share_map_at_home().await?;
         let others = self.map().others();
         let copies = each(others.clone(), |shard| self.share_map(shard)).await?;
-        let all = others.into_iter().zip(copies).chain([(HOME, at_home)]);
+
+        let all = others.into_iter().zip(copies).chain([(HOME, home_copy)]);
         Ok(all
             .filter(|(_, copy)| copy.outbox > 0)
             .map(|(shard, _)| shard)
@@ -168,23 +178,27 @@ impl ClusterStore {
 
     /// Merges this program's map with a shard's copy, in both directions.
     pub(super) async fn share_map(&self, shard: usize) -> Result<MapCopy, StoreError> {
-        let before = self.map();
+        let mut version = self.map().version;
         let mut copy = self.exchange(shard, &[]).await?;
-        let mut version = before.version;
-        if let Some(theirs) = &copy.facts {
+
+        if let Some(shard_facts) = &copy.facts {
             let map = self.map();
-            let lacks = map
-                .facts
-                .iter()
-                .filter(|(fact, version)| theirs.get(*fact) < Some(version));
-            let lacks: Vec<String> = lacks
-                .flat_map(|(fact, version)| [fact.clone(), version.to_string()])
-                .collect();
-            if !lacks.is_empty() {
-                copy = self.exchange(shard, &lacks).await?;
+            let mut missing = Vec::new();
+            for (fact, fact_version) in &map.facts {
+                if shard_facts
+                    .get(fact)
+                    .is_none_or(|stored| stored < fact_version)
+                {
+                    missing.extend([fact.clone(), fact_version.to_string()]);
+                }
+            }
+
+            if !missing.is_empty() {
+                copy = self.exchange(shard, &missing).await?;
             }
             version = map.version;
         }
+
         self.0.shards[shard].has_map.fetch_max(version, Relaxed);
         Ok(copy)
     }
@@ -200,7 +214,10 @@ impl ClusterStore {
             .shard(shard)
             .map_copy(&self.map(), added, IfNone::WriteNothing)
             .await?;
-        copy.facts.iter().for_each(|facts| self.learn(facts));
+
+        if let Some(facts) = &copy.facts {
+            self.learn(facts);
+        }
         Ok(copy)
     }
 
@@ -218,32 +235,36 @@ pub(super) struct MapCopy {
     outbox: u64,
     /// False in a new shard, and in one that has lost its data.
     pub(super) has_version: bool,
-    /// `None` if they are those of the caller's map.
+    /// `None` if the shard has the same facts as the caller's map.
     pub(super) facts: Option<Facts>,
 }
 
 impl RedisStore {
-    /// Adds facts to this shard's copy of the map, and compares that with the caller's map.
+    /// Adds facts to this shard's copy of the map, and compares that with the caller's map. `added`
+    /// has alternating facts and versions.
     pub(super) async fn map_copy(
         &self,
         map: &Map,
         added: &[String],
-        if_none: IfNone,
+        on_missing: IfNone,
     ) -> Result<MapCopy, StoreError> {
         let keys = [&self.keys.some(&["meta"])[..], &self.keys.of_shards()].concat();
         let numbers = [
             map.version,
             map.facts.len() as u64,
             WITH_SHARDS,
-            u64::from(if_none == IfNone::StoreVersion),
+            u64::from(on_missing == IfNone::StoreVersion),
         ];
-        let args = [&numbers.map(|n| n.to_string()), added].concat();
-        // Use the heartbeat connection: heartbeats wait for this call, so it must not queue behind payloads.
+        let args = [&numbers.map(|number| number.to_string()), added].concat();
+
+        // Use the heartbeat connection: heartbeats wait for this call, so it must not queue behind
+        // payloads.
         let reply = self
             .heartbeats
             .script(&self.scripts.shard_map, &keys, &args, Repeat::Once)
             .await;
         self.connection.follow(&self.heartbeats, reply.is_err());
+
         let mut reply = Items::of(reply?)?;
         let mut copy = MapCopy {
             outbox: reply.number()?,
@@ -251,13 +272,14 @@ impl RedisStore {
             facts: None,
         };
         if !reply.is_empty() {
-            let (mut list, facts) = (reply.list()?, copy.facts.insert(Facts::new()));
+            let mut list = reply.list()?;
+            let mut facts = Facts::new();
             while !list.is_empty() {
-                facts.insert(
-                    list.text()?,
-                    list.text()?.parse::<f64>().unwrap_or(0.0) as u64,
-                );
+                let fact = list.text()?;
+                let version = list.next_score()?.unwrap_or(0);
+                facts.insert(fact, version);
             }
+            copy.facts = Some(facts);
         }
         Ok(copy)
     }

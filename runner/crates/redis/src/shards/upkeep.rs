@@ -14,8 +14,10 @@ use hourhand_store::{
 use super::search::IfNone;
 use super::{ClusterStore, HOME, each};
 
-/// How often, and how far apart, the paused queues of shards are compared. They differ briefly during a pause or resume.
-const LOOKS: (usize, Duration) = (20, Duration::from_millis(20));
+/// How often, and how far apart, the paused queues of shards are compared. They differ briefly
+/// during a pause or resume.
+const PAUSE_COMPARISONS: usize = 20;
+const PAUSE_COMPARISON_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The results that the shards have returned while pruning.
 #[derive(Default)]
@@ -31,37 +33,41 @@ impl PruneJobs for ClusterStore {
     async fn prune(&self) -> Result<Pruned, StoreError> {
         let used = self.read_map().await?.used();
         let steps = each(used.clone(), |shard| self.shard(shard).prune()).await?;
-        let (mut all, mut queues, mut round) =
-            (Pruned::default(), BTreeSet::new(), self.0.pruned.lock());
+
+        let mut pruned = Pruned::default();
+        let mut queues = BTreeSet::new();
+        let mut round = self.0.pruned.lock();
         for (&shard, step) in used.iter().zip(steps) {
-            all.jobs += step.jobs;
-            all.ids += step.ids;
-            all.more |= step.more;
-            all.again_ms = all.again_ms.into_iter().chain(step.again_ms).min();
-            round.through.extend(step.round.then_some(shard));
+            pruned.jobs += step.jobs;
+            pruned.ids += step.ids;
+            pruned.more |= step.more;
+            pruned.again_ms = pruned.again_ms.into_iter().chain(step.again_ms).min();
+            if step.round {
+                round.through.insert(shard);
+            }
+
             for (queue, total) in step.dead_dropped {
                 if total > 0 {
-                    round
-                        .dropped
-                        .entry(queue.clone())
-                        .or_default()
-                        .insert(shard, total);
+                    let by_shard = round.dropped.entry(queue.clone()).or_default();
+                    by_shard.insert(shard, total);
                 }
                 queues.insert(queue);
             }
         }
+
         for queue in queues {
             let total = round
                 .dropped
                 .get(&queue)
                 .map_or(0, |shards| shards.values().sum());
-            all.dead_dropped.push((queue, total));
+            pruned.dead_dropped.push((queue, total));
         }
-        all.round = round.through.len() == used.len();
-        if all.round {
+
+        pruned.round = round.through.len() == used.len();
+        if pruned.round {
             round.through.clear();
         }
-        Ok(all)
+        Ok(pruned)
     }
 }
 
@@ -73,77 +79,96 @@ impl ExamineStore for ClusterStore {
 
     /// Examines all shards. The server details in the report are those of shard 0.
     async fn examine(&self) -> Result<Examination, StoreError> {
-        let mut all = self.home().examine().await?;
+        let mut examination = self.home().examine().await?;
+
         // Ignore a failure here: the findings of shard 0 already explain a rejection.
         let map = self.read_map().await.unwrap_or_default();
         if map.version > 0 {
-            all.findings = self.placed(HOME, Ok(all.findings)).await;
+            examination.findings = self.placed(HOME, Ok(examination.findings)).await;
         }
-        for shard in (1..map.shards())
-            .chain(map.others())
-            .collect::<BTreeSet<_>>()
-        {
-            let found = self.shard(shard).examine().await.map(|it| it.findings);
+
+        let other_shards: BTreeSet<usize> = (1..map.shards()).chain(map.others()).collect();
+        for shard in other_shards {
+            let findings = self
+                .shard(shard)
+                .examine()
+                .await
+                .map(|examined| examined.findings);
             // `doctor` reports a shard with jobs that doesn't answer.
-            if found.is_ok() || !map.is_used(shard) {
-                all.findings.extend(self.placed(shard, found).await);
+            if findings.is_ok() || !map.is_used(shard) {
+                examination
+                    .findings
+                    .extend(self.placed(shard, findings).await);
             }
         }
-        Ok(all)
+        Ok(examination)
     }
 }
 
 #[async_trait]
 impl RepairStore for ClusterStore {
     async fn doctor(&self, repair: bool) -> Result<Vec<Finding>, StoreError> {
-        let mut all = self.home().doctor(repair).await?;
-        all.extend(self.look_at_map().await?);
+        let mut findings = self.home().doctor(repair).await?;
+        findings.extend(self.look_at_map().await?);
+
         for shard in self.map().others() {
-            all.extend(
-                self.placed(shard, self.shard(shard).doctor(repair).await)
-                    .await,
-            );
+            let result = self.shard(shard).doctor(repair).await;
+            findings.extend(self.placed(shard, result).await);
         }
-        if !self.map().is_single() && !all.iter().any(Finding::is_open_error) {
-            all.extend(self.look_between_shards().await?);
+
+        if !self.map().is_single() && !findings.iter().any(Finding::is_open_error) {
+            findings.extend(self.look_between_shards().await?);
         }
-        Ok(all)
+        Ok(findings)
     }
 
-    async fn set_aside(&self, most: usize) -> Result<Vec<SetAside>, StoreError> {
-        let mut all = self.in_all(|shard| shard.set_aside(most)).await?.concat();
-        all.sort_by_key(|aside| std::cmp::Reverse(aside.at_ms));
-        all.truncate(most);
-        Ok(all)
+    async fn set_aside(&self, max: usize) -> Result<Vec<SetAside>, StoreError> {
+        let mut quarantined = self.in_all(|shard| shard.set_aside(max)).await?.concat();
+        quarantined.sort_by_key(|item| std::cmp::Reverse(item.at_ms));
+        quarantined.truncate(max);
+        Ok(quarantined)
     }
 }
 
 impl ClusterStore {
+    /// Searches all shards for the map. Returns a finding if shard 0 had lost it.
     async fn look_at_map(&self) -> Result<Option<Finding>, StoreError> {
-        // An earlier call of this program may have restored the map.
-        let searched = self.search(IfNone::WriteNothing).await;
-        match searched.map(|_| self.0.has_restored.swap(false, Relaxed)) {
-            Ok(true) => {
-                let message = "it had lost the numbers of shards and buckets, and has them from the others again";
-                Ok(Some(Finding::around(
-                    "shards",
-                    Severity::Warning,
-                    "shard 0",
-                    message,
-                    "check whether it has lost jobs too",
-                )))
-            }
+        match self.search(IfNone::WriteNothing).await {
+            Ok(_) => {}
             // The findings of shard 0 already explain a rejection.
-            Ok(false) | Err(StoreError::Refused(_)) => Ok(None),
-            Err(error) => Err(error),
+            Err(StoreError::Refused(_)) => return Ok(None),
+            Err(error) => return Err(error),
         }
+
+        // An earlier call of this program may have restored the map.
+        let was_restored = self.0.has_restored.swap(false, Relaxed);
+        if !was_restored {
+            return Ok(None);
+        }
+
+        let message =
+            "it had lost the numbers of shards and buckets, and has them from the others again";
+        let fix = "check whether it has lost jobs too";
+        Ok(Some(Finding::around(
+            "shards",
+            Severity::Warning,
+            "shard 0",
+            message,
+            fix,
+        )))
     }
 
     /// Labels a shard's findings with its number and node. An error becomes a finding.
-    async fn placed(&self, shard: usize, found: Result<Vec<Finding>, StoreError>) -> Vec<Finding> {
-        let (connection, mut name) = (&self.shard(shard).connection, format!("shard {shard}"));
-        let mut found = match found {
-            Ok(found) => found,
+    async fn placed(
+        &self,
+        shard: usize,
+        findings: Result<Vec<Finding>, StoreError>,
+    ) -> Vec<Finding> {
+        let connection = &self.shard(shard).connection;
+        let mut name = format!("shard {shard}");
+
+        let mut findings = match findings {
+            Ok(findings) => findings,
             Err(error) => {
                 let fix = "give its slot a primary that this user may use: `redis-cli CLUSTER NODES` lists the nodes";
                 return vec![Finding::around(
@@ -155,43 +180,48 @@ impl ClusterStore {
                 )];
             }
         };
+
         if let Ok(server) = connection.server().await {
             name += &format!(" on {}", server.info.addr());
         }
-        for Finding { place, .. } in &mut found {
-            *place = if place == connection.place() {
+        for Finding { place, .. } in &mut findings {
+            *place = if place == connection.label() {
                 name.clone()
             } else {
                 format!("{name}: {place}")
             };
         }
-        found
+        findings
     }
 
     /// The queues that are paused in this shard or in shard 0, but not in both.
     async fn paused_differently(&self, shard: usize) -> Result<BTreeSet<Name>, StoreError> {
-        let look = || async {
-            Ok::<_, StoreError>(&self.paused_in(HOME).await? ^ &self.paused_in(shard).await?)
+        let compare = || async {
+            let in_home = self.paused_in(HOME).await?;
+            let in_shard = self.paused_in(shard).await?;
+            Ok::<_, StoreError>(&in_home ^ &in_shard)
         };
-        let mut queues = look().await?;
-        for _ in 1..LOOKS.0 {
+
+        let mut queues = compare().await?;
+        for _ in 1..PAUSE_COMPARISONS {
             if queues.is_empty() {
                 break;
             }
-            tokio::time::sleep(LOOKS.1).await;
-            queues = &queues & &look().await?;
+            tokio::time::sleep(PAUSE_COMPARISON_INTERVAL).await;
+            let still_different = compare().await?;
+            queues.retain(|queue| still_different.contains(queue));
         }
         Ok(queues)
     }
 
     /// Outboxes that can't be relayed, and queues that are paused in only some shards.
     async fn look_between_shards(&self) -> Result<Vec<Finding>, StoreError> {
-        let mut found = Vec::new();
+        let mut findings = Vec::new();
         for shard in self.map().used() {
             let place = format!("shard {shard}");
             if let Err(error) = self.relay(shard).await {
                 let message = format!("jobs wait in its outbox: {}", error.text());
-                found.push(Finding::around(
+                findings.push(Finding::around(
                     "shards",
                     Severity::Error,
                     &place,
@@ -199,10 +229,11 @@ impl ClusterStore {
                     "remove this cause: they then arrive by themselves",
                 ));
             }
+
             for queue in self.paused_differently(shard).await? {
                 let message = format!("queue {queue} is paused in only some shards");
                 let fix = format!("hourhand queue pause {queue}, or hourhand queue resume {queue}");
-                found.push(Finding::around(
+                findings.push(Finding::around(
                     "shards",
                     Severity::Warning,
                     &place,
@@ -211,6 +242,6 @@ impl ClusterStore {
                 ));
             }
         }
-        Ok(found)
+        Ok(findings)
     }
 }

@@ -21,6 +21,9 @@ use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::record::{UNIT, lease_parts, read_record_with, record_around_id, rid_text};
 use crate::format::reply::{Items, number, unexpected};
 
+/// The items for each job in the reply to a claim: record id, record and lease.
+const ITEMS_PER_JOB: usize = 3;
+
 #[async_trait]
 impl ClaimJobs for RedisStore {
     async fn lanes(&self) -> Result<Vec<Lane>, StoreError> {
@@ -29,6 +32,7 @@ impl ClaimJobs for RedisStore {
             // The user may have got the permission meanwhile. Without it, jobs with keys wait.
             self.need_gates().await.ok();
         }
+
         self.learn_lanes(&lanes);
         let served: BTreeSet<Lane> = lanes.into_iter().map(Lane::served).collect();
         Ok(served.into_iter().collect())
@@ -40,47 +44,48 @@ impl ClaimJobs for RedisStore {
 
     async fn give_keys(&self, jobs: &[GetsKey]) -> Result<u64, StoreError> {
         self.need_gates().await?;
-        let lanes = Lanes::of(jobs.iter().flat_map(|gets| {
+
+        let lanes = Lanes::of(jobs.iter().flat_map(|assignment| {
             [
-                gets.job.lane.clone(),
-                gets.job.lane.clone().served().for_keys(),
+                assignment.job.lane.clone(),
+                assignment.job.lane.clone().served().for_keys(),
             ]
         }));
+
         let mut args = Vec::new();
         push_lanes(&mut args, &lanes);
-        for GetsKey {
-            job:
-                ClaimedJob {
-                    job,
-                    lane,
-                    lease,
-                    due_ms,
-                    ..
-                },
-            ..
-        } in jobs
-        {
+        for assignment in jobs {
+            let ClaimedJob {
+                job,
+                lane,
+                lease,
+                due_ms,
+                ..
+            } = &assignment.job;
             let target = lane.clone().served().for_keys();
-            let (head, rest) = record_around_id(job, &target, *due_ms);
+            let (before_id, after_id) = record_around_id(job, &target, *due_ms);
             // The record keeps its times and its payload.
-            let options = rest.split(|b| *b == UNIT).nth(3).unwrap_or_default();
-            let places = [lane, &target].map(|lane| lanes.number(lane).to_string().into_bytes());
-            args.extend(places);
+            let options = after_id.split(|b| *b == UNIT).nth(3).unwrap_or_default();
+
+            let lane_numbers =
+                [lane, &target].map(|lane| lanes.number(lane).to_string().into_bytes());
+            args.extend(lane_numbers);
             args.extend([
                 rid_text(lease.record).into(),
                 lease.session.0.as_bytes().to_vec(),
                 lease.token.to_string().into(),
-                head,
+                before_id,
                 [&[UNIT][..], options, &[UNIT]].concat(),
             ]);
         }
+
         // Safe to retry: the session no longer holds the leases by then.
-        let keys = self.lane_keys(&lanes).await;
-        number(
-            self.connection
-                .script(&self.scripts.give_keys, &keys, &args, Repeat::Once)
-                .await?,
-        )
+        let keys = self.lane_keys(&lanes);
+        let reply = self
+            .connection
+            .script(&self.scripts.give_keys, &keys, &args, Repeat::Once)
+            .await?;
+        number(reply)
     }
 }
 
@@ -92,13 +97,11 @@ impl RedisStore {
         lowest: Priority,
     ) -> Result<Claimed, StoreError> {
         check_claim(request)?;
-        if request
-            .lanes
-            .iter()
-            .any(|claim| claim.fleet.is_some() || claim.lane.is_for_keys())
-        {
+        let uses_gates = |claim: &LaneClaim| claim.fleet.is_some() || claim.lane.is_for_keys();
+        if request.lanes.iter().any(uses_gates) {
             self.need_gates().await?;
         }
+
         let mut keys = self.keys.globals().to_vec();
         let mut args: Vec<String> = vec![
             request.session.to_string(),
@@ -112,22 +115,23 @@ impl RedisStore {
             u8::from(self.tells_heads.load(Relaxed)).to_string(),
             part_number(lowest).to_owned(),
         ];
-        // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes, unless they are among them.
-        let mut beside = self.beside(request.lanes.iter().map(|claim| &claim.lane));
-        beside.retain(|place| {
-            let for_keys = request.lanes[*place].lane.for_keys();
+
+        // Keyed lanes (lanes for jobs with keys), if there are any, follow the requested lanes,
+        // unless they are among them.
+        let mut with_keyed_lane = self.beside(request.lanes.iter().map(|claim| &claim.lane));
+        with_keyed_lane.retain(|index| {
+            let for_keys = request.lanes[*index].lane.for_keys();
             request.lanes.iter().all(|claim| claim.lane != for_keys)
         });
         let lanes = request
             .lanes
             .iter()
             .map(|claim| (claim, claim.lane.clone()));
-        let keyed = beside.iter().map(|place| {
-            (
-                &request.lanes[*place],
-                request.lanes[*place].lane.for_keys(),
-            )
+        let keyed = with_keyed_lane.iter().map(|index| {
+            let claim = &request.lanes[*index];
+            (claim, claim.lane.for_keys())
         });
+
         for (claim, lane) in lanes.chain(keyed) {
             keys.extend(self.keys.due(&lane));
             args.extend([
@@ -136,23 +140,28 @@ impl RedisStore {
                 policy_text(claim),
             ]);
         }
-        // A claim is never retried after a lost reply: it would take jobs twice. The runner finds those jobs in the list of
-        // leases and releases them, which doesn't count as an attempt.
+
+        // A claim is never retried after a lost reply: it would take jobs twice. The runner finds
+        // those jobs in the list of leases and releases them, which doesn't count as an attempt.
         let mut reply = match usual(request) {
-            Some(claim) if beside.is_empty() => self.claim_lane(request, claim, lowest).await,
+            Some(claim) if with_keyed_lane.is_empty() => {
+                self.claim_lane(request, claim, lowest).await
+            }
             _ => Ok(Value::Nil),
         };
         if reply == Ok(Value::Nil) {
             reply = self.run_claim(&self.scripts.claim, &keys, &args).await;
         }
+
         if matches!(reply, Err(StoreError::Unreachable(_))) {
             // The runner lists the leases over the heartbeat connection, which may be dead too.
             self.heartbeats.let_go();
         }
-        read_claimed(reply?, request, &beside)
+        read_claimed(reply?, request, &with_keyed_lane)
     }
 
-    /// The fast path, lua/work/claim_lane.lua. Returns nil, and claims nothing, if the claim needs the general script.
+    /// The fast path, lua/work/claim_lane.lua. Returns nil, and claims nothing, if the claim needs
+    /// the general script.
     async fn claim_lane(
         &self,
         request: &ClaimRequest,
@@ -178,16 +187,19 @@ impl RedisStore {
             claim.max_attempts.to_string(),
             part_number(lowest).to_owned(),
         ];
+
         self.run_claim(&self.scripts.claim_lane, &keys, &args).await
     }
 }
 
-/// The lane of a claim that can take the fast path: the claim has exactly one lane, and that lane has no limits.
+/// The lane of a claim that can take the fast path: the claim has exactly one lane, and that lane
+/// has no limits.
 fn usual(request: &ClaimRequest) -> Option<&LaneClaim> {
     let [claim] = &request.lanes[..] else {
         return None;
     };
-    let has_limits = (claim.kind_max, claim.attempts_cap, claim.fleet) != (None, None, None);
+    let has_limits =
+        claim.kind_max.is_some() || claim.attempts_cap.is_some() || claim.fleet.is_some();
     (!has_limits && !claim.lane.is_for_keys()).then_some(claim)
 }
 
@@ -201,17 +213,21 @@ fn policy_text(claim: &LaneClaim) -> String {
         fleet,
         ..
     } = claim;
-    if (*weight, *kind_max, *attempts_cap, *fleet) == (1, None, None, None) {
+    if *weight == 1 && kind_max.is_none() && attempts_cap.is_none() && fleet.is_none() {
         return max_attempts.to_string();
     }
-    let or_dash =
-        |number: &Option<u32>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
+
+    let or_dash = |limit: &Option<u32>| match limit {
+        Some(limit) => limit.to_string(),
+        None => "-".to_owned(),
+    };
     let mut text = format!(
         "{max_attempts} {} {} {}",
         (*weight).max(1),
         or_dash(kind_max),
         or_dash(attempts_cap)
     );
+
     if let Some(FleetLimits {
         kind,
         key,
@@ -219,9 +235,10 @@ fn policy_text(claim: &LaneClaim) -> String {
     }) = fleet
     {
         for Limits { concurrency, rate } in [kind, key] {
-            let (interval, burst) = rate.map_or(("-".to_owned(), 1), |rate| {
-                (rate.interval_us.to_string(), rate.burst)
-            });
+            let (interval, burst) = match rate {
+                Some(rate) => (rate.interval_us.to_string(), rate.burst),
+                None => ("-".to_owned(), 1),
+            };
             text += &format!(" {} {interval} {burst}", or_dash(concurrency));
         }
         text += if *dead_keeps_key { " 1" } else { " 0" };
@@ -229,68 +246,29 @@ fn policy_text(claim: &LaneClaim) -> String {
     text
 }
 
+/// Parses the reply to a claim. `with_keyed_lane` has the indexes of the requested lanes whose
+/// keyed lanes were added to the call.
 fn read_claimed(
     reply: Value,
     request: &ClaimRequest,
-    beside: &[usize],
+    with_keyed_lane: &[usize],
 ) -> Result<Claimed, StoreError> {
     let mut items = Items::of(reply)?;
     let now_us = items.number()?;
+
     let mut heads: Vec<LaneHead> = items.text()?.split_whitespace().map(read_head).collect();
-    if heads.len() != request.lanes.len() + beside.len() {
+    if heads.len() != request.lanes.len() + with_keyed_lane.len() {
         return Err(unexpected("a claim of other lanes"));
     }
-    for (place, with_keys) in beside.iter().zip(heads.split_off(request.lanes.len())) {
-        heads[*place] = heads[*place].or_earlier(with_keys);
+    let keyed_heads = heads.split_off(request.lanes.len());
+    for (&index, keyed_head) in with_keyed_lane.iter().zip(keyed_heads) {
+        heads[index] = heads[index].or_earlier(keyed_head);
     }
-    let (damaged, beat) = (items.number()?, items.number()?);
-    let mut jobs = Vec::with_capacity(items.len() / 3);
-    let mut names = Names {
-        lanes: &request.lanes,
-        last: 0,
-    };
-    let with_limits = request.lanes.iter().filter(|claim| claim.fleet.is_some());
-    let limited: Vec<&Name> = with_limits.map(|claim| &claim.lane.kind).collect();
-    while !items.is_empty() {
-        let record: u64 = items.number()?;
-        let text = items.bytes()?;
-        let job = read_record_with(
-            record,
-            &text,
-            |name| names.of(name),
-            |from| text.slice(from..),
-        );
-        let (job, _) = job.ok_or_else(|| unexpected("a record that is none"))?;
-        let receipt = items.bytes()?;
-        let text = String::from_utf8_lossy(&receipt);
-        let lease = lease_parts(&text);
-        let lease = lease.ok_or_else(|| unexpected("a lease that is none"))?;
-        let (queue, kind) = (names.of(lease.queue), names.of(lease.kind));
-        let lane = queue
-            .zip(kind)
-            .ok_or_else(|| unexpected("a lease of no lane"))?;
-        let lane = Lane {
-            queue: lane.0,
-            kind: lane.1,
-        };
-        // lua/work/complete.lua gives back no place in a gate, and takes only jobs with a receipt.
-        let has_place =
-            lane.is_for_keys() || limited.contains(&&lane.kind) || job.batch().is_some();
-        jobs.push(ClaimedJob {
-            job,
-            lane,
-            lease: Lease {
-                record,
-                session: request.session.clone(),
-                token: lease.token,
-            },
-            attempt: lease.attempt,
-            max_attempts: lease.max_attempts,
-            crashes: lease.crashes,
-            due_ms: lease.due_ms,
-            receipt: if has_place { Bytes::new() } else { receipt },
-        });
-    }
+
+    let damaged = items.number()?;
+    let beat = items.number()?;
+    let jobs = read_claimed_jobs(items, request)?;
+
     let next_due_ms = request.next_due_ms(&jobs, &heads);
     Ok(Claimed {
         jobs,
@@ -303,7 +281,61 @@ fn read_claimed(
     })
 }
 
-/// Parses `due_ms/suspect_ms`. `-` means no waiting job, and a missing second part means no suspect.
+fn read_claimed_jobs(
+    mut items: Items,
+    request: &ClaimRequest,
+) -> Result<Vec<ClaimedJob>, StoreError> {
+    let mut jobs = Vec::with_capacity(items.len() / ITEMS_PER_JOB);
+    let mut names = Names {
+        lanes: &request.lanes,
+        last: 0,
+    };
+    let with_limits = request.lanes.iter().filter(|claim| claim.fleet.is_some());
+    let limited_kinds: Vec<&Name> = with_limits.map(|claim| &claim.lane.kind).collect();
+
+    while !items.is_empty() {
+        let record: u64 = items.number()?;
+        let text = items.bytes()?;
+        let job = read_record_with(
+            record,
+            &text,
+            |name| names.of(name),
+            |offset| text.slice(offset..),
+        );
+        let (job, _) = job.ok_or_else(|| unexpected("a record that is none"))?;
+
+        let receipt = items.bytes()?;
+        let text = String::from_utf8_lossy(&receipt);
+        let lease = lease_parts(&text).ok_or_else(|| unexpected("a lease that is none"))?;
+        let (Some(queue), Some(kind)) = (names.of(lease.queue), names.of(lease.kind)) else {
+            return Err(unexpected("a lease of no lane"));
+        };
+        let lane = Lane { queue, kind };
+
+        // lua/work/complete.lua frees no place in a gate, and takes only jobs with a receipt.
+        let is_in_gate =
+            lane.is_for_keys() || limited_kinds.contains(&&lane.kind) || job.batch().is_some();
+        jobs.push(ClaimedJob {
+            job,
+            lane,
+            lease: Lease {
+                record,
+                session: request.session.clone(),
+                token: lease.token,
+            },
+            attempt: lease.attempt,
+            max_attempts: lease.max_attempts,
+            crashes: lease.crashes,
+            due_ms: lease.due_ms,
+            receipt: if is_in_gate { Bytes::new() } else { receipt },
+        });
+    }
+
+    Ok(jobs)
+}
+
+/// Parses `due_ms/suspect_ms`. `-` means no waiting job, and a missing second part means no
+/// suspect.
 fn read_head(text: &str) -> LaneHead {
     let (due, suspect) = text.split_once('/').unwrap_or((text, ""));
     LaneHead {
@@ -312,20 +344,24 @@ fn read_head(text: &str) -> LaneHead {
     }
 }
 
-/// Looks up queue and kind names in the request, so that claimed jobs share them instead of allocating copies.
+/// Looks up queue and kind names in the request, so that claimed jobs share them instead of
+/// allocating copies.
 struct Names<'a> {
     lanes: &'a [LaneClaim],
-    /// The index of the lane that matched last. The search starts there, because jobs of one lane follow each other.
+    /// The index of the lane that matched last. The search starts there, because jobs of one lane
+    /// follow each other.
     last: usize,
 }
 
 impl Names<'_> {
     fn of(&mut self, text: &str) -> Option<Name> {
-        let (before, from) = self.lanes.split_at(self.last);
-        for (place, LaneClaim { lane, .. }) in (self.last..).zip(from).chain((0..).zip(before)) {
+        let search_order = (self.last..self.lanes.len()).chain(0..self.last);
+
+        for index in search_order {
+            let lane = &self.lanes[index].lane;
             for name in [&lane.queue, &lane.kind] {
                 if name.as_str() == text {
-                    self.last = place;
+                    self.last = index;
                     return Some(name.clone());
                 }
             }

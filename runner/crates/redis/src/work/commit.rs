@@ -1,68 +1,59 @@
-//! Commits completions and steps with their effects (jobs and state written by a handler): the Rust side of lua/work/commit.lua.
+//! Commits completions and steps with their effects (jobs and state written by a handler): the Rust
+//! side of lua/work/commit.lua.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
-use hourhand_core::effects::{Effects, StateChange, StateEffects};
+use hourhand_core::effects::StateEffects;
 use hourhand_core::job::{DELAY_MS_MAX, Due, NewJob, Priority};
 use hourhand_core::names::{JobId, Name};
 use hourhand_core::outcome::Outcome;
-use hourhand_store::checks::{named_record, random_text};
+use hourhand_store::checks::named_record;
 use hourhand_store::history::event_text;
 use hourhand_store::work::skipped_children;
 use hourhand_store::{Lane, Settled, Settlement, StoreError};
 use redis::Value;
 
-use super::enqueue::{due_text, meta_text};
-use super::settle::{ONCE_SECONDS, Policies, SCRIPT_BYTES_MAX, read_settled};
+use super::enqueue::due_text;
+use super::settle::{ONCE_SECONDS, Policies, read_settled};
 use crate::RedisStore;
 use crate::connection::Repeat;
-use crate::format::lanes::{Lanes, push_lanes};
-use crate::format::record::{Head, rid_text};
+use crate::format::lanes::{Lanes, needs_gates, push_lanes};
+use crate::format::record::{Head, meta_text, rid_text};
 use crate::format::reply::text as reply_text;
 use crate::records::state::push_reads_and_changes;
 use crate::shards::Guard;
 
-/// Most completions in one script call, and most new jobs in a call that has several completions.
-const TOGETHER: usize = 32;
-const TOGETHER_JOBS: usize = 250;
-
-/// How many of the first settlements fit into one call of lua/work/commit.lua. 0 if the first has no effects.
-pub(crate) fn together(settlements: &[Settlement]) -> usize {
-    let (mut jobs, mut bytes) = (0, 0);
-    let fit = settlements
-        .iter()
-        .map_while(Settlement::commits)
-        .take(TOGETHER)
-        .enumerate()
-        .take_while(|(n, e)| {
-            jobs += e.children.len();
-            bytes += size_of(e);
-            *n == 0 || (jobs <= TOGETHER_JOBS && bytes <= SCRIPT_BYTES_MAX)
-        });
-    fit.count()
+/// A bucket of state with its limits. Handlers that share a bucket may have different limits.
+#[derive(PartialEq, Eq)]
+struct StateBucketLimits<'a> {
+    bucket: &'a Name,
+    entries_max: u64,
+    bytes_max: u64,
 }
 
-fn size_of(effects: &Effects) -> usize {
-    let children: usize = effects
-        .children
-        .iter()
-        .map(|child| 200 + child.payload.len())
-        .sum();
-    let changes = effects.state.iter().flat_map(|state| &state.changes);
-    let state: usize = changes
-        .map(|(key, change)| match change {
-            StateChange::Set(value) => key.len() + value.len(),
-            _ => key.len(),
-        })
-        .sum();
-    children + state
+impl<'a> From<&'a StateEffects> for StateBucketLimits<'a> {
+    fn from(state: &'a StateEffects) -> Self {
+        Self {
+            bucket: &state.bucket,
+            entries_max: state.entries_max,
+            bytes_max: state.bytes_max,
+        }
+    }
 }
 
-/// A bucket with its limits in entries and bytes. Handlers that share a bucket may have different limits.
-type Bucket<'a> = (&'a Name, u64, u64);
+/// The distinct buckets of these completions, in the order of their first use.
+fn distinct_buckets(settlements: &[Settlement]) -> Vec<StateBucketLimits<'_>> {
+    let mut buckets = Vec::new();
 
-fn bucket_of(state: &StateEffects) -> Bucket<'_> {
-    (&state.bucket, state.entries_max, state.bytes_max)
+    for effects in settlements.iter().filter_map(Settlement::commits) {
+        if let Some(state) = &effects.state {
+            let bucket = StateBucketLimits::from(state);
+            if !buckets.contains(&bucket) {
+                buckets.push(bucket);
+            }
+        }
+    }
+    buckets
 }
 
 impl RedisStore {
@@ -71,108 +62,120 @@ impl RedisStore {
         &self,
         settlements: &[Settlement],
     ) -> Result<Vec<Settled>, StoreError> {
-        let lanes = Lanes::of(settlements.iter().map(|s| s.lane.clone())).with_twins();
-        let children = settlements
-            .iter()
-            .filter_map(Settlement::commits)
-            .flat_map(|e| &e.children);
-        let places = Lanes::of(children.map(Lane::from));
-        let mut buckets: BTreeMap<Bucket<'_>, usize> = BTreeMap::new();
-        for state in settlements
-            .iter()
-            .filter_map(|s| s.commits()?.state.as_ref())
-        {
-            let number = buckets.len() + 1;
-            buckets.entry(bucket_of(state)).or_insert(number);
-        }
-        let mut named: Vec<(Bucket<'_>, usize)> =
-            buckets.iter().map(|(of, number)| (*of, *number)).collect();
-        named.sort_unstable_by_key(|(_, number)| *number);
-        self.learn_lanes(&places.list);
-        if settlements.iter().filter_map(Settlement::commits).any(|e| {
-            e.children
-                .iter()
-                .any(|job| job.key().is_some() || job.batch().is_some())
-        }) {
+        let lanes =
+            Lanes::of(settlements.iter().map(|settlement| settlement.lane.clone())).with_twins();
+        let child_lanes = Lanes::of(follow_up_jobs(settlements).map(Lane::from));
+        let buckets = distinct_buckets(settlements);
+
+        self.learn_lanes(&child_lanes.list);
+        if follow_up_jobs(settlements).any(needs_gates) {
             self.need_gates().await?;
         }
-        let mut keys = self.lane_keys(&lanes).await;
-        keys.extend(
-            places
-                .list
-                .iter()
-                .flat_map(|lane| self.keys.due(lane).into_iter().take(3)),
-        );
-        keys.extend(
-            named
-                .iter()
-                .map(|((bucket, ..), _)| self.keys.state(bucket)),
-        );
+
+        let mut keys = self.lane_keys(&lanes);
+        for lane in &child_lanes.list {
+            keys.extend(self.keys.priority_indexes(lane));
+        }
+        for limits in &buckets {
+            keys.push(self.keys.state(limits.bucket));
+        }
         if self.guard.is_some() {
             let [_, outbox, _] = self.keys.of_shards();
             keys.push(outbox);
         }
-        keys.push(self.keys.once(&random_text(20)?));
+        keys.push(self.keys.random_reply_key()?);
 
-        let (mut policies, mut classes) = (
-            Policies::default(),
-            Classes::new(&places, self.guard.as_deref()),
-        );
-        let mut items = Vec::new();
-        for settlement in settlements {
-            let policy = policies.place(settlement.retention, settlement.id_memory);
-            push_completion(
-                &mut items,
-                settlement,
-                (&lanes, &buckets, policy),
-                &mut classes,
-            );
-        }
-        let mut args: Vec<Vec<u8>> = vec![ONCE_SECONDS.into()];
-        push_lanes(&mut args, &lanes);
-        push_lanes(&mut args, &places);
-        args.push(named.len().to_string().into());
-        for ((bucket, entries_max, bytes_max), _) in named {
-            args.extend([
-                bucket.as_str().into(),
-                entries_max.to_string().into(),
-                bytes_max.to_string().into(),
-            ]);
-        }
-        policies.push(&mut args);
-        args.push(classes.known.len().to_string().into());
-        args.extend(classes.args);
-        args.extend(items);
+        let templates = Classes::new(&child_lanes, self.guard.as_deref());
+        let mut args = commit_arguments(settlements, &lanes, &buckets, templates);
         if let Some(guard) = &self.guard {
             keys.extend(Guard::keys(&self.keys));
             args.push(guard.argument().to_vec());
         }
+
         let reply = self
             .connection
             .script(&self.scripts.commit, &keys, &args, Repeat::Once)
             .await?;
+
+        // The first line has a letter for each settlement.
         let reply = reply_text(reply)?;
         let mut lines = reply.lines();
         let answers = lines.next().unwrap_or_default().to_owned();
         for line in lines {
-            let (place, skipped) = line.split_once(' ').unwrap_or_default();
-            let place = place
-                .parse::<usize>()
-                .ok()
-                .and_then(|place| place.checked_sub(1));
-            if let Some(settlement) = place.and_then(|place| settlements.get(place)) {
-                skipped_children::log(settlement, skipped);
-            }
+            log_skipped_children(line, settlements);
         }
         read_settled(Value::SimpleString(answers), settlements.len())
     }
 }
 
+fn follow_up_jobs(settlements: &[Settlement]) -> impl Iterator<Item = &NewJob> {
+    settlements
+        .iter()
+        .filter_map(Settlement::commits)
+        .flat_map(|effects| &effects.children)
+}
+
+/// Logs a line of the reply: the number of a settlement, from 1, and its skipped follow-up jobs.
+fn log_skipped_children(line: &str, settlements: &[Settlement]) {
+    if let Some((number, skipped)) = line.split_once(' ')
+        && let Ok(number @ 1..) = number.parse::<usize>()
+        && let Some(settlement) = settlements.get(number - 1)
+    {
+        skipped_children::log(settlement, skipped);
+    }
+}
+
+/// The arguments of lua/work/commit.lua: lanes, buckets, retention policies and templates, and then
+/// the completions, which refer to those by number.
+fn commit_arguments(
+    settlements: &[Settlement],
+    lanes: &Lanes,
+    buckets: &[StateBucketLimits<'_>],
+    mut templates: Classes<'_>,
+) -> Vec<Vec<u8>> {
+    let mut policies = Policies::default();
+    let mut completions = Vec::new();
+    for settlement in settlements {
+        let policy = policies.place(settlement.retention, settlement.id_memory);
+        push_completion(
+            &mut completions,
+            settlement,
+            lanes,
+            buckets,
+            policy,
+            &mut templates,
+        );
+    }
+
+    let mut args: Vec<Vec<u8>> = vec![ONCE_SECONDS.into()];
+    push_lanes(&mut args, lanes);
+    push_lanes(&mut args, templates.lanes);
+
+    args.push(buckets.len().to_string().into());
+    for limits in buckets {
+        args.extend([
+            limits.bucket.as_str().into(),
+            limits.entries_max.to_string().into(),
+            limits.bytes_max.to_string().into(),
+        ]);
+    }
+
+    policies.push(&mut args);
+    args.push(templates.known.len().to_string().into());
+    args.extend(templates.args);
+    args.extend(completions);
+    args
+}
+
+/// Appends the arguments of one completion: its lease and outcome, its state, and its follow-up
+/// jobs.
 fn push_completion(
     args: &mut Vec<Vec<u8>>,
     settlement: &Settlement,
-    (lanes, buckets, policy): (&Lanes, &BTreeMap<Bucket<'_>, usize>, usize),
-    classes: &mut Classes<'_>,
+    lanes: &Lanes,
+    buckets: &[StateBucketLimits<'_>],
+    policy_number: usize,
+    templates: &mut Classes<'_>,
 ) {
     let Some(effects) = settlement.commits() else {
         return;
@@ -184,35 +187,41 @@ fn push_completion(
         }
         (_, due_ms) => (None, due_text(Due::At(due_ms.unwrap_or(0)))),
     };
-    let text = |number: usize| number.to_string().into_bytes();
+
+    let decimal = |number: usize| number.to_string().into_bytes();
     let lease = &settlement.lease;
     // The script adds the reason of the conflict.
     let conflict = Outcome::Released {
         message: Some(String::new()),
     };
     args.extend([
-        text(lanes.number(&settlement.lane)),
+        decimal(lanes.number(&settlement.lane)),
         rid_text(lease.record).into(),
         lease.session.0.as_bytes().to_vec(),
         lease.token.to_string().into(),
-        text(policy),
+        decimal(policy_number),
         event_text(settlement, &settlement.outcome).into(),
         event_text(settlement, &conflict).into(),
         result.unwrap_or_default().to_vec(),
         due,
     ]);
+
     match &effects.state {
-        None => args.extend([text(0), text(0), text(0)]),
+        // No bucket, no reads, no changes.
+        None => args.extend([decimal(0), decimal(0), decimal(0)]),
         Some(state) => {
-            args.push(text(buckets.get(&bucket_of(state)).copied().unwrap_or(0)));
+            let bucket = StateBucketLimits::from(state);
+            let index = buckets.iter().position(|known| *known == bucket);
+            args.push(decimal(index.map_or(0, |index| index + 1)));
             push_reads_and_changes(args, state);
         }
     }
-    args.push(text(effects.children.len()));
+
+    args.push(decimal(effects.children.len()));
     for child in &effects.children {
         let Some(id) = &child.id else { return };
         args.extend([
-            text(classes.place(child, id)),
+            decimal(templates.place(child, id)),
             id.as_str().into(),
             child.payload.to_vec(),
         ]);
@@ -228,10 +237,11 @@ pub(crate) fn part_number(priority: Priority) -> &'static str {
     }
 }
 
-/// Two parts of a new job's record: the bytes before the id, and the bytes between the timestamps and the payload.
+/// Two parts of a new job's record: the bytes before the id, and the bytes between the timestamps
+/// and the payload.
 pub(crate) fn record_parts(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
     let lane = Lane::from(job);
-    let head = Head {
+    let header = Head {
         max_attempts: job.max_attempts,
         lane: &lane,
         priority: job.priority,
@@ -240,11 +250,11 @@ pub(crate) fn record_parts(job: &NewJob) -> (Vec<u8>, Vec<u8>) {
         meta: meta_text(&job.meta),
         source: &job.source,
     };
-    head.text()
+    header.text()
 }
 
-/// Deduplicates the parts that new jobs have in common (a class), so that each class is sent and assembled once. A call
-/// usually has one class.
+/// Deduplicates the parts that follow-up jobs have in common, so that each such template is sent
+/// and assembled once. A call usually has one template. The script calls it a class.
 struct Classes<'a> {
     lanes: &'a Lanes,
     guard: Option<&'a Guard>,
@@ -262,27 +272,29 @@ impl<'a> Classes<'a> {
         }
     }
 
-    /// The number of a job's class, from 1. Adds the class if it is new.
+    /// The number of a job's template, from 1. Adds the template if it is new.
     fn place(&mut self, job: &NewJob, id: &JobId) -> usize {
         let lane = self.lanes.number(&Lane::from(job));
-        let part = part_number(job.priority);
-        let (before, after) = record_parts(job);
-        let numbered = if named_record(id).is_some() { "1" } else { "" };
+        let due_index = part_number(job.priority);
+        let (before_id, before_payload) = record_parts(job);
+        let has_record_id = if named_record(id).is_some() { "1" } else { "" };
         let shard = self.guard.and_then(|guard| guard.posted_to(&job.queue, id));
         let shard = shard.map(|shard| shard.to_string()).unwrap_or_default();
-        let class = [
+
+        let template = [
             lane.to_string().into(),
-            part.into(),
+            due_index.into(),
             due_text(job.due),
-            before,
-            after,
-            numbered.into(),
+            before_id,
+            before_payload,
+            has_record_id.into(),
             shard.into(),
         ];
-        let next = self.known.len() + 1;
-        *self.known.entry(class).or_insert_with_key(|class| {
-            self.args.extend(class.iter().cloned());
-            next
+
+        let next_number = self.known.len() + 1;
+        *self.known.entry(template).or_insert_with_key(|template| {
+            self.args.extend(template.iter().cloned());
+            next_number
         })
     }
 }

@@ -1,4 +1,5 @@
-//! The fast path for plain completions: the Rust side of lua/work/complete.lua and lua/work/trim.lua. Other outcomes go to lua/work/settle.lua.
+//! The fast path for plain completions: the Rust side of lua/work/complete.lua and
+//! lua/work/trim.lua. Other outcomes go to lua/work/settle.lua.
 
 use std::collections::HashSet;
 
@@ -12,158 +13,174 @@ use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::arguments::Arguments;
 use crate::format::lanes::twin;
-use crate::format::record::{LeaseParts, is_rid_of, lease_parts};
+use crate::format::record::{LeaseParts, PAST_OVERHEAD_BYTES, is_rid_of, lease_parts};
 use crate::format::reply::text;
 
-/// The fixed overhead in bytes that is counted for a job's `past` entry: PAST_COST in lua/includes/finish.lua.
-const PAST_COST: usize = 128;
+// The numbers of arguments of lua/work/complete.lua.
+const ARGUMENTS_PER_GROUP: usize = 9;
+const ARGUMENTS_PER_JOB: usize = 7;
 
 impl RedisStore {
-    /// Settles outcomes without effects: plain completions with the fast script, the others with lua/work/settle.lua.
+    /// Settles outcomes without effects: plain completions with the fast script, the others with
+    /// lua/work/settle.lua.
     pub(crate) async fn settle_plain(
         &self,
         settlements: &[Settlement],
     ) -> Result<Vec<Settled>, StoreError> {
         let mut answers = vec![None; settlements.len()];
-        let classes = classes(settlements);
-        let usual: Vec<usize> = classes
+        let groups = classes(settlements);
+        let fast_indexes: Vec<usize> = groups
             .iter()
-            .flat_map(|class| class.jobs.iter().map(|(place, _)| *place))
+            .flat_map(|group| group.jobs.iter().map(|(index, _)| *index))
             .collect();
-        if usual.is_empty() || (usual.len() < settlements.len() && !all_differ(settlements)) {
+
+        let needs_both_scripts = fast_indexes.len() < settlements.len();
+        if fast_indexes.is_empty() || (needs_both_scripts && !all_differ(settlements)) {
             return self.settle_some(settlements).await;
         }
+
         // Settle the other outcomes first: if one of them is invalid, nothing is written.
-        let mut is_usual = vec![false; settlements.len()];
-        usual.iter().for_each(|place| is_usual[*place] = true);
-        self.settle_those(settlements, &mut answers, |place, _| !is_usual[place])
+        let mut is_fast = vec![false; settlements.len()];
+        for &index in &fast_indexes {
+            is_fast[index] = true;
+        }
+        self.settle_those(settlements, &mut answers, |index, _| !is_fast[index])
             .await?;
-        let done = self.complete_usual(&classes, usual.len()).await?;
-        usual
-            .into_iter()
-            .zip(done)
-            .for_each(|(place, done)| answers[place] = done.then_some(Settled::Done));
+
+        let completed = self.complete_usual(&groups, fast_indexes.len()).await?;
+        for (index, is_completed) in fast_indexes.into_iter().zip(completed) {
+            answers[index] = is_completed.then_some(Settled::Done);
+        }
+
+        // The general script takes the jobs that the fast script left unchanged.
         self.settle_those(settlements, &mut answers, |_, answer| answer.is_none())
             .await?;
         Ok(answers.into_iter().flatten().collect())
     }
 
+    /// Settles the selected outcomes with lua/work/settle.lua, and fills in their answers.
     async fn settle_those(
         &self,
         settlements: &[Settlement],
         answers: &mut [Option<Settled>],
-        wanted: impl Fn(usize, &Option<Settled>) -> bool,
+        is_selected: impl Fn(usize, &Option<Settled>) -> bool,
     ) -> Result<(), StoreError> {
-        let places: Vec<usize> = (0..settlements.len())
-            .filter(|place| wanted(*place, &answers[*place]))
+        let indexes: Vec<usize> = (0..settlements.len())
+            .filter(|index| is_selected(*index, &answers[*index]))
             .collect();
-        if places.is_empty() {
+        if indexes.is_empty() {
             return Ok(());
         }
-        let those: Vec<Settlement> = places
+
+        let selected: Vec<Settlement> = indexes
             .iter()
-            .map(|place| settlements[*place].clone())
+            .map(|index| settlements[*index].clone())
             .collect();
-        for (place, settled) in places.into_iter().zip(self.settle_some(&those).await?) {
-            answers[place] = Some(settled);
+        for (index, settled) in indexes.into_iter().zip(self.settle_some(&selected).await?) {
+            answers[index] = Some(settled);
         }
         Ok(())
     }
 
-    /// Runs the fast script. Returns for each job whether it was completed. The other jobs are unchanged.
+    /// Runs the fast script. Returns for each job whether it was completed. The other jobs are
+    /// unchanged.
     async fn complete_usual(
         &self,
-        classes: &[Class<'_>],
-        jobs: usize,
+        groups: &[Class<'_>],
+        job_count: usize,
     ) -> Result<Vec<bool>, StoreError> {
         let mut keys = self.keys.some(&[
             "running", "recalls", "past", "totals", "holders", "sizes", "logs",
         ]);
-        keys.push(
-            self.keys
-                .permitted_journals()
-                .unwrap_or(self.keys.global("logs"))
-                .to_owned(),
-        );
-        let mut args = Arguments::with_capacity(9 * classes.len() + 7 * jobs);
-        for class in classes {
-            keys.extend(self.completed(class));
-            class.push(&mut args);
+        // Without the permission for journals, `logs` stands in for their key.
+        let journals = self.keys.permitted_journals();
+        keys.push(journals.unwrap_or(self.keys.global("logs")).to_owned());
+
+        let argument_count = ARGUMENTS_PER_GROUP * groups.len() + ARGUMENTS_PER_JOB * job_count;
+        let mut args = Arguments::with_capacity(argument_count);
+        for group in groups {
+            keys.extend(self.completed(group));
+            group.push(&mut args);
         }
+
         // Safe to retry: a second run finds no lease, and reports the job as unknown.
         let reply = self
             .connection
             .script(&self.scripts.complete, &keys, &args.slices(), Repeat::Once)
             .await?;
         if reply == Value::Nil {
-            return Ok(vec![false; jobs]);
+            return Ok(vec![false; job_count]);
         }
+
         let mut answers = text(reply)?;
-        if answers.ends_with('+') {
+        let needs_trimming = answers.ends_with('+');
+        if needs_trimming {
             answers.pop();
-            if let Err(error) = self.trim(classes).await {
+            if let Err(error) = self.trim(groups).await {
                 // The jobs are completed anyway, and the next completion trims again.
                 tracing::debug!(%error, "finished jobs over the limit are kept until later");
             }
         }
-        Ok(read_answers(answers, jobs)?
-            .into_iter()
-            .map(|answer| answer == 'D')
-            .collect())
+
+        let letters = read_answers(answers, job_count)?;
+        Ok(letters.into_iter().map(|letter| letter == 'D').collect())
     }
 
     /// Removes the oldest completed jobs that exceed the retention limits.
-    async fn trim(&self, classes: &[Class<'_>]) -> Result<(), StoreError> {
-        let (mut keys, mut args) = (self.keys.globals().to_vec(), Vec::new());
-        for (place, class) in classes.iter().enumerate() {
+    async fn trim(&self, groups: &[Class<'_>]) -> Result<(), StoreError> {
+        let mut keys = self.keys.globals().to_vec();
+        let mut args = Vec::new();
+
+        for (index, group) in groups.iter().enumerate() {
             // If a lane has several policies in one call, the last one applies.
-            if classes[place + 1..]
-                .iter()
-                .any(|later| later.like.lane == class.like.lane)
-            {
+            let has_same_lane = |later: &Class<'_>| later.like.lane == group.like.lane;
+            if groups[index + 1..].iter().any(has_same_lane) {
                 continue;
             }
-            keys.extend(self.completed(class));
+
+            keys.extend(self.completed(group));
             let Settlement {
                 lane,
                 retention,
                 id_memory,
                 ..
-            } = class.like;
+            } = group.like;
             args.extend([&lane.queue, &lane.kind].map(|name| name.as_str().into()));
             push_policy(&mut args, *retention, *id_memory);
         }
+
         self.connection
             .script(&self.scripts.trim, &keys, &args, Repeat::Once)
             .await
             .map(drop)
     }
 
-    /// The indexes of completed jobs of a class's lane, and of its twin.
-    fn completed(&self, class: &Class<'_>) -> [String; 2] {
-        [&class.like.lane, &twin(&class.like.lane)].map(|lane| {
+    /// The indexes of completed jobs of a group's lane, and of its twin.
+    fn completed(&self, group: &Class<'_>) -> [String; 2] {
+        [&group.like.lane, &twin(&group.like.lane)].map(|lane| {
             let [completed, ..] = self.keys.done(lane);
             completed
         })
     }
 }
 
-/// Groups the completions that can take the fast path into classes. Each keeps its index in `settlements`.
+/// Groups the completions that can take the fast path. Each keeps its index in `settlements`.
 fn classes(settlements: &[Settlement]) -> Vec<Class<'_>> {
-    let mut classes: Vec<Class<'_>> = Vec::new();
-    for (place, settlement) in settlements.iter().enumerate() {
-        let Some(usual) = Usual::of(settlement) else {
+    let mut groups: Vec<Class<'_>> = Vec::new();
+
+    for (index, settlement) in settlements.iter().enumerate() {
+        let Some(completion) = Usual::of(settlement) else {
             continue;
         };
-        match classes.iter_mut().find(|class| class.takes(settlement)) {
-            Some(class) => class.jobs.push((place, usual)),
-            None => classes.push(Class {
+        match groups.iter_mut().find(|group| group.takes(settlement)) {
+            Some(group) => group.jobs.push((index, completion)),
+            None => groups.push(Class {
                 like: settlement,
-                jobs: vec![(place, usual)],
+                jobs: vec![(index, completion)],
             }),
         }
     }
-    classes
+    groups
 }
 
 /// Whether no job is settled twice in this call. Settlements of one job must be written in order.
@@ -174,7 +191,8 @@ fn all_differ(settlements: &[Settlement]) -> bool {
         .all(|settlement| seen.insert(settlement.lease.record))
 }
 
-/// Settlements with the same lane, session and retention policy. These shared arguments are sent once.
+/// Settlements with the same lane, session and retention policy. These shared arguments are sent
+/// once.
 struct Class<'a> {
     like: &'a Settlement,
     jobs: Vec<(usize, Usual<'a>)>,
@@ -199,16 +217,22 @@ impl Class<'_> {
         args.push(self.like.lane.queue.as_str());
         args.push(self.like.lane.kind.as_str());
         args.push(&*self.like.lease.session.0);
+
         let mut policy = Vec::new();
         push_policy(&mut policy, self.like.retention, self.like.id_memory);
-        policy.iter().for_each(|argument| args.push(argument));
+        for argument in &policy {
+            args.push(argument);
+        }
+
         args.push(self.jobs.len().to_string());
-        self.jobs.iter().for_each(|(_, usual)| usual.push(args));
+        for (_, completion) in &self.jobs {
+            completion.push(args);
+        }
     }
 }
 
-/// A completion that can take the fast path, which is for jobs without a history. A job with a place in a gate has no
-/// receipt, and so never takes it.
+/// A completion that can take the fast path, which is for jobs without a history. A job with a
+/// place in a gate has no receipt, and so never takes it.
 struct Usual<'a> {
     settlement: &'a Settlement,
     result: &'a [u8],
@@ -216,24 +240,26 @@ struct Usual<'a> {
 }
 
 impl<'a> Usual<'a> {
+    /// `None` if the settlement needs the general script.
     fn of(settlement: &'a Settlement) -> Option<Self> {
         let Outcome::Completed { result } = &settlement.outcome else {
             return None;
         };
         // Without a run the event has no timestamp, which lua/work/settle.lua has to add.
         settlement.run.as_ref()?;
-        let lease = lease_parts(std::str::from_utf8(&settlement.receipt).ok()?)?;
-        let fits = is_rid_of(lease.member, settlement.lease.record)
+
+        let receipt = std::str::from_utf8(&settlement.receipt).ok()?;
+        let lease = lease_parts(receipt)?;
+        let is_own_receipt = is_rid_of(lease.member, settlement.lease.record)
             && lease.token == settlement.lease.token
             && lease.session == &*settlement.lease.session.0
-            && (lease.queue, lease.kind)
-                == (
-                    settlement.lane.queue.as_str(),
-                    settlement.lane.kind.as_str(),
-                )
-            && settlement.commits().is_none()
-            && keeps(settlement.retention);
-        fits.then(|| Self {
+            && lease.queue == settlement.lane.queue.as_str()
+            && lease.kind == settlement.lane.kind.as_str();
+        if !is_own_receipt || settlement.commits().is_some() || !keeps(settlement.retention) {
+            return None;
+        }
+
+        Some(Self {
             settlement,
             result: result.as_deref().unwrap_or_default(),
             lease,
@@ -258,15 +284,19 @@ impl<'a> Usual<'a> {
             record_bytes,
             ..
         } = lease;
+
         let event = event_text(settlement, &settlement.outcome);
         // Split off the event's letter, `R`: the attempt number is inserted after it.
         let (letter, rest) = event.split_at(1);
         let event_bytes = event.len() + decimal_digits(*attempt) + 1;
         // The event is stored as a netstring: length, colon, event, comma.
-        let tail_bytes = decimal_digits(event_bytes as u32) + event_bytes + 2;
-        let bytes = record_bytes + tail_bytes + result.len() + PAST_COST;
+        let netstring_bytes = decimal_digits(event_bytes as u32) + event_bytes + 2;
+        let bytes = record_bytes + netstring_bytes + result.len() + PAST_OVERHEAD_BYTES;
+
         args.push(lease.member);
         args.push(&settlement.receipt);
+
+        // The job's `past` entry in three pieces: see lua/includes/past.lua.
         args.push_text(format_args!(
             "c {attempt} {max_attempts} {crashes} {due_ms} {order:014} "
         ));
@@ -276,6 +306,7 @@ impl<'a> Usual<'a> {
         args.push_text(format_args!(
             ",{event_bytes}:{letter}{attempt}\u{1f}{rest},"
         ));
+
         match lease.id {
             "" => args.push(""),
             _ => args.push_text(format_args!("{due_ms}")),

@@ -8,17 +8,24 @@ use redis::Value;
 
 use crate::RedisStore;
 use crate::connection::OnceCall;
+use crate::connection::replicas::EnqueueSize;
 use crate::format::arguments::Arguments;
-use crate::format::keys::ONCE_KEY;
-use crate::format::lanes::{Lanes, both_lanes};
+use crate::format::keys::{ONCE_KEY, RANDOM_TOKEN_LEN};
+use crate::format::lanes::{Lanes, both_lanes, needs_gates};
+use crate::format::record::meta_text;
 use crate::format::reply::{Items, unexpected};
 
-/// The protocol versions of lua/enqueue.lua: the first for plain jobs, the second for jobs with keys or batches.
-const PROTOCOLS: [&str; 2] = ["1", "2"];
+/// The protocol versions of lua/enqueue.lua: for plain jobs, and for jobs with keys or batches.
+const PLAIN_PROTOCOL: &str = "1";
+const GATES_PROTOCOL: &str = "2";
+/// The length of the random part of a generated id.
+const ID_SUFFIX_LEN: usize = 5;
+const ARGUMENTS_PER_JOB: usize = 11;
 /// How long lua/enqueue.lua stores its reply for a retry, in seconds.
 pub(crate) const ONCE_SECONDS: u64 = 20;
 
-/// The idempotency token by which the store recognises a retried enqueue, whichever script ran the first call.
+/// The idempotency token by which the store recognises a retried enqueue, whichever script ran the
+/// first call.
 pub(crate) struct Once<'a> {
     pub(crate) token: &'a str,
     /// The key of the stored reply.
@@ -32,44 +39,51 @@ impl EnqueueJobs for RedisStore {
             return Ok(Vec::new());
         }
         check_batch(jobs)?;
-        let mut random = random_text(25)?;
+
+        let mut random = random_text(RANDOM_TOKEN_LEN + ID_SUFFIX_LEN)?;
         if let Some(shard) = self.keys.shard() {
-            // Each shard has its own sequence with the same numbers. The shard's digit keeps generated ids unique.
-            random.replace_range(24.., &format!("{shard:x}"));
+            // Each shard has its own sequence with the same numbers. The shard's digit keeps
+            // generated ids unique.
+            let last_char = RANDOM_TOKEN_LEN + ID_SUFFIX_LEN - 1;
+            random.replace_range(last_char.., &format!("{shard:x}"));
         }
-        let (token, suffix) = random.split_at(20);
-        let mut once = Once {
+        let (token, id_suffix) = random.split_at(RANDOM_TOKEN_LEN);
+        let mut idempotency = Once {
             token,
             key: self.keys.once(token),
         };
-        if let Some(created) = self.enqueue_lane(jobs, &mut once, suffix).await? {
+
+        if let Some(created) = self.enqueue_lane(jobs, &mut idempotency, id_suffix).await? {
             return Ok(created);
         }
+
         let mut lanes = Lanes::of(jobs.iter().map(Lane::from));
         self.learn_lanes(&lanes.list);
-        let mut uses_gates = jobs
-            .iter()
-            .any(|job| job.key().is_some() || job.batch().is_some());
+        let mut uses_gates = jobs.iter().any(needs_gates);
         // The job that has the id may be in a batch, and in either lane of its kind.
         if jobs.iter().any(moves_another) {
             self.connection.reach(self.connection.deadline()).await?;
             uses_gates |= self.keys.may_use_gates();
         }
-        for job in jobs.iter().filter(|job| uses_gates && moves_another(job)) {
-            for lane in both_lanes(&job.queue, &job.kind) {
-                lanes.place(&lane);
+        if uses_gates {
+            for job in jobs.iter().filter(|job| moves_another(job)) {
+                for lane in both_lanes(&job.queue, &job.kind) {
+                    lanes.place(&lane);
+                }
             }
         }
+
         let mut keys = self.keys.for_enqueue(uses_gates);
         for lane in &lanes.list {
             keys.extend(self.keys.due(lane));
         }
-        let args = arguments(
-            jobs,
-            &lanes,
-            PROTOCOLS[usize::from(uses_gates)],
-            (token, suffix),
-        );
+        let protocol = if uses_gates {
+            GATES_PROTOCOL
+        } else {
+            PLAIN_PROTOCOL
+        };
+        let args = arguments(jobs, &lanes, protocol, token, id_suffix);
+
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let call = OnceCall {
             script: &self.scripts.enqueue,
@@ -77,9 +91,8 @@ impl EnqueueJobs for RedisStore {
             once_at: ONCE_KEY,
             args: &args.slices(),
         };
-        let reply = self
-            .run_enqueue(call, &mut once.key, jobs.len() == 1)
-            .await?;
+        let size = EnqueueSize::for_job_count(jobs.len());
+        let reply = self.run_enqueue(call, &mut idempotency.key, size).await?;
         read_reply(reply, jobs.len())
     }
 }
@@ -97,17 +110,21 @@ fn arguments(
     jobs: &[NewJob],
     lanes: &Lanes,
     protocol: &str,
-    (once, suffix): (&str, &str),
+    token: &str,
+    id_suffix: &str,
 ) -> Arguments {
-    let mut args = Arguments::with_capacity(4 + 2 * lanes.list.len() + 11 * jobs.len());
+    let mut args =
+        Arguments::with_capacity(4 + 2 * lanes.list.len() + ARGUMENTS_PER_JOB * jobs.len());
     args.push(protocol);
-    args.push(suffix);
-    args.push(once);
+    args.push(id_suffix);
+    args.push(token);
+
     args.push_text(format_args!("{}", lanes.list.len()));
     for lane in &lanes.list {
         args.push(lane.queue.as_str());
         args.push(lane.kind.as_str());
     }
+
     for job in jobs {
         push_job(&mut args, job, lanes);
     }
@@ -116,21 +133,21 @@ fn arguments(
 
 /// Appends the eleven arguments of a job.
 pub(crate) fn push_job(args: &mut Arguments, job: &NewJob, lanes: &Lanes) {
-    let number = |args: &mut Arguments, number: Option<u64>| match number {
+    let push_optional = |args: &mut Arguments, number: Option<u64>| match number {
         Some(number) => args.push_text(format_args!("{number}")),
         None => args.push(""),
+    };
+    let priority = match job.priority {
+        Priority::Normal => "",
+        other => other.as_str(),
     };
 
     args.push_text(format_args!("{}", lanes.number(&Lane::from(job))));
     args.push(job.id.as_ref().map_or("", |id| id.as_str()));
-    args.push(if job.priority == Priority::Normal {
-        ""
-    } else {
-        job.priority.as_str()
-    });
+    args.push(priority);
     args.push(accepted_due_text(job));
-    number(args, job.max_attempts.map(u64::from));
-    number(args, job.timeout_ms);
+    push_optional(args, job.max_attempts.map(u64::from));
+    push_optional(args, job.timeout_ms);
     args.push(job.traceparent.as_deref().unwrap_or_default());
     args.push(meta_text(&job.meta));
     args.push(&job.source);
@@ -138,7 +155,7 @@ pub(crate) fn push_job(args: &mut Arguments, job: &NewJob, lanes: &Lanes) {
     args.push(&job.payload);
 }
 
-/// A due time for a script.
+/// A due time for a script: `+ms` from now, or `@ms` since 1970.
 pub(crate) fn due_text(due: Due) -> Vec<u8> {
     match due {
         Due::In(ms) => format!("+{ms}").into(),
@@ -155,17 +172,10 @@ fn accepted_due_text(job: &NewJob) -> Vec<u8> {
     text
 }
 
-/// Metadata as the record has it: a JSON array of pairs, which keeps order and repeated keys.
-pub(crate) fn meta_text(meta: &[(String, String)]) -> Vec<u8> {
-    if meta.is_empty() {
-        return Vec::new();
-    }
-    serde_json::to_vec(meta).unwrap_or_default()
-}
-
-fn read_reply(reply: Value, jobs: usize) -> Result<Vec<Enqueued>, StoreError> {
+fn read_reply(reply: Value, job_count: usize) -> Result<Vec<Enqueued>, StoreError> {
     let mut items = Items::of(reply)?;
-    let mut enqueued = Vec::with_capacity(jobs);
+    let mut enqueued = Vec::with_capacity(job_count);
+
     while !items.is_empty() {
         let disposition = match &items.bytes()?[..] {
             b"created" => Disposition::Created,
@@ -183,6 +193,7 @@ fn read_reply(reply: Value, jobs: usize) -> Result<Vec<Enqueued>, StoreError> {
             .text()?
             .parse()
             .map_err(|_| unexpected("an unknown state"))?;
+
         enqueued.push(Enqueued {
             id,
             disposition,
@@ -190,7 +201,8 @@ fn read_reply(reply: Value, jobs: usize) -> Result<Vec<Enqueued>, StoreError> {
             due_ms: items.number()?,
         });
     }
-    if enqueued.len() == jobs {
+
+    if enqueued.len() == job_count {
         Ok(enqueued)
     } else {
         Err(unexpected("answers for other jobs"))

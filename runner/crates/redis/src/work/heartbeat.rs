@@ -17,7 +17,8 @@ use crate::connection::Repeat;
 use crate::format::layout;
 use crate::format::reply::Items;
 
-/// Most occupied places in gates that one heartbeat checks for a missing lease (lua/work/mend_gates.lua).
+/// Most occupied places in gates that one heartbeat checks for a missing lease
+/// (lua/work/mend_gates.lua).
 const PLACES_STEP: &str = "1000";
 
 #[async_trait]
@@ -30,22 +31,25 @@ impl RunnerSessions for RedisStore {
         lanes: &[Lane],
     ) -> Result<(Pulse, Reports), StoreError> {
         check_heartbeat(session, lanes)?;
+
         let json = said(info, report, self.lease)?;
-        let text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
+        let runner_text = format!("{}\u{1f}{json}", info.name.replace(char::is_control, "?"));
         let numbers =
             [known_beat, layout::known(&self.keys), AWAY_MS].map(|number| number.to_string());
-        let mut args = vec![&*session.0, &*text];
+        let mut args = vec![&*session.0, &*runner_text];
         args.extend(numbers.iter().map(String::as_str));
+
         let mut keys = self.keys.globals().to_vec();
-        let beside = self.beside(lanes.iter());
-        let with_keys: Vec<Lane> = beside
+        let with_keyed_lane = self.beside(lanes.iter());
+        let keyed_lanes: Vec<Lane> = with_keyed_lane
             .iter()
-            .map(|place| lanes[*place].for_keys())
+            .map(|index| lanes[*index].for_keys())
             .collect();
-        for lane in lanes.iter().chain(&with_keys) {
+        for lane in lanes.iter().chain(&keyed_lanes) {
             keys.extend(self.keys.due(lane));
             args.push(lane.queue.as_str());
         }
+
         let reply = self
             .heartbeats
             .script(&self.scripts.heartbeat, &keys, &args, Repeat::Once)
@@ -53,34 +57,29 @@ impl RunnerSessions for RedisStore {
         self.connection.follow(&self.heartbeats, reply.is_err());
         let mut items = Items::of(reply?)?;
         self.heartbeats.store_database().await;
-        let (now_us, beat) = (items.number()?, items.number()?);
-        let (beat_before, mark) = (items.text()?.parse().ok(), items.number()?);
+
+        let now_us = items.number()?;
+        let beat = items.number()?;
+        let beat_before = items.next_optional_number()?;
+        let mark = items.number()?;
         let identity = items.text()?;
         let Registered { sessions, reports } = read_sessions(items.list()?)?;
-        let mut recalls = Vec::new();
-        let mut list = items.list()?;
-        while !list.is_empty() {
-            let record = list.number()?;
-            recalls.extend(read_recall(record, &list.text()?));
-        }
-        let next_due_ms = items.text()?.parse().ok();
+        let recalls = read_recalls(items.list()?)?;
+        let next_due_ms = items.next_optional_number()?;
         let leased = items.number::<u64>()? > 0;
         let lanes = items.number()?;
-        let schedules_ms = items.text()?.parse().ok();
+        let schedules_ms = items.next_optional_number()?;
         let away = read_away(&items.text()?);
-        let places = items.number::<u64>()?;
+        let gates_need_check = items.number::<u64>()? > 0;
         let canaries = items.number()?;
-        if places > 0 {
-            let most = [PLACES_STEP];
+
+        if gates_need_check {
+            let script = &self.scripts.mend_gates;
             self.heartbeats
-                .script(
-                    &self.scripts.mend_gates,
-                    self.keys.globals(),
-                    &most,
-                    Repeat::Once,
-                )
+                .script(script, self.keys.globals(), &[PLACES_STEP], Repeat::Once)
                 .await?;
         }
+
         let pulse = Pulse {
             now_us,
             beat,
@@ -113,41 +112,53 @@ impl RunnerSessions for RedisStore {
     async fn registered(&self) -> Result<Registered, StoreError> {
         let mut cmd = redis::cmd("HGETALL");
         cmd.arg(self.keys.global("sessions"));
-        read_sessions(Items::of(
-            self.connection.command(&cmd, Repeat::Once).await?,
-        )?)
+        read_sessions(self.query_items(&cmd).await?)
     }
 }
 
 fn read_sessions(mut list: Items) -> Result<Registered, StoreError> {
-    let mut all = Registered::default();
+    let mut registered = Registered::default();
     while !list.is_empty() {
         let session = SessionId(Arc::from(list.text()?));
         let text = list.text()?;
-        let (seen, said) = read_session(session, &text);
-        all.add(seen, said);
+        let (status, json) = read_session(session, &text);
+        registered.add(status, json);
     }
-    Ok(all)
+    Ok(registered)
 }
 
-/// Parses `beat beat_ms \31 name \31 JSON`. The text is empty for a session that has leases but no entry in `sessions`.
+/// Parses `beat beat_ms \31 name \31 JSON`. The text is empty for a session that has leases but no
+/// entry in `sessions`.
 fn read_session(session: SessionId, text: &str) -> (SessionSeen, &str) {
     let mut parts = text.splitn(3, '\u{1f}');
     let (beat, beat_ms) = parts
         .next()
         .and_then(|beats| beats.split_once(' '))
         .unwrap_or_default();
-    let (beat, beat_ms) = (beat.parse().unwrap_or(0), beat_ms.parse().unwrap_or(0));
-    let said = parts.nth(1).unwrap_or_default();
-    (SessionSeen::heard(session, beat, beat_ms, said), said)
+    let beat = beat.parse().unwrap_or(0);
+    let beat_ms = beat_ms.parse().unwrap_or(0);
+
+    let json = parts.nth(1).unwrap_or_default();
+    (SessionSeen::heard(session, beat, beat_ms, json), json)
 }
 
+/// Parses the last period without any runner: `from_ms to_ms`.
 fn read_away(text: &str) -> Option<Away> {
     let (from, to) = text.split_once(' ')?;
     Some(Away {
         from_ms: from.parse().ok()?,
         to_ms: to.parse().ok()?,
     })
+}
+
+/// Reads the requests to cancel or release jobs of this session.
+fn read_recalls(mut list: Items) -> Result<Vec<Recall>, StoreError> {
+    let mut recalls = Vec::new();
+    while !list.is_empty() {
+        let record = list.number()?;
+        recalls.extend(read_recall(record, &list.text()?));
+    }
+    Ok(recalls)
 }
 
 fn read_recall(record: u64, text: &str) -> Option<Recall> {

@@ -8,7 +8,9 @@ use super::settle::{fitting, read_settled};
 use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::record::rid_text;
-use crate::format::reply::{Items, text};
+use crate::format::reply::text;
+
+const ARGUMENTS_PER_LOG: usize = 6;
 
 #[async_trait]
 impl JobLogs for RedisStore {
@@ -17,6 +19,7 @@ impl JobLogs for RedisStore {
             return Ok(Vec::new());
         }
         check_logs(logs)?;
+
         let mut settled = Vec::with_capacity(logs.len());
         while settled.len() < logs.len() {
             let rest = &logs[settled.len()..];
@@ -27,19 +30,16 @@ impl JobLogs for RedisStore {
     }
 
     async fn marked_logs(&self, job: &JobRef) -> Result<Vec<AttemptLog>, StoreError> {
-        let place = self
-            .locate(std::slice::from_ref(job))
-            .await?
-            .into_iter()
-            .flatten()
-            .next();
-        let Some(record) = place.map(|place| rid_text(place.record)) else {
+        let Some(location) = self.locate_one(job).await? else {
             return Ok(Vec::new());
         };
+        let record = rid_text(location.record);
+
         let key = self.keys.global("logs");
         let mut get = redis::cmd("HGET");
         get.arg(key).arg(&record);
         let list = text(self.connection.command(&get, Repeat::Once).await?)?;
+
         // The first line has the numbers of the logs. The job's progress follows it.
         let list = list.lines().next().unwrap_or_default();
         let numbers: Vec<u64> = list
@@ -49,12 +49,14 @@ impl JobLogs for RedisStore {
         if numbers.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut get = redis::cmd("HMGET");
         get.arg(key);
         for number in &numbers {
             get.arg(format!("{record}:{number}"));
         }
-        let mut items = Items::of(self.connection.command(&get, Repeat::Once).await?)?;
+        let mut items = self.query_items(&get).await?;
+
         let mut logs = Vec::with_capacity(numbers.len());
         for number in numbers {
             logs.push(AttemptLog::kept(number, items.text()?));
@@ -65,19 +67,21 @@ impl JobLogs for RedisStore {
 
 impl RedisStore {
     async fn log_some(&self, logs: &[LogWrite]) -> Result<Vec<Settled>, StoreError> {
-        let mut args: Vec<Vec<u8>> = Vec::with_capacity(logs.len() * 6);
+        let mut args: Vec<Vec<u8>> = Vec::with_capacity(logs.len() * ARGUMENTS_PER_LOG);
         for log in logs {
             args.push(rid_text(log.lease.record).into());
             args.push(log.lease.session.0.as_bytes().to_vec());
             args.push(log.lease.token.to_string().into());
             args.push(log.attempt.to_string().into());
             args.push(log.text.as_bytes().to_vec());
-            let progress = log
-                .progress
-                .as_ref()
-                .map(|p| format!("{} {}", p.percent, p.message));
-            args.push(progress.unwrap_or_default().into());
+
+            let progress = match &log.progress {
+                Some(progress) => format!("{} {}", progress.percent, progress.message),
+                None => String::new(),
+            };
+            args.push(progress.into());
         }
+
         let reply = self
             .connection
             .script(&self.scripts.logs, self.keys.of_jobs(), &args, Repeat::Once)

@@ -17,26 +17,26 @@ impl RestoreJobs for RedisStore {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
+
         let lanes = Lanes::of(jobs.iter().map(|claimed| claimed.lane.clone()));
         let mut args = Vec::new();
         push_lanes(&mut args, &lanes);
         for claimed in jobs {
             push_offer(&mut args, claimed, lanes.number(&claimed.lane));
         }
+
         // Safe to retry: a second run keeps the jobs that the first run restored.
+        let keys = self.lane_keys(&lanes);
         let reply = self
             .connection
-            .script(
-                &self.scripts.offer,
-                &self.lane_keys(&lanes).await,
-                &args,
-                Repeat::Once,
-            )
+            .script(&self.scripts.offer, &keys, &args, Repeat::Once)
             .await?;
+
         let mut items = Items::of(reply)?;
         let mut answers = Vec::with_capacity(jobs.len());
         while !items.is_empty() {
-            let (word, record) = (items.text()?, items.text()?.parse());
+            let word = items.text()?;
+            let record = items.text()?.parse();
             answers.push(match (word.as_str(), record) {
                 ("kept", Ok(record)) => Offered::Kept { record },
                 ("restored", Ok(record)) => Offered::Restored { record },
@@ -44,6 +44,7 @@ impl RestoreJobs for RedisStore {
                 _ => return Err(unexpected("an unknown answer to an offer")),
             });
         }
+
         if answers.len() == jobs.len() {
             Ok(answers)
         } else {
@@ -52,33 +53,24 @@ impl RestoreJobs for RedisStore {
     }
 }
 
-fn push_offer(args: &mut Vec<Vec<u8>>, claimed: &ClaimedJob, lane: usize) {
-    let ClaimedJob {
-        job,
-        lease,
-        attempt,
-        max_attempts,
-        crashes,
-        due_ms,
-        ..
-    } = claimed;
-    let (head, rest) = record_around_id(job, &claimed.lane, *due_ms);
+/// Appends the arguments from which the script rebuilds a job's lease and record.
+fn push_offer(args: &mut Vec<Vec<u8>>, claimed: &ClaimedJob, lane_number: usize) {
+    let ClaimedJob { job, lease, .. } = claimed;
+    let (before_id, after_id) = record_around_id(job, &claimed.lane, claimed.due_ms);
+
     args.extend([
-        lane.to_string().into(),
+        lane_number.to_string().into(),
         rid_text(lease.record).into(),
         lease.session.0.as_bytes().to_vec(),
-    ]);
-    let numbers = [
-        lease.token,
-        (*attempt).into(),
-        (*max_attempts).into(),
-        (*crashes).into(),
-        *due_ms,
-    ];
-    args.extend(numbers.map(|number| number.to_string().into_bytes()));
-    args.extend([
+        lease.token.to_string().into(),
+        claimed.attempt.to_string().into(),
+        claimed.max_attempts.to_string().into(),
+        claimed.crashes.to_string().into(),
+        claimed.due_ms.to_string().into(),
         job.id.as_str().into(),
-        job.enqueued_ms.to_string().into_bytes(),
+        job.enqueued_ms.to_string().into(),
+        priority_letter(job.priority).into(),
+        before_id,
+        after_id,
     ]);
-    args.extend([priority_letter(job.priority).into(), head, rest]);
 }

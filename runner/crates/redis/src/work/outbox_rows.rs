@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use hourhand_core::names::Name;
 use hourhand_core::outbox::RowResult;
-use hourhand_store::checks::{named_record, random_text};
+use hourhand_store::checks::named_record;
 use hourhand_store::records::own::Bucket;
 use hourhand_store::work::outbox_rows::{
     IdRule, RowAction, RowCall, RowCommand, RowReply, RowTarget, WaitsFor,
@@ -14,8 +14,9 @@ use super::enqueue::{due_text, push_job};
 use super::settle::push_policy;
 use crate::RedisStore;
 use crate::connection::OnceCall;
+use crate::connection::replicas::EnqueueSize;
 use crate::format::arguments::Arguments;
-use crate::format::lanes::{Lanes, push_lanes};
+use crate::format::lanes::{Lanes, needs_gates, push_lanes};
 use crate::format::record::rid_text;
 use crate::format::reply::{Items, unexpected};
 
@@ -23,18 +24,16 @@ use crate::format::reply::{Items, unexpected};
 impl OutboxRows for RedisStore {
     async fn apply_rows(&self, call: &RowCall) -> Result<Vec<RowReply>, StoreError> {
         call.check()?;
-        if call
-            .jobs()
-            .any(|job| job.key().is_some() || job.batch().is_some())
-        {
+        if call.jobs().any(needs_gates) {
             self.need_gates().await?;
         }
 
         let lanes = Lanes::of(call.rows.iter().flat_map(lanes_of)).with_twins();
         let args = self.row_arguments(call, &lanes)?;
-        let mut keys = self.lane_keys(&lanes).await;
+        let mut keys = self.lane_keys(&lanes);
         keys.push(self.keys.state(&Bucket::OutboxResults.name()));
         let mut keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+        // The last key is reserved for the stored reply.
         keys.push("");
 
         // As elsewhere, only an enqueue waits for replicas.
@@ -50,8 +49,11 @@ impl OutboxRows for RedisStore {
             once_at: keys.len() - 1,
             args: &args.slices(),
         };
-        let mut once_key = self.keys.once(&random_text(20)?);
-        let mut reply = Items::of(store.run_enqueue(script_call, &mut once_key, false).await?)?;
+        let mut reply_key = self.keys.random_reply_key()?;
+        let reply = store
+            .run_enqueue(script_call, &mut reply_key, EnqueueSize::Bulk)
+            .await?;
+        let mut reply = Items::of(reply)?;
 
         let mut answers = Vec::with_capacity(call.rows.len());
         for _ in &call.rows {
@@ -123,14 +125,11 @@ fn lanes_of(command: &RowCommand) -> Vec<Lane> {
 
 fn push_target(args: &mut Arguments, target: &RowTarget, message: &str) {
     let kinds: Vec<&str> = target.kinds.iter().map(Name::as_str).collect();
+    let record_id = named_record(&target.job.id).map(rid_text);
 
     args.push(target.job.queue.as_str());
     args.push(target.job.id.as_str());
-    args.push(
-        named_record(&target.job.id)
-            .map(rid_text)
-            .unwrap_or_default(),
-    );
+    args.push(record_id.unwrap_or_default());
     args.push(kinds.join(" "));
     args.push(flag(target.only_after_change));
     args.push(message);

@@ -1,17 +1,18 @@
-//! Pruning: removes the jobs and ids that retention no longer keeps. With many lanes, each call covers only some of them.
+//! Pruning: removes the jobs and ids that retention no longer keeps. With many lanes, each call
+//! covers only some of them.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use hourhand_core::names::Name;
-use hourhand_store::{Lane, PruneJobs, Pruned, StoreError};
+use hourhand_store::{PruneJobs, Pruned, StoreError};
 
 use crate::RedisStore;
 use crate::connection::Repeat;
 use crate::format::keys::{finished_lane, listed_lane};
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::reply::Items;
-use crate::format::scan::step_of;
+use crate::format::scan::{SCAN_START, scan_command};
 
 /// About how many lanes one call looks at.
 const CALL_LANES: usize = 200;
@@ -24,14 +25,23 @@ const SCRIPT_JOBS: usize = 500;
 /// Progress of the current round through all lanes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Round {
-    /// Where the next call continues: in the list of lanes or in the names of finished indexes, with a cursor.
-    at: (Names, String),
+    /// Where the next call continues.
+    at: LaneScanPosition,
     /// Whether there are unlisted idle lanes, which can be found only by their finished indexes.
     unlisted: bool,
     /// Milliseconds until the earliest expiry in the lanes that this round has covered.
     again_ms: Option<u64>,
 }
 
+#[derive(Debug, Clone, Default)]
+struct LaneScanPosition {
+    source: Names,
+    /// `None` at the start of the source.
+    cursor: Option<String>,
+}
+
+/// Where a round finds lanes: first in the set `lanes`, then among the counters of finished
+/// indexes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Names {
     #[default]
@@ -43,10 +53,13 @@ enum Names {
 impl PruneJobs for RedisStore {
     async fn prune(&self) -> Result<Pruned, StoreError> {
         self.prune_journals().await?;
+
         let mut round = self.prune_round.lock().await;
         let (lanes, next) = self.lanes_from(&round).await?;
+
         let mut pruned = Pruned::default();
-        let (mut dropped, mut rested) = (BTreeMap::new(), 0);
+        let mut dropped = BTreeMap::new();
+        let mut newly_unlisted = 0;
         for step in lanes.list.chunks(SCRIPT_LANES) {
             let lanes = Lanes::of(step.iter().cloned());
             let mut args = vec![
@@ -54,42 +67,42 @@ impl PruneJobs for RedisStore {
                 self.id_memory.bytes.to_string().into(),
             ];
             push_lanes(&mut args, &lanes);
+            let keys = self.lane_keys(&lanes);
             let reply = self
                 .connection
-                .script(
-                    &self.scripts.prune,
-                    &self.lane_keys(&lanes).await,
-                    &args,
-                    Repeat::Once,
-                )
+                .script(&self.scripts.prune, &keys, &args, Repeat::Once)
                 .await?;
+
             let mut items = Items::of(reply)?;
             pruned.jobs += items.number::<u64>()?;
             pruned.ids += items.number::<u64>()?;
             pruned.more = items.number::<u64>()? > 0;
-            let again_ms: Option<u64> = items.text()?.parse().ok();
+            let again_ms: Option<u64> = items.next_optional_number()?;
             round.again_ms = [round.again_ms, again_ms].into_iter().flatten().min();
             round.unlisted = items.number::<u64>()? > 0;
-            rested += items.number::<u64>()?;
+            newly_unlisted += items.number::<u64>()?;
             for lane in step {
                 dropped.insert(lane.queue.clone(), items.number()?);
             }
+
             if pruned.more {
                 break;
             }
         }
         pruned.dead_dropped = dropped.into_iter().collect::<Vec<(Name, u64)>>();
+
         if pruned.more {
             // Continue with the same lanes: each script call removes a limited number of jobs.
             pruned.again_ms = Some(0);
             return Ok(pruned);
         }
+
         match next {
-            Some(at) => {
-                round.at = at;
+            Some(position) => {
+                round.at = position;
                 pruned.again_ms = Some(0);
                 // Where jobs were removed, there are probably more.
-                pruned.more = pruned.jobs + rested > 0;
+                pruned.more = pruned.jobs + newly_unlisted > 0;
             }
             None => {
                 pruned.again_ms = round.again_ms;
@@ -109,44 +122,51 @@ impl RedisStore {
     async fn lanes_from(
         &self,
         round: &Round,
-    ) -> Result<(Lanes, Option<(Names, String)>), StoreError> {
-        let (names, mut cursor) = round.at.clone();
-        // Whether a lane is idle also depends on the lane whose kind equals the queue's name. The scan of finished indexes
-        // finds that lane by itself.
-        let all = |lanes: Vec<Lane>, names| match names {
-            Names::Listed => Lanes::of(lanes).with_namesakes(),
-            Names::Finished => Lanes::of(lanes),
+    ) -> Result<(Lanes, Option<LaneScanPosition>), StoreError> {
+        let LaneScanPosition { source, mut cursor } = round.at.clone();
+        let (command, key, count) = match source {
+            Names::Listed => ("SSCAN", "lanes", CALL_LANES),
+            Names::Finished => ("HSCAN", "sizes", CALL_LANES * COUNTERS),
         };
+
         let mut lanes = Vec::new();
-        while lanes.len() < CALL_LANES {
-            let (command, key, count) = match names {
-                Names::Listed => ("SSCAN", "lanes", CALL_LANES),
-                Names::Finished => ("HSCAN", "sizes", CALL_LANES * COUNTERS),
-            };
-            let from = if cursor.is_empty() { "0" } else { &cursor };
-            let mut cmd = redis::cmd(command);
-            cmd.arg(self.keys.global(key))
-                .arg(from)
-                .arg("COUNT")
-                .arg(count);
-            let (next, mut items) = step_of(self.connection.command(&cmd, Repeat::Once).await?)?;
+        loop {
+            let from = cursor.as_deref().unwrap_or(SCAN_START);
+            let cmd = scan_command(command, self.keys.global(key), from, count);
+            let (next, mut items) = self.scan_step(&cmd).await?;
             while !items.is_empty() {
                 let name = items.text()?;
-                if names == Names::Listed {
+                if source == Names::Listed {
                     lanes.extend(listed_lane(name.as_bytes()));
                 } else {
-                    items.value()?;
+                    let _bytes = items.value()?;
                     lanes.extend(finished_lane(&name));
                 }
             }
-            match (next, names) {
-                (Some(next), _) => cursor = next,
-                (None, Names::Listed) if round.unlisted => {
-                    return Ok((all(lanes, names), Some((Names::Finished, String::new()))));
-                }
-                (None, _) => return Ok((all(lanes, names), None)),
+
+            cursor = next;
+            if cursor.is_none() || lanes.len() >= CALL_LANES {
+                break;
             }
         }
-        Ok((all(lanes, names), Some((names, cursor))))
+
+        let next_position = if cursor.is_some() {
+            Some(LaneScanPosition { source, cursor })
+        } else if source == Names::Listed && round.unlisted {
+            Some(LaneScanPosition {
+                source: Names::Finished,
+                cursor: None,
+            })
+        } else {
+            None
+        };
+
+        // Whether a lane is idle also depends on the lane whose kind equals the queue's name. The
+        // scan of finished indexes finds that lane by itself.
+        let lanes = match source {
+            Names::Listed => Lanes::of(lanes).with_namesakes(),
+            Names::Finished => Lanes::of(lanes),
+        };
+        Ok((lanes, next_position))
     }
 }

@@ -1,6 +1,7 @@
 //! Lists leases, and reclaims the jobs of lost runners: the Rust side of lua/work/reclaim.lua.
 //!
-//! All leases are in one hash. There are only as many as all runners have slots, so it is cheap to list.
+//! All leases are in one hash. There are only as many as all runners have slots, so it is cheap to
+//! list.
 
 use async_trait::async_trait;
 use hourhand_store::checks::too_many;
@@ -16,6 +17,7 @@ use crate::connection::Repeat;
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::record::{read_lease, rid_text};
 use crate::format::reply::Items;
+use crate::format::scan::{SCAN_START, scan_command, step_of};
 
 /// Leases in one step of an iteration.
 const SCAN_COUNT: usize = 500;
@@ -23,7 +25,9 @@ const SCAN_COUNT: usize = 500;
 #[async_trait]
 impl ReclaimJobs for RedisStore {
     async fn leases(&self, cursor: Option<String>) -> Result<Page<LeaseSeen>, StoreError> {
-        let (entries, cursor) = self.scan_running(cursor.as_deref().unwrap_or("0")).await?;
+        let from = cursor.as_deref().unwrap_or(SCAN_START);
+        let (entries, cursor) = self.scan_running(from).await?;
+
         let items = entries
             .into_iter()
             .filter_map(|(record, text)| read_lease_seen(record, &text))
@@ -43,8 +47,10 @@ impl ReclaimJobs for RedisStore {
         if leases.len() > BATCH_MAX {
             return Err(too_many(leases.len()));
         }
+
         let lanes = Lanes::of(leases.iter().map(|seen| seen.lane.clone())).with_twins();
-        let keys = self.lane_keys(&lanes).await;
+        let keys = self.lane_keys(&lanes);
+
         let mut args = Vec::new();
         push_lanes(&mut args, &lanes);
         push_policy(&mut args, dead, self.id_memory);
@@ -56,11 +62,14 @@ impl ReclaimJobs for RedisStore {
             args.push(seen.lease.session.0.as_bytes().to_vec());
             args.push(seen.lease.token.to_string().into());
         }
-        // Safe to retry: a second run finds the leases gone. The first run's counts may be lost, but not its work.
+
+        // Safe to retry: a second run finds the leases gone. The first run's counts may be lost,
+        // but not its work.
         let reply = self
             .connection
             .script(&self.scripts.reclaim, &keys, &args, Repeat::Once)
             .await?;
+
         let mut items = Items::of(reply)?;
         Ok(Reclaimed {
             ready: items.number()?,
@@ -80,21 +89,20 @@ impl RedisStore {
         if cursor.parse::<u64>().is_err() {
             return Err(invalid_cursor(cursor));
         }
-        let mut cmd = redis::cmd("HSCAN");
-        cmd.arg(self.keys.global("running"))
-            .arg(cursor)
-            .arg("COUNT")
-            .arg(SCAN_COUNT);
-        let mut reply = Items::of(self.heartbeats.command(&cmd, Repeat::Once).await?)?;
-        let next = reply.text()?;
-        let mut list = reply.list()?;
+
+        let cmd = scan_command("HSCAN", self.keys.global("running"), cursor, SCAN_COUNT);
+        let reply = self.heartbeats.command(&cmd, Repeat::Once).await?;
+        let (next_cursor, mut list) = step_of(reply)?;
+
         let mut entries = Vec::with_capacity(list.len() / 2);
         while !list.is_empty() {
             let record = list.text()?;
             let text = list.bytes()?;
-            entries.extend(record.parse().ok().map(|record| (record, text)));
+            if let Ok(record) = record.parse() {
+                entries.push((record, text));
+            }
         }
-        Ok((entries, (next != "0").then_some(next)))
+        Ok((entries, next_cursor))
     }
 }
 

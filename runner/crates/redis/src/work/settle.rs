@@ -1,7 +1,8 @@
-//! Writes the outcomes of attempts: the Rust side of lua/work/settle.lua. `complete` has the fast path for plain completions,
-//! and `commit` has the completions that also write jobs or state.
+//! Writes the outcomes of attempts: the Rust side of lua/work/settle.lua. `complete` has the fast
+//! path for plain completions, and `commit` has the completions that also write jobs or state.
 
 use async_trait::async_trait;
+use hourhand_core::effects::{Effects, StateChange};
 use hourhand_core::job::DELAY_MS_MAX;
 use hourhand_core::outcome::Outcome;
 use hourhand_store::checks::{check_settlements, random_text};
@@ -9,23 +10,33 @@ use hourhand_store::history::event_text;
 use hourhand_store::{IdMemory, Retention, SettleJobs, Settled, Settlement, StoreError};
 use redis::Value;
 
-use super::commit::together;
 use crate::RedisStore;
 use crate::connection::Repeat;
+use crate::format::keys::RANDOM_TOKEN_LEN;
 use crate::format::lanes::{Lanes, push_lanes};
 use crate::format::record::rid_text;
 use crate::format::reply::{text, unexpected};
 
-/// How long a settle's reply is stored for a retry, in seconds. It is stored only if a retry could not derive it from the
-/// jobs' data.
+/// How long a settle's reply is stored for a retry, in seconds. It is stored only if a retry could
+/// not derive it from the jobs' data.
 pub(crate) const ONCE_SECONDS: &str = "20";
 /// Most bytes of results or logs in one script.
-pub(crate) const SCRIPT_BYTES_MAX: usize = 1 << 20;
+const SCRIPT_BYTES_MAX: usize = 1 << 20;
+/// Most completions in one call of lua/work/commit.lua, and most follow-up jobs in a call that has
+/// several completions.
+const COMPLETIONS_PER_COMMIT: usize = 32;
+const JOBS_PER_COMMIT: usize = 250;
+/// The estimated size of a follow-up job without its payload.
+const JOB_OVERHEAD_BYTES: usize = 200;
+const ARGUMENTS_PER_SETTLEMENT: usize = 9;
+/// Lua numbers are doubles, so limits stay below this number to be exact.
+const LUA_EXACT_MAX: u64 = 1 << 52;
 
 #[async_trait]
 impl SettleJobs for RedisStore {
     async fn settle(&self, settlements: &[Settlement]) -> Result<Vec<Settled>, StoreError> {
         check_settlements(settlements)?;
+
         let mut settled = Vec::with_capacity(settlements.len());
         while settled.len() < settlements.len() {
             let rest = &settlements[settled.len()..];
@@ -34,15 +45,11 @@ impl SettleJobs for RedisStore {
                 settled.extend(self.commit_some(&rest[..committing]).await?);
                 continue;
             }
+
             let plain = rest
                 .iter()
                 .take_while(|settlement| settlement.commits().is_none());
-            let step = fitting(plain.map(|settlement| match &settlement.outcome {
-                Outcome::Completed {
-                    result: Some(result),
-                } => result.len(),
-                _ => 0,
-            }));
+            let step = fitting(plain.map(result_bytes));
             settled.extend(self.settle_plain(&rest[..step]).await?);
         }
         Ok(settled)
@@ -54,11 +61,13 @@ impl RedisStore {
         &self,
         settlements: &[Settlement],
     ) -> Result<Vec<Settled>, StoreError> {
-        let once = random_text(20)?;
-        let lanes = Lanes::of(settlements.iter().map(|s| s.lane.clone())).with_twins();
-        let mut keys = self.lane_keys(&lanes).await;
-        keys.push(self.keys.once(&once));
-        let args = settle_arguments(settlements, &lanes, once);
+        let token = random_text(RANDOM_TOKEN_LEN)?;
+        let lanes =
+            Lanes::of(settlements.iter().map(|settlement| settlement.lane.clone())).with_twins();
+        let mut keys = self.lane_keys(&lanes);
+        keys.push(self.keys.once(&token));
+        let args = settle_arguments(settlements, &lanes, token);
+
         let reply = self
             .connection
             .script(&self.scripts.settle, &keys, &args, Repeat::Once)
@@ -67,13 +76,14 @@ impl RedisStore {
     }
 }
 
-fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, once: String) -> Vec<Vec<u8>> {
+fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, token: String) -> Vec<Vec<u8>> {
     let mut policies = Policies::default();
-    let mut items: Vec<Vec<u8>> = Vec::with_capacity(settlements.len() * 9);
+    let mut items: Vec<Vec<u8>> = Vec::with_capacity(settlements.len() * ARGUMENTS_PER_SETTLEMENT);
+
     for settlement in settlements {
         let policy = policies.place(settlement.retention, settlement.id_memory);
         let lease = &settlement.lease;
-        let (op, delay_ms, result) = match &settlement.outcome {
+        let (letter, delay_ms, result) = match &settlement.outcome {
             Outcome::Completed { result } => ("c", 0, result.as_deref().unwrap_or_default()),
             Outcome::Retry { delay_ms, .. } => ("r", *delay_ms, &[][..]),
             Outcome::Dead { .. } => ("d", 0, &[][..]),
@@ -81,60 +91,116 @@ fn settle_arguments(settlements: &[Settlement], lanes: &Lanes, once: String) -> 
             Outcome::Released { .. } => ("l", 0, &[][..]),
             Outcome::Cancelled | Outcome::NotStarted { .. } => ("x", 0, &[][..]),
         };
+        // A capital letter marks a run that doesn't count as a start.
+        let is_no_start = settlement.run.is_some() && !settlement.is_start();
+        let letter = if is_no_start {
+            letter.to_uppercase()
+        } else {
+            letter.to_owned()
+        };
+        let due_or_delay_ms = settlement
+            .fixed_due_ms()
+            .unwrap_or(delay_ms.min(DELAY_MS_MAX));
+
         items.push(lanes.number(&settlement.lane).to_string().into());
         items.push(rid_text(lease.record).into());
         items.push(lease.session.0.as_bytes().to_vec());
         items.push(lease.token.to_string().into());
-        let is_no_start = settlement.run.is_some() && !settlement.is_start();
-        items.push(if is_no_start {
-            op.to_uppercase().into()
-        } else {
-            op.into()
-        });
-        items.push(
-            settlement
-                .fixed_due_ms()
-                .unwrap_or(delay_ms.min(DELAY_MS_MAX))
-                .to_string()
-                .into(),
-        );
+        items.push(letter.into());
+        items.push(due_or_delay_ms.to_string().into());
         items.push(policy.to_string().into());
         items.push(event_text(settlement, &settlement.outcome).into());
         items.push(result.to_vec());
     }
-    let mut args: Vec<Vec<u8>> = vec![once.into(), ONCE_SECONDS.into()];
+
+    let mut args: Vec<Vec<u8>> = vec![token.into(), ONCE_SECONDS.into()];
     push_lanes(&mut args, lanes);
     policies.push(&mut args);
     args.extend(items);
     args
 }
 
-/// How many of the first items fit one script, by their sizes in bytes.
+/// How many of the first items fit one script, by their sizes in bytes. At least 1.
 pub(crate) fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut count = 0;
     let mut bytes = 0;
-    let fit = sizes.take_while(|size| {
+
+    for size in sizes {
         bytes += size;
-        bytes <= SCRIPT_BYTES_MAX
-    });
-    fit.count().max(1)
+        if bytes > SCRIPT_BYTES_MAX {
+            break;
+        }
+        count += 1;
+    }
+    count.max(1)
+}
+
+/// How many of the first settlements fit into one call of lua/work/commit.lua. 0 if the first has
+/// no effects.
+pub(crate) fn together(settlements: &[Settlement]) -> usize {
+    let mut count = 0;
+    let mut jobs = 0;
+    let mut bytes = 0;
+
+    for settlement in settlements.iter().take(COMPLETIONS_PER_COMMIT) {
+        let Some(effects) = settlement.commits() else {
+            break;
+        };
+        jobs += effects.children.len();
+        bytes += effects_bytes(effects);
+
+        let is_too_large = jobs > JOBS_PER_COMMIT || bytes > SCRIPT_BYTES_MAX;
+        if is_too_large && count > 0 {
+            break;
+        }
+        count += 1;
+    }
+    count
+}
+
+fn result_bytes(settlement: &Settlement) -> usize {
+    match &settlement.outcome {
+        Outcome::Completed {
+            result: Some(result),
+        } => result.len(),
+        _ => 0,
+    }
+}
+
+/// The estimated size of a handler's follow-up jobs and changes of state.
+fn effects_bytes(effects: &Effects) -> usize {
+    let mut bytes = 0;
+    for child in &effects.children {
+        bytes += JOB_OVERHEAD_BYTES + child.payload.len();
+    }
+
+    for (key, change) in effects.state.iter().flat_map(|state| &state.changes) {
+        bytes += key.len();
+        if let StateChange::Set(value) = change {
+            bytes += value.len();
+        }
+    }
+    bytes
 }
 
 /// Parses one letter for each answer: D done, S stale, C conflict.
-pub(crate) fn read_settled(reply: Value, asked: usize) -> Result<Vec<Settled>, StoreError> {
-    let answers = read_answers(text(reply)?, asked)?
-        .into_iter()
-        .map(|c| match c {
-            'D' => Settled::Done,
-            'C' => Settled::Conflict,
-            _ => Settled::Stale,
-        });
+pub(crate) fn read_settled(
+    reply: Value,
+    expected_count: usize,
+) -> Result<Vec<Settled>, StoreError> {
+    let letters = read_answers(text(reply)?, expected_count)?;
+    let answers = letters.into_iter().map(|letter| match letter {
+        'D' => Settled::Done,
+        'C' => Settled::Conflict,
+        _ => Settled::Stale,
+    });
     Ok(answers.collect())
 }
 
-/// Parses a reply of one letter for each of `asked` items.
-pub(crate) fn read_answers(reply: String, asked: usize) -> Result<Vec<char>, StoreError> {
+/// Parses a reply of one letter for each item.
+pub(crate) fn read_answers(reply: String, expected_count: usize) -> Result<Vec<char>, StoreError> {
     let answers: Vec<char> = reply.chars().collect();
-    if answers.len() == asked {
+    if answers.len() == expected_count {
         Ok(answers)
     } else {
         Err(unexpected("answers for others than were asked for"))
@@ -149,15 +215,12 @@ impl Policies {
     /// The policy's number, from 1. Adds the policy if it is new.
     pub(crate) fn place(&mut self, retention: Retention, memory: IdMemory) -> usize {
         let policy = (retention, memory);
-        let place = self
-            .0
-            .iter()
-            .position(|known| *known == policy)
-            .unwrap_or_else(|| {
-                self.0.push(policy);
-                self.0.len() - 1
-            });
-        place + 1
+        if let Some(index) = self.0.iter().position(|known| *known == policy) {
+            return index + 1;
+        }
+
+        self.0.push(policy);
+        self.0.len()
     }
 
     /// Appends the policies as arguments: their count, and five arguments for each.
@@ -171,12 +234,15 @@ impl Policies {
 
 /// The five arguments of a retention policy: see lua/includes/finish.lua.
 pub(crate) fn push_policy(args: &mut Vec<Vec<u8>>, retention: Retention, memory: IdMemory) {
-    // Lua numbers are doubles, so a limit too large to be exact is sent as no limit.
-    let limit = |n: Option<u64>| {
-        n.filter(|n| *n < 1 << 52)
-            .map(|n| n.to_string().into())
-            .unwrap_or_default()
-    };
-    args.extend([retention.age_ms, retention.count, retention.bytes].map(limit));
-    args.extend([memory.age_ms, memory.bytes].map(|n| n.min(1 << 52).to_string().into()));
+    for limit in [retention.age_ms, retention.count, retention.bytes] {
+        match limit {
+            Some(limit) if limit < LUA_EXACT_MAX => args.push(limit.to_string().into()),
+            // A limit too large to be exact is sent as no limit.
+            _ => args.push(Vec::new()),
+        }
+    }
+
+    for limit in [memory.age_ms, memory.bytes] {
+        args.push(limit.min(LUA_EXACT_MAX).to_string().into());
+    }
 }

@@ -1,13 +1,15 @@
-//! Receives wake-up signals: a separate Pub/Sub connection that subscribes to the channel on which the scripts publish.
+//! Receives wake-up signals: a separate Pub/Sub connection that subscribes to the channel on which
+//! the scripts publish.
 //!
-//! Signals may be lost during a reconnect, and when the receiver is too slow. [`Wake::Missed`] follows each time.
+//! Signals may be lost during a reconnect, and when the receiver is too slow. [`Wake::Missed`]
+//! follows each time.
 //!
-//! A dead connection is found by the kernel's keepalive (see `primary::kept_alive`), which costs the server nothing, and
-//! by a PING every minute. A server that is no longer the primary may stay connected and silent forever. So the
-//! subscriber also reconnects whenever the store's own connections have done so.
+//! A dead connection is found by the kernel's TCP keepalive, which costs the server nothing, and by
+//! a PING every minute. A server that is no longer the primary may stay connected and silent
+//! forever. So the subscriber also reconnects whenever the store's own connections have done so.
 //!
-//! If the Redis user lacks permission for the channel, a warning is logged once. The runner then polls for jobs, and the
-//! subscriber keeps retrying.
+//! If the Redis user lacks permission for the channel, a warning is logged once. The runner then
+//! polls for jobs, and the subscriber keeps retrying.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,15 +27,34 @@ use tokio::time::{sleep, timeout};
 use crate::RedisStore;
 use crate::connection::connect::nothing_more;
 use crate::connection::login::log_in;
+use crate::format::keys::listed_lane;
 
-/// Most signals that are buffered for the receiver. After an overflow, the receiver checks all lanes anyway.
+/// Most signals that are buffered for the receiver. After an overflow, the receiver checks all
+/// lanes anyway.
 const WAITING_MAX: usize = 1_024;
 /// How often a silent connection is checked with PING, and how long the answer may take.
 const PING_AFTER: Duration = Duration::from_secs(60);
 const PING_PATIENCE: Duration = Duration::from_secs(5);
-/// The pause between attempts to connect doubles from `PAUSE_MIN` up to `PAUSE_MAX`.
+/// The delay between attempts to connect doubles from the first value up to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+enum SubscribeError {
+    /// The Redis user lacks the permission for the channel.
+    Denied(RedisError),
+    /// Any other failure. The runner's own calls fail for the same reason, and report it.
+    Unavailable,
+}
+
+impl From<RedisError> for SubscribeError {
+    fn from(error: RedisError) -> Self {
+        if error.code() == Some("NOPERM") {
+            Self::Denied(error)
+        } else {
+            Self::Unavailable
+        }
+    }
+}
 
 impl WakeSignals for RedisStore {
     fn wakes(&self) -> mpsc::Receiver<Wake> {
@@ -51,63 +72,75 @@ impl WakeSignals for RedisStore {
     }
 }
 
+/// Subscribes and passes signals on, and reconnects with backoff, until the receiver is dropped.
 async fn listen(store: RedisStore, sender: mpsc::Sender<Wake>) {
-    let (mut pause, mut refused) = (PAUSE_MIN, false);
-    let (mut calls, mut beats) = (store.connection.renewals(), store.heartbeats.renewals());
+    let mut delay = PAUSE_MIN;
+    let mut has_warned = false;
+    let mut call_reconnects = store.connection.renewals();
+    let mut heartbeat_reconnects = store.heartbeats.renewals();
+
     loop {
         // Mark these as seen before connecting, so that no later reconnect is missed.
-        calls.mark_unchanged();
-        beats.mark_unchanged();
+        call_reconnects.mark_unchanged();
+        heartbeat_reconnects.mark_unchanged();
         let connected = tokio::select! {
             () = sender.closed() => return,
             connected = timeout(store.connection.connect_timeout(), subscribe(&store)) => connected,
         };
+
         match connected {
             Ok(Ok((sink, stream))) => {
-                (pause, refused) = (PAUSE_MIN, false);
+                delay = PAUSE_MIN;
+                has_warned = false;
                 tokio::select! {
                     () = relay(&store, sink, stream, &sender) => {}
-                    Ok(()) = calls.changed() => {}
-                    Ok(()) = beats.changed() => {}
+                    Ok(()) = call_reconnects.changed() => {}
+                    Ok(()) = heartbeat_reconnects.changed() => {}
                 }
             }
-            Ok(Err(Some(error))) if error.code() == Some("NOPERM") => {
+            Ok(Err(SubscribeError::Denied(error))) => {
                 Trouble::StoreCalls.begin("wake-ups", &error);
-                if !std::mem::replace(&mut refused, true) {
+                if !has_warned {
+                    has_warned = true;
                     warn_of_refusal(&store, &error);
                 }
             }
-            // The runner's own calls fail for the same reason, and report it.
-            Ok(Err(_)) | Err(_) => {}
+            Ok(Err(SubscribeError::Unavailable)) | Err(_) => {}
         }
-        // Signals may be lost from now on. If the channel is full, the receiver looks at all lanes anyway.
+
+        // Signals may be lost from now on. If the channel is full, the receiver looks at all lanes
+        // anyway.
         if let Err(TrySendError::Closed(_)) = sender.try_send(Wake::Missed) {
             return;
         }
         tokio::select! {
             () = sender.closed() => return,
-            () = sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
+            () = sleep(delay) => delay = (delay * 2).min(PAUSE_MAX),
         }
     }
 }
 
-/// Connects and subscribes. The error is `None` if finding the server or logging in failed.
-async fn subscribe(store: &RedisStore) -> Result<(PubSubSink, PubSubStream), Option<RedisError>> {
-    let server = store.connection.server().await.map_err(|_| None)?;
-    let logged_in = log_in(&server, store.connection.place(), &Arc::default(), &[])
-        .await
-        .map_err(|_| None)?;
-    let (mut sink, stream) = PubSub::new(&nothing_more(), logged_in.stream)
-        .await?
-        .split();
+/// Connects, and subscribes to the channel of wake-ups.
+async fn subscribe(store: &RedisStore) -> Result<(PubSubSink, PubSubStream), SubscribeError> {
+    let Ok(server) = store.connection.server().await else {
+        return Err(SubscribeError::Unavailable);
+    };
+    let Ok(logged_in) = log_in(&server, store.connection.label(), &Arc::default(), &[]).await
+    else {
+        return Err(SubscribeError::Unavailable);
+    };
+
+    let pubsub = PubSub::new(&nothing_more(), logged_in.stream).await?;
+    let (mut sink, stream) = pubsub.split();
     sink.subscribe(store.keys.wake_channel()).await?;
+
     Trouble::StoreCalls.end("wake-ups");
     Ok((sink, stream))
 }
 
 fn warn_of_refusal(store: &RedisStore, error: &RedisError) {
     tracing::warn!(
-        store = store.connection.place(),
+        store = store.connection.label(),
         channel = store.keys.wake_channel(),
         "the Redis user may not subscribe to wake-ups, so jobs may start up to a second late ({error}): \
          grant it the channel with ACL SETUSER <user> &{}:*",
@@ -122,21 +155,23 @@ async fn relay(
     mut stream: PubSubStream,
     sender: &mpsc::Sender<Wake>,
 ) {
-    let mut missed = true;
+    let mut has_missed_signals = true;
     loop {
-        if missed {
-            // Wait for room in the channel: until the receiver has `Missed`, other signals don't matter.
+        if has_missed_signals {
+            // Wait for room in the channel: until the receiver has `Missed`, other signals don't
+            // matter.
             if sender.send(Wake::Missed).await.is_err() {
                 return;
             }
-            missed = false;
+            has_missed_signals = false;
         }
+
         let message = tokio::select! {
             () = sender.closed() => return,
             message = timeout(PING_AFTER, stream.next()) => message,
         };
         match message {
-            Ok(Some(message)) => missed = !hand_on(store, &message, sender).await,
+            Ok(Some(message)) => has_missed_signals = !hand_on(store, &message, sender),
             Ok(None) => return,
             Err(_) => match timeout(PING_PATIENCE, sink.ping::<redis::Value>()).await {
                 Ok(Ok(_)) => {}
@@ -147,7 +182,7 @@ async fn relay(
 }
 
 /// Parses a message and passes its signal to the receiver. Returns false if the channel was full.
-async fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>) -> bool {
+fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>) -> bool {
     let wake = match read_wake(message.get_payload_bytes()) {
         None => return true,
         Some(Wake::Due { lane, due_ms }) => {
@@ -158,34 +193,38 @@ async fn hand_on(store: &RedisStore, message: &Msg, sender: &mpsc::Sender<Wake>)
             }
         }
         Some(Wake::Heads(mut heads)) => {
-            // Drop the heads of lanes that also have a keyed lane, whose jobs may become due earlier.
+            // Drop the heads of lanes that also have a keyed lane, whose jobs may become due
+            // earlier.
             heads.retain(|(lane, _)| !store.has_keys_in(lane));
             Wake::Heads(heads)
         }
         Some(wake) => wake,
     };
+
     !matches!(sender.try_send(wake), Err(TrySendError::Full(_)))
 }
 
-/// Parses `due <queue>:<kind> <due_ms>`, `heads` with a lane and a due time or `-` for each, `recall <session>`, or
-/// `shards <version>` of a new map. Unknown signals are skipped.
+/// Parses `due <queue>:<kind> <due_ms>`, `heads` with a lane and a due time or `-` for each,
+/// `recall <session>`, or `shards <version>` of a new map. Unknown signals are skipped.
 fn read_wake(payload: &[u8]) -> Option<Wake> {
     let text = std::str::from_utf8(payload).ok()?;
     let mut words = text.split(' ');
+
     match (words.next()?, words.next()?) {
         ("due", lane) => Some(Wake::Due {
-            lane: read_lane(lane)?,
+            lane: listed_lane(lane.as_bytes())?,
             due_ms: words.next()?.parse().ok()?,
         }),
         ("shards", _) => Some(Wake::Missed),
         ("heads", first) => {
-            let (mut heads, mut lane) = (Vec::new(), Some(first));
+            let mut heads = Vec::new();
+            let mut lane = Some(first);
             while let Some(name) = lane {
                 let next_ms = match words.next()? {
                     "-" => None,
                     due_ms => Some(due_ms.parse().ok()?),
                 };
-                heads.push((read_lane(name)?, next_ms));
+                heads.push((listed_lane(name.as_bytes())?, next_ms));
                 lane = words.next();
             }
             Some(Wake::Heads(heads))
@@ -193,14 +232,6 @@ fn read_wake(payload: &[u8]) -> Option<Wake> {
         ("recall", session) => Some(Wake::Recall(SessionId(session.into()))),
         _ => None,
     }
-}
-
-fn read_lane(text: &str) -> Option<Lane> {
-    let (queue, kind) = text.split_once(':')?;
-    Some(Lane {
-        queue: queue.parse().ok()?,
-        kind: kind.parse().ok()?,
-    })
 }
 
 #[cfg(test)]
@@ -225,6 +256,7 @@ mod tests {
             read_wake(b"heads q:k 17 r:k -"),
             Some(Wake::Heads(vec![(lane("q"), Some(17)), (lane("r"), None)]))
         );
+
         for odd in [
             &b"heads q:k"[..],
             b"heads q 17",

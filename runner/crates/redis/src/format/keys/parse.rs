@@ -30,7 +30,7 @@ impl KeyName {
     /// The Redis type that the key must have; `None` for a quarantined or unknown key.
     pub(crate) fn expected_type(&self) -> Option<&'static str> {
         match self {
-            Self::Global(kind) => Some(kind),
+            Self::Global(redis_type) => Some(redis_type),
             Self::Due(..) | Self::Done(..) => Some("zset"),
             Self::State(_) => Some("hash"),
             Self::Once | Self::Minute => Some("string"),
@@ -45,33 +45,25 @@ impl Keys {
         if key == self.tokens().as_bytes() {
             return KeyName::Global("hash");
         }
-        if let Some(place) = self
-            .schedules()
-            .iter()
-            .position(|known| key == known.as_bytes())
-        {
-            return KeyName::Global(["hash", "zset"][place]);
+
+        let index_in = |keys: &[String]| keys.iter().position(|known| key == known.as_bytes());
+        // Schedules and journals each have a hash and an index.
+        if let Some(index) = index_in(&self.schedules()).or_else(|| index_in(&self.journals())) {
+            return KeyName::Global(["hash", "zset"][index]);
         }
-        if let Some(place) = self
-            .journals()
-            .iter()
-            .position(|known| key == known.as_bytes())
-        {
-            return KeyName::Global(["hash", "zset"][place]);
+        if let Some(index) = index_in(self.of_gates()) {
+            let (_, redis_type) = GATES[index];
+            return KeyName::Global(redis_type);
         }
-        if let Some(place) = self
-            .of_gates()
-            .iter()
-            .position(|known| key == known.as_bytes())
-        {
-            return KeyName::Global(GATES[place].1);
-        }
-        let minute =
-            key.strip_prefix(format!("{}:{MINUTES}:{}:", self.namespace, self.tag).as_bytes());
-        if minute.is_some_and(|minute| !minute.is_empty() && minute.iter().all(u8::is_ascii_digit))
+
+        let minutes_prefix = format!("{}:{MINUTES}:{}:", self.namespace, self.tag);
+        if let Some(minute) = key.strip_prefix(minutes_prefix.as_bytes())
+            && !minute.is_empty()
+            && minute.iter().all(u8::is_ascii_digit)
         {
             return KeyName::Minute;
         }
+
         self.rest(key)
             .and_then(|rest| std::str::from_utf8(rest).ok())
             .and_then(read_rest)
@@ -79,9 +71,13 @@ impl Keys {
     }
 }
 
-/// Parses a lane from its name in `lanes`.
+/// Parses `queue:kind`, as in the set `lanes` and in wake-up signals.
 pub(crate) fn listed_lane(member: &[u8]) -> Option<Lane> {
     let (queue, kind) = std::str::from_utf8(member).ok()?.split_once(':')?;
+    valid_lane(queue, kind)
+}
+
+fn valid_lane(queue: &str, kind: &str) -> Option<Lane> {
     Some(Lane {
         queue: Name::new(queue).ok()?,
         kind: Name::new(kind).ok()?,
@@ -97,18 +93,22 @@ pub(crate) fn finished_lane(counter: &str) -> Option<Lane> {
 }
 
 fn read_rest(rest: &str) -> Option<KeyName> {
-    if let Some((_, kind)) = GLOBALS.iter().find(|(known, _)| *known == rest) {
-        return Some(KeyName::Global(kind));
+    if let Some((_, redis_type)) = GLOBALS.iter().find(|(known, _)| *known == rest) {
+        return Some(KeyName::Global(redis_type));
     }
-    let place =
-        |letter: &str, letters: &[char]| letters.iter().position(|l| l.to_string() == letter);
-    let done = |queue: &str, kind: &str, place: usize| {
-        let lane = Lane {
-            queue: Name::new(queue).ok()?,
-            kind: Name::new(kind).ok()?,
-        };
-        Some(KeyName::Done(lane, DUE_PARTS.len() + place + 1))
+
+    // Positions count from 1, as in Lua.
+    let position_of = |letter: &str, letters: &[char]| {
+        let index = letters
+            .iter()
+            .position(|known| known.to_string() == letter)?;
+        Some(index + 1)
     };
+    let finished_index = |queue: &str, kind: &str, letter: &str| {
+        let position = DUE_PARTS.len() + position_of(letter, &DONE_STATES)?;
+        Some(KeyName::Done(valid_lane(queue, kind)?, position))
+    };
+
     let parts: Vec<&str> = rest.split(':').collect();
     Some(match parts[..] {
         [name] if OF_SHARDS.contains(&name) => KeyName::Global("zset"),
@@ -116,17 +116,11 @@ fn read_rest(rest: &str) -> Option<KeyName> {
         [QUARANTINE, ..] => KeyName::Aside,
         ["once", _] => KeyName::Once,
         ["state", bucket] => KeyName::State(Name::new(bucket).ok()?),
-        ["due", queue, kind, part] => {
-            let lane = Lane {
-                queue: Name::new(queue).ok()?,
-                kind: Name::new(kind).ok()?,
-            };
-            KeyName::Due(lane, place(part, &DUE_PARTS)? + 1)
+        ["due", queue, kind, letter] => {
+            KeyName::Due(valid_lane(queue, kind)?, position_of(letter, &DUE_PARTS)?)
         }
-        ["done", queue, state] => done(queue, queue, place(state, &DONE_STATES)?)?,
-        ["done", queue, kind, state] if kind != queue => {
-            done(queue, kind, place(state, &DONE_STATES)?)?
-        }
+        ["done", queue, letter] => finished_index(queue, queue, letter)?,
+        ["done", queue, kind, letter] if kind != queue => finished_index(queue, kind, letter)?,
         _ => return None,
     })
 }
@@ -134,6 +128,7 @@ fn read_rest(rest: &str) -> Option<KeyName> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::keys::ServerMode;
 
     #[test]
     fn a_name_reads_back_as_what_it_is() {
@@ -142,7 +137,8 @@ mod tests {
             queue: name("q.1"),
             kind: name("k-2"),
         };
-        let keys = Keys::new(&name("a"), false, None);
+        let keys = Keys::new(&name("a"), ServerMode::Standalone, None);
+
         for (key, kind) in keys.globals().iter().zip(GLOBALS.into_iter().chain(GATES)) {
             assert_eq!(keys.read(key.as_bytes()), KeyName::Global(kind.1));
         }
@@ -155,6 +151,7 @@ mod tests {
                 KeyName::Done(lane.clone(), i + 5)
             );
         }
+
         assert_eq!(keys.read(keys.once("t0").as_bytes()), KeyName::Once);
         assert_eq!(
             keys.read(keys.state(&lane.queue).as_bytes()),
@@ -178,6 +175,7 @@ mod tests {
             KeyName::Minute
         );
         assert_eq!(keys.read(&keys.aside(b"a:{0}:odd", 2)), KeyName::Aside);
+
         for odd in [
             "a:{0}:",
             "a:{0}:state:a b",

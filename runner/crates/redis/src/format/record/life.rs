@@ -1,4 +1,5 @@
-//! Parses what the scripts store about a job after its enqueue: its lease, its history and its progress.
+//! Parses what the scripts store about a job after its enqueue: its lease, its history and its
+//! progress.
 
 use bytes::Bytes;
 use hourhand_core::effects::ProgressSeen;
@@ -20,10 +21,12 @@ pub(crate) struct LeaseParts<'a> {
     pub(crate) max_attempts: u32,
     pub(crate) crashes: u32,
     pub(crate) due_ms: u64,
+    /// The job's position in the enqueue order.
     pub(crate) order: u64,
     pub(crate) claimed_ms: u64,
     /// Whether the job is claimed only to get its key.
     pub(crate) for_key: bool,
+    /// The job's entry in the due index from which it was claimed.
     pub(crate) member: &'a str,
     pub(crate) queue: &'a str,
     pub(crate) kind: &'a str,
@@ -34,20 +37,28 @@ pub(crate) struct LeaseParts<'a> {
 
 /// Parses a lease. `None` if it is not one of ours.
 pub(crate) fn lease_parts(text: &str) -> Option<LeaseParts<'_>> {
-    // The parts are short, so splitting on a set of characters is faster than splitting on a single `char`.
-    let mut parts = text.splitn(14, [' ']);
-    let mut part = || parts.next();
-    let session = part()?;
-    let token = part()?.parse().ok()?;
-    let attempt = part()?.parse().ok()?;
-    let max_attempts = part()?.parse().ok()?;
-    let crashes = part()?.parse().ok()?;
-    let due_ms = part()?.parse().ok()?;
-    let order = part()?.parse().ok()?;
-    let claimed = part()?;
-    let (member, queue, kind, _priority) = (part()?, part()?, part()?, part()?);
-    let record_bytes = part()?.parse().ok()?;
-    let id = part()?;
+    const FIELD_COUNT: usize = 14;
+
+    // The fields are short, so splitting on a set of characters is faster than splitting on a
+    // single `char`.
+    let mut fields = text.splitn(FIELD_COUNT, [' ']);
+    let mut next_field = || fields.next();
+
+    let session = next_field()?;
+    let token = next_field()?.parse().ok()?;
+    let attempt = next_field()?.parse().ok()?;
+    let max_attempts = next_field()?.parse().ok()?;
+    let crashes = next_field()?.parse().ok()?;
+    let due_ms = next_field()?.parse().ok()?;
+    let order = next_field()?.parse().ok()?;
+    let claimed = next_field()?;
+    let member = next_field()?;
+    let queue = next_field()?;
+    let kind = next_field()?;
+    let _priority = next_field()?;
+    let record_bytes = next_field()?.parse().ok()?;
+    let id = next_field()?;
+
     Some(LeaseParts {
         session,
         token,
@@ -85,19 +96,20 @@ pub(crate) struct LeaseText {
 
 pub(crate) fn read_lease(bytes: &[u8]) -> Option<LeaseText> {
     let text = String::from_utf8_lossy(bytes);
-    let parts = lease_parts(&text)?;
+    let fields = lease_parts(&text)?;
+
     Some(LeaseText {
-        session: parts.session.to_owned(),
-        token: parts.token,
-        attempt: parts.attempt,
-        max_attempts: parts.max_attempts,
-        crashes: parts.crashes,
-        claimed_ms: parts.claimed_ms,
-        for_key: parts.for_key,
-        due_ms: parts.due_ms,
-        order: parts.order,
-        queue: Name::new(parts.queue).ok()?,
-        kind: Name::new(parts.kind).ok()?,
+        session: fields.session.to_owned(),
+        token: fields.token,
+        attempt: fields.attempt,
+        max_attempts: fields.max_attempts,
+        crashes: fields.crashes,
+        claimed_ms: fields.claimed_ms,
+        for_key: fields.for_key,
+        due_ms: fields.due_ms,
+        order: fields.order,
+        queue: Name::new(fields.queue).ok()?,
+        kind: Name::new(fields.kind).ok()?,
     })
 }
 
@@ -123,9 +135,9 @@ pub(crate) struct PastText<'a> {
 }
 
 pub(crate) fn read_past(bytes: &[u8]) -> Option<PastText<'_>> {
-    let line = bytes.iter().position(|b| *b == b'\n')?;
-    let header = std::str::from_utf8(&bytes[..line]).ok()?;
-    let parts: Vec<&str> = header.split(' ').collect();
+    let header_end = bytes.iter().position(|b| *b == b'\n')?;
+    let header = std::str::from_utf8(&bytes[..header_end]).ok()?;
+    let fields: Vec<&str> = header.split(' ').collect();
     let [
         state,
         attempt,
@@ -139,12 +151,14 @@ pub(crate) fn read_past(bytes: &[u8]) -> Option<PastText<'_>> {
         session,
         token,
         events,
-    ] = parts[..]
+    ] = fields[..]
     else {
         return None;
     };
-    let mut history = &bytes[line + 1..];
+
+    let mut history = &bytes[header_end + 1..];
     let result = netstring(&mut history)?;
+
     Some(PastText {
         state: finished_state(state),
         attempt: attempt.parse().ok()?,
@@ -176,6 +190,7 @@ impl PastText<'_> {
         let events = std::iter::from_fn(|| netstring(&mut rest))
             .filter_map(read_event)
             .collect();
+
         History {
             state: self.state,
             attempt: self.attempt,
@@ -205,19 +220,22 @@ pub struct Raw<'a> {
 /// Parses the progress that a job has reported: see lua/work/logs.lua.
 pub(crate) fn read_progress(bytes: &[u8]) -> Option<ReportedProgress> {
     let text = String::from_utf8_lossy(bytes);
-    let mut parts = text.splitn(6, ' ');
-    let mut part = || parts.next();
+    let mut fields = text.splitn(6, ' ');
+    let mut next_field = || fields.next();
+
     let by = Owner {
-        session: part()?.to_owned(),
-        token: part()?.parse().ok()?,
+        session: next_field()?.to_owned(),
+        token: next_field()?.parse().ok()?,
     };
-    let (attempt, at_us) = (part()?.parse().ok()?, part()?.parse().ok()?);
-    let percent = part()?.parse().ok()?;
+    let attempt = next_field()?.parse().ok()?;
+    let at_us = next_field()?.parse().ok()?;
+    let percent = next_field()?.parse().ok()?;
+
     Some(ReportedProgress {
         by,
         seen: ProgressSeen {
             percent,
-            message: part()?.to_owned(),
+            message: next_field()?.to_owned(),
             attempt,
             at_us,
         },
@@ -225,9 +243,10 @@ pub(crate) fn read_progress(bytes: &[u8]) -> Option<ReportedProgress> {
 }
 
 /// A job as it is at `now_ms`. `None` when there is no record.
-pub fn read_view(rid: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
-    let (job, due_ms) = read_record(rid, raw.record)?;
+pub fn read_view(record_id: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
+    let (job, due_ms) = read_record(record_id, raw.record)?;
     let job = called(job, raw.name);
+
     let lease = read_lease(raw.lease).map(|lease| LeaseFacts {
         owner: Owner {
             session: lease.session,
@@ -240,17 +259,14 @@ pub fn read_view(rid: u64, raw: Raw<'_>, now_ms: u64) -> Option<JobView> {
         for_key: lease.for_key,
         due_ms: lease.due_ms,
     });
-    let past = read_past(raw.past).map(|past| past.history());
-    let reported = read_progress(raw.progress);
-    Some(view(
-        StoredJob {
-            job,
-            due_ms,
-            past,
-            lease,
-            runner: raw.runner,
-            reported,
-        },
-        now_ms,
-    ))
+    let stored = StoredJob {
+        job,
+        due_ms,
+        past: read_past(raw.past).map(|past| past.history()),
+        lease,
+        runner: raw.runner,
+        reported: read_progress(raw.progress),
+    };
+
+    Some(view(stored, now_ms))
 }

@@ -1,7 +1,8 @@
 //! Checks each stored counter against the data that it counts.
 //!
-//! Large data is read in steps, and may change meanwhile. So the doctor uses optimistic locking: WATCH the data, read it
-//! and its counter, then run a transaction. If the data changed, Redis aborts the transaction and the count starts again.
+//! Large data is read in steps, and may change meanwhile. So the doctor uses optimistic locking:
+//! WATCH the data, read it and its counter, then run a transaction. If the data changed, Redis
+//! aborts the transaction and the count starts again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::format::keys::done_name;
 use crate::format::lanes::Lanes;
 use crate::format::record::read_lease;
 use crate::format::reply::{Items, number, text, unexpected};
-use crate::format::scan::step_of;
+use crate::format::scan::{SCAN_START, scan_command, step_of};
 
 /// Most tries to read data that keeps changing, and the pause between tries.
 pub(super) const TRIES: u32 = 50;
@@ -34,6 +35,7 @@ type Fields = BTreeMap<String, String>;
 impl Doctor<'_> {
     pub(super) async fn look_at_counters(&mut self) -> Result<(), StoreError> {
         let mut connection = self.store.connection.apart().await?;
+
         self.count_leases(&mut connection).await?;
         self.look_at_numbers(&mut connection).await?;
         self.count_finished(&mut connection).await?;
@@ -45,86 +47,86 @@ impl Doctor<'_> {
         &mut self,
         connection: &mut MultiplexedConnection,
     ) -> Result<(), StoreError> {
-        let (running, totals, holders) =
-            (self.key("running"), self.key("totals"), self.key("holders"));
+        let running = self.key("running");
+        let totals = self.key("totals");
+        let holders = self.key("holders");
+
         for _ in 0..TRIES {
             self.call(connection, redis::cmd("WATCH").arg(&running))
                 .await?;
-            let mut there = Counted::default();
-            let mut cursor = Some("0".to_owned());
-            while let Some(from) = cursor {
-                let mut cmd = redis::cmd("HSCAN");
-                cmd.arg(&running).arg(from).arg("COUNT").arg(LEASES);
-                let (next, mut items) = step_of(self.call(connection, &cmd).await?)?;
-                while !items.is_empty() {
-                    there.add(items.text()?, &items.bytes()?);
-                }
-                cursor = next;
-            }
-            let totals_there = fields(
-                self.call(connection, redis::cmd("HGETALL").arg(&totals))
-                    .await?,
-            )?;
-            let holders_there = fields(
-                self.call(connection, redis::cmd("HGETALL").arg(&holders))
-                    .await?,
-            )?;
-            let differences = there.compare(&totals_there, &holders_there);
+            let actual = self.tally_leases(connection, &running).await?;
+            let stored_totals = self.read_hash(connection, &totals).await?;
+            let stored_holders = self.read_hash(connection, &holders).await?;
+            let mismatches = actual.compare(&stored_totals, &stored_holders);
+
             let mut changes = redis::pipe();
             if self.repair {
-                differences
-                    .iter()
-                    .for_each(|difference| difference.mend(&mut changes, &totals, &holders));
+                for mismatch in &mismatches {
+                    mismatch.mend(&mut changes, &totals, &holders);
+                }
             }
             if self.commit(connection, changes).await? {
-                for difference in differences {
-                    let repaired = self.repair.then(|| format!("set to {}", difference.there));
-                    self.add(
-                        "counter",
-                        difference.place(),
-                        difference.message(),
-                        repaired,
-                    )?;
+                for mismatch in mismatches {
+                    let repaired = self.repair.then(|| format!("set to {}", mismatch.there));
+                    self.add("counter", mismatch.place(), mismatch.message(), repaired)?;
                 }
                 return Ok(());
             }
+
             tokio::time::sleep(PAUSE).await;
         }
+
         uncounted("leases");
         Ok(())
     }
 
-    /// Checks that counters are numbers, because scripts fail on other values. That is the only check for totals, which
-    /// cannot be recounted.
+    async fn tally_leases(
+        &self,
+        connection: &mut MultiplexedConnection,
+        running_key: &str,
+    ) -> Result<Counted, StoreError> {
+        let mut counts = Counted::default();
+        let mut cursor = Some(SCAN_START.to_owned());
+
+        while let Some(from) = cursor {
+            let cmd = scan_command("HSCAN", running_key, &from, LEASES);
+            let (next, mut items) = step_of(self.call(connection, &cmd).await?)?;
+            while !items.is_empty() {
+                let record = items.text()?;
+                let lease = items.bytes()?;
+                counts.add(record, &lease);
+            }
+            cursor = next;
+        }
+        Ok(counts)
+    }
+
+    async fn read_hash(
+        &self,
+        connection: &mut MultiplexedConnection,
+        key: &str,
+    ) -> Result<Fields, StoreError> {
+        let reply = self
+            .call(connection, redis::cmd("HGETALL").arg(key))
+            .await?;
+        fields(reply)
+    }
+
+    /// Checks that counters are numbers, because scripts fail on other values. That is the only
+    /// check for totals, which cannot be recounted.
     async fn look_at_numbers(
         &mut self,
         connection: &mut MultiplexedConnection,
     ) -> Result<(), StoreError> {
-        for name in ["totals", "meta", "sizes"] {
-            let all = fields(
-                self.call(connection, redis::cmd("HGETALL").arg(self.key(name)))
-                    .await?,
-            )?;
-            for (field, value) in all {
-                let fits = match (name, field.rsplit_once(':')) {
-                    ("meta", _) => {
-                        !["stale", "id_bytes", "made_bytes"].contains(&field.as_str())
-                            || is_number(&value)
-                    }
-                    ("sizes", Some((_, "age"))) => {
-                        value == "m" || value == "-1" || is_number(&value)
-                    }
-                    _ => is_number(&value),
-                };
-                if !fits {
-                    let repaired = self.replace(connection, name, &field, &value, "0").await?;
-                    self.add(
-                        "counter",
-                        format!("{name} {field}"),
-                        format!("{value:?} is no number"),
-                        repaired,
-                    )?;
+        for hash in ["totals", "meta", "sizes"] {
+            for (field, value) in self.read_hash(connection, &self.key(hash)).await? {
+                if is_valid_field(hash, &field, &value) {
+                    continue;
                 }
+
+                let repaired = self.replace(connection, hash, &field, &value, "0").await?;
+                let message = format!("{value:?} is no number");
+                self.add("counter", format!("{hash} {field}"), message, repaired)?;
             }
         }
         Ok(())
@@ -135,46 +137,39 @@ impl Doctor<'_> {
         &mut self,
         connection: &mut MultiplexedConnection,
     ) -> Result<(), StoreError> {
-        let key = self.key("sizes");
-        let all = fields(
-            self.call(connection, redis::cmd("HGETALL").arg(&key))
-                .await?,
-        )?;
-        // A repaired job may have added an index.
-        let lanes = Lanes::of(self.lanes.iter().cloned()).with_namesakes();
-        let states = ["c", "x", "d"];
-        let of_lane = |lane| states.map(|state| format!("{}:{state}", done_name(lane)));
-        let mut counters: BTreeSet<String> = lanes.list.iter().flat_map(of_lane).collect();
-        let indexes = self
-            .indexes
-            .iter()
-            .filter_map(|index| {
-                self.store
-                    .keys
-                    .rest(index.key.as_bytes())
-                    .map(String::from_utf8_lossy)
-            })
-            .filter_map(|rest| rest.strip_prefix("done:").map(str::to_owned));
-        counters.extend(indexes);
-        let is_counter = |field: &&String| {
-            [":c", ":x", ":d"]
-                .iter()
-                .any(|state| field.ends_with(state))
-        };
-        counters.extend(all.keys().filter(is_counter).cloned());
-        for field in counters {
+        let sizes = self.read_hash(connection, &self.key("sizes")).await?;
+
+        for field in self.finished_counter_fields(&sizes) {
             let index = self.store.keys.done_counted_by(&field);
-            let bytes = |member: &str| {
-                member
-                    .split(':')
-                    .nth(1)
-                    .and_then(|n| n.parse::<u64>().ok())
-                    .unwrap_or(0)
-            };
-            self.count_index(connection, &index, ("sizes", &field), &bytes)
+            self.count_index(connection, &index, "sizes", &field, finished_job_bytes)
                 .await?;
         }
         Ok(())
+    }
+
+    /// The fields of `sizes` that count the bytes of a finished index, or should.
+    fn finished_counter_fields(&self, sizes: &Fields) -> BTreeSet<String> {
+        let mut counters = BTreeSet::new();
+
+        // A repaired job may have added an index.
+        for lane in &Lanes::of(self.lanes.iter().cloned()).with_namesakes().list {
+            counters.extend(["c", "x", "d"].map(|state| format!("{}:{state}", done_name(lane))));
+        }
+
+        for index in &self.indexes {
+            if let Some(name) = self.store.keys.rest(index.key.as_bytes())
+                && let Some(field) = String::from_utf8_lossy(name).strip_prefix("done:")
+            {
+                counters.insert(field.to_owned());
+            }
+        }
+
+        for field in sizes.keys() {
+            if [":c", ":x", ":d"].iter().any(|end| field.ends_with(end)) {
+                counters.insert(field.clone());
+            }
+        }
+        counters
     }
 
     /// Checks the byte counters of remembered ids.
@@ -182,47 +177,51 @@ impl Doctor<'_> {
         &mut self,
         connection: &mut MultiplexedConnection,
     ) -> Result<(), StoreError> {
-        let bytes = |member: &str| (2 * member.len() + ID_COST) as u64;
-        for (memory, counter) in [("memory", "id_bytes"), ("made", "made_bytes")] {
-            let memory = self.key(memory);
-            self.count_index(connection, &memory, ("meta", counter), &bytes)
+        for (index, counter) in [("memory", "id_bytes"), ("made", "made_bytes")] {
+            let index = self.key(index);
+            self.count_index(connection, &index, "meta", counter, remembered_id_bytes)
                 .await?;
         }
         Ok(())
     }
 
-    /// Compares a counter with the sum over an index.
+    /// Compares the counter in this `field` of `hash` with the sum of `entry_bytes` over an index.
     async fn count_index(
         &mut self,
         connection: &mut MultiplexedConnection,
         index: &str,
-        (hash, field): (&str, &str),
-        bytes: &(dyn Fn(&str) -> u64 + Sync),
+        hash: &str,
+        field: &str,
+        entry_bytes: fn(&str) -> u64,
     ) -> Result<(), StoreError> {
         let key = self.key(hash);
+
         for _ in 0..TRIES {
             self.call(connection, redis::cmd("WATCH").arg(index))
                 .await?;
-            let there = self.sum_of(connection, index, bytes).await?;
-            let counted = text(
-                self.call(connection, redis::cmd("HGET").arg(&key).arg(field))
-                    .await?,
-            )?;
-            let is_wrong = value_of(&counted) != Some(there);
+            let actual = self.sum_of(connection, index, entry_bytes).await?;
+            let reply = self
+                .call(connection, redis::cmd("HGET").arg(&key).arg(field))
+                .await?;
+            let stored = text(reply)?;
+            let is_wrong = value_of(&stored) != Some(actual);
+
             let mut changes = redis::pipe();
             if self.repair && is_wrong {
-                changes.cmd("HSET").arg(&key).arg(field).arg(there);
+                changes.cmd("HSET").arg(&key).arg(field).arg(actual);
             }
             if self.commit(connection, changes).await? {
                 if is_wrong {
-                    let repaired = self.repair.then(|| format!("set to {there}"));
-                    let message = format!("it is {counted:?}: the correct value is {there}");
+                    let repaired = self.repair.then(|| format!("set to {actual}"));
+                    let message = format!("it is {stored:?}: the correct value is {actual}");
                     self.add("counter", format!("{hash} {field}"), message, repaired)?;
                 }
                 return Ok(());
             }
+
             tokio::time::sleep(PAUSE).await;
         }
+
         uncounted(field);
         Ok(())
     }
@@ -231,14 +230,15 @@ impl Doctor<'_> {
         &self,
         connection: &mut MultiplexedConnection,
         index: &str,
-        bytes: &(dyn Fn(&str) -> u64 + Sync),
+        entry_bytes: fn(&str) -> u64,
     ) -> Result<u64, StoreError> {
-        let entries: usize = number(
-            self.call(connection, redis::cmd("ZCARD").arg(index))
-                .await?,
-        )?;
-        let (mut sum, mut from) = (0, 0);
-        while from < entries {
+        let reply = self
+            .call(connection, redis::cmd("ZCARD").arg(index))
+            .await?;
+        let entry_count: usize = number(reply)?;
+
+        let mut sum = 0;
+        for from in (0..entry_count).step_by(TOGETHER * ENTRIES) {
             let mut pipe = Pipeline::new();
             for step in 0..TOGETHER {
                 let first = from + step * ENTRIES;
@@ -247,57 +247,64 @@ impl Doctor<'_> {
                     .arg(first)
                     .arg(first + ENTRIES - 1);
             }
-            from += TOGETHER * ENTRIES;
             let replies = self
                 .store
                 .connection
                 .in_time(pipe.query_async::<Vec<Value>>(connection))
                 .await?;
+
             for reply in replies {
                 let mut members = Items::of(reply)?;
                 while !members.is_empty() {
-                    sum += bytes(&members.text()?);
+                    sum += entry_bytes(&members.text()?);
                 }
             }
         }
         Ok(sum)
     }
 
-    /// In repair mode, quarantines a counter's invalid value and sets the counter to `anew`. Returns a description of the repair.
+    /// In repair mode, quarantines a counter's invalid value and sets the counter to `new_value`.
+    /// Returns a description of the repair.
     async fn replace(
         &self,
         connection: &mut MultiplexedConnection,
-        name: &str,
+        hash: &str,
         field: &str,
         value: &str,
-        anew: &str,
+        new_value: &str,
     ) -> Result<Option<String>, StoreError> {
         if !self.repair {
             return Ok(None);
         }
+
         let mut pipe = redis::pipe();
         pipe.atomic();
         pipe.cmd("HSET")
             .arg(self.store.keys.quarantine())
-            .arg(format!("{name} {field}"))
+            .arg(format!("{hash} {field}"))
             .arg(value);
-        pipe.cmd("HSET").arg(self.key(name)).arg(field).arg(anew);
+        pipe.cmd("HSET")
+            .arg(self.key(hash))
+            .arg(field)
+            .arg(new_value);
+
         self.store
             .connection
             .in_time(pipe.query_async::<Value>(connection))
             .await?;
-        Ok(Some(format!("quarantined; set to {anew}")))
+        Ok(Some(format!("quarantined; set to {new_value}")))
     }
 
-    /// Applies the changes in a transaction. Returns false if the watched key has changed. True also means that the reads
-    /// since WATCH are consistent, for all data that changes only together with that key. Without changes the transaction
-    /// stays empty, because a server at its memory limit rejects every command in a transaction, even a read.
+    /// Applies the changes in a transaction. Returns false if the watched key has changed. True
+    /// also means that the reads since WATCH are consistent, for all data that changes only
+    /// together with that key. Without changes the transaction stays empty, because a server at its
+    /// memory limit rejects every command in a transaction, even a read.
     pub(super) async fn commit(
         &self,
         connection: &mut MultiplexedConnection,
         mut changes: Pipeline,
     ) -> Result<bool, StoreError> {
-        let done = if changes.is_empty() {
+        let exec_reply = if changes.is_empty() {
             self.call(connection, &redis::cmd("MULTI")).await?;
             self.call(connection, &redis::cmd("EXEC")).await?
         } else {
@@ -306,7 +313,7 @@ impl Doctor<'_> {
                 .in_time(changes.atomic().query_async::<Value>(connection))
                 .await?
         };
-        Ok(done != Value::Nil)
+        Ok(exec_reply != Value::Nil)
     }
 
     pub(super) async fn call(
@@ -344,7 +351,9 @@ struct Difference {
 
 impl Counted {
     fn add(&mut self, record: String, lease: &[u8]) {
-        if let (Some(lease), true) = (read_lease(lease), self.seen.insert(record)) {
+        let is_new = self.seen.insert(record);
+
+        if is_new && let Some(lease) = read_lease(lease) {
             *self
                 .by_queue
                 .entry(format!("{}:running", lease.queue))
@@ -353,46 +362,32 @@ impl Counted {
         }
     }
 
+    /// The stored counters of the hashes `totals` and `holders` that differ from these counts.
     fn compare(&self, totals: &Fields, holders: &Fields) -> Vec<Difference> {
-        let running: BTreeSet<&String> = totals
-            .keys()
-            .filter(|field| field.ends_with(":running"))
-            .collect();
-        let mut differences = Vec::new();
-        let mut compare = |hash, field: &String, counted: Option<&String>, there: Option<&u64>| {
-            let (counted, there) = (
-                counted.map_or("", String::as_str),
-                there.copied().unwrap_or(0),
-            );
-            if value_of(counted) != Some(there) {
-                differences.push(Difference {
-                    hash,
-                    field: field.clone(),
-                    counted: counted.to_owned(),
-                    there,
-                });
+        let running_fields = totals.keys().filter(|field| field.ends_with(":running"));
+        let queues: BTreeSet<_> = running_fields.chain(self.by_queue.keys()).collect();
+        let sessions: BTreeSet<_> = holders.keys().chain(self.by_session.keys()).collect();
+
+        let mut mismatches = Vec::new();
+        for (hash, field_names, stored_counts, actual_counts) in [
+            ("totals", queues, totals, &self.by_queue),
+            ("holders", sessions, holders, &self.by_session),
+        ] {
+            for field in field_names {
+                let stored = stored_counts.get(field).map_or("", String::as_str);
+                let actual = actual_counts.get(field).copied().unwrap_or(0);
+
+                if value_of(stored) != Some(actual) {
+                    mismatches.push(Difference {
+                        hash,
+                        field: field.clone(),
+                        counted: stored.to_owned(),
+                        there: actual,
+                    });
+                }
             }
-        };
-        for field in running
-            .into_iter()
-            .chain(self.by_queue.keys())
-            .collect::<BTreeSet<_>>()
-        {
-            compare("totals", field, totals.get(field), self.by_queue.get(field));
         }
-        for session in holders
-            .keys()
-            .chain(self.by_session.keys())
-            .collect::<BTreeSet<_>>()
-        {
-            compare(
-                "holders",
-                session,
-                holders.get(session),
-                self.by_session.get(session),
-            );
-        }
-        differences
+        mismatches
     }
 }
 
@@ -408,10 +403,32 @@ impl Difference {
     fn mend(&self, pipe: &mut Pipeline, totals: &str, holders: &str) {
         match (self.hash, self.there) {
             ("holders", 0) => pipe.cmd("HDEL").arg(holders).arg(&self.field),
-            ("holders", there) => pipe.cmd("HSET").arg(holders).arg(&self.field).arg(there),
-            (_, there) => pipe.cmd("HSET").arg(totals).arg(&self.field).arg(there),
+            ("holders", actual) => pipe.cmd("HSET").arg(holders).arg(&self.field).arg(actual),
+            (_, actual) => pipe.cmd("HSET").arg(totals).arg(&self.field).arg(actual),
         };
     }
+}
+
+/// Whether a field of the hash `totals`, `meta` or `sizes` has a value that scripts accept.
+fn is_valid_field(hash: &str, field: &str, value: &str) -> bool {
+    match (hash, field.rsplit_once(':')) {
+        ("meta", _) => {
+            let is_counter = ["stale", "id_bytes", "made_bytes"].contains(&field);
+            !is_counter || is_number(value)
+        }
+        ("sizes", Some((_, "age"))) => value == "m" || value == "-1" || is_number(value),
+        _ => is_number(value),
+    }
+}
+
+/// The size of a job, which follows the first colon in its entry of a finished index.
+fn finished_job_bytes(entry: &str) -> u64 {
+    let size = entry.split(':').nth(1);
+    size.and_then(|size| size.parse().ok()).unwrap_or(0)
+}
+
+fn remembered_id_bytes(entry: &str) -> u64 {
+    (2 * entry.len() + ID_COST) as u64
 }
 
 /// Parses a counter. One that was never set is 0.
@@ -437,14 +454,15 @@ fn fields(reply: Value) -> Result<Fields, StoreError> {
         }
         reply => Items::of(reply)?,
     };
-    let mut all = Fields::new();
+
+    let mut hash = Fields::new();
     while !items.is_empty() {
         let field = items.text()?;
-        if all.insert(field, items.text()?).is_some() {
+        if hash.insert(field, items.text()?).is_some() {
             return Err(unexpected("a field twice"));
         }
     }
-    Ok(all)
+    Ok(hash)
 }
 
 pub(super) fn uncounted(what: &str) {

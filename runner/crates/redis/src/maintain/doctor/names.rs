@@ -1,18 +1,16 @@
 //! Checks the name and type of every key with Hourhand's prefix, and the list of lanes.
 
-use std::sync::Arc;
-
-use hourhand_core::clock::monotonic;
+use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::names::Name;
 use hourhand_store::{Finding, Lane, Severity, StoreError};
 use redis::Value;
 
 use super::{Doctor, STEP};
-use crate::connection::Repeat;
-use crate::format::keys::{KeyName, finished_lane, listed_lane};
+use crate::connection::{NO_ARGUMENTS, Repeat};
+use crate::format::keys::{KeyName, Keys, finished_lane, listed_lane};
 use crate::format::lanes::Lanes;
 use crate::format::reply::{Items, number, text, unexpected};
-use crate::format::scan::step_of;
+use crate::format::scan::{SCAN_START, scan_command, scan_keys_command};
 
 /// Keys in one step. SCAN goes through the keys of other programs too.
 const SCAN_COUNT: usize = 1_000;
@@ -28,54 +26,50 @@ pub(super) struct Index {
 }
 
 impl Doctor<'_> {
-    /// Checks the keys of the listed lanes and buckets. Then it scans the whole database for more keys with our prefix.
-    /// Other programs may have millions of keys there, so the scan has a time limit.
+    /// Checks the keys of the listed lanes and buckets. Then it scans the whole database for more
+    /// keys with our prefix. Other programs may have millions of keys there, so the scan has a time
+    /// limit.
     pub(super) async fn look_at_names(&mut self) -> Result<(), StoreError> {
-        let until = monotonic() + self.store.names_within;
-        let minutes = self
-            .store
-            .minute_keys()
-            .await?
-            .into_iter()
-            .map(String::into_bytes)
-            .collect();
-        let schedules = self.store.keys.schedules().map(String::into_bytes).to_vec();
-        let journals = self.store.keys.journals().map(String::into_bytes).to_vec();
-        let gates = self
-            .store
-            .keys
-            .of_gates()
-            .iter()
-            .map(|key| key.clone().into_bytes())
-            .collect();
-        for beside in [
-            vec![self.store.keys.tokens().into_bytes()],
-            minutes,
-            schedules,
-            journals,
-            gates,
-        ] {
-            match self.look_at_keys(&beside).await {
-                // This user may lack the permission for tokens, schedules, journals, gates and counts of runs, which
-                // jobs without keys don't need.
+        let deadline = monotonic() + self.store.names_within;
+
+        self.check_optional_keys().await?;
+        self.look_at_known_keys().await?;
+        self.scan_for_unlisted_keys(deadline).await
+    }
+
+    /// Checks the keys of tokens, counts of runs, schedules, journals and gates.
+    async fn check_optional_keys(&mut self) -> Result<(), StoreError> {
+        let keys = &self.store.keys;
+        let groups = [
+            vec![keys.tokens()],
+            self.store.minute_keys().await?,
+            keys.schedules().to_vec(),
+            keys.journals().to_vec(),
+            keys.of_gates().to_vec(),
+        ];
+
+        for group in groups {
+            match self.look_at_keys(&to_byte_keys(&group)).await {
+                // This user may lack the permission for the group, which jobs without keys don't
+                // need.
                 Ok(()) | Err(StoreError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        self.look_at_known_keys().await?;
-        let (mut cursor, mut passed) = (Some("0".to_owned()), 0);
+        Ok(())
+    }
+
+    async fn scan_for_unlisted_keys(&mut self, deadline: Monotonic) -> Result<(), StoreError> {
+        let mut cursor = Some(SCAN_START.to_owned());
+        let mut scanned = 0;
+
         while let Some(from) = cursor {
-            if monotonic() >= until {
-                return self.leave_names(passed).await;
+            if monotonic() >= deadline {
+                return self.leave_names(scanned).await;
             }
-            let mut cmd = redis::cmd("SCAN");
-            cmd.arg(from)
-                .arg("MATCH")
-                .arg(self.store.keys.pattern())
-                .arg("COUNT")
-                .arg(SCAN_COUNT);
-            let (next, mut items) =
-                step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+
+            let cmd = scan_keys_command(&self.store.keys.pattern(), &from, SCAN_COUNT);
+            let (next, mut items) = self.store.scan_step(&cmd).await?;
             let mut keys = Vec::with_capacity(items.len());
             while !items.is_empty() {
                 keys.push(items.bytes()?.to_vec());
@@ -83,68 +77,37 @@ impl Doctor<'_> {
             for step in keys.chunks(STEP) {
                 self.look_at_keys(step).await?;
             }
-            (cursor, passed) = (next, passed + SCAN_COUNT);
+
+            cursor = next;
+            scanned += SCAN_COUNT;
         }
         Ok(())
     }
 
+    /// Checks the global keys, and the keys of the lanes and buckets that the global keys list.
     async fn look_at_known_keys(&mut self) -> Result<(), StoreError> {
-        let keys = Arc::clone(&self.store.keys);
-        let globals: Vec<Vec<u8>> = keys
-            .of_jobs()
-            .iter()
-            .map(|key| key.clone().into_bytes())
-            .collect();
-        self.look_at_keys(&globals).await?;
-        if self
-            .found
-            .iter()
-            .any(|finding| finding.check == "wrong-type" && finding.repaired.is_none())
-        {
+        let keys = &self.store.keys;
+        self.look_at_keys(&to_byte_keys(keys.of_jobs())).await?;
+        if self.has_unrepaired_key_type() {
             return Ok(());
         }
+
         for (command, name) in [("SSCAN", "lanes"), ("HSCAN", "sizes"), ("ZSCAN", "buckets")] {
-            let mut cursor = Some("0".to_owned());
+            let mut cursor = Some(SCAN_START.to_owned());
             while let Some(from) = cursor {
-                let mut cmd = redis::cmd(command);
-                cmd.arg(keys.global(name))
-                    .arg(from)
-                    .arg("COUNT")
-                    .arg(SCAN_COUNT);
-                let (next, mut items) =
-                    step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
-                let mut follow = Vec::new();
+                let cmd = scan_command(command, keys.global(name), &from, SCAN_COUNT);
+                let (next, mut items) = self.store.scan_step(&cmd).await?;
+
+                let mut listed_keys = Vec::new();
                 while !items.is_empty() {
                     let member = items.bytes()?;
                     if name != "lanes" {
-                        items.value()?;
+                        let _value_or_score = items.value()?;
                     }
-                    if name == "buckets" {
-                        let bucket = std::str::from_utf8(&member)
-                            .ok()
-                            .and_then(|text| Name::new(text).ok());
-                        follow.extend(bucket.map(|bucket| keys.state(&bucket).into_bytes()));
-                    } else if name == "sizes" {
-                        // With many lanes, idle ones are not listed.
-                        let lane = std::str::from_utf8(&member).ok().and_then(finished_lane);
-                        follow.extend(
-                            lane.iter()
-                                .flat_map(|lane| keys.done(lane))
-                                .map(String::into_bytes),
-                        );
-                    } else if let Some(lane) = listed_lane(&member) {
-                        follow.extend(keys.due(&lane).map(String::into_bytes));
-                        let lanes = Lanes::of([lane]).with_namesakes();
-                        follow.extend(
-                            lanes
-                                .list
-                                .iter()
-                                .flat_map(|lane| keys.done(lane))
-                                .map(String::into_bytes),
-                        );
-                    }
+                    listed_keys.extend(keys_of_member(keys, name, &member).unwrap_or_default());
                 }
-                for step in follow.chunks(STEP) {
+
+                for step in to_byte_keys(&listed_keys).chunks(STEP) {
                     self.look_at_keys(step).await?;
                 }
                 cursor = next;
@@ -153,20 +116,18 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    async fn leave_names(&mut self, passed: usize) -> Result<(), StoreError> {
-        let all: usize = number(
-            self.store
-                .connection
-                .command(&redis::cmd("DBSIZE"), Repeat::Once)
-                .await?,
-        )?;
+    async fn leave_names(&mut self, scanned: usize) -> Result<(), StoreError> {
+        let dbsize = redis::cmd("DBSIZE");
+        let reply = self.store.connection.command(&dbsize, Repeat::Once).await?;
+        let key_count: usize = number(reply)?;
+
         self.note(Finding::around(
             "not-looked-at",
             Severity::Warning,
             format!("keys {}", self.store.keys.pattern()),
             format!(
-                "{} of the {all} keys in this database were checked for unlisted names of ours in {} s",
-                passed.min(all),
+                "{} of the {key_count} keys in this database were checked for unlisted names of ours in {} s",
+                scanned.min(key_count),
                 self.store.names_within.as_secs_f32()
             ),
             "give Hourhand a database or a server of its own",
@@ -182,96 +143,103 @@ impl Doctor<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        let none: [&[u8]; 0] = [];
+
+        let script = &self.store.scripts.key_types;
         let reply = self
             .store
             .connection
-            .script(&self.store.scripts.key_types, &keys, &none, Repeat::Once)
+            .script(script, &keys, NO_ARGUMENTS, Repeat::Once)
             .await?;
+
         let mut items = Items::of(reply)?;
         for key in keys {
-            let (kind, passes) = (items.text()?, items.number::<u8>()? > 0);
+            let redis_type = items.text()?;
+            let expires = items.number::<u8>()? > 0;
+
             // The key may have been deleted since SCAN returned it.
-            if kind != "none" && self.seen.insert(key.clone()) {
-                self.look_at_key(key, &kind, passes).await?;
+            if redis_type != "none" && self.seen.insert(key.clone()) {
+                self.look_at_key(key, &redis_type, expires).await?;
             }
         }
         Ok(())
     }
 
+    /// Reports a key with a wrong type or name, and quarantines it in repair mode. Remembers a
+    /// valid bucket or index for later checks.
     async fn look_at_key(
         &mut self,
         key: &[u8],
-        kind: &str,
-        passes: bool,
+        redis_type: &str,
+        expires: bool,
     ) -> Result<(), StoreError> {
-        let name = self.store.keys.read(key);
-        let (check, message) = match name.expected_type() {
-            Some(wanted) if wanted != kind => {
-                ("wrong-type", format!("it is a {kind}: expected a {wanted}"))
-            }
-            None if name == KeyName::Unknown => {
+        let key_kind = self.store.keys.read(key);
+        let (check, message) = match key_kind.expected_type() {
+            Some(expected) if expected != redis_type => (
+                "wrong-type",
+                format!("it is a {redis_type}: expected a {expected}"),
+            ),
+            None if key_kind == KeyName::Unknown => {
                 let place = format!("key {}", String::from_utf8_lossy(key));
                 self.note(Finding::stranger(
                     place,
-                    format!("no {kind} of ours has this name"),
+                    format!("no {redis_type} of ours has this name"),
                 ));
                 return Ok(());
             }
-            _ if name == KeyName::Once && !passes => (
+            _ if key_kind == KeyName::Once && !expires => (
                 "unknown-name",
                 "the answer to an old call never expires".to_owned(),
             ),
             _ => {
-                if let KeyName::State(bucket) = name {
+                if let KeyName::State(bucket) = key_kind {
                     self.buckets.insert(bucket);
                 } else {
-                    self.indexes.extend(index_of(name, key));
+                    self.indexes.extend(index_of(key_kind, key));
                 }
                 return Ok(());
             }
         };
-        let repaired = if self.repair {
-            Some(self.move_aside(key, kind, passes).await?)
-        } else {
-            None
-        };
-        // `Some(None)`: the key changed or vanished before the repair, so there is nothing to report.
-        if repaired != Some(None) {
-            let place = format!("key {}", String::from_utf8_lossy(key));
-            self.add(check, place, message, repaired.flatten())?;
+
+        let mut repaired = None;
+        if self.repair {
+            repaired = self.move_aside(key, redis_type, expires).await?;
+            if repaired.is_none() {
+                // The key changed or vanished before the repair, so there is nothing to report.
+                return Ok(());
+            }
         }
-        Ok(())
+
+        let place = format!("key {}", String::from_utf8_lossy(key));
+        self.add(check, place, message, repaired)
     }
 
-    /// Moves a key into quarantine, unless it has changed since it was checked. Returns a message with its new name.
+    /// Moves a key into quarantine, unless it has changed since it was checked. Returns a message
+    /// with its new name.
     async fn move_aside(
         &self,
         key: &[u8],
-        kind: &str,
-        passes: bool,
+        redis_type: &str,
+        expires: bool,
     ) -> Result<Option<String>, StoreError> {
-        let passes = u8::from(passes).to_string();
-        for again in 0..NAMES_MAX {
-            let aside = self.store.keys.aside(key, again);
-            let keys = [key, &aside];
-            let args = [kind, &passes];
+        let expires = u8::from(expires).to_string();
+        for suffix in 0..NAMES_MAX {
+            let new_name = self.store.keys.aside(key, suffix);
+            let keys = [key, &new_name];
+            let args = [redis_type, &expires];
             let script = &self.store.scripts.quarantine_key;
-            match text(
-                self.store
-                    .connection
-                    .script(script, &keys, &args, Repeat::Never)
-                    .await?,
-            )?
-            .as_str()
-            {
+            let reply = self
+                .store
+                .connection
+                .script(script, &keys, &args, Repeat::Never)
+                .await?;
+
+            match text(reply)?.as_str() {
                 "moved" => {
-                    return Ok(Some(format!(
-                        "moved to {}",
-                        String::from_utf8_lossy(&aside)
-                    )));
+                    let new_name = String::from_utf8_lossy(&new_name);
+                    return Ok(Some(format!("moved to {new_name}")));
                 }
                 "gone" => return Ok(None),
+                // The name is taken.
                 _ => {}
             }
         }
@@ -280,20 +248,17 @@ impl Doctor<'_> {
 
     /// Checks that every listed lane is valid. Otherwise every call that lists lanes fails.
     pub(super) async fn look_at_lanes(&mut self) -> Result<(), StoreError> {
-        let mut cursor = Some("0".to_owned());
+        let mut cursor = Some(SCAN_START.to_owned());
         while let Some(from) = cursor {
-            let mut cmd = redis::cmd("SSCAN");
-            cmd.arg(self.store.keys.global("lanes"))
-                .arg(from)
-                .arg("COUNT")
-                .arg(SCAN_COUNT);
-            let (next, mut items) =
-                step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+            let cmd = scan_command("SSCAN", self.store.keys.global("lanes"), &from, SCAN_COUNT);
+            let (next, mut items) = self.store.scan_step(&cmd).await?;
+
             while !items.is_empty() {
                 let member = items.bytes()?.to_vec();
-                match listed_lane(&member) {
-                    Some(lane) => drop(self.lanes.insert(lane)),
-                    None => self.bad_lane(&member).await?,
+                if let Some(lane) = listed_lane(&member) {
+                    self.lanes.insert(lane);
+                } else {
+                    self.bad_lane(&member).await?;
                 }
             }
             cursor = next;
@@ -313,6 +278,7 @@ impl Doctor<'_> {
             pipe.cmd("SREM")
                 .arg(self.store.keys.global("lanes"))
                 .arg(member);
+
             let mut connection = self.store.connection.apart().await?;
             self.store
                 .connection
@@ -322,6 +288,7 @@ impl Doctor<'_> {
         } else {
             None
         };
+
         self.add(
             "bad-lane",
             format!("lane {shown}"),
@@ -331,15 +298,39 @@ impl Doctor<'_> {
     }
 }
 
+/// The keys that belong to a member of the global key `buckets`, `sizes` or `lanes`. `None` if the
+/// member names no bucket or lane.
+fn keys_of_member(keys: &Keys, global: &str, member: &[u8]) -> Option<Vec<String>> {
+    let member_text = std::str::from_utf8(member).ok()?;
+
+    match global {
+        "buckets" => Some(vec![keys.state(&Name::new(member_text).ok()?)]),
+        // With many lanes, idle ones are not listed.
+        "sizes" => Some(keys.done(&finished_lane(member_text)?).to_vec()),
+        _ => {
+            let lane = listed_lane(member)?;
+            let mut indexes = keys.due(&lane).to_vec();
+            for lane in &Lanes::of([lane]).with_namesakes().list {
+                indexes.extend(keys.done(lane));
+            }
+            Some(indexes)
+        }
+    }
+}
+
+fn to_byte_keys(keys: &[String]) -> Vec<Vec<u8>> {
+    keys.iter().map(|key| key.as_bytes().to_vec()).collect()
+}
+
 /// Returns the index with this key; `None` if the key is no due or finished index.
-fn index_of(name: KeyName, key: &[u8]) -> Option<Index> {
-    let (lane, part) = match name {
-        KeyName::Due(lane, part) | KeyName::Done(lane, part) => (lane, part),
+fn index_of(key_kind: KeyName, key: &[u8]) -> Option<Index> {
+    let (lane, position) = match key_kind {
+        KeyName::Due(lane, position) | KeyName::Done(lane, position) => (lane, position),
         _ => return None,
     };
     Some(Index {
         key: String::from_utf8(key.to_vec()).ok()?,
         lane,
-        part,
+        part: position,
     })
 }

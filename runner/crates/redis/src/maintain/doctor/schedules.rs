@@ -1,4 +1,5 @@
-//! Checks that each schedule is readable, and that the index of schedules has its correct wake-up time.
+//! Checks that each schedule is readable, and that the index of schedules has its correct wake-up
+//! time.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +8,7 @@ use hourhand_store::StoreError;
 
 use super::Doctor;
 use crate::connection::Repeat;
-use crate::format::reply::Items;
-use crate::format::scan::step_of;
+use crate::format::scan::{SCAN_START, scan_command};
 use crate::records::schedules::read;
 
 /// Schedules in one step.
@@ -19,82 +19,100 @@ impl Doctor<'_> {
         match self.compare_schedules().await {
             // This user may lack the permission for schedules, which other jobs don't need.
             Err(StoreError::Refused(_)) => Ok(()),
-            compared => compared,
+            result => result,
         }
     }
 
     async fn compare_schedules(&mut self) -> Result<(), StoreError> {
-        // Schedules may change during the scan, so report only the faults that a second scan finds too.
-        let first = self.wrong_times().await?;
-        if first.is_empty() {
+        // Schedules may change during the scan, so report only the faults that a second scan finds
+        // too.
+        let first_scan = self.wrong_times().await?;
+        if first_scan.is_empty() {
             return Ok(());
         }
-        let second = self.wrong_times().await?;
-        let [all, due] = self.store.keys.schedules();
-        for (name, wanted) in first
-            .into_iter()
-            .filter(|(name, wanted)| second.get(name) == Some(wanted))
-        {
-            let Wrong::Time(wanted) = wanted else {
-                self.add(
-                    "bad-schedule",
-                    format!("{all} {name}"),
-                    "it cannot be read, and never fires",
-                    None,
-                )?;
+        let second_scan = self.wrong_times().await?;
+
+        let [hash_key, index_key] = self.store.keys.schedules();
+        for (name, fault) in first_scan {
+            if second_scan.get(&name) != Some(&fault) {
                 continue;
-            };
-            let mut cmd = redis::cmd(if wanted.is_some() { "ZADD" } else { "ZREM" });
-            cmd.arg(&due);
-            if let Some(ms) = wanted {
-                cmd.arg(ms);
             }
-            cmd.arg(&name);
-            let mut repaired = None;
-            if self.repair {
-                self.store.connection.command(&cmd, Repeat::Once).await?;
-                repaired = Some("corrected its time in the index".to_owned());
+
+            match fault {
+                Wrong::Unreadable => {
+                    let message = "it cannot be read, and never fires";
+                    self.add("bad-schedule", format!("{hash_key} {name}"), message, None)?;
+                }
+                Wrong::Time(wake_ms) => self.report_index_time(&index_key, &name, wake_ms).await?,
             }
-            let message = "its time in the index is not its own: it may never fire";
-            self.add("bad-schedule", format!("{due} {name}"), message, repaired)?;
         }
+
         if self.repair {
             self.store.change_schedules_meta().await?;
         }
         Ok(())
     }
 
+    /// Reports a wrong time in the index of schedules. In repair mode, sets that time to `wake_ms`,
+    /// or removes the entry.
+    async fn report_index_time(
+        &mut self,
+        index_key: &str,
+        name: &str,
+        wake_ms: Option<u64>,
+    ) -> Result<(), StoreError> {
+        let mut repaired = None;
+        if self.repair {
+            let cmd = match wake_ms {
+                Some(ms) => redis::cmd("ZADD").arg(index_key).arg(ms).arg(name).clone(),
+                None => redis::cmd("ZREM").arg(index_key).arg(name).clone(),
+            };
+            self.store.connection.command(&cmd, Repeat::Once).await?;
+            repaired = Some("corrected its time in the index".to_owned());
+        }
+
+        let place = format!("{index_key} {name}");
+        let message = "its time in the index is not its own: it may never fire";
+        self.add("bad-schedule", place, message, repaired)
+    }
+
     /// The faults of schedules and of their index entries, by schedule name.
     async fn wrong_times(&self) -> Result<BTreeMap<String, Wrong>, StoreError> {
-        let [all, due] = self.store.keys.schedules();
+        let [hash_key, index_key] = self.store.keys.schedules();
         let mut cmd = redis::cmd("ZRANGE");
-        cmd.arg(&due).arg(0).arg(-1).arg("WITHSCORES");
-        let mut items = Items::of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
-        let mut listed = BTreeMap::new();
+        cmd.arg(&index_key).arg(0).arg(-1).arg("WITHSCORES");
+        let mut items = self.store.query_items(&cmd).await?;
+        let mut index_times = BTreeMap::new();
         while !items.is_empty() {
-            let (name, ms) = (items.text()?, items.text()?);
-            listed.insert(name, ms.parse::<f64>().ok().map(|ms| ms as u64));
+            let name = items.text()?;
+            index_times.insert(name, items.next_score()?);
         }
-        let mut wrong = BTreeMap::new();
-        let mut cursor = Some("0".to_owned());
+
+        let mut faults = BTreeMap::new();
+        let mut cursor = Some(SCAN_START.to_owned());
         while let Some(from) = cursor {
-            let mut cmd = redis::cmd("HSCAN");
-            cmd.arg(&all).arg(from).arg("COUNT").arg(STEP);
-            let (next, mut items) =
-                step_of(self.store.connection.command(&cmd, Repeat::Once).await?)?;
+            let cmd = scan_command("HSCAN", &hash_key, &from, STEP);
+            let (next, mut items) = self.store.scan_step(&cmd).await?;
             while !items.is_empty() {
-                let (name, text) = (items.text()?, items.text()?);
-                let there = listed.remove(&name).flatten();
-                match Name::new(&name).ok().and_then(|name| read(name, &text)) {
-                    None => drop(wrong.insert(name, Wrong::Unreadable)),
-                    Some(known) if known.wake_ms == there => {}
-                    Some(known) => drop(wrong.insert(name, Wrong::Time(known.wake_ms))),
-                }
+                let name = items.text()?;
+                let text = items.text()?;
+                let index_ms = index_times.remove(&name).flatten();
+
+                let fault = match Name::new(&name).ok().and_then(|name| read(name, &text)) {
+                    None => Wrong::Unreadable,
+                    Some(schedule) if schedule.wake_ms == index_ms => continue,
+                    Some(schedule) => Wrong::Time(schedule.wake_ms),
+                };
+                faults.insert(name, fault);
             }
             cursor = next;
         }
-        wrong.extend(listed.into_keys().map(|name| (name, Wrong::Time(None))));
-        Ok(wrong)
+
+        // The remaining index entries have no schedule.
+        for name in index_times.into_keys() {
+            faults.insert(name, Wrong::Time(None));
+        }
+        Ok(faults)
     }
 }
 
@@ -102,6 +120,7 @@ impl Doctor<'_> {
 #[derive(Debug, PartialEq, Eq)]
 enum Wrong {
     Unreadable,
-    /// The index has a wrong time. This is the right one; `None` if the schedule must not be in the index.
+    /// The index has a wrong time. This is the right one; `None` if the schedule must not be in the
+    /// index.
     Time(Option<u64>),
 }

@@ -10,11 +10,18 @@ use redis::aio::MultiplexedConnection;
 use super::counters::{PAUSE, TRIES, uncounted};
 use super::{Doctor, STEP};
 use crate::format::reply::text;
-use crate::format::scan::step_of;
+use crate::format::scan::{SCAN_START, scan_command, step_of};
 use crate::records::state::read_value;
 
 /// Entries in one step. Each may be large.
 const ENTRIES: usize = 50;
+
+/// The data about a bucket in the keys `holdings` and `buckets`.
+struct StateBucketMetadata {
+    /// In the format of [`Entries::holding`].
+    size_text: String,
+    is_listed: bool,
+}
 
 /// Sizes of a bucket's entries.
 #[derive(Default)]
@@ -40,11 +47,11 @@ impl Doctor<'_> {
     pub(super) async fn look_at_state(&mut self) -> Result<(), StoreError> {
         let mut connection = self.store.connection.apart().await?;
         let mut buckets: BTreeSet<String> = self.buckets.iter().map(Name::to_string).collect();
+
         for (command, name) in [("HSCAN", "holdings"), ("ZSCAN", "buckets")] {
-            let mut cursor = Some("0".to_owned());
+            let mut cursor = Some(SCAN_START.to_owned());
             while let Some(from) = cursor {
-                let mut cmd = redis::cmd(command);
-                cmd.arg(self.key(name)).arg(from).arg("COUNT").arg(STEP);
+                let cmd = scan_command(command, &self.key(name), &from, STEP);
                 let (next, mut items) = step_of(self.call(&mut connection, &cmd).await?)?;
                 while !items.is_empty() {
                     buckets.insert(items.text()?);
@@ -53,6 +60,7 @@ impl Doctor<'_> {
                 cursor = next;
             }
         }
+
         for bucket in buckets {
             self.look_at_bucket(&mut connection, &bucket).await?;
         }
@@ -65,25 +73,24 @@ impl Doctor<'_> {
         bucket: &str,
     ) -> Result<(), StoreError> {
         let key = self.store.keys.state_named(bucket);
+
         for _ in 0..TRIES {
             self.call(connection, redis::cmd("WATCH").arg(&key)).await?;
-            let there = self.entries_of(connection, &key).await?;
-            let (held, listed) = self.told_of(connection, bucket).await?;
+            let scanned = self.entries_of(connection, &key).await?;
+            let metadata = self.told_of(connection, bucket).await?;
+
             let mut changes = redis::pipe();
             if self.repair {
-                self.mend_bucket(
-                    &mut changes,
-                    bucket,
-                    &there,
-                    held == there.holding() && listed,
-                );
+                self.mend_bucket(&mut changes, bucket, &scanned, &metadata);
             }
             if self.commit(connection, changes).await? {
-                self.order_max = self.order_max.max(there.version_max);
-                return self.tell_of_bucket(bucket, &there, &held, listed);
+                self.order_max = self.order_max.max(scanned.version_max);
+                return self.tell_of_bucket(bucket, &scanned, &metadata);
             }
+
             tokio::time::sleep(PAUSE).await;
         }
+
         uncounted("state");
         Ok(())
     }
@@ -93,18 +100,21 @@ impl Doctor<'_> {
         connection: &mut MultiplexedConnection,
         key: &str,
     ) -> Result<Entries, StoreError> {
-        let (mut entries, mut cursor) = (Entries::default(), Some("0".to_owned()));
+        let mut entries = Entries::default();
+        let mut cursor = Some(SCAN_START.to_owned());
+
         while let Some(from) = cursor {
-            let mut cmd = redis::cmd("HSCAN");
-            cmd.arg(key).arg(from).arg("COUNT").arg(ENTRIES);
+            let cmd = scan_command("HSCAN", key, &from, ENTRIES);
             let (next, mut items) = step_of(self.call(connection, &cmd).await?)?;
             while !items.is_empty() {
-                let (field, value) = (items.bytes()?, items.bytes()?);
+                let field = items.bytes()?;
+                let value = items.bytes()?;
+
                 match (std::str::from_utf8(&field), read_value(&value)) {
-                    (Ok(field), Some(found)) => {
-                        let bytes = (field.len() + found.value.len()) as u64;
+                    (Ok(field), Some(entry)) => {
+                        let bytes = (field.len() + entry.value.len()) as u64;
                         entries.sizes.insert(field.to_owned(), bytes);
-                        entries.version_max = entries.version_max.max(found.version);
+                        entries.version_max = entries.version_max.max(entry.version);
                     }
                     _ => entries.bad.push((field.to_vec(), value.to_vec())),
                 }
@@ -114,47 +124,53 @@ impl Doctor<'_> {
         Ok(entries)
     }
 
-    /// The stored size of a bucket, and whether it is listed.
     async fn told_of(
         &self,
         connection: &mut MultiplexedConnection,
         bucket: &str,
-    ) -> Result<(String, bool), StoreError> {
-        let held = self
-            .call(
-                connection,
-                redis::cmd("HGET").arg(self.key("holdings")).arg(bucket),
-            )
-            .await?;
-        let score = self
-            .call(
-                connection,
-                redis::cmd("ZSCORE").arg(self.key("buckets")).arg(bucket),
-            )
-            .await?;
-        Ok((text(held)?, !text(score)?.is_empty()))
+    ) -> Result<StateBucketMetadata, StoreError> {
+        let mut get_size = redis::cmd("HGET");
+        get_size.arg(self.key("holdings")).arg(bucket);
+        let size = self.call(connection, &get_size).await?;
+
+        let mut get_score = redis::cmd("ZSCORE");
+        get_score.arg(self.key("buckets")).arg(bucket);
+        let score = self.call(connection, &get_score).await?;
+
+        Ok(StateBucketMetadata {
+            size_text: text(size)?,
+            is_listed: !text(score)?.is_empty(),
+        })
     }
 
-    fn mend_bucket(&self, pipe: &mut Pipeline, bucket: &str, there: &Entries, told_right: bool) {
-        for (field, value) in &there.bad {
-            let mut aside = format!("state {bucket} ").into_bytes();
-            aside.extend_from_slice(field);
+    /// Adds the commands that quarantine unreadable entries and correct the bucket's metadata.
+    fn mend_bucket(
+        &self,
+        pipe: &mut Pipeline,
+        bucket: &str,
+        scanned: &Entries,
+        metadata: &StateBucketMetadata,
+    ) {
+        for (field, value) in &scanned.bad {
+            let mut quarantine_field = format!("state {bucket} ").into_bytes();
+            quarantine_field.extend_from_slice(field);
             pipe.cmd("HSET")
                 .arg(self.store.keys.quarantine())
-                .arg(aside)
+                .arg(quarantine_field)
                 .arg(value);
             pipe.cmd("HDEL")
                 .arg(self.store.keys.state_named(bucket))
                 .arg(field);
         }
-        if there.sizes.is_empty() {
+
+        if scanned.sizes.is_empty() {
             pipe.cmd("HDEL").arg(self.key("holdings")).arg(bucket);
             pipe.cmd("ZREM").arg(self.key("buckets")).arg(bucket);
-        } else if !told_right {
+        } else if metadata.size_text != scanned.holding() || !metadata.is_listed {
             pipe.cmd("HSET")
                 .arg(self.key("holdings"))
                 .arg(bucket)
-                .arg(there.holding());
+                .arg(scanned.holding());
             pipe.cmd("ZADD").arg(self.key("buckets")).arg(0).arg(bucket);
         }
     }
@@ -162,31 +178,33 @@ impl Doctor<'_> {
     fn tell_of_bucket(
         &mut self,
         bucket: &str,
-        there: &Entries,
-        held: &str,
-        listed: bool,
+        scanned: &Entries,
+        metadata: &StateBucketMetadata,
     ) -> Result<(), StoreError> {
-        for (field, _) in &there.bad {
+        for (field, _) in &scanned.bad {
             let place = format!(
                 "entry {:?} of bucket {bucket}",
                 String::from_utf8_lossy(field)
             );
-            self.add(
-                "bad-state",
-                place,
-                "it cannot be read",
-                self.repair.then(|| "quarantined".to_owned()),
-            )?;
+            let repaired = self.repair.then(|| "quarantined".to_owned());
+            self.add("bad-state", place, "it cannot be read", repaired)?;
         }
-        let holding = there.holding();
-        if held != holding || listed == holding.is_empty() {
-            let listed = if listed { "listed" } else { "not listed" };
-            let message = format!(
-                "{held:?} (entries, bytes), and {listed}: the correct value is {holding:?}"
-            );
-            let repaired = self.repair.then(|| format!("set to {holding:?}"));
-            self.add("counter", format!("holdings {bucket}"), message, repaired)?;
+
+        let stored = &metadata.size_text;
+        let actual = scanned.holding();
+        let should_be_listed = !actual.is_empty();
+        if *stored == actual && metadata.is_listed == should_be_listed {
+            return Ok(());
         }
-        Ok(())
+
+        let listed = if metadata.is_listed {
+            "listed"
+        } else {
+            "not listed"
+        };
+        let message =
+            format!("{stored:?} (entries, bytes), and {listed}: the correct value is {actual:?}");
+        let repaired = self.repair.then(|| format!("set to {actual:?}"));
+        self.add("counter", format!("holdings {bucket}"), message, repaired)
     }
 }

@@ -8,37 +8,42 @@ use super::server::{Persistence, Server};
 const MEMORY_LEFT_PERCENT: u64 = 10;
 /// The doctor warns when more than this percentage of `maxclients` is in use.
 const CLIENTS_PERCENT: u64 = 90;
-/// With more AOF rewrites per hour than this, the server does little else. The rate counts only from `REWRITES_MIN` rewrites on.
+/// With more AOF rewrites per hour than this, the server does little else. The rate counts only
+/// from `REWRITES_MIN` rewrites on.
 const REWRITES_AN_HOUR: f64 = 60.0;
 const REWRITES_MIN: u64 = 10;
 /// A replica that has been silent for more than this many seconds counts as lagging.
 const LAG_S: u64 = 10;
 
-/// The findings about the server at `place`. Enqueues wait for `waited_for` replicas.
+/// The findings about the server at `place`. `wait_replicas` is the store's setting.
 pub(super) fn set_up(
     server: &Server,
     place: &str,
-    waited_for: u32,
+    wait_replicas: u32,
     has_sentinels: bool,
 ) -> Vec<Finding> {
-    let mut found = Found {
+    let mut findings = Found {
         place,
         list: Vec::new(),
     };
+
     if let Some(rules) = server.denied() {
-        found.warning(
+        findings.warning(
             "access",
             "this user may not read the server's settings, so some checks were skipped",
             server.grant(rules),
         );
     }
-    roles(server, &mut found);
-    replicas(server, waited_for.into(), has_sentinels, &mut found);
-    persistence(server, &mut found);
-    failures(server, &mut found);
-    memory(server, &mut found);
-    clients(server, &mut found);
-    found.list
+
+    roles(server, &mut findings);
+    replicas(server, wait_replicas.into(), has_sentinels, &mut findings);
+    persistence(server, &mut findings);
+    failures(server, &mut findings);
+    check_eviction(server, &mut findings);
+    memory(server, &mut findings);
+    clients(server, &mut findings);
+
+    findings.list
 }
 
 struct Found<'a> {
@@ -68,13 +73,13 @@ impl Found<'_> {
     }
 }
 
-fn roles(server: &Server, found: &mut Found<'_>) {
+fn roles(server: &Server, findings: &mut Found<'_>) {
     if server.info("role") == Some("slave") {
         let primary = match (server.info("master_host"), server.info("master_port")) {
             (Some(host), Some(port)) => format!("{host}:{port}"),
             _ => "its primary".to_owned(),
         };
-        found.error(
+        findings.error(
             "replica",
             format!("it is a replica of {primary}: nothing can be written there"),
             format!("name the primary in --store: redis://{primary}"),
@@ -82,113 +87,120 @@ fn roles(server: &Server, found: &mut Found<'_>) {
     }
 }
 
-fn replicas(server: &Server, waited_for: u64, has_sentinels: bool, found: &mut Found<'_>) {
-    let Some(there) = server.number("connected_slaves") else {
+fn replicas(server: &Server, wait_replicas: u64, has_sentinels: bool, findings: &mut Found<'_>) {
+    let Some(connected) = server.number("connected_slaves") else {
         return;
     };
+
     // A cluster may be meant to have no replicas. The offset is -1 unless the node was promoted.
-    let was_replicated = there > 0 || server.number("second_repl_offset").is_some();
+    let was_replicated = connected > 0 || server.number("second_repl_offset").is_some();
     let fails_over =
         has_sentinels || (server.number("cluster_enabled") == Some(1) && was_replicated);
-    let wanted = server.setting_number("min-replicas-to-write").unwrap_or(0);
-    let good = server.number("min_slaves_good_slaves").unwrap_or(wanted);
-    if good < wanted {
-        found.error(
+    let min_to_write = server.setting_number("min-replicas-to-write").unwrap_or(0);
+    let up_to_date = server
+        .number("min_slaves_good_slaves")
+        .unwrap_or(min_to_write);
+
+    if up_to_date < min_to_write {
+        findings.error(
             "replication",
             format!(
-                "it refuses writes: it needs {wanted} replicas that are up to date, and has {good}"
+                "it refuses writes: it needs {min_to_write} replicas that are up to date, and has {up_to_date}"
             ),
             format!(
                 "bring the replicas back; or {}",
                 server.set("min-replicas-to-write", "<fewer>")
             ),
         );
-    } else if there < waited_for {
-        found.error(
+    } else if connected < wait_replicas {
+        findings.error(
             "replication",
             format!(
-                "enqueues wait for {waited_for} replicas, and it has {there}: none is acknowledged"
+                "enqueues wait for {wait_replicas} replicas, and it has {connected}: none is acknowledged"
             ),
             "bring the replicas back, or lower wait_replicas",
         );
     } else if let Some(lag_s) = server.replica_lag_s().filter(|lag| *lag > LAG_S) {
-        found.warning(
+        findings.warning(
             "replication",
             format!(
                 "a replica has been silent for {lag_s} s: a failover to it would lose newer jobs"
             ),
             "look at the replica and at the network to it (INFO replication)",
         );
-    } else if fails_over && there == waited_for.max(wanted) {
-        found.warning(
+    } else if fails_over && connected == wait_replicas.max(min_to_write) {
+        findings.warning(
             "replication",
-            format!("it has no replica to spare ({there} connected): enqueues stop if one more server fails"),
+            format!("it has no replica to spare ({connected} connected): enqueues stop if one more server fails"),
             "bring back or add a replica: keep more of them than wait_replicas and min-replicas-to-write",
         );
     }
 }
 
-fn persistence(server: &Server, found: &mut Found<'_>) {
-    let keep = match server.is_service() {
-        true => "turn on the append-only file in the settings of the service, or add a replica with automatic failover".to_owned(),
-        false => server.set("appendonly", "yes"),
+fn persistence(server: &Server, findings: &mut Found<'_>) {
+    let enable_aof = if server.is_service() {
+        "turn on the append-only file in the settings of the service, or add a replica with automatic failover".to_owned()
+    } else {
+        server.set("appendonly", "yes")
     };
+
     match server.persistence() {
         None => {}
         Some(Persistence::NoLog) if server.is_kept_by_service() => {}
-        Some(Persistence::None) => found.warning(
+        Some(Persistence::None) => findings.warning(
             "persistence",
             "it keeps no append-only file and no snapshots: a restart loses all jobs",
-            keep,
+            enable_aof,
         ),
-        Some(Persistence::NoLog) => found.warning(
+        Some(Persistence::NoLog) => findings.warning(
             "persistence",
             "it keeps no append-only file: a restart loses the jobs since its last snapshot, or all",
-            keep,
+            enable_aof,
         ),
-        Some(Persistence::Snapshots) => found.warning(
+        Some(Persistence::Snapshots) => findings.warning(
             "persistence",
             "it keeps snapshots but no append-only file: a restart loses the jobs since the last one, and runs those again \
              that have ended since",
-            keep,
+            enable_aof,
         ),
         Some(Persistence::AppendOnly) => {
             if server.setting("appendfsync") == Some("no") {
-                found.warning(
+                findings.warning(
                     "persistence",
                     "the system decides when to write (appendfsync no): a power cut loses up to half a minute of jobs",
                     server.set("appendfsync", "everysec"),
                 );
             } else if server.setting("no-appendfsync-on-rewrite") == Some("yes") {
-                found.warning(
+                findings.warning(
                     "persistence",
                     "while it rewrites its append-only file or saves a snapshot, the system decides when to write \
                      (no-appendfsync-on-rewrite yes): a power cut then loses up to half a minute of jobs",
                     server.set("no-appendfsync-on-rewrite", "no"),
                 );
             }
-            rewriting(server, found);
+            rewriting(server, findings);
         }
     }
 }
 
-fn rewriting(server: &Server, found: &mut Found<'_>) {
+fn rewriting(server: &Server, findings: &mut Found<'_>) {
     if server.setting("auto-aof-rewrite-percentage") == Some("0") {
-        found.warning(
+        findings.warning(
             "aof-rewrite",
             "its append-only file is never rewritten (auto-aof-rewrite-percentage 0): it grows until the disk is full",
             format!("{}; or run BGREWRITEAOF daily", server.set("auto-aof-rewrite-percentage", "100")),
         );
     }
+
     let rewrites = server.number("aof_rewrites").unwrap_or(0);
-    if let Some(an_hour) = server.rewrites_an_hour()
+    if let Some(per_hour) = server.rewrites_an_hour()
         && rewrites >= REWRITES_MIN
-        && an_hour > REWRITES_AN_HOUR
+        && per_hour > REWRITES_AN_HOUR
     {
-        found.warning(
+        findings.warning(
             "aof-rewrite",
             format!(
-                "its append-only file was rewritten {rewrites} times, {an_hour:.0} an hour: each is a fork and a copy of \
+                "its append-only file was rewritten {rewrites} times, {per_hour:.0} an hour: each is a fork and a copy of \
                  all data, which makes calls late"
             ),
             server.set("auto-aof-rewrite-min-size", "1gb"),
@@ -196,9 +208,10 @@ fn rewriting(server: &Server, found: &mut Found<'_>) {
     }
 }
 
-fn failures(server: &Server, found: &mut Found<'_>) {
-    const LOOK: &str = "look at the server's log and its disk: space, permissions, faults";
-    for (field, what) in [
+fn failures(server: &Server, findings: &mut Found<'_>) {
+    const ADVICE: &str = "look at the server's log and its disk: space, permissions, faults";
+
+    for (field, problem) in [
         (
             "aof_last_write_status",
             "it cannot write its append-only file, and refuses new jobs until it can",
@@ -209,98 +222,114 @@ fn failures(server: &Server, found: &mut Found<'_>) {
         ),
     ] {
         if server.info(field) == Some("err") {
-            found.error("disk", format!("{what} ({field}:err)"), LOOK);
+            findings.error("disk", format!("{problem} ({field}:err)"), ADVICE);
         }
     }
+
     if server.info("rdb_last_bgsave_status") == Some("err") {
         const FAILED: &str = "its last snapshot failed (rdb_last_bgsave_status:err)";
         if server.setting("save") == Some("") {
             // Redis refuses writes after a failed snapshot only if it makes snapshots by itself.
-            found.warning(
+            findings.warning(
                 "disk",
                 format!("{FAILED}; it makes none by itself (save \"\")"),
-                LOOK,
+                ADVICE,
             );
         } else {
-            let refuses = server.setting("stop-writes-on-bgsave-error") != Some("no");
-            let then = if refuses {
+            let refuses_writes = server.setting("stop-writes-on-bgsave-error") != Some("no");
+            let consequence = if refuses_writes {
                 ", and it refuses new jobs until one succeeds"
             } else {
                 ""
             };
-            found.error("disk", format!("{FAILED}{then}"), LOOK);
+            findings.error("disk", format!("{FAILED}{consequence}"), ADVICE);
         }
     }
 }
 
-fn memory(server: &Server, found: &mut Found<'_>) {
-    let limited = server.number("maxmemory").is_some_and(|most| most > 0);
-    let policy = server.info("maxmemory_policy").unwrap_or("noeviction");
-    if policy != "noeviction" {
-        let fix = format!(
-            "{}; caches belong into another Redis",
-            server.set("maxmemory-policy", "noeviction")
-        );
-        let message = format!("it evicts keys when its memory is full (maxmemory-policy {policy})");
-        if policy.starts_with("volatile") {
-            // These policies evict only keys with a TTL. The keys of jobs have none, but the replies stored for retries do.
-            found.warning(
-                "eviction",
-                format!(
-                    "{message}: jobs stay, but answers that make a repeated enqueue safe can vanish"
-                ),
-                fix,
-            );
-        } else if limited {
-            found.error("eviction", format!("{message}: jobs can vanish"), fix);
-        } else {
-            found.warning(
-                "eviction",
-                format!("{message}: jobs can vanish; it has no maxmemory yet"),
-                fix,
-            );
-        }
+fn check_eviction(server: &Server, findings: &mut Found<'_>) {
+    let policy = server.eviction_policy();
+    if policy == "noeviction" {
+        return;
     }
-    let Some((all, free)) = server
-        .headroom()
-        .filter(|(all, free)| *free < all / 100 * MEMORY_LEFT_PERCENT)
-    else {
+
+    let fix = format!(
+        "{}; caches belong into another Redis",
+        server.set("maxmemory-policy", "noeviction")
+    );
+    let message = format!("it evicts keys when its memory is full (maxmemory-policy {policy})");
+
+    if policy.starts_with("volatile") {
+        // These policies evict only keys with a TTL. The keys of jobs have none, but the replies
+        // stored for retries do.
+        findings.warning(
+            "eviction",
+            format!(
+                "{message}: jobs stay, but answers that make a repeated enqueue safe can vanish"
+            ),
+            fix,
+        );
+    } else if server.has_memory_limit() {
+        findings.error("eviction", format!("{message}: jobs can vanish"), fix);
+    } else {
+        findings.warning(
+            "eviction",
+            format!("{message}: jobs can vanish; it has no maxmemory yet"),
+            fix,
+        );
+    }
+}
+
+fn memory(server: &Server, findings: &mut Found<'_>) {
+    const MIB: u64 = 1 << 20;
+
+    let Some((total, free)) = server.headroom() else {
         return;
     };
-    let (all_mib, free_mib) = (all >> 20, free >> 20);
-    if !limited {
-        found.warning(
+    if free >= total / 100 * MEMORY_LEFT_PERCENT {
+        return;
+    }
+
+    let total_mib = total / MIB;
+    let free_mib = free / MIB;
+    if !server.has_memory_limit() {
+        findings.warning(
             "memory",
-            format!("{free_mib} MiB are left of {all_mib} MiB (the machine's memory): without memory new jobs are refused"),
+            format!("{free_mib} MiB are left of {total_mib} MiB (the machine's memory): without memory new jobs are refused"),
             "give the machine more memory, or keep finished jobs for a shorter time",
         );
         return;
     }
+
     let fix = format!(
         "{}; or keep finished jobs for a shorter time",
         server.raise("maxmemory")
     );
-    if free == 0 && policy == "noeviction" {
-        let used = format!(
-            "it has reached its memory limit (maxmemory {all_mib} MiB): new jobs are refused"
+    if free == 0 && server.eviction_policy() == "noeviction" {
+        let message = format!(
+            "it has reached its memory limit (maxmemory {total_mib} MiB): new jobs are refused"
         );
-        found.error("memory", used, fix);
+        findings.error("memory", message, fix);
     } else {
-        let left = format!(
-            "{free_mib} MiB are left of {all_mib} MiB (maxmemory): without memory new jobs are refused"
+        let message = format!(
+            "{free_mib} MiB are left of {total_mib} MiB (maxmemory): without memory new jobs are refused"
         );
-        found.warning("memory", left, fix);
+        findings.warning("memory", message, fix);
     }
 }
 
-fn clients(server: &Server, found: &mut Found<'_>) {
-    let (Some(now), Some(most)) = (server.number("connected_clients"), server.clients_max()) else {
+fn clients(server: &Server, findings: &mut Found<'_>) {
+    let (Some(in_use), Some(max)) = (server.number("connected_clients"), server.clients_max())
+    else {
         return;
     };
-    if now * 100 > most * CLIENTS_PERCENT {
-        found.warning(
+
+    if in_use * 100 > max * CLIENTS_PERCENT {
+        findings.warning(
             "clients",
-            format!("{now} of {most} connections are in use: at the limit, runners can't connect"),
+            format!(
+                "{in_use} of {max} connections are in use: at the limit, runners can't connect"
+            ),
             format!(
                 "{}; or find out which clients have so many (CLIENT LIST)",
                 server.raise("maxclients")
@@ -324,10 +353,10 @@ mod tests {
 
     /// The findings about a server that differs from the good one by these lines.
     fn found(info: &[&str], settings: &[&str]) -> Vec<(&'static str, &'static str)> {
-        let mut said = INFO.to_owned();
+        let mut info_text = INFO.to_owned();
         for change in info.iter().filter(|change| !change.is_empty()) {
-            said.push_str(change);
-            said.push_str("\r\n");
+            info_text.push_str(change);
+            info_text.push_str("\r\n");
         }
         let pairs = SETTINGS
             .split(',')
@@ -337,21 +366,26 @@ mod tests {
         let pairs = pairs
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
-        words(&Server::read(Looked::There(said), Looked::There(pairs)))
+        words(&Server::read(
+            Looked::There(info_text),
+            Looked::There(pairs),
+        ))
     }
 
     fn words(server: &Server) -> Vec<(&'static str, &'static str)> {
-        let all = set_up(server, "there", 1, false);
+        let findings = set_up(server, "there", 1, false);
         assert!(
-            all.iter()
+            findings
+                .iter()
                 .all(|f| f.fix.as_ref().is_some_and(|fix| !fix.is_empty())),
-            "{all:?}"
+            "{findings:?}"
         );
         let severity = |finding: &Finding| match finding.severity {
             Severity::Error => "error",
             Severity::Warning => "warning",
         };
-        all.iter()
+        findings
+            .iter()
             .map(|finding| (severity(finding), finding.check))
             .collect()
     }

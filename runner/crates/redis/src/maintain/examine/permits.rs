@@ -1,4 +1,7 @@
-//! Checks the Redis user's ACL permissions with one script, so that a missing one is found before a call fails.
+//! Checks the Redis user's ACL permissions with one script, so that a missing one is found before a
+//! call fails.
+
+use std::collections::BTreeMap;
 
 use hourhand_store::{ApiTokens, Cause, Finding, MinuteCounts, Schedules, Severity, StoreError};
 
@@ -70,28 +73,21 @@ const OF_THE_DOCTOR: [&str; 9] = [
 ];
 
 impl RedisStore {
+    /// The findings about commands and keys that the Redis user may not use.
     pub(super) async fn refusals(&self, server: &Server) -> Result<Vec<Finding>, StoreError> {
-        let place = self.connection.place();
+        let place = self.connection.label();
         let channel = self.keys.wake_channel();
-        let mut args: Vec<&str> = vec![&channel];
-        let [on_key, on_nothing] = OF_REPLICAS;
-        let waits = self.replicas_wanted() > 0;
-        args.extend(ON_KEYS);
-        args.extend(OF_GATES);
-        args.extend(OF_REPLAYS);
-        args.extend(waits.then_some(on_key));
-        args.push("");
-        args.extend(ON_NOTHING);
-        args.extend(waits.then_some(on_nothing));
-        args.push("");
-        args.extend(ON_CHANNEL);
+        let waits_for_replicas = self.replicas_wanted() > 0;
+
         let keys = [self.keys.global("seq")];
-        let mut refused = Vec::new();
-        match self
+        let args = commands_to_check(&channel, waits_for_replicas);
+        let reply = self
             .connection
             .script(&self.scripts.check_permissions, &keys, &args, Repeat::Once)
-            .await
-        {
+            .await;
+
+        let mut refused = Vec::new();
+        match reply {
             Ok(reply) => {
                 let mut items = Items::of(reply)?;
                 while !items.is_empty() {
@@ -100,7 +96,8 @@ impl RedisStore {
             }
             // The user may not run scripts, or may not use the key.
             Err(error) if error.is_caused_by(Cause::Permission) => {
-                if self.look(redis::cmd("GET").arg(keys[0])).await? != Looked::Denied {
+                let get_reply = self.look(redis::cmd("GET").arg(keys[0])).await?;
+                if get_reply != Looked::Denied {
                     let message = format!("this user may not run scripts: {}", error.text());
                     let fix =
                         server.grant(&format!("+eval +evalsha '~{}:*'", self.keys.namespace()));
@@ -117,15 +114,19 @@ impl RedisStore {
             Err(StoreError::Refused(_)) => return Ok(Vec::new()),
             Err(error) => return Err(error),
         }
-        let mut found = judge(&refused, self.keys.namespace().as_str(), place, server);
-        if found.is_empty() {
-            found.extend(self.refused_beside(server).await?);
+
+        let mut findings = judge(&refused, self.keys.namespace().as_str(), place, server);
+        if findings.is_empty() {
+            findings.extend(self.refused_beside(server).await?);
         }
+
         // With no replica to wait for, WAIT returns at once.
-        if waits && self.look(redis::cmd("WAIT").arg(0).arg(1)).await? == Looked::Unknown {
+        if waits_for_replicas
+            && self.look(redis::cmd("WAIT").arg(0).arg(1)).await? == Looked::Unknown
+        {
             let message =
                 "it has no command WAIT, which wait_replicas needs: no enqueue is acknowledged";
-            found.push(Finding::around(
+            findings.push(Finding::around(
                 "replication",
                 Severity::Error,
                 place,
@@ -133,11 +134,11 @@ impl RedisStore {
                 "set wait_replicas to 0",
             ));
         }
-        Ok(found)
+        Ok(findings)
     }
 
-    /// Checks access to the keys of gates, API tokens, schedules, journals and run counts. These keys have other prefixes
-    /// than the keys of jobs, and a user's ACL may cover only the jobs.
+    /// Checks access to the keys of gates, API tokens, schedules, journals and run counts. These
+    /// keys have other prefixes than the keys of jobs, and a user's ACL may cover only the jobs.
     async fn refused_beside(&self, server: &Server) -> Result<Vec<Finding>, StoreError> {
         let tokens = (
             self.keys.tokens(),
@@ -159,52 +160,115 @@ impl RedisStore {
             self.keys.gates_pattern(),
             "jobs can't have keys, and kinds no limits over all runners",
         );
-        let answers = [
-            (
-                gates,
-                self.connection
-                    .command(&self.keys.gates_question(), Repeat::Once)
-                    .await
-                    .map(drop),
-            ),
+
+        let try_probe = async |probe: redis::Cmd| {
+            self.connection
+                .command(&probe, Repeat::Once)
+                .await
+                .map(drop)
+        };
+        let probes = [
+            (gates, try_probe(self.keys.gates_question()).await),
             (tokens, self.tokens().await.map(drop)),
             (schedules, self.schedules_due().await.map(drop)),
             // Any minute will do: the permission is the same for all.
             (minutes, self.runs_since(u64::MAX).await.map(drop)),
-            (
-                journals,
-                self.connection
-                    .command(&self.keys.journals_question(), Repeat::Once)
-                    .await
-                    .map(drop),
-            ),
+            (journals, try_probe(self.keys.journals_question()).await),
         ];
-        let mut found = Vec::new();
-        for ((keys, consequence), answer) in answers {
-            match answer {
-                Err(error) if error.is_caused_by(Cause::Permission) => found.push(Finding::around(
-                    "access",
-                    Severity::Warning,
-                    self.connection.place(),
-                    format!("this user may not use the key {keys}: {consequence}"),
-                    server.grant(&format!("'~{keys}'")),
-                )),
-                answer => answer?,
+
+        let mut findings = Vec::new();
+        for ((keys, consequence), result) in probes {
+            match result {
+                Err(error) if error.is_caused_by(Cause::Permission) => {
+                    findings.push(Finding::around(
+                        "access",
+                        Severity::Warning,
+                        self.connection.label(),
+                        format!("this user may not use the key {keys}: {consequence}"),
+                        server.grant(&format!("'~{keys}'")),
+                    ))
+                }
+                result => result?,
             }
         }
-        Ok(found)
+        Ok(findings)
     }
 }
 
-/// The finding about refused commands.
+/// The arguments of lua/maintain/check_permissions.lua: the channel, then the commands on a key,
+/// without a key, and on the channel. An empty argument separates these three groups.
+fn commands_to_check(channel: &str, waits_for_replicas: bool) -> Vec<&str> {
+    let [expire, wait] = OF_REPLICAS;
+    let mut args = vec![channel];
+
+    args.extend(ON_KEYS);
+    args.extend(OF_GATES);
+    args.extend(OF_REPLAYS);
+    args.extend(waits_for_replicas.then_some(expire));
+    args.push("");
+
+    args.extend(ON_NOTHING);
+    args.extend(waits_for_replicas.then_some(wait));
+    args.push("");
+
+    args.extend(ON_CHANNEL);
+    args
+}
+
+/// The feature that needs a command, in the order of the findings.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CommandPurpose {
+    Jobs,
+    Replicas,
+    Gates,
+    Replays,
+    Doctor,
+    WakeUps,
+}
+
+impl CommandPurpose {
+    fn for_command(command: &str) -> Self {
+        if OF_REPLICAS.contains(&command) {
+            Self::Replicas
+        } else if OF_GATES.contains(&command) {
+            Self::Gates
+        } else if OF_REPLAYS.contains(&command) {
+            Self::Replays
+        } else if OF_THE_DOCTOR.contains(&command) {
+            Self::Doctor
+        } else if ON_CHANNEL.contains(&command) {
+            Self::WakeUps
+        } else {
+            Self::Jobs
+        }
+    }
+
+    fn severity_if_refused(self) -> Severity {
+        match self {
+            Self::Jobs | Self::Replicas => Severity::Error,
+            Self::Gates | Self::Replays | Self::Doctor | Self::WakeUps => Severity::Warning,
+        }
+    }
+
+    /// Completes the sentence "this user may not …".
+    fn activity(self) -> &'static str {
+        match self {
+            Self::Jobs => "do what jobs need",
+            Self::Replicas => "wait for replicas, as wait_replicas asks",
+            Self::Gates => "give jobs keys, or limit kinds over all runners",
+            Self::Replays => "read journals for replays",
+            Self::Doctor => "do what the doctor needs",
+            Self::WakeUps => "signal that jobs have come, so they may start up to a second late",
+        }
+    }
+}
+
+/// One finding for each feature that has refused commands, with the ACL rules that grant them.
 fn judge(refused: &[String], namespace: &str, place: &str, server: &Server) -> Vec<Finding> {
-    let is = |command: &str, list: &[&str]| list.contains(&command);
-    let mut found = Vec::new();
-    if ON_KEYS
-        .iter()
-        .all(|command| refused.iter().any(|known| known == command))
-    {
-        // The reply doesn't show whether the permission for the keys or for the commands is missing.
+    let is_refused = |command: &&str| refused.iter().any(|name| name == command);
+    if ON_KEYS.iter().all(is_refused) {
+        // The reply doesn't show whether the permission for the keys or for the commands is
+        // missing.
         let message = format!(
             "this user may not use the keys {namespace}:*, or none of the commands on them"
         );
@@ -220,65 +284,35 @@ fn judge(refused: &[String], namespace: &str, place: &str, server: &Server) -> V
             fix,
         )];
     }
-    let mut tell = |severity, what: &str, list: Vec<&str>| {
-        if !list.is_empty() {
-            let names: Vec<String> = list.iter().map(|name| name.to_lowercase()).collect();
-            let grants: Vec<String> = names.iter().map(|name| format!("+{name}")).collect();
-            let channels = if list.iter().any(|c| is(c, &ON_CHANNEL)) {
-                format!(" '&{namespace}:*'")
-            } else {
-                String::new()
-            };
-            found.push(Finding::around(
-                "access",
-                severity,
-                place,
-                format!("this user may not {what}: {}", names.join(", ")),
-                server.grant(&format!("{}{channels}", grants.join(" "))),
-            ));
+
+    let mut by_purpose: BTreeMap<CommandPurpose, Vec<String>> = BTreeMap::new();
+    for command in refused {
+        let purpose = CommandPurpose::for_command(command);
+        by_purpose
+            .entry(purpose)
+            .or_default()
+            .push(command.to_lowercase());
+    }
+
+    let mut findings = Vec::new();
+    for (purpose, names) in by_purpose {
+        let grants: Vec<String> = names.iter().map(|name| format!("+{name}")).collect();
+        let mut rules = grants.join(" ");
+        if purpose == CommandPurpose::WakeUps {
+            rules += &format!(" '&{namespace}:*'");
         }
-    };
-    let of = |list: &dyn Fn(&str) -> bool| {
-        refused
-            .iter()
-            .map(String::as_str)
-            .filter(|c| list(c))
-            .collect()
-    };
-    let beside = |c: &str| {
-        is(c, &OF_THE_DOCTOR)
-            || is(c, &ON_CHANNEL)
-            || is(c, &OF_REPLICAS)
-            || is(c, &OF_GATES)
-            || is(c, &OF_REPLAYS)
-    };
-    tell(Severity::Error, "do what jobs need", of(&|c| !beside(c)));
-    tell(
-        Severity::Error,
-        "wait for replicas, as wait_replicas asks",
-        of(&|c| is(c, &OF_REPLICAS)),
-    );
-    tell(
-        Severity::Warning,
-        "give jobs keys, or limit kinds over all runners",
-        of(&|c| is(c, &OF_GATES)),
-    );
-    tell(
-        Severity::Warning,
-        "read journals for replays",
-        of(&|c| is(c, &OF_REPLAYS)),
-    );
-    tell(
-        Severity::Warning,
-        "do what the doctor needs",
-        of(&|c| is(c, &OF_THE_DOCTOR)),
-    );
-    tell(
-        Severity::Warning,
-        "signal that jobs have come, so they may start up to a second late",
-        of(&|c| is(c, &ON_CHANNEL)),
-    );
-    found
+
+        let activity = purpose.activity();
+        let message = format!("this user may not {activity}: {}", names.join(", "));
+        findings.push(Finding::around(
+            "access",
+            purpose.severity_if_refused(),
+            place,
+            message,
+            server.grant(&rules),
+        ));
+    }
+    findings
 }
 
 #[cfg(test)]
@@ -299,14 +333,14 @@ mod tests {
         ]
         .map(str::to_owned)
         .to_vec();
-        let found = judge(&refused, "shop", "there", &server);
-        let said: Vec<_> = found
+        let findings = judge(&refused, "shop", "there", &server);
+        let fixes: Vec<_> = findings
             .iter()
             .map(|f| (f.severity, f.fix.as_deref().unwrap_or_default()))
             .filter_map(|(severity, fix)| Some((severity, fix.split_once(" # then")?.0)))
             .collect();
         assert_eq!(
-            said,
+            fixes,
             [
                 (Severity::Error, "redis-cli ACL SETUSER <user> +hset +time"),
                 (
@@ -322,9 +356,12 @@ mod tests {
             ]
         );
         let all: Vec<String> = ON_KEYS.map(str::to_owned).to_vec();
-        let found = judge(&all, "shop", "there", &server);
-        assert_eq!(found.len(), 1);
-        assert!(found[0].message.contains("the keys shop:*"), "{found:?}");
+        let findings = judge(&all, "shop", "there", &server);
+        assert_eq!(findings.len(), 1);
+        assert!(
+            findings[0].message.contains("the keys shop:*"),
+            "{findings:?}"
+        );
         assert_eq!(judge(&[], "shop", "there", &server), []);
     }
 }
