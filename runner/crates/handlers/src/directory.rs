@@ -11,7 +11,7 @@ use crate::directory::entry::Entry;
 use crate::directory::module_file::ModuleFile;
 use crate::files::loader::LoadOrder;
 use crate::files::scan::{FileId, PathState, ScannedName};
-use crate::versions::candidate::stable_stem;
+use crate::versions::candidate::is_candidate;
 use crate::versions::promoted_version::PromotedVersion;
 use crate::versions::promotions::Promotions;
 use crate::versions::restore::RestoreOrder;
@@ -39,18 +39,22 @@ pub(crate) struct Directory {
     by_stem: BTreeMap<String, (PathBuf, Entry)>,
     /// Whether the first scan has happened. [`Registry::settled`](super::Registry::settled) waits only for the entries of that scan.
     is_scanned: bool,
-    /// The modules that have served and are gone, until the history knows it.
+    /// Modules that have served and were deleted. The history has yet to record their removal.
     removed: Vec<PathBuf>,
     /// The promotions of names without files. They hold again if the same module comes back, as in a deploy that deletes first.
     parked: BTreeMap<String, PromotedVersion>,
 }
 
 impl Directory {
-    pub(crate) fn new(bytes_max: u64, follow: Duration, stands_in: bool) -> Self {
+    pub(crate) fn new(
+        module_bytes_max: u64,
+        pairing_timeout: Duration,
+        serves_last_while_compiling: bool,
+    ) -> Self {
         Self {
-            bytes_max,
-            follow,
-            stands_in,
+            bytes_max: module_bytes_max,
+            follow: pairing_timeout,
+            stands_in: serves_last_while_compiling,
             by_stem: BTreeMap::new(),
             is_scanned: false,
             removed: Vec::new(),
@@ -87,7 +91,7 @@ impl Directory {
             .any(|(_, entry)| entry.keeps_the_start_waiting(now))
     }
 
-    /// Takes the promotions that an earlier runner has followed. Call it before the first scan is applied.
+    /// Restores the promotions that an earlier runner has applied. Call it before the first scan.
     pub(crate) fn recall(&mut self, stem: String, promotions: Promotions) {
         self.parked.entry(stem).or_default().promotions = promotions;
     }
@@ -99,49 +103,74 @@ impl Directory {
         now: Monotonic,
         wall_ms: u64,
     ) -> Vec<LoadOrder> {
-        let mut there = BTreeSet::new();
-        for seen in scan {
-            there.insert(seen.stem.clone());
-            let new = || {
-                let mut entry = Entry::new(seen.stem.clone(), now);
-                entry.promoted = self.parked.remove(&seen.stem).unwrap_or_default();
-                (seen.path.clone(), entry)
-            };
-            let (path, entry) = self.by_stem.entry(seen.stem.clone()).or_insert_with(new);
-            if *path != seen.path && seen.module != PathState::Missing {
-                // The format has changed. The last version serves until the new file does.
-                (*path, entry.module) = (seen.path.clone(), ModuleFile::new(now));
-            }
-            entry.take_in(&seen, !self.is_scanned, now, wall_ms);
+        let mut present = BTreeSet::new();
+        for scanned in scan {
+            self.update_entry(&scanned, now, wall_ms);
+            present.insert(scanned.stem);
         }
         self.is_scanned = true;
-        let is_gone = |stem: &String, (path, entry): &mut (PathBuf, Entry)| {
-            !there.contains(stem) && entry.is_gone(path, now)
-        };
-        for (stem, (path, entry)) in self.by_stem.extract_if(.., is_gone) {
-            self.removed
-                .extend((entry.last.is_some() && stable_stem(&stem).is_none()).then_some(path));
-            if entry.promoted.promotions != Promotions::default() {
-                self.parked.insert(stem, entry.promoted);
-            }
-        }
+
+        self.remove_deleted_entries(&present, now);
+
         let bytes_max = self.bytes_max;
         self.iter_mut()
-            .filter(|(_, entry)| there.contains(&entry.stem))
+            .filter(|(_, entry)| present.contains(&entry.stem))
             .filter_map(|(path, entry)| entry.load_order(path, bytes_max, now, wall_ms))
             .collect()
     }
 
+    /// Applies the scanned files of one name to its entry, which is created if necessary.
+    fn update_entry(&mut self, scanned: &ScannedName, now: Monotonic, wall_ms: u64) {
+        let new_entry = || {
+            let mut entry = Entry::new(scanned.stem.clone(), now);
+            entry.promoted = self.parked.remove(&scanned.stem).unwrap_or_default();
+            (scanned.path.clone(), entry)
+        };
+        let (path, entry) = self
+            .by_stem
+            .entry(scanned.stem.clone())
+            .or_insert_with(new_entry);
+
+        let has_format_changed = *path != scanned.path && scanned.module != PathState::Missing;
+        if has_format_changed {
+            // The last version serves until the new file does.
+            *path = scanned.path.clone();
+            entry.module = ModuleFile::new(now);
+        }
+
+        let is_first_scan = !self.is_scanned;
+        entry.take_in(scanned, is_first_scan, now, wall_ms);
+    }
+
+    /// Removes the entries that scans have missed for long enough, but keeps their promotions.
+    fn remove_deleted_entries(&mut self, present: &BTreeSet<String>, now: Monotonic) {
+        let is_deleted = |stem: &String, (path, entry): &mut (PathBuf, Entry)| {
+            !present.contains(stem) && entry.is_gone(path, now)
+        };
+
+        for (stem, (path, entry)) in self.by_stem.extract_if(.., is_deleted) {
+            if entry.last.is_some() && !is_candidate(&stem) {
+                self.removed.push(path);
+            }
+            if entry.promoted.promotions != Promotions::default() {
+                self.parked.insert(stem, entry.promoted);
+            }
+        }
+    }
+
+    /// The stored versions to load now. Marks their loads as started.
     pub(crate) fn restores_due(&mut self, now: Monotonic) -> Vec<RestoreOrder> {
-        let stands_in = self.stands_in;
+        let serves_last_while_compiling = self.stands_in;
         self.iter_mut()
-            .filter_map(|(path, entry)| entry.restore_order(path, stands_in, now))
+            .filter_map(|(path, entry)| entry.restore_order(path, serves_last_while_compiling, now))
             .collect()
     }
 
     /// Retries all files that failed to load, whether or not they have changed.
     pub(crate) fn try_again(&mut self) {
-        self.iter_mut().for_each(|(_, entry)| entry.try_again());
+        for (_, entry) in self.iter_mut() {
+            entry.try_again();
+        }
     }
 
     /// The manifests that are to be read now, by the path of their module.

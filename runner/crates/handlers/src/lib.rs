@@ -48,3 +48,5 @@ pub use versions::kept_versions::{VERSIONS_KEPT, Version, Versions};
 
 /// The largest module that a runner loads, in bytes.
 const MODULE_BYTES_MAX: u64 = 72 << 20;
+/// The number of hex digits of a hash that logs, listings and job records show.
+const SHORT_HASH_LEN: usize = 12;

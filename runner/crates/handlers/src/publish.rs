@@ -12,17 +12,19 @@ use super::manifest::{self, Operator};
 use super::snapshot::one_line;
 use super::which_serves::{Decision, Source};
 use super::{
-    Handler, HandlerStatus, IgnoredFile, KindVersions, OnTrial, PinStatus, Snapshot, Status, Trial,
+    Handler, HandlerStatus, IgnoredFile, KindVersions, OnTrial, PinStatus, SHORT_HASH_LEN,
+    Snapshot, Status, Trial,
 };
+use crate::canary::Versions;
 use crate::directory::file_check::{self, stem_of};
-use crate::versions::candidate::{served_stem, stable_stem, without_stable};
+use crate::versions::candidate::{is_candidate, served_stem, stable_stem, without_stable};
 use crate::versions::history_file::{HistoryChange, HistoryUpdate};
 use crate::versions::version::{LoadedVersion, VersionKey};
 
 /// Builds the handlers of the version in a file, or returns why it can't.
 pub(crate) type Agree<'a> = &'a dyn Fn(&Path, &mut LoadedVersion) -> Result<(), String>;
 
-/// What is to serve.
+/// The versions that are to serve, and the files that don't.
 #[derive(Debug, Clone)]
 pub(crate) struct Choice {
     /// The version of each name, candidates included, in the order of `decision`.
@@ -77,9 +79,9 @@ impl WithSteps {
     }
 
     /// `None` if the operator's settings no longer allow the version.
-    fn handler(&mut self, kind: &Name, agree: Agree<'_>) -> Option<Arc<Handler>> {
+    fn handler(&mut self, kind: &Name, build_handlers: Agree<'_>) -> Option<Arc<Handler>> {
         if self.handler.is_none() {
-            agree(&self.path, &mut self.version).ok()?;
+            build_handlers(&self.path, &mut self.version).ok()?;
             let mut handlers = self.version.handlers.iter().map(|(handler, _)| handler);
             self.handler = handlers.find(|it| it.kind == *kind).cloned().map(Arc::new);
         }
@@ -118,47 +120,49 @@ impl Serving {
     }
 
     /// Builds the handlers again, because secrets or databases may have changed since the version was loaded.
-    fn renewed(mut chosen: Chosen, agree: Agree<'_>) -> Result<Self, String> {
-        agree(&chosen.path, &mut chosen.version).map(|()| Self::new(chosen))
+    fn renewed(mut chosen: Chosen, build_handlers: Agree<'_>) -> Result<Self, String> {
+        build_handlers(&chosen.path, &mut chosen.version)?;
+        Ok(Self::new(chosen))
     }
 
-    /// Its handlers, each with its status if it serves.
+    /// The version's handlers, each with the status that it has if it serves its kind.
     fn each(&self) -> impl Iterator<Item = (&Arc<Handler>, HandlerStatus)> {
-        let Chosen {
-            version,
-            source,
-            pin,
-            ..
-        } = &self.chosen;
+        let chosen = &self.chosen;
+        let notes = chosen.version.handlers.iter().map(|(_, notes)| notes);
+
         self.handlers
             .iter()
-            .zip(&*version.handlers)
-            .map(move |(handler, (_, notes))| {
-                let active = HandlerStatus::active(handler, version.since_ms);
-                (
-                    handler,
-                    HandlerStatus {
-                        notes: notes.clone(),
-                        pin: pin.clone(),
-                        source: Some(*source),
-                        ..active
-                    },
-                )
+            .zip(notes)
+            .map(move |(handler, notes)| {
+                let status = HandlerStatus {
+                    notes: notes.clone(),
+                    pin: chosen.pin.clone(),
+                    source: Some(chosen.source),
+                    ..HandlerStatus::active(handler, chosen.version.since_ms)
+                };
+                (handler, status)
             })
+    }
+
+    fn has_steps_for(&self, kind: &Name) -> bool {
+        self.handlers
+            .iter()
+            .any(|handler| handler.steps && handler.kind == *kind)
     }
 }
 
 impl Published {
-    /// Builds the next snapshot; `None` if nothing has changed. Until the start `is_settled`, a module that still loads
-    /// may have any kind, so patterns cover none.
+    /// Builds the next snapshot; `None` if nothing has changed. During startup, a module that still
+    /// loads may have any kind, so patterns cover none.
     pub(crate) fn next(
         &mut self,
         choice: &Choice,
-        agree: Agree<'_>,
-        is_settled: bool,
+        build_handlers: Agree<'_>,
+        is_startup_complete: bool,
         wall_ms: u64,
     ) -> Option<Snapshot> {
-        self.take(choice, agree);
+        self.take(choice, build_handlers);
+
         let mut next = Snapshot {
             generation: self.last.generation + 1,
             ..Snapshot::default()
@@ -166,26 +170,30 @@ impl Published {
         self.add_handlers(choice, &mut next);
         self.add_candidates(&mut next);
         self.remember_steps(&next);
-        self.add_last_with_steps(&mut next, agree);
+        self.add_last_with_steps(&mut next, build_handlers);
+
         next.files.extend(choice.broken.iter().cloned());
         next.ignored.clone_from(&choice.ignored);
         next.reserved.clone_from(&choice.reserved);
-        if is_settled {
+        if is_startup_complete {
             next.cover(&self.covered);
         }
+
         self.retire(wall_ms);
         next.files
             .extend(self.retired.iter().map(|retired| retired.status.clone()));
         next.files.sort_by(|a, b| {
             (&a.kind, &a.file, a.status as u8).cmp(&(&b.kind, &b.file, b.status as u8))
         });
-        if next.files == self.last.files
+
+        let is_unchanged = next.files == self.last.files
             && next.reserved == self.last.reserved
             && next.ignored == self.last.ignored
-            && same_handlers(&next, &self.last)
-        {
+            && same_handlers(&next, &self.last);
+        if is_unchanged {
             return None;
         }
+
         self.log_news(&next.files);
         self.log_ignored(&next.ignored);
         self.last = next.clone();
@@ -193,46 +201,43 @@ impl Published {
     }
 
     /// The serving versions with new handlers, or why one of them could not serve.
-    pub(crate) fn renewed(&self, agree: Agree<'_>) -> Result<BTreeMap<String, Serving>, String> {
-        let all = self.serving.iter();
-        all.map(|(stem, was)| Ok((stem.clone(), Serving::renewed(was.chosen.clone(), agree)?)))
-            .collect()
+    pub(crate) fn renewed(
+        &self,
+        build_handlers: Agree<'_>,
+    ) -> Result<BTreeMap<String, Serving>, String> {
+        let mut rebuilt = BTreeMap::new();
+        for (stem, serving) in &self.serving {
+            let serving = Serving::renewed(serving.chosen.clone(), build_handlers)?;
+            rebuilt.insert(stem.clone(), serving);
+        }
+
+        Ok(rebuilt)
     }
 
     /// Records the serving version of each name.
-    fn take(&mut self, choice: &Choice, agree: Agree<'_>) {
-        let mut before = std::mem::take(&mut self.serving);
+    fn take(&mut self, choice: &Choice, build_handlers: Agree<'_>) {
+        let mut previously_serving = std::mem::take(&mut self.serving);
+
         for chosen in choice.chosen.iter().flatten() {
-            let (stem, version) = (stem_of(&chosen.path), &chosen.version);
-            let serving = match before.remove(&stem) {
+            let stem = stem_of(&chosen.path);
+            let serving = match previously_serving.remove(&stem) {
                 // The same contents, loaded twice, are one version.
-                Some(was) if was.chosen.version.is(version) => Serving {
+                Some(previous) if previous.chosen.version.is(&chosen.version) => Serving {
                     chosen: Chosen {
-                        version: was.chosen.version,
+                        version: previous.chosen.version,
                         ..chosen.clone()
                     },
-                    ..was
+                    handlers: previous.handlers,
                 },
-                was => {
-                    if let Some(was) = was {
-                        log_replaced(
-                            &chosen.path,
-                            &version.key(),
-                            &was.chosen.version.key(),
-                            chosen.source,
-                        );
+                previous => {
+                    if let Some(previous) = previous {
+                        log_replaced(chosen, &previous.chosen.version.key());
                     }
-                    let change = match chosen.source {
-                        _ if stable_stem(&stem).is_some() => None,
-                        Source::Pin => Some(HistoryChange::Pinned(version.clone())),
-                        Source::Directory | Source::Promoted => {
-                            Some(HistoryChange::Deployed(version.clone()))
-                        }
-                        Source::Last | Source::Release => None,
-                    };
-                    self.updates
-                        .extend(change.map(|change| HistoryUpdate::new(&chosen.path, change)));
-                    Serving::renewed(chosen.clone(), agree)
+                    if !is_candidate(&stem) {
+                        self.queue_history_update(chosen);
+                    }
+
+                    Serving::renewed(chosen.clone(), build_handlers)
                         .unwrap_or_else(|_| Serving::new(chosen.clone()))
                 }
             };
@@ -240,17 +245,29 @@ impl Published {
         }
     }
 
+    /// Queues the history entry of a version that begins to serve.
+    fn queue_history_update(&mut self, chosen: &Chosen) {
+        let change = match chosen.source {
+            Source::Pin => HistoryChange::Pinned(chosen.version.clone()),
+            Source::Directory | Source::Promoted => HistoryChange::Deployed(chosen.version.clone()),
+            Source::Last | Source::Release => return,
+        };
+
+        self.updates.push(HistoryUpdate::new(&chosen.path, change));
+    }
+
     /// Adds the handler of each kind, and the status of every handler that could serve one.
     fn add_handlers(&self, choice: &Choice, next: &mut Snapshot) {
-        let path = |place: usize| choice.chosen[place].as_ref().map(|chosen| &chosen.path);
-        for (_, serving) in self
-            .serving
-            .iter()
-            .filter(|(stem, _)| stable_stem(stem).is_none())
-        {
+        let path_at = |index: usize| choice.chosen[index].as_ref().map(|chosen| &chosen.path);
+
+        for (stem, serving) in &self.serving {
+            if is_candidate(stem) {
+                continue;
+            }
+
             for (handler, mut status) in serving.each() {
-                match choice.decision.server(&handler.kind).and_then(path) {
-                    Some(server) if *server == serving.chosen.path => {
+                match choice.decision.server(&handler.kind).and_then(path_at) {
+                    Some(serving_path) if *serving_path == serving.chosen.path => {
                         let versions = KindVersions {
                             stable: Arc::clone(handler),
                             source: serving.chosen.source,
@@ -259,12 +276,12 @@ impl Published {
                         };
                         next.kinds.insert(handler.kind.clone(), versions);
                     }
-                    Some(server) => {
+                    Some(serving_path) => {
                         status.status = Status::Broken;
                         status.error = Some(format!(
                             "kind {} is already served by {}",
                             handler.kind,
-                            server.display()
+                            serving_path.display()
                         ));
                         status.has_lost_kind = true;
                     }
@@ -280,91 +297,31 @@ impl Published {
     fn add_candidates(&self, next: &mut Snapshot) {
         let mut on_trial = Vec::new();
         let mut statuses = Vec::new();
+
         for (stem, candidate) in &self.serving {
             let Some(name) = stable_stem(stem) else {
                 continue;
             };
+
             let stable = self.serving.get(name).map(|stable| &stable.chosen);
             let outline = candidate.chosen.version.outline();
             let versions = stable.and_then(|stable| outline.against(&stable.version.key()));
-            if versions.is_none() && stable.is_some_and(|stable| stable.source == Source::Promoted)
-            {
+            let is_already_promoted = versions.is_none()
+                && stable.is_some_and(|stable| stable.source == Source::Promoted);
+            if is_already_promoted {
                 continue;
             }
-            let of_stable = |kind: &Name| next.handler(kind).filter(|serves| serves.name == name);
-            let kinds: Vec<Name> = outline
-                .kinds
-                .into_iter()
-                .filter(|it| of_stable(it).is_some())
-                .collect();
-            let has_steps = |kind: &Name| {
-                candidate
-                    .handlers
-                    .iter()
-                    .any(|it| it.steps && it.kind == *kind)
+
+            let pair = CandidateAndStable {
+                stem,
+                name,
+                candidate,
+                stable,
+                snapshot: next,
             };
-            let had_steps = next
-                .handlers()
-                .map(|(_, handler)| handler)
-                .filter(|it| it.steps && it.name == name);
-            let drops_steps = had_steps
-                .map(|it| it.kind.clone())
-                .filter(|it| !has_steps(it))
-                .collect();
-            let is_alone = kinds.is_empty();
-            let is_sql = candidate.chosen.version.module.script().is_some();
-            let changes_sql = is_sql
-                && versions
-                    .as_ref()
-                    .is_some_and(|it| it.stable != it.candidate);
-            let trial = versions.map(|versions| {
-                Arc::new(Trial {
-                    module: name.to_owned(),
-                    kinds,
-                    versions,
-                    changes_sql,
-                    drops_steps,
-                })
-            });
-            for (handler, status) in candidate.each() {
-                let (kind, mut status) = (
-                    &handler.kind,
-                    HandlerStatus {
-                        status: Status::Candidate,
-                        ..status
-                    },
-                );
-                match (of_stable(kind), &trial) {
-                    (None, _) if is_alone => {
-                        status.status = Status::Broken;
-                        status.error = Some(without_stable(&candidate.chosen.path, kind));
-                        // Otherwise the stable version may still be loading.
-                        status.has_lost_kind = stable.is_some_and(|it| !it.version.kinds.contains(kind));
-                    }
-                    (None, _) => status.notes.push(format!(
-                        "only the candidate of {name} has the kind {kind}: it runs none of these jobs until it is promoted"
-                    )),
-                    _ if stable.is_some_and(|stable| stable.pin.is_some()) => status.notes.push(format!(
-                        "{kind} is pinned: its candidate runs no jobs until `hourhand handler unpin`"
-                    )),
-                    (Some(_), None) => {}
-                    (Some(serves), Some(trial)) => {
-                        status.is_claimed_as(serves, handler);
-                        if !candidate.chosen.version.has_own_manifest
-                            && stable.is_some_and(|it| it.source == Source::Promoted && it.version.has_own_manifest)
-                            && handler.version.manifest != serves.version.manifest
-                        {
-                            status.notes.push(format!(
-                                "the candidate of {name} has no {stem}.toml, so it runs with {name}.toml, and not with the \
-                                 manifest of the promoted version"
-                            ));
-                        }
-                        on_trial.push(OnTrial {
-                            handler: Arc::clone(handler),
-                            trial: Arc::clone(trial),
-                        });
-                    }
-                }
+            let trial = versions.map(|versions| Arc::new(pair.trial(versions)));
+            for (handler, mut status) in candidate.each() {
+                on_trial.extend(pair.admit_to_trial(handler, trial.as_ref(), &mut status));
                 statuses.push(status);
             }
         }
@@ -398,13 +355,15 @@ impl Published {
     }
 
     /// Gives the kinds that have lost their steps the last version with steps, and a note.
-    fn add_last_with_steps(&mut self, next: &mut Snapshot, agree: Agree<'_>) {
+    fn add_last_with_steps(&mut self, next: &mut Snapshot, build_handlers: Agree<'_>) {
         for (kind, with_steps) in &mut self.with_steps {
-            if let Some(versions) = next.kinds.get_mut(kind).filter(|it| !it.stable.steps) {
-                versions.last_with_steps = with_steps.handler(kind, agree);
+            if let Some(versions) = next.kinds.get_mut(kind)
+                && !versions.stable.steps
+            {
+                versions.last_with_steps = with_steps.handler(kind, build_handlers);
             }
 
-            let hash = &with_steps.version.module.sha256()[..12];
+            let hash = &with_steps.version.module.sha256()[..SHORT_HASH_LEN];
             let note = format!("{kind} has a version without steps: open runs continue on {hash}");
             for file in &mut next.files {
                 if !file.steps && file.kind == kind.as_str() {
@@ -414,6 +373,7 @@ impl Published {
         }
     }
 
+    /// Lists the replaced handlers as draining, and drops those on which no job runs any more.
     fn retire(&mut self, since_ms: u64) {
         let handlers = self.serving.values().flat_map(|it| &it.handlers);
         let loaded: BTreeSet<*const Handler> = handlers.map(Arc::as_ptr).collect();
@@ -434,6 +394,7 @@ impl Published {
                 status,
             });
         }
+
         self.retired
             .retain(|retired| retired.handler.strong_count() > 0);
     }
@@ -446,49 +407,185 @@ impl Published {
 
     /// Logs problems and notes that are new in the list, and are not logged elsewhere.
     fn log_news(&self, statuses: &[HandlerStatus]) {
-        let errors = |of: &'_ [HandlerStatus]| -> BTreeSet<(PathBuf, String, bool)> {
-            let error = |status: &HandlerStatus| {
-                Some((
-                    status.file.clone(),
-                    status.error.clone()?,
-                    status.has_lost_kind,
-                ))
-            };
-            of.iter().filter_map(error).collect()
-        };
-        let known = errors(&self.last.files);
-        for (file, error, has_lost_kind) in errors(statuses).difference(&known) {
-            if *has_lost_kind {
-                tracing::error!(file = %file.display(), error, "handler does not serve");
-            } else if file
+        let known_errors = file_errors(&self.last.files);
+        for new in file_errors(statuses).difference(&known_errors) {
+            let is_manifest = new
+                .file
                 .extension()
-                .is_some_and(|extension| extension == "toml")
-            {
-                tracing::error!(file = %file.display(), error, "manifest rejected");
+                .is_some_and(|extension| extension == "toml");
+            if new.has_lost_kind {
+                tracing::error!(file = %new.file.display(), error = new.error, "handler does not serve");
+            } else if is_manifest {
+                tracing::error!(file = %new.file.display(), error = new.error, "manifest rejected");
             }
         }
-        let known: BTreeSet<&String> = self
+
+        let known_notes: BTreeSet<&String> = self
             .last
             .files
             .iter()
             .flat_map(|status| &status.notes)
             .collect();
         let notes: BTreeSet<&String> = statuses.iter().flat_map(|status| &status.notes).collect();
-        for note in notes.difference(&known) {
+        for note in notes.difference(&known_notes) {
             tracing::warn!("{note}");
         }
     }
 }
 
-fn log_replaced(path: &Path, new: &VersionKey, old: &VersionKey, source: Source) {
+/// A candidate module with the stable version that it would replace.
+struct CandidateAndStable<'a> {
+    /// The candidate's file stem: `charge.next`.
+    stem: &'a str,
+    /// The name of the module: `charge`.
+    name: &'a str,
+    candidate: &'a Serving,
+    /// `None` if no stable version serves.
+    stable: Option<&'a Chosen>,
+    /// The new snapshot, which has the stable handlers already.
+    snapshot: &'a Snapshot,
+}
+
+impl CandidateAndStable<'_> {
+    /// The handler of `kind`, if the stable version of this module serves it.
+    fn stable_handler(&self, kind: &Name) -> Option<&Arc<Handler>> {
+        self.snapshot
+            .handler(kind)
+            .filter(|handler| handler.name == self.name)
+    }
+
+    /// The kinds of the candidate that the stable version serves.
+    fn shared_kinds(&self) -> impl Iterator<Item = &Name> {
+        let kinds = self.candidate.chosen.version.kinds.iter();
+        kinds.filter(|kind| self.stable_handler(kind).is_some())
+    }
+
+    /// Describes how the candidate differs from the stable version, for its canary.
+    fn trial(&self, versions: Versions) -> Trial {
+        let mut drops_steps = Vec::new();
+        for (_, handler) in self.snapshot.handlers() {
+            let has_stable_steps = handler.steps && handler.name == self.name;
+            if has_stable_steps && !self.candidate.has_steps_for(&handler.kind) {
+                drops_steps.push(handler.kind.clone());
+            }
+        }
+
+        let is_sql = self.candidate.chosen.version.module.script().is_some();
+        Trial {
+            module: self.name.to_owned(),
+            kinds: self.shared_kinds().cloned().collect(),
+            changes_sql: is_sql && versions.stable != versions.candidate,
+            versions,
+            drops_steps,
+        }
+    }
+
+    /// Returns a handler of the candidate if it may run jobs, and completes its `status`. `trial` is
+    /// `None` for a copy of the stable version.
+    fn admit_to_trial(
+        &self,
+        handler: &Arc<Handler>,
+        trial: Option<&Arc<Trial>>,
+        status: &mut HandlerStatus,
+    ) -> Option<OnTrial> {
+        let Self { stem, name, .. } = self;
+        let kind = &handler.kind;
+        status.status = Status::Candidate;
+
+        let Some(stable_handler) = self.stable_handler(kind) else {
+            self.explain_unshared_kind(kind, status);
+            return None;
+        };
+        if self.stable.is_some_and(|stable| stable.pin.is_some()) {
+            status.notes.push(format!(
+                "{kind} is pinned: its candidate runs no jobs until `hourhand handler unpin`"
+            ));
+            return None;
+        }
+        let trial = trial?;
+
+        status.is_claimed_as(stable_handler, handler);
+
+        let is_manifest_promoted = self.stable.is_some_and(|stable| {
+            stable.source == Source::Promoted && stable.version.has_own_manifest
+        });
+        let loses_promoted_manifest = is_manifest_promoted
+            && !self.candidate.chosen.version.has_own_manifest
+            && handler.version.manifest != stable_handler.version.manifest;
+        if loses_promoted_manifest {
+            status.notes.push(format!(
+                "the candidate of {name} has no {stem}.toml, so it runs with {name}.toml, and not \
+                 with the manifest of the promoted version"
+            ));
+        }
+
+        Some(OnTrial {
+            handler: Arc::clone(handler),
+            trial: Arc::clone(trial),
+        })
+    }
+
+    /// Adds a note for a kind that only the candidate has, or an error if it shares no kind at all.
+    fn explain_unshared_kind(&self, kind: &Name, status: &mut HandlerStatus) {
+        if self.shared_kinds().next().is_some() {
+            let name = self.name;
+            status.notes.push(format!(
+                "only the candidate of {name} has the kind {kind}: it runs none of these jobs \
+                 until it is promoted"
+            ));
+            return;
+        }
+
+        status.status = Status::Broken;
+        status.error = Some(without_stable(&self.candidate.chosen.path, kind));
+        // Otherwise the stable version may still be loading.
+        status.has_lost_kind = self
+            .stable
+            .is_some_and(|stable| !stable.version.kinds.contains(kind));
+    }
+}
+
+/// The error of a listed file. It is logged once, however many kinds the file has.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct HandlerFileError<'a> {
+    file: &'a Path,
+    error: &'a str,
+    has_lost_kind: bool,
+}
+
+fn file_errors(statuses: &[HandlerStatus]) -> BTreeSet<HandlerFileError<'_>> {
+    let mut errors = BTreeSet::new();
+    for status in statuses {
+        if let Some(error) = &status.error {
+            errors.insert(HandlerFileError {
+                file: &status.file,
+                error,
+                has_lost_kind: status.has_lost_kind,
+            });
+        }
+    }
+
+    errors
+}
+
+fn log_replaced(chosen: &Chosen, old: &VersionKey) {
+    let new = chosen.version.key();
     // Where only the manifest differs, both modules have one hash.
-    let name = |version: &VersionKey| match new.sha256 == old.sha256 {
-        true => version.full_name(),
-        false => version.sha256.chars().take(12).collect(),
+    let display_name = |version: &VersionKey| {
+        if new.sha256 == old.sha256 {
+            version.full_name()
+        } else {
+            version.sha256.chars().take(SHORT_HASH_LEN).collect()
+        }
     };
-    let (hash, was) = (name(new), name(old));
-    if hash != was {
-        tracing::info!(file = %path.display(), hash, was, from = source.as_str(), "another version serves");
+
+    let new_name = display_name(&new);
+    let old_name = display_name(old);
+    if new_name != old_name {
+        tracing::info!(
+            file = %chosen.path.display(), hash = new_name, was = old_name,
+            from = chosen.source.as_str(), "another version serves"
+        );
     }
 }
 
@@ -507,28 +604,29 @@ pub(crate) fn agree(
     sandbox: &Sandbox,
     operator: &Operator,
 ) -> Result<(), String> {
-    let said = |problems: Problems| one_line(&problems.to_string());
+    let to_message = |problems: Problems| one_line(&problems.to_string());
     let manifest = version.manifest.as_ref().map(|parsed| &parsed.manifest);
     let declared = version.module.declared();
-    let (format, stem) = (version.module.format(), stem_of(path));
+    let format = version.module.format();
+    let stem = stem_of(path);
     // A stored version may have another format than the file in the directory.
     let path = &path.with_extension(format.extension());
-    let kinds = manifest::kinds(served_stem(&stem), declared, manifest).map_err(said)?;
+
+    let kinds = manifest::kinds(served_stem(&stem), declared, manifest).map_err(to_message)?;
     let effective = file_check::effective_of(format, &stem, &kinds, declared, manifest, operator)
-        .map_err(said)?;
+        .map_err(to_message)?;
     let name = path.file_name().unwrap_or_default().display();
     file_check::review(version.module.script(), &effective)
-        .map_err(|why| format!("{name}: {why}"))?;
-    let handler = |(kind, mut effective): (Name, manifest::Effective)| {
+        .map_err(|reason| format!("{name}: {reason}"))?;
+
+    let mut handlers = Vec::new();
+    for (kind, mut settings) in effective {
         let notes =
-            file_check::take_notes(&name.to_string(), version.module.script(), &mut effective);
-        effective.limits.memory_bytes = effective
-            .limits
-            .memory_bytes
-            .min(sandbox.memory_bytes_max());
-        (Handler::new(&kind, path, version, effective), notes)
-    };
-    let handlers: Vec<_> = effective.into_iter().map(handler).collect();
+            file_check::take_notes(&name.to_string(), version.module.script(), &mut settings);
+        settings.limits.memory_bytes = settings.limits.memory_bytes.min(sandbox.memory_bytes_max());
+        handlers.push((Handler::new(&kind, path, version, settings), notes));
+    }
+
     version.kinds = handlers
         .iter()
         .map(|(handler, _)| handler.kind.clone())

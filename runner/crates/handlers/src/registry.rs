@@ -3,7 +3,7 @@
 //! The `handlers-scan` thread scans the directory at intervals, and earlier after a file system event. Three more
 //! threads load changed files ([`loader`]). Each change replaces the [`Snapshot`] as a whole.
 //!
-//! A registry of releases has no directory and no threads: its owner tells it what to serve.
+//! A registry of releases has no directory and no threads: its owner passes it each release.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use super::Snapshot;
 use super::directory::Directory;
-use super::publish::{Choice, Published, WithSteps, agree};
+use super::publish::{Choice, Published, agree};
 use super::schedules_file::{FileSchedules, SchedulesFile};
 use crate::canary::Canaries;
 use crate::directory::manifest_file;
@@ -67,6 +67,7 @@ pub enum RegistryError {
 #[derive(Clone)]
 pub struct Registry(Arc<Watching>);
 
+/// Stops the registry's threads when it is dropped.
 struct Watching {
     shared: Arc<Shared>,
     hints: SyncSender<()>,
@@ -83,7 +84,7 @@ struct Orders {
 /// The state shared by all threads and the `Registry` handle.
 pub(crate) struct Shared {
     pub(crate) config: RegistryConfig,
-    /// That of `config`, with the current secrets and databases.
+    /// The operator settings of `config`, with the current secrets and databases.
     operator: ArcSwap<Operator>,
     pub(crate) sandbox: Arc<Sandbox>,
     pub(crate) directory: Mutex<Directory>,
@@ -110,12 +111,13 @@ impl Registry {
     /// [`RegistryError`] when the directory is missing or cannot be read.
     pub fn start(config: RegistryConfig, sandbox: Arc<Sandbox>) -> Result<Self, RegistryError> {
         let scanner = Scanner::default();
-        let first = scanner
+        let first_scan = scanner
             .scan(&config, &|stem| was_webhook(config.versions.as_ref(), stem))
             .map_err(|source| RegistryError::Folder {
                 dir: config.dir.clone(),
                 source,
             })?;
+
         let shared = Arc::new(Shared {
             scanner,
             ..Shared::new(config, sandbox)
@@ -126,44 +128,55 @@ impl Registry {
                 shared.directory.lock().recall(stem, promotions);
             }
         }
-        let (hints, hinted) = mpsc::sync_channel(1);
+
+        let (wake_scanner, wakeups) = mpsc::sync_channel(1);
         let (loads, to_load) = mpsc::channel();
         let (compiler, to_compile) = mpsc::channel();
         let (versions, tasks) = mpsc::channel();
-        let orders = Orders {
+        let loaders = Orders {
             loads,
             versions: versions.clone(),
         };
-        shared.take_in(first, &orders, None);
+        shared.take_in(first_scan, &loaders, None);
 
-        shared.spawn(&hints, "handlers-load", move |shared, monitored, done| {
-            loader::run(shared, monitored, &to_load, Some(&compiler), done);
-        })?;
         shared.spawn(
-            &hints,
+            &wake_scanner,
+            "handlers-load",
+            move |shared, monitored, wake| {
+                loader::run(shared, monitored, &to_load, Some(&compiler), wake);
+            },
+        )?;
+        shared.spawn(
+            &wake_scanner,
             "handlers-compile",
-            move |shared, monitored, done| {
-                loader::run(shared, monitored, &to_compile, None, done);
+            move |shared, monitored, wake| {
+                loader::run(shared, monitored, &to_compile, None, wake);
             },
         )?;
         shared.spawn(
-            &hints,
+            &wake_scanner,
             "handlers-versions",
-            move |shared, monitored, done| {
-                loader::run_versions(shared, monitored, &tasks, done);
+            move |shared, monitored, wake| {
+                loader::run_versions(shared, monitored, &tasks, wake);
             },
         )?;
-        shared.spawn(&hints, "handlers-scan", move |shared, monitored, hint| {
-            shared.watch_directory(monitored, hint, &hinted, &orders);
-        })?;
+        shared.spawn(
+            &wake_scanner,
+            "handlers-scan",
+            move |shared, monitored, wake| {
+                shared.watch_directory(monitored, wake, &wakeups, &loaders);
+            },
+        )?;
+
         Ok(Self(Arc::new(Watching {
             shared,
-            hints,
+            hints: wake_scanner,
             versions,
         })))
     }
 
-    /// A registry that serves what [`serve`](Self::serve) gives it. It is not settled before that.
+    /// A registry that serves the releases passed to [`serve`](Self::serve). Its startup completes
+    /// with the first one.
     pub fn of_releases(mut config: RegistryConfig, sandbox: Arc<Sandbox>) -> Self {
         config.operator = Arc::new(config.operator.for_releases());
         let shared = Arc::new(Shared {
@@ -177,18 +190,22 @@ impl Registry {
         }))
     }
 
-    /// Loads a release beside what serves. Only the problems of modules with a `wanted` kind count. Blocking.
-    pub fn prepare(&self, contents: &Contents, wanted: &dyn Fn(&Name) -> bool) -> Prepared {
-        let (shared, snapshot) = (&self.0.shared, self.snapshot());
-        let loaded = snapshot.handlers_and_candidates();
-        let loaded: Vec<_> = loaded
+    /// Loads a release without serving it. Only the problems of modules with a wanted kind count.
+    /// Blocking.
+    pub fn prepare(&self, contents: &Contents, is_wanted: &dyn Fn(&Name) -> bool) -> Prepared {
+        let shared = &self.0.shared;
+        let snapshot = self.snapshot();
+        let loaded: Vec<_> = snapshot
+            .handlers_and_candidates()
             .map(|(_, handler)| Arc::clone(&handler.module))
             .collect();
+
         let prepared = prepare(
             contents,
-            wanted,
+            is_wanted,
             &loaded,
-            (&shared.sandbox, &self.operator()),
+            &shared.sandbox,
+            &self.operator(),
         );
         shared.sandbox.trim_cache();
         prepared
@@ -200,45 +217,47 @@ impl Registry {
         let Some(release) = &shared.release else {
             return;
         };
+
         *release.lock() = Some(prepared.choice.clone());
-        // Whoever holds the schedules sees the snapshot that belongs to them.
+        // Publishing under the channel's lock gives readers of the schedules the matching snapshot.
         shared.schedules.send_modify(|schedules| {
             *schedules = Arc::clone(&prepared.schedules);
             shared.publish();
         });
     }
 
-    /// Follows the promotions in the store's record. The snapshot has them when this returns, if their modules are loaded.
+    /// Applies the promotions in the store's record. The snapshot has them when this returns, if
+    /// their modules are loaded.
     pub fn follow(&self, canaries: Arc<Canaries>) {
         let shared = &self.0.shared;
-        if shared.canaries.lock().replace(canaries).is_none() {
-            // The start was settled without them.
+        let is_first_record = shared.canaries.lock().replace(canaries).is_none();
+        if is_first_record {
+            // Startup may have completed without the promoted versions.
             shared.settled.send_replace(false);
         }
+
         shared.publish();
-        // The scan thread orders what has to be loaded and remembered. A full channel wakes it too.
-        let _ = self.0.hints.try_send(());
+        // The scan thread queues the resulting loads and history updates.
+        self.0.trigger_scan();
     }
 
     /// Serves those of the store's kinds that a pattern covers. The snapshot has them when this returns.
     pub fn cover<'a>(&self, kinds: impl Iterator<Item = &'a Name>) {
         let snapshot = self.snapshot();
-        let all: BTreeSet<&Name> = kinds
+        let covered: BTreeSet<&Name> = kinds
             .filter(|kind| snapshot.by_pattern(kind).is_some())
             .collect();
         // At the limit, the kinds that serve already stay.
-        let (known, new): (Vec<_>, Vec<_>) = all
+        let (known, new): (Vec<_>, Vec<_>) = covered
             .into_iter()
             .partition(|kind| snapshot.kinds.contains_key(*kind));
-        if !new.is_empty() {
-            self.0.shared.published.lock().covered = known
-                .into_iter()
-                .chain(new)
-                .take(COVERED_MAX)
-                .cloned()
-                .collect();
-            self.0.shared.publish();
+        if new.is_empty() {
+            return;
         }
+
+        let served = known.into_iter().chain(new).take(COVERED_MAX);
+        self.0.shared.published.lock().covered = served.cloned().collect();
+        self.0.shared.publish();
     }
 
     /// Resolves when the cache directory has all changes so far, for commands and for the next start. That waits for a pinned
@@ -269,13 +288,16 @@ impl Registry {
     /// Gives all handlers these settings at once. Running jobs keep the old ones.
     ///
     /// # Errors
-    /// An [objection](Self::objection_to). Nothing changes then.
+    /// A [conflict](Self::objection_to) with a serving handler. Nothing changes then.
     pub fn set_operator(&self, operator: Operator) -> Result<(), String> {
         let shared = &self.0.shared;
         let mut published = shared.published.lock();
         published.serving =
             published.renewed(&|path, version| agree(path, version, &shared.sandbox, &operator))?;
-        published.with_steps.values_mut().for_each(WithSteps::renew);
+        for with_steps in published.with_steps.values_mut() {
+            with_steps.renew();
+        }
+
         shared.operator.store(Arc::new(operator));
         drop(published);
         shared.publish();
@@ -286,8 +308,7 @@ impl Registry {
     pub fn reload(&self) {
         self.0.shared.directory.lock().try_again();
         self.0.shared.schedules_file.lock().try_again();
-        // A full channel wakes the thread too.
-        let _ = self.0.hints.try_send(());
+        self.0.trigger_scan();
     }
 
     /// The current snapshot of the handlers.
@@ -319,11 +340,17 @@ impl Registry {
     }
 }
 
+impl Watching {
+    fn trigger_scan(&self) {
+        // A full channel wakes the scan thread too.
+        let _ = self.hints.try_send(());
+    }
+}
+
 impl Drop for Watching {
     fn drop(&mut self) {
         self.shared.stopping.store(true, Ordering::Release);
-        // A full channel wakes the thread too.
-        let _ = self.hints.try_send(());
+        self.trigger_scan();
     }
 }
 
@@ -356,17 +383,20 @@ impl Shared {
     /// Restarting the whole runner wouldn't help: a manifest that causes the panic would cause it again.
     fn spawn(
         self: &Arc<Self>,
-        hints: &SyncSender<()>,
+        wake_scanner: &SyncSender<()>,
         name: &'static str,
         body: impl Fn(&Self, &MonitoredLoop, &SyncSender<()>) + Send + 'static,
     ) -> Result<(), RegistryError> {
-        let (shared, hint, monitored) = (
-            Arc::clone(self),
-            hints.clone(),
-            self.config.loops.enter(name),
-        );
+        let shared = Arc::clone(self);
+        let wake_scanner = wake_scanner.clone();
+        let monitored = self.config.loops.enter(name);
+
         let run = move || {
-            while catch_unwind(AssertUnwindSafe(|| body(&shared, &monitored, &hint))).is_err() {
+            while catch_unwind(AssertUnwindSafe(|| {
+                body(&shared, &monitored, &wake_scanner)
+            }))
+            .is_err()
+            {
                 tracing::error!(
                     thread = name,
                     "a thread of the handlers directory panicked: restarting it"
@@ -374,6 +404,7 @@ impl Shared {
                 std::thread::sleep(AFTER_PANIC);
             }
         };
+
         std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(run)
@@ -381,35 +412,31 @@ impl Shared {
             .map_err(RegistryError::Thread)
     }
 
-    /// The scan thread: scans at intervals, on a hint, and when a file is due for a recheck.
+    /// The scan thread: scans at intervals, when it is woken, and when a file is due for a recheck.
     fn watch_directory(
         &self,
         monitored: &MonitoredLoop,
-        hint: &SyncSender<()>,
-        hinted: &Receiver<()>,
-        orders: &Orders,
+        wake_scanner: &SyncSender<()>,
+        wakeups: &Receiver<()>,
+        loaders: &Orders,
     ) {
         let mut watch = Watch::new(
             &self.config,
-            hint.clone(),
+            wake_scanner.clone(),
             Arc::clone(&self.scanner.writers),
         );
         let mut is_readable = true;
+
         loop {
-            let mut next_check = self.directory.lock().next_check(clock::monotonic());
-            if self.schedules_file.lock().is_open() || self.scanner.writers.are_at_work() {
-                next_check = Some(next_check.unwrap_or(SOON).min(SOON));
-            }
-            let wait = next_check.map_or(self.config.scan_every, |due| {
-                due.min(self.config.scan_every)
-            });
+            let wait = self.time_until_next_scan();
             let idle = monitored.idle();
-            let woken = hinted.recv_timeout(wait);
+            let woken = wakeups.recv_timeout(wait);
             drop(idle);
             if woken == Err(RecvTimeoutError::Disconnected) || self.stopping.load(Ordering::Acquire)
             {
                 return;
             }
+
             // A network file system may block for any time.
             let blocked = monitored.blocked_on_os();
             watch.follow();
@@ -417,14 +444,16 @@ impl Shared {
                 .scanner
                 .scan(&self.config, &|stem| self.was_webhook(stem));
             drop(blocked);
+
             // The owner of a temporary directory removes it after the stop.
             if self.stopping.load(Ordering::Acquire) {
                 return;
             }
+
             Trouble::HandlersDir.set(&self.config.dir.to_string_lossy(), scanned.as_ref().err());
             let was_readable = std::mem::replace(&mut is_readable, scanned.is_ok());
             match scanned {
-                Ok(scanned) => self.take_in(scanned, orders, Some(monitored)),
+                Ok(scanned) => self.take_in(scanned, loaders, Some(monitored)),
                 // Nothing is unloaded: a short failure of a network file system must not stop jobs.
                 Err(error) if was_readable => {
                     tracing::error!(
@@ -434,29 +463,45 @@ impl Shared {
                 }
                 Err(_) => {}
             }
+
             // Debounce: events come in bursts, and one scan covers them all.
             std::thread::sleep(SCAN_PAUSE);
         }
     }
 
+    fn time_until_next_scan(&self) -> Duration {
+        let mut wait = self.config.scan_every;
+
+        let next_check = self.directory.lock().next_check(clock::monotonic());
+        if let Some(next_check) = next_check {
+            wait = wait.min(next_check);
+        }
+        if self.schedules_file.lock().is_open() || self.scanner.writers.are_at_work() {
+            wait = wait.min(SOON);
+        }
+
+        wait
+    }
+
     /// Whether the version of a name that served last is a webhook, in this process or else before it.
     fn was_webhook(&self, stem: &str) -> bool {
-        let last = self
+        let last_format = self
             .directory
             .lock()
             .get(stem)
             .and_then(|entry| Some(entry.last.as_ref()?.module.format()));
-        last.map_or_else(
-            || was_webhook(self.config.versions.as_ref(), stem),
-            |last| last == Format::Webhook,
-        )
+
+        match last_format {
+            Some(format) => format == Format::Webhook,
+            None => was_webhook(self.config.versions.as_ref(), stem),
+        }
     }
 
     /// Applies the result of a scan: queues loads, reads manifests, and publishes the changes.
     fn take_in(
         &self,
         scanned: Vec<ScannedName>,
-        orders: &Orders,
+        loaders: &Orders,
         monitored: Option<&MonitoredLoop>,
     ) {
         let now = clock::monotonic();
@@ -465,22 +510,25 @@ impl Shared {
         let restores = directory.restores_due(now);
         let manifests = directory.manifests_due(now);
         drop(directory);
-        for order in loads {
-            let _ = orders.loads.send(order);
+
+        for request in loads {
+            let _ = loaders.loads.send(request);
         }
-        for order in restores {
-            let _ = orders.versions.send(Task::Restore(order));
+        for request in restores {
+            let _ = loaders.versions.send(Task::Restore(request));
         }
-        for (path, id) in manifests {
+
+        for (path, fingerprint) in manifests {
             let blocked = monitored.map(MonitoredLoop::blocked_on_os);
-            let read = manifest_file::read(&path, &id);
+            let read = manifest_file::read(&path, &fingerprint);
             drop(blocked);
             if let Some(entry) = self.directory.lock().get_mut(&path) {
                 entry
                     .manifest
-                    .read(id, read, clock::monotonic(), clock::wall_ms());
+                    .read(fingerprint, read, clock::monotonic(), clock::wall_ms());
             }
         }
+
         let blocked = monitored.map(MonitoredLoop::blocked_on_os);
         let schedules = self.schedules_file.lock().look(
             &self.config.dir,
@@ -491,8 +539,9 @@ impl Shared {
         if let Some(schedules) = schedules {
             self.schedules.send_replace(schedules);
         }
+
         self.publish();
-        self.remember(&orders.versions);
+        self.remember(&loaders.versions);
     }
 
     /// Hands the pending updates of the history to the thread that writes them.
@@ -505,10 +554,12 @@ impl Shared {
     /// Replaces the snapshot, if it has changed.
     pub(crate) fn publish(&self) {
         let mut published = self.published.lock();
-        let (now, wall_ms) = (clock::monotonic(), clock::wall_ms());
-        let agree =
+        let now = clock::monotonic();
+        let wall_ms = clock::wall_ms();
+        let build =
             |path: &_, version: &mut _| agree(path, version, &self.sandbox, &self.operator.load());
-        let (choice, settled) = match &self.release {
+
+        let (choice, is_startup_complete) = match &self.release {
             Some(release) => {
                 let Some(choice) = release.lock().clone() else {
                     return;
@@ -516,24 +567,26 @@ impl Shared {
                 (choice, true)
             }
             None => {
-                let (mut directory, canaries) =
-                    (self.directory.lock(), self.canaries.lock().clone());
+                let mut directory = self.directory.lock();
+                let canaries = self.canaries.lock().clone();
                 let mut choice = directory.choose(
-                    &agree,
+                    &build,
                     canaries.as_deref(),
-                    (now, wall_ms),
+                    now,
+                    wall_ms,
                     &mut published.updates,
                 );
                 choice.ignored.extend(self.scanner.strays.lock().due(now));
                 (choice, directory.is_settled(now))
             }
         };
-        if let Some(snapshot) = published.next(&choice, &agree, settled, wall_ms) {
+
+        if let Some(snapshot) = published.next(&choice, &build, is_startup_complete, wall_ms) {
             let generation = snapshot.generation;
             self.snapshot.store(Arc::new(snapshot));
             self.generation.send_replace(generation);
         }
-        if settled {
+        if is_startup_complete {
             self.settled.send_replace(true);
         }
     }

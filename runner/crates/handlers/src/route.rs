@@ -38,7 +38,7 @@ pub enum Stage {
 /// The version that runs a job.
 #[derive(Debug, Clone)]
 pub struct Route {
-    /// That version.
+    /// The handler that runs the job.
     pub handler: Arc<Handler>,
     /// The stable version, under whose limits the job was claimed.
     pub stable: Arc<Handler>,
@@ -50,7 +50,7 @@ pub struct Route {
     pub shadow: Option<(Versions, Arc<Handler>)>,
 }
 
-/// One side of a canary in one step.
+/// Identifies the counters of the stable version or the candidate in one step of a canary.
 #[derive(Debug, Clone)]
 pub struct CountedAs {
     /// The kind that the canary has, which for a pattern is not that of the job.
@@ -134,7 +134,8 @@ fn by_canary(versions: &KindVersions, canaries: &Canaries, job: &JobToRoute<'_>)
             shadow: Some((canary.versions.clone(), Arc::clone(&candidate.handler))),
             ..to_stable
         },
-        // The release in which the candidate is stable is about to serve. A directory has followed already, or never will.
+        // The release in which the candidate is stable is about to serve. A directory has applied
+        // the promotion already, or never will.
         State::Promoted if versions.source == Source::Release => {
             Route::to(&candidate.handler, versions)
         }

@@ -11,6 +11,7 @@ use hourhand_sandbox::grants::Grants;
 use hourhand_sandbox::{Build, Limits, Module};
 use serde::{Deserialize, Serialize};
 
+use crate::SHORT_HASH_LEN;
 use crate::canary::{Ramp, Versions};
 use crate::directory::file_check::stem_of;
 use crate::schedule::Schedule;
@@ -81,12 +82,13 @@ impl Handler {
     ) -> Self {
         let module = &version.module;
         let sha256 = module.sha256().to_owned();
+
         Self {
             kind: kind.clone(),
             file: path.to_owned(),
             name: served_stem(&stem_of(path)).to_owned(),
             version: version.key(),
-            hash: sha256.chars().take(12).collect(),
+            hash: sha256.chars().take(SHORT_HASH_LEN).collect(),
             sha256,
             module: Arc::clone(module),
             limits: effective.limits,
@@ -201,8 +203,9 @@ impl HandlerStatus {
         let differing: Vec<&str> = differences
             .iter()
             .filter(|(_, differs)| *differs)
-            .map(|it| it.0)
+            .map(|(setting, _)| *setting)
             .collect();
+
         if !differing.is_empty() {
             self.notes.push(format!(
                 "{}: its candidate runs with the {} of the stable version until it is promoted",
@@ -210,8 +213,10 @@ impl HandlerStatus {
                 differing.join(", ")
             ));
         }
-        (self.concurrency, self.weight, self.fleet) =
-            (stable.concurrency, stable.weight, stable.fleet.clone());
+
+        self.concurrency = stable.concurrency;
+        self.weight = stable.weight;
+        self.fleet = stable.fleet.clone();
     }
 
     /// A file that does not serve, for this reason.
@@ -349,13 +354,15 @@ impl Snapshot {
 
     /// The stable version of each kind.
     pub fn handlers(&self) -> impl Iterator<Item = (&Name, &Arc<Handler>)> {
-        self.kinds.iter().map(|(kind, it)| (kind, &it.stable))
+        self.kinds
+            .iter()
+            .map(|(kind, versions)| (kind, &versions.stable))
     }
 
     /// The candidate of each kind that has one.
     pub fn candidates(&self) -> impl Iterator<Item = (&Name, &OnTrial)> {
         let all = self.kinds.iter();
-        all.filter_map(|(kind, it)| Some((kind, it.candidate.as_ref()?)))
+        all.filter_map(|(kind, versions)| Some((kind, versions.candidate.as_ref()?)))
     }
 
     /// All stable versions, followed by all candidates.

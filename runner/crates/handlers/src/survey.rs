@@ -18,13 +18,13 @@ use crate::canary::Canaries;
 use crate::directory::{file_check, manifest_file};
 use crate::files::scan::PathState;
 use crate::files::{module_path, read};
-use crate::versions::candidate::{candidate_stem, manifest_of, served_stem, stable_stem};
+use crate::versions::candidate::{candidate_stem, is_candidate, manifest_of, served_stem};
 use crate::versions::history::History;
 use crate::versions::history_file::was_webhook;
 use crate::versions::pins::{self, Pin, StoredManifest, StoredVersion};
-use crate::versions::promotions::{InDirectory, Outline};
+use crate::versions::promotions::InDirectory;
 use crate::versions::rolled_back::RolledBack;
-use crate::versions::version::{ManifestKey, VersionKey};
+use crate::versions::version::{ManifestKey, Outline, VersionKey};
 
 /// A handlers directory at one moment.
 #[derive(Debug)]
@@ -48,8 +48,10 @@ pub struct SurveyedName {
     pub pinned: Option<FoundVersion>,
     /// The versions that were rolled back.
     pub rolled_back: RolledBack,
-    /// The candidate that was promoted over the version in the directory; `Some(None)` if it is no longer kept.
-    promoted: Option<Option<(FoundVersion, StoredVersion)>>,
+    /// Whether a candidate was promoted over the version in the directory.
+    has_promotion: bool,
+    /// The promoted version, if it is still kept.
+    promoted: Option<(FoundVersion, StoredVersion)>,
     /// Promotions that the store has withdrawn, and that no runner has taken back yet.
     withdrawn: Vec<VersionKey>,
     /// The version that served last.
@@ -58,7 +60,7 @@ pub struct SurveyedName {
     removed: bool,
 }
 
-/// A version that was found.
+/// The metadata of a version, read from its files without compiling it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundVersion {
     /// The hashes that identify the version.
@@ -90,23 +92,27 @@ impl Survey {
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
-            // Most manifests are no handlers by themselves. A webhook that has served is among the kept versions.
-            let module = file_check::stem(&name).filter(|_| {
-                module_path::all(&dir.join(&*name), &|_| false)
+
+            // Most manifests are no handlers by themselves. A webhook that has served is among the
+            // kept versions.
+            if let Some(stem) = file_check::stem(&name)
+                && module_path::all(&dir.join(&*name), &|_| false)
                     .next()
                     .is_some()
-            });
-            stems.extend(module.or_else(|| pins::stem(&name)).map(str::to_owned));
+            {
+                stems.insert(stem.to_owned());
+            } else if let Some(stem) = pins::stem(&name) {
+                stems.insert(stem.to_owned());
+            }
         }
-        // An error is ignored here, because `kept` reports it.
-        stems.extend(
-            versions
-                .as_ref()
-                .and_then(|versions| versions.stems().ok())
-                .unwrap_or_default(),
-        );
+
+        if let Some(versions) = &versions {
+            // An error is ignored here, because listing the kept versions reports it.
+            stems.extend(versions.stems().unwrap_or_default());
+        }
         // A candidate serves nothing by itself.
-        stems.retain(|stem| stable_stem(stem).is_none());
+        stems.retain(|stem| !is_candidate(stem));
+
         let mut survey = Self {
             dir: dir.to_owned(),
             versions,
@@ -119,97 +125,113 @@ impl Survey {
         Ok(survey)
     }
 
+    /// Finds all versions of one name: in the directory, pinned, promoted, and last served.
     fn look_at(&self, stem: String, canaries: Option<&Canaries>) -> SurveyedName {
+        let versions = self.versions.as_ref();
         let file = self.file(&stem);
-        let read = || {
-            self.in_folder(&stem)
-                .map(|stored| self.found(&stem, &stored))
-                .map_err(|e| e.to_string())
-        };
-        let folder = (PathState::at(&file) != PathState::Missing).then(read);
+
+        let exists = PathState::at(&file) != PathState::Missing;
+        let directory = exists.then(|| match self.in_folder(&stem) {
+            Ok(stored) => Ok(self.found(&stem, &stored)),
+            Err(error) => Err(error.to_string()),
+        });
+
         let pin = pins::read(&self.dir, &stem);
-        let wanted = pin.as_ref().and_then(|pin| pin.wanted.as_ref().ok());
-        let pinned = wanted.and_then(|wanted| {
-            let stored =
-                pins::find(&file, wanted, self.versions.as_ref(), MODULE_BYTES_MAX).ok()?;
+        let pinned = pin.as_ref().and_then(|pin| {
+            let hash_prefix = pin.wanted.as_ref().ok()?;
+            let stored = pins::find(&file, hash_prefix, versions, MODULE_BYTES_MAX).ok()?;
             Some(self.found(&stem, &stored))
         });
-        let history = self
-            .versions
-            .as_ref()
+
+        let history = versions
             .and_then(|versions| versions.history_with_rollbacks(&stem).ok())
             .unwrap_or_default();
-        let last = history.newest().and_then(|last| {
-            let stored = self
-                .versions
-                .as_ref()?
-                .stored(&stem, &last.version)
-                .ok()??;
+        let last_served = history.newest().and_then(|newest| {
+            let stored = versions?.stored(&stem, &newest.version).ok()??;
             Some(self.found(&stem, &stored))
         });
-        let removed = history.last().is_none();
-        let rolled_back = self
-            .versions
-            .as_ref()
-            .and_then(|it| it.rolled_back(&stem).ok());
-        let mut name = SurveyedName {
+        let rolled_back = versions.and_then(|versions| versions.rolled_back(&stem).ok());
+
+        let mut module = SurveyedName {
             rolled_back: rolled_back.unwrap_or_default(),
             stem,
-            folder,
+            folder: directory,
             pin,
             pinned,
+            has_promotion: false,
             promoted: None,
             withdrawn: Vec::new(),
-            last,
-            removed,
+            last: last_served,
+            removed: history.last().is_none(),
         };
-        if name.folder.is_some() {
-            self.follow_promotions(&mut name, canaries);
+        if exists {
+            self.follow_promotions(&mut module, canaries);
         }
-        name
+        module
     }
 
-    fn follow_promotions(&self, name: &mut SurveyedName, canaries: Option<&Canaries>) {
-        let (stem, versions) = (name.stem.as_str(), self.versions.as_ref());
-        let next = candidate_stem(stem);
+    /// Fills in the module's promoted and withdrawn versions as a runner would, but persists nothing.
+    fn follow_promotions(&self, module: &mut SurveyedName, canaries: Option<&Canaries>) {
+        let stem = module.stem.as_str();
+        let versions = self.versions.as_ref();
         let mut promotions = versions
             .map(|versions| versions.promotions(stem))
             .unwrap_or_default();
-        let stored_next = self.in_folder(&next).ok();
+
+        let next_stem = candidate_stem(stem);
+        let stored_candidate = self.in_folder(&next_stem).ok();
+        let candidate_file = self.file(&next_stem);
         let has_own_manifest =
-            manifest_of(&self.file(&next)) == self.file(&next).with_extension("toml");
-        let found = InDirectory {
-            stable: name
-                .allowed_in_folder()
-                .and_then(|found| found.outline(false)),
-            rolled_back: name
-                .rolled_back_in_folder()
-                .and_then(|found| found.outline(false)),
-            stand_in: name
-                .last
-                .as_ref()
-                .filter(|_| name.pin.is_none())
-                .and_then(|last| last.outline(false)),
-            candidate: stored_next
-                .as_ref()
-                .and_then(|it| self.found(&next, it).outline(has_own_manifest)),
-        };
-        name.withdrawn = promotions.follow(&found, canaries);
-        if name.pin.is_none() {
-            promotions.end_rolled_back(&name.rolled_back);
-        }
-        name.promoted = promotions.stable().map(|promoted| {
-            let beside = stored_next
-                .map(|stored| stored.bytes)
-                .filter(|it| sha256_of(it) == promoted.sha256);
-            let bytes = beside.or_else(|| versions?.of_either(stem, &promoted.sha256))?;
-            let manifest = promoted
-                .manifest
-                .clone()
-                .map_or(StoredManifest::None, StoredManifest::Text);
-            let stored = StoredVersion { bytes, manifest };
-            Some((self.found(stem, &stored), stored))
+            manifest_of(&candidate_file) == candidate_file.with_extension("toml");
+        let candidate = stored_candidate.as_ref().and_then(|stored| {
+            Some(Outline {
+                has_own_manifest,
+                ..self.found(&next_stem, stored).outline()?
+            })
         });
+
+        let fallback = match module.pin {
+            Some(_) => None,
+            None => module.last.as_ref(),
+        };
+        let in_directory = InDirectory {
+            stable: module.allowed_in_folder().and_then(FoundVersion::outline),
+            rolled_back: module
+                .rolled_back_in_folder()
+                .and_then(FoundVersion::outline),
+            stand_in: fallback.and_then(FoundVersion::outline),
+            candidate,
+        };
+
+        module.withdrawn = promotions.follow(&in_directory, canaries);
+        if module.pin.is_none() {
+            promotions.end_rolled_back(&module.rolled_back);
+        }
+
+        if let Some(promoted) = promotions.stable() {
+            module.has_promotion = true;
+            module.promoted = self.read_promoted(stem, promoted, stored_candidate);
+        }
+    }
+
+    /// Reads a promoted version from the candidate's file, or else from the kept versions.
+    fn read_promoted(
+        &self,
+        stem: &str,
+        promoted: &Outline,
+        candidate: Option<StoredVersion>,
+    ) -> Option<(FoundVersion, StoredVersion)> {
+        let bytes = match candidate {
+            Some(candidate) if sha256_of(&candidate.bytes) == promoted.sha256 => candidate.bytes,
+            _ => self.versions.as_ref()?.of_either(stem, &promoted.sha256)?,
+        };
+        let manifest = match &promoted.manifest {
+            Some(text) => StoredManifest::Text(text.clone()),
+            None => StoredManifest::None,
+        };
+
+        let stored = StoredVersion { bytes, manifest };
+        Some((self.found(stem, &stored), stored))
     }
 
     /// The handlers directory.
@@ -242,9 +264,11 @@ impl Survey {
         if PathState::at(&toml) == PathState::Missing {
             return StoredManifest::None;
         }
-        let text = read::whole(&toml, MANIFEST_BYTES_MAX).ok();
-        text.and_then(|bytes| hourhand_util::text::decoded(&bytes).ok())
-            .map_or(StoredManifest::Unknown, StoredManifest::Text)
+
+        let Ok(bytes) = read::whole(&toml, MANIFEST_BYTES_MAX) else {
+            return StoredManifest::Unknown;
+        };
+        hourhand_util::text::decoded(&bytes).map_or(StoredManifest::Unknown, StoredManifest::Text)
     }
 
     /// Describes a stored version. If its manifest is unknown, the one in the directory applies.
@@ -262,6 +286,7 @@ impl Survey {
                 manifest_file::manifest_beside(&self.file(stem)).map(|_| None)
             }
         };
+
         let format = self.format_of(stem, &stored.bytes);
         let kinds = parsed
             .map_err(|problems| problems.to_string())
@@ -270,6 +295,7 @@ impl Survey {
                 file_check::check_early_reads(&stored.bytes, manifest)?;
                 file_check::kinds_of(format, stem, &stored.bytes, manifest)
             });
+
         let (key, manifest) = match manifest {
             StoredManifest::None => (ManifestKey::None, None),
             StoredManifest::Text(text) => (ManifestKey::of(Some(&text)), Some(text)),
@@ -280,6 +306,7 @@ impl Survey {
             manifest: key,
         };
         let steps = file_check::kinds_with_steps(&stored.bytes);
+
         FoundVersion {
             version,
             manifest,
@@ -293,9 +320,12 @@ impl Survey {
     /// The format of a version. The file in the directory may be broken, so only its name shows what it should be.
     fn format_of(&self, stem: &str, bytes: &[u8]) -> Format {
         let file = self.file(stem);
-        let (by_name, by_bytes) = (file_check::format_of(&file), Format::of_stored(bytes));
-        let is_the_file = || read::whole(&file, MODULE_BYTES_MAX).is_ok_and(|there| there == bytes);
-        if by_name != by_bytes && is_the_file() {
+        let by_name = file_check::format_of(&file);
+        let by_bytes = Format::of_stored(bytes);
+        let is_in_directory =
+            || read::whole(&file, MODULE_BYTES_MAX).is_ok_and(|contents| contents == bytes);
+
+        if by_name != by_bytes && is_in_directory() {
             by_name
         } else {
             by_bytes
@@ -304,24 +334,22 @@ impl Survey {
 
     /// Which versions serve.
     pub fn decide(&self) -> Decision {
-        decide(
-            &self
-                .names
-                .iter()
-                .map(SurveyedName::candidates)
-                .collect::<Vec<_>>(),
-        )
+        let available: Vec<_> = self.names.iter().map(SurveyedName::candidates).collect();
+        decide(&available)
     }
 
-    /// Which versions would serve if the name at index `place` were pinned to `pinned`, or unpinned for `None`.
-    pub fn decide_with(&self, place: usize, pinned: Option<&FoundVersion>) -> Decision {
-        let mut candidates: Vec<Candidates<'_>> =
-            self.names.iter().map(SurveyedName::candidates).collect();
-        candidates[place].pinned = candidate(pinned.is_some(), pinned);
+    /// Which versions would serve if the module at `index` were pinned to `pinned`, or unpinned for
+    /// `None`.
+    pub fn decide_with(&self, index: usize, pinned: Option<&FoundVersion>) -> Decision {
+        let mut available: Vec<_> = self.names.iter().map(SurveyedName::candidates).collect();
+        available[index].pinned = Candidate::of(pinned.is_some(), usable_kinds(pinned));
+
         // `unpin` also ends a rollback.
-        let name = &self.names[place];
-        candidates[place].directory = candidate(name.folder.is_some(), name.in_folder());
-        decide(&candidates)
+        let module = &self.names[index];
+        available[index].directory =
+            Candidate::of(module.folder.is_some(), usable_kinds(module.in_folder()));
+
+        decide(&available)
     }
 
     /// Whether any version in the history of `stem` served `kind`.
@@ -329,6 +357,7 @@ impl Survey {
         let Some(versions) = &self.versions else {
             return false;
         };
+
         let history = versions.history(stem).unwrap_or_default();
         history.served().iter().any(|served| {
             let stored = versions.stored(stem, &served.version).ok().flatten();
@@ -349,10 +378,12 @@ impl Survey {
         let Some(versions) = &self.versions else {
             return Ok(Default::default());
         };
+
         let mut history = versions.history_with_rollbacks(&name.stem)?;
-        name.withdrawn
-            .iter()
-            .for_each(|version| history.withdrawn(version));
+        for version in &name.withdrawn {
+            history.withdrawn(version);
+        }
+
         Ok((versions.list(&name.stem)?, history))
     }
 }
@@ -372,25 +403,29 @@ pub fn find_module(
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         stems.extend(file_check::stem(&entry.file_name().to_string_lossy()).map(str::to_owned));
     }
+
     let survey = Survey {
         dir: dir.to_owned(),
         versions: None,
         names: Vec::new(),
     };
-    let all = stems.into_iter().filter_map(|stem| {
+    let matches = stems.into_iter().filter_map(|stem| {
         let stored = pins::find(&survey.file(&stem), sha256, versions, MODULE_BYTES_MAX).ok()?;
         let FoundVersion {
             kinds, manifest, ..
         } = survey.found(&stem, &stored);
-        let serves = kinds.is_ok_and(|kinds| kinds.iter().any(|it| it.as_str() == kind));
+
+        let serves_kind = kinds.is_ok_and(|kinds| kinds.iter().any(|it| it.as_str() == kind));
         // A name that is only among the kept versions may be the one that the module had before.
-        let is_there = survey.file(&stem).exists();
-        Some((
-            (!serves, !is_there),
-            (served_stem(&stem).to_owned(), stored.bytes, manifest),
-        ))
+        let is_in_directory = survey.file(&stem).exists();
+        let rank = (!serves_kind, !is_in_directory);
+
+        let module = (served_stem(&stem).to_owned(), stored.bytes, manifest);
+        Some((rank, module))
     });
-    all.min_by_key(|(rank, _)| *rank).map(|(_, module)| module)
+
+    let (_, best) = matches.min_by_key(|(rank, _)| *rank)?;
+    Some(best)
 }
 
 impl SurveyedName {
@@ -412,7 +447,7 @@ impl SurveyedName {
 
     /// The candidate that was promoted over the version in the directory, with its files.
     pub fn promoted(&self) -> Option<&(FoundVersion, StoredVersion)> {
-        self.promoted.as_ref()?.as_ref()
+        self.promoted.as_ref()
     }
 
     /// The version that is to serve unless there is a pin.
@@ -430,17 +465,25 @@ impl SurveyedName {
         }
     }
 
+    /// The versions of this module among which [`decide`] chooses.
     fn candidates(&self) -> Candidates<'_> {
-        let may_stand_in = !self.removed || self.rolled_back_in_folder().is_some();
+        let promoted = self.promoted().map(|(version, _)| version);
+        let may_fall_back = !self.removed || self.rolled_back_in_folder().is_some();
+        let fallback = if may_fall_back {
+            self.last.as_ref()
+        } else {
+            None
+        };
+
         Candidates {
             stem: &self.stem,
-            pinned: candidate(self.pin.is_some(), self.pinned.as_ref()),
-            promoted: candidate(
-                self.promoted.is_some(),
-                self.promoted().map(|(found, _)| found),
+            pinned: Candidate::of(self.pin.is_some(), usable_kinds(self.pinned.as_ref())),
+            promoted: Candidate::of(self.has_promotion, usable_kinds(promoted)),
+            directory: Candidate::of(
+                self.folder.is_some(),
+                usable_kinds(self.allowed_in_folder()),
             ),
-            directory: candidate(self.folder.is_some(), self.allowed_in_folder()),
-            last: candidate(false, self.last.as_ref().filter(|_| may_stand_in)),
+            last: Candidate::or_missing(usable_kinds(fallback)),
             awaited: &[],
             unread: false,
         }
@@ -459,12 +502,12 @@ impl SurveyedName {
 }
 
 impl FoundVersion {
-    fn outline(&self, has_own_manifest: bool) -> Option<Outline> {
-        let (sha256, manifest) = (self.version.sha256.clone(), self.manifest.clone());
+    /// Describes it as a version with the stable file's manifest; `None` if it can't serve.
+    fn outline(&self) -> Option<Outline> {
         Some(Outline {
-            sha256,
-            manifest,
-            has_own_manifest,
+            sha256: self.version.sha256.clone(),
+            manifest: self.manifest.clone(),
+            has_own_manifest: false,
             kinds: self.kinds.clone().ok()?,
         })
     }
@@ -475,9 +518,7 @@ impl FoundVersion {
     }
 }
 
-fn candidate(is_there: bool, found: Option<&FoundVersion>) -> Candidate<'_> {
-    Candidate::of(
-        is_there,
-        found.and_then(|found| found.kinds.as_deref().ok()),
-    )
+/// The kinds of a version; `None` if it is missing or can't serve.
+fn usable_kinds(version: Option<&FoundVersion>) -> Option<&[Name]> {
+    version?.kinds.as_deref().ok()
 }

@@ -10,7 +10,7 @@ use hourhand_core::names::Name;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A version that may be chosen.
+/// Whether a version exists and can serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Candidate<'a> {
     /// There is none.
@@ -24,16 +24,21 @@ pub enum Candidate<'a> {
 }
 
 impl<'a> Candidate<'a> {
-    /// A version with these kinds, if it can serve.
-    pub(crate) fn of(is_there: bool, kinds: Option<&'a [Name]>) -> Self {
-        kinds.map_or(
-            if is_there {
-                Self::Unusable
-            } else {
-                Self::Missing
-            },
-            Self::Usable,
-        )
+    /// `Usable` if there are `kinds`. Otherwise `Unusable` or `Missing`, depending on `exists`.
+    pub(crate) fn of(exists: bool, kinds: Option<&'a [Name]>) -> Self {
+        if exists {
+            Self::or_unusable(kinds)
+        } else {
+            Self::or_missing(kinds)
+        }
+    }
+
+    pub(crate) fn or_unusable(kinds: Option<&'a [Name]>) -> Self {
+        kinds.map_or(Self::Unusable, Self::Usable)
+    }
+
+    pub(crate) fn or_missing(kinds: Option<&'a [Name]>) -> Self {
+        kinds.map_or(Self::Missing, Self::Usable)
     }
 }
 
@@ -120,42 +125,65 @@ impl Decision {
     }
 }
 
-/// Decides by the rules above.
-pub fn decide(known: &[Candidates<'_>]) -> Decision {
+/// Chooses the serving version of each module, and the serving module of each kind.
+pub fn decide(modules: &[Candidates<'_>]) -> Decision {
     let mut decision = Decision::default();
-    for (place, name) in known.iter().enumerate() {
-        let chosen = version_of(name);
-        decision.sources.push(chosen.map(|(source, _)| source));
-        for kind in chosen.map_or(name.awaited, |(_, kinds)| kinds) {
+    let mut with_unknown_kinds = BTreeMap::new();
+
+    for (index, module) in modules.iter().enumerate() {
+        let (source, kinds) = version_of(module).unzip();
+        decision.sources.push(source);
+        for kind in kinds.unwrap_or(module.awaited) {
             decision
                 .by_kind
                 .entry(kind.clone())
                 .or_default()
-                .push(place);
+                .push(index);
+        }
+
+        if module.unread {
+            with_unknown_kinds.insert(module.stem, index);
         }
     }
-    let unread: BTreeMap<&str, usize> = known
-        .iter()
-        .enumerate()
-        .filter(|(_, name)| name.unread)
-        .map(|(place, name)| (name.stem, place))
-        .collect();
-    let first_unread = unread.first_key_value();
-    for (kind, places) in &mut decision.by_kind {
-        places.sort_by_key(|place| (known[*place].stem != kind.as_str(), known[*place].stem));
-        let server = places.first().map_or("", |first| known[*first].stem);
-        // An unread module that would come first, if it has the kind.
-        let before = first_unread.filter(|(stem, _)| server != kind.as_str() && **stem < server);
-        if let Some(place) = unread.get(kind.as_str()).or(before.map(|(_, place)| place)) {
-            places.insert(0, *place);
+
+    for (kind, indexes) in &mut decision.by_kind {
+        let kind = kind.as_str();
+        // The module that is named like the kind comes first, then the others by name.
+        indexes.sort_by_key(|&index| (modules[index].stem != kind, modules[index].stem));
+
+        let first_stem = indexes.first().map_or("", |&index| modules[index].stem);
+        if let Some(index) = blocking_module(&with_unknown_kinds, kind, first_stem) {
+            indexes.insert(0, index);
         }
     }
+
     decision
 }
 
-fn version_of<'a>(name: &Candidates<'a>) -> Option<(Source, &'a [Name])> {
+/// The index of a module that would precede `first_stem` if it turns out to have `kind`.
+fn blocking_module(
+    with_unknown_kinds: &BTreeMap<&str, usize>,
+    kind: &str,
+    first_stem: &str,
+) -> Option<usize> {
+    if let Some(&named_like_kind) = with_unknown_kinds.get(kind) {
+        return Some(named_like_kind);
+    }
+
+    let (&stem, &index) = with_unknown_kinds.first_key_value()?;
+    (first_stem != kind && stem < first_stem).then_some(index)
+}
+
+/// The source and the kinds of the version that serves for a module, if any does.
+fn version_of<'a>(module: &Candidates<'a>) -> Option<(Source, &'a [Name])> {
     use Candidate::{Awaited, Missing, Unusable, Usable};
-    match (name.pinned, name.promoted, name.directory, name.last) {
+
+    match (
+        module.pinned,
+        module.promoted,
+        module.directory,
+        module.last,
+    ) {
         (Usable(kinds), ..) => Some((Source::Pin, kinds)),
         (Missing, Awaited, ..) => None,
         (Missing, Usable(kinds), ..) => Some((Source::Promoted, kinds)),
@@ -181,8 +209,13 @@ mod tests {
     #[test]
     fn a_pin_comes_first_then_the_folder_and_what_served_last_stands_in_for_what_cannot() {
         use Candidate::{Missing, Unusable, Usable};
-        let (new, old, pinned) = (names("new"), names("old"), names("pinned"));
-        let (new, old, pinned) = (Usable(&new), Usable(&old), Usable(&pinned));
+        let new_kinds = names("new");
+        let old_kinds = names("old");
+        let pinned_kinds = names("pinned");
+        let new = Usable(&new_kinds);
+        let old = Usable(&old_kinds);
+        let pinned = Usable(&pinned_kinds);
+
         for (pin, directory, last, expected) in [
             (pinned, new, old, Some(Source::Pin)),
             (pinned, Missing, Missing, Some(Source::Pin)),
@@ -235,17 +268,16 @@ mod tests {
 
     #[test]
     fn a_kind_belongs_to_the_module_that_is_called_like_it_else_to_the_first() {
-        let (shop, store, refund) = (
-            names("charge refund"),
-            names("refund void"),
-            names("refund"),
-        );
+        let shop = names("charge refund");
+        let store = names("refund void");
+        let refund = names("refund");
         let charge = names("charge");
         let known = |stem, kinds| Candidates {
             directory: Candidate::Usable(kinds),
             ..Candidates::of(stem)
         };
         let server = |decision: &Decision, kind| decision.server(&Name::new(kind).unwrap());
+
         let two = decide(&[known("store", &store), known("shop", &shop)]);
         assert_eq!(
             (
@@ -255,6 +287,7 @@ mod tests {
             ),
             (Some(1), Some(0), Some(1))
         );
+
         let three = decide(&[
             known("store", &store),
             known("shop", &shop),
@@ -262,6 +295,7 @@ mod tests {
         ]);
         assert_eq!(three.by_kind[&Name::new("refund").unwrap()], [2, 1, 0]);
         assert_eq!(server(&three, "nobody"), None);
+
         // Until `refund` is loaded, no other module gets its kind.
         let unread = Candidates {
             directory: Candidate::Unusable,
@@ -273,6 +307,7 @@ mod tests {
             (server(&waiting, "refund"), server(&waiting, "void")),
             (None, Some(0))
         );
+
         // An unread module might have any kind, so it blocks the kinds of the modules that it would precede.
         let unread = Candidates {
             directory: Candidate::Unusable,

@@ -14,10 +14,14 @@ use super::manifest_file::manifest_beside;
 use crate::MODULE_BYTES_MAX;
 use crate::files::module_path;
 use crate::manifest::{self, Effective, Manifest, Operator};
-use crate::versions::candidate::{served_stem, stable_of, stable_stem, without_stable};
+use crate::versions::candidate::{
+    is_candidate, served_stem, stable_of, stable_stem, without_stable,
+};
 
 const NO_WEBHOOK: &str =
     "it has no table [webhook], so it is no handler by itself: name its .wasm or .sql file";
+const NOT_SCANNED_MESSAGE: &str =
+    "a runner looks at *.wasm, *.sql and *.toml only, and at no file whose name begins with a dot";
 
 /// The result of checking a module file as a runner would.
 #[derive(Debug)]
@@ -30,7 +34,7 @@ pub struct FileCheck {
     pub effective: Vec<(Name, Effective)>,
     /// Why a runner does not serve it.
     pub refusal: Option<String>,
-    /// What may make its jobs do the wrong thing.
+    /// Warnings about statements that may behave unexpectedly.
     pub warnings: Vec<String>,
 }
 
@@ -43,22 +47,11 @@ pub fn check_file(
     memory_bytes_max: u64,
     cache_dir: Option<&Path>,
 ) -> FileCheck {
-    let (format, stem) = (format_of(path), stem_of(path));
+    let format = format_of(path);
+    let stem = stem_of(path);
     let inspection = inspect(format, &stem, bytes, memory_bytes_max, cache_dir);
-    let unseen = || {
-        "a runner looks at *.wasm, *.sql and *.toml only, and at no file whose name begins with a dot"
-            .to_owned()
-    };
-    let first = module_path::of(path.parent().unwrap_or(Path::new("")), &stem);
-    let is_ignored = format_of(&first) != format && first.exists();
-    let refusal = refused_unread(format, &stem, bytes.len() as u64, MODULE_BYTES_MAX)
-        .or_else(|| {
-            (format == Format::Webhook && !module_path::is_webhook(path))
-                .then(|| NO_WEBHOOK.to_owned())
-        })
-        .or_else(|| inspection.refusal.as_ref().map(ToString::to_string))
-        .or_else(|| Format::of_file(path).is_none().then(unseen))
-        .or_else(|| is_ignored.then(|| module_path::ignored_for(&first)));
+    let refusal = refusal_of_module(path, bytes.len() as u64, &inspection);
+
     let mut check = FileCheck {
         inspection,
         kinds: Vec::new(),
@@ -69,6 +62,7 @@ pub fn check_file(
     if is_reserved(&stem) {
         return check;
     }
+
     let declared = &check.inspection.declared;
     let served = manifest_beside(path).and_then(|manifest| {
         check.kinds = manifest::kinds(served_stem(&stem), declared, manifest.as_ref())?;
@@ -85,36 +79,64 @@ pub fn check_file(
         Ok(effective) => check.effective = effective,
         Err(problems) => check.refusal = check.refusal.or(Some(problems.to_string())),
     }
-    let script = (format == Format::Sql)
-        .then(|| Script::read(bytes).ok())
-        .flatten();
+
+    let script = parse_if_script(format, bytes);
     match review(script.as_ref(), &check.effective) {
         Ok(warnings) => check.warnings = warnings,
-        // Without the database, an error may be that of another dialect.
-        Err(why) => {
-            check.refusal = check
-                .refusal
-                .filter(|_| check.inspection.refusal.is_none())
-                .or(Some(why))
+        Err(reason) => {
+            // The inspection lacks the database, so its error may be that of another dialect.
+            if check.refusal.is_none() || check.inspection.refusal.is_some() {
+                check.refusal = Some(reason);
+            }
         }
     }
+
     if let Some(stable) = stable_of(path) {
-        let served = kinds_of_file(&stable).unwrap_or_default();
-        let unserved = check
-            .kinds
-            .first()
-            .filter(|_| check.kinds.iter().all(|kind| !served.contains(kind)));
-        check.refusal = check
-            .refusal
-            .or_else(|| unserved.map(|kind| without_stable(path, kind)));
+        let stable_kinds = kinds_of_file(&stable).unwrap_or_default();
+        let shares_a_kind = check.kinds.iter().any(|kind| stable_kinds.contains(kind));
+        if check.refusal.is_none() && !shares_a_kind {
+            check.refusal = check.kinds.first().map(|kind| without_stable(path, kind));
+        }
     }
+
     check
 }
 
-/// The warnings of a `.sql` handler for the database that it gets.
+/// Why a runner would refuse the module file itself, whatever its manifest grants.
+fn refusal_of_module(path: &Path, len: u64, inspection: &Inspection) -> Option<String> {
+    let format = format_of(path);
+    let stem = stem_of(path);
+
+    if let Some(refusal) = refused_unread(format, &stem, len, MODULE_BYTES_MAX) {
+        return Some(refusal);
+    }
+    if format == Format::Webhook && !module_path::is_webhook(path) {
+        return Some(NO_WEBHOOK.to_owned());
+    }
+    if let Some(refusal) = &inspection.refusal {
+        return Some(refusal.to_string());
+    }
+    if Format::of_file(path).is_none() {
+        return Some(NOT_SCANNED_MESSAGE.to_owned());
+    }
+
+    let preferred = module_path::of(path.parent().unwrap_or(Path::new("")), &stem);
+    let is_shadowed = format_of(&preferred) != format && preferred.exists();
+    is_shadowed.then(|| module_path::ignored_for(&preferred))
+}
+
+/// The statements of a `.sql` handler; `None` for another format, or an invalid script.
+pub(crate) fn parse_if_script(format: Format, bytes: &[u8]) -> Option<Script> {
+    match format {
+        Format::Sql => Script::read(bytes).ok(),
+        Format::Wasm | Format::Webhook => None,
+    }
+}
+
+/// Checks a `.sql` handler against its granted database. Returns the warnings.
 ///
 /// # Errors
-/// Why it cannot run there.
+/// Why the script cannot run on that database.
 pub(crate) fn review(
     script: Option<&Script>,
     effective: &[(Name, Effective)],
@@ -122,9 +144,11 @@ pub(crate) fn review(
     let grant = effective
         .first()
         .and_then(|(_, effective)| effective.grants.sql.first());
-    script
-        .zip(grant)
-        .map_or(Ok(Vec::new()), |(script, grant)| script.review(grant))
+
+    match (script, grant) {
+        (Some(script), Some(grant)) => script.review(grant),
+        _ => Ok(Vec::new()),
+    }
 }
 
 /// The notes on a handler of the file `name`: those on its limits and grants, and the warning for a script that can lose rows.
@@ -135,29 +159,28 @@ pub(crate) fn take_notes(
 ) -> Vec<String> {
     let mut notes = std::mem::take(&mut effective.notes);
 
-    if let (Some(script), Some(grant)) = (script, effective.grants.sql.first()) {
-        notes.extend(
-            script
-                .copy_warning(grant)
-                .map(|warning| format!("{name}: {warning}")),
-        );
+    if let Some(script) = script
+        && let Some(grant) = effective.grants.sql.first()
+        && let Some(warning) = script.copy_warning(grant)
+    {
+        notes.push(format!("{name}: {warning}"));
     }
+
     notes
 }
 
 /// The kinds that another module of the directory would serve.
 fn kinds_of_file(path: &Path) -> Option<Vec<Name>> {
-    let (bytes, manifest) = (
-        crate::files::read::whole(path, MODULE_BYTES_MAX).ok()?,
-        manifest_beside(path).ok()?,
-    );
+    let bytes = crate::files::read::whole(path, MODULE_BYTES_MAX).ok()?;
+    let manifest = manifest_beside(path).ok()?;
+
     kinds_of(format_of(path), &stem_of(path), &bytes, manifest.as_ref()).ok()
 }
 
 /// The name of a module file without the extension; `None` for a file that runners ignore.
 pub(crate) fn stem(name: &str) -> Option<&str> {
-    name.strip_suffix(Format::of_file(Path::new(name))?.extension())?
-        .strip_suffix('.')
+    let format = Format::of_file(Path::new(name))?;
+    name.strip_suffix(format.extension())?.strip_suffix('.')
 }
 
 /// The format of any file. One that runners ignore counts as WebAssembly.
@@ -171,9 +194,10 @@ pub(crate) fn stem_of(path: &Path) -> String {
     stem(&name).unwrap_or(&name).to_owned()
 }
 
+/// Whether no module may have this name.
 fn is_reserved(stem: &str) -> bool {
-    let of_stable = stable_stem(stem);
-    stem == "schedules" || of_stable.is_some_and(|stable| stable_stem(stable).is_some())
+    let is_candidate_of_candidate = stable_stem(stem).is_some_and(is_candidate);
+    stem == "schedules" || is_candidate_of_candidate
 }
 
 /// Why a file is refused by its name or size alone, without reading it.
@@ -212,12 +236,14 @@ pub(crate) fn kinds_of(
     if let Some(refusal) = refused_unread(format, stem, bytes.len() as u64, MODULE_BYTES_MAX) {
         return Err(refusal);
     }
+
     let declared = match format {
         Format::Wasm => declared_in(bytes),
         Format::Sql => check_script(bytes).map(|()| Vec::new()),
         Format::Webhook => Ok(Vec::new()),
     };
     let declared = declared.map_err(|error| error.to_string())?;
+
     check_format(format, stem, manifest)?;
     manifest::kinds(served_stem(stem), &declared, manifest).map_err(|error| error.to_string())
 }
@@ -244,40 +270,39 @@ pub(crate) fn effective_of(
     operator: &Operator,
 ) -> Result<Vec<(Name, Effective)>, Problems> {
     check_format(format, stem, manifest).map_err(Problems::one)?;
-    let all = manifest::effective_of(kinds, declared, manifest, operator)?;
-    match all
-        .iter()
-        .find(|(_, effective)| format == Format::Sql && effective.grants.sql.is_empty())
-    {
-        Some((_, effective)) => Err(Problems::one(format!(
-            "a .sql handler needs its database, and the operator does not allow it: {}",
-            effective.notes.join("; ")
-        ))),
-        None => Ok(all),
+    let settings_by_kind = manifest::effective_of(kinds, declared, manifest, operator)?;
+
+    for (_, effective) in &settings_by_kind {
+        if format == Format::Sql && effective.grants.sql.is_empty() {
+            return Err(Problems::one(format!(
+                "a .sql handler needs its database, and the operator does not allow it: {}",
+                effective.notes.join("; ")
+            )));
+        }
     }
+
+    Ok(settings_by_kind)
 }
 
 /// Whether the manifest suits the format. The statements of a `.sql` handler name no database, so its manifest must name
 /// exactly one.
 fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Result<(), String> {
-    let named = manifest
+    let database_count = manifest
         .and_then(|manifest| manifest.allow.sql.databases.as_ref())
-        .map_or(0, |all| all.len());
-    let file = || {
-        manifest.map_or_else(
-            || format!("{}.toml", served_stem(stem)),
-            |manifest| manifest.file.clone(),
-        )
+        .map_or(0, |databases| databases.len());
+    let has_webhook = manifest.is_some_and(|manifest| manifest.webhook.is_some());
+    let manifest_name = || match manifest {
+        Some(manifest) => manifest.file.clone(),
+        None => format!("{}.toml", served_stem(stem)),
     };
-    match (format, named) {
-        (Format::Wasm | Format::Sql, _) if manifest.is_some_and(|it| it.webhook.is_some()) => {
-            Err(format!(
-                "{} has [webhook], and there is also the module {}: remove one of the two",
-                file(),
-                format.file_name(stem)
-            ))
-        }
-        (Format::Webhook, _) if manifest.is_none_or(|it| it.webhook.is_none()) => Err(format!(
+
+    match (format, database_count) {
+        (Format::Wasm | Format::Sql, _) if has_webhook => Err(format!(
+            "{} has [webhook], and there is also the module {}: remove one of the two",
+            manifest_name(),
+            format.file_name(stem)
+        )),
+        (Format::Webhook, _) if !has_webhook => Err(format!(
             "{stem}.toml has no table [webhook], and there is no {stem}.wasm or {stem}.sql: add one of them, or remove \
              the file"
         )),
@@ -285,11 +310,11 @@ fn check_format(format: Format, stem: &str, manifest: Option<&Manifest>) -> Resu
         (Format::Sql, 0) => Err(format!(
             "a .sql handler needs a database: add [allow] sql = {{ NAME = \"write\" }} to {}. If the file is no \
              handler, move it to another directory",
-            file()
+            manifest_name()
         )),
         (Format::Sql, _) => Err(format!(
-            "{}: allow.sql: expected one database for a .sql handler, got {named}",
-            file()
+            "{}: allow.sql: expected one database for a .sql handler, got {database_count}",
+            manifest_name()
         )),
     }
 }
@@ -299,7 +324,7 @@ pub(crate) fn kinds_with_steps(bytes: &[u8]) -> Vec<Name> {
     declared_in(bytes)
         .into_iter()
         .flatten()
-        .filter(|it| it.steps)
-        .map(|it| it.kind)
+        .filter(|handler| handler.steps)
+        .map(|handler| handler.kind)
         .collect()
 }

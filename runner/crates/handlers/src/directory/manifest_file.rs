@@ -13,7 +13,7 @@ use hourhand_util::text;
 
 use super::pairing::FileState;
 use super::problem::{Problem, UnreadablePath};
-use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY};
+use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY, ReadPolicy};
 use crate::files::scan::{FileId, PathState};
 use crate::manifest::{self, MANIFEST_BYTES_MAX, Manifest};
 use crate::versions::candidate::manifest_of;
@@ -34,7 +34,6 @@ pub(crate) struct ManifestFile {
 /// The result of reading a manifest.
 #[derive(Debug)]
 pub(crate) enum ManifestRead {
-    /// It is valid.
     Good(Arc<ParsedManifest>),
     /// The manifest is invalid, for these reasons.
     Broken(String),
@@ -56,23 +55,28 @@ impl ManifestFile {
 
     /// The state of the manifest in the directory. It is `Ready` with `None` if there is no file.
     pub(crate) fn state(&self, now: Monotonic) -> FileState<Option<Arc<ParsedManifest>>> {
-        let is_pending = self.unreadable.is_some() || self.timing.is_missing() || self.is_held;
+        if self.problem(now).is_some() {
+            return FileState::Broken;
+        }
+        if self.unreadable.is_some() || self.timing.is_missing() || self.is_held {
+            return FileState::Pending;
+        }
+
         match self.timing.id {
-            _ if self.problem(now).is_some() => FileState::Broken,
-            _ if is_pending => FileState::Pending,
             None => FileState::Ready(None, None),
-            Some(id) if self.timing.read == Some(id) => {
-                FileState::Ready(self.good.clone(), Some(id))
+            Some(fingerprint) if self.timing.read == Some(fingerprint) => {
+                FileState::Ready(self.good.clone(), Some(fingerprint))
             }
             Some(_) => FileState::Pending,
         }
     }
 
-    /// What is wrong with the newest contents.
+    /// Why the newest contents are unreadable or invalid.
     pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
-        self.unreadable
-            .as_ref()
-            .map_or(self.problem.as_ref(), |unreadable| unreadable.problem(now))
+        match &self.unreadable {
+            Some(unreadable) => unreadable.problem(now),
+            None => self.problem.as_ref(),
+        }
     }
 
     pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
@@ -80,25 +84,33 @@ impl ManifestFile {
     }
 
     /// Applies what a scan saw of the manifest of the module at `path`.
-    pub(crate) fn take_in(&mut self, path: &Path, seen: &PathState, now: Monotonic, wall_ms: u64) {
-        if let PathState::Unreadable(why) = seen {
+    pub(crate) fn take_in(
+        &mut self,
+        path: &Path,
+        scanned: &PathState,
+        now: Monotonic,
+        wall_ms: u64,
+    ) {
+        if let PathState::Unreadable(reason) = scanned {
             let path = manifest_of(path);
             self.unreadable
-                .get_or_insert_with(|| UnreadablePath::new(&path, why, now, wall_ms))
+                .get_or_insert_with(|| UnreadablePath::new(&path, reason, now, wall_ms))
                 .new_problem(now);
             return;
         }
         self.unreadable = None;
-        match seen {
-            PathState::File(id) => {
-                self.timing.is_there();
-                if self.timing.id != Some(*id) {
-                    self.is_held = false;
-                    self.timing.changed(*id, now, wall_ms);
-                }
+
+        if let PathState::File(fingerprint) = scanned {
+            self.timing.is_there();
+            if self.timing.id != Some(*fingerprint) {
+                self.is_held = false;
+                self.timing.changed(*fingerprint, now, wall_ms);
             }
-            _ if self.timing.id.is_some() && self.timing.is_deleted(now) => *self = Self::new(now),
-            _ => {}
+        } else if self.timing.id.is_some() {
+            let is_deleted = self.timing.is_deleted(now);
+            if is_deleted {
+                *self = Self::new(now);
+            }
         }
     }
 
@@ -109,29 +121,44 @@ impl ManifestFile {
         }
     }
 
-    /// The file state to read now, if a read is due.
+    /// The fingerprint of the file, if a read is due now.
     pub(crate) fn due(&self, now: Monotonic) -> Option<FileId> {
-        let id = self
-            .timing
-            .id
-            .filter(|id| self.timing.read != Some(*id) && !self.timing.is_missing())?;
-        self.timing.is_due(RETRY, true, true, now).then_some(id)
+        let fingerprint = self.timing.id?;
+        if self.timing.read == Some(fingerprint) || self.timing.is_missing() {
+            return None;
+        }
+
+        let policy = ReadPolicy {
+            interval: RETRY,
+            rereads_unchanged: true,
+            reads_while_changing: true,
+        };
+        self.timing.is_due(policy, now).then_some(fingerprint)
     }
 
     /// Applies the result of a read.
-    pub(crate) fn read(&mut self, id: FileId, read: ManifestRead, now: Monotonic, wall_ms: u64) {
+    pub(crate) fn read(
+        &mut self,
+        fingerprint: FileId,
+        read: ManifestRead,
+        now: Monotonic,
+        wall_ms: u64,
+    ) {
         self.timing.tried(now);
         self.is_held = false;
+
         match read {
             ManifestRead::Good(manifest) => {
                 self.good = Some(manifest);
                 self.problem = None;
-                self.timing.read = Some(id);
+                self.timing.read = Some(fingerprint);
             }
-            ManifestRead::Broken(_) if self.is_young(&id, now, wall_ms) => self.is_held = true,
+            ManifestRead::Broken(_) if self.is_young(&fingerprint, now, wall_ms) => {
+                self.is_held = true
+            }
             ManifestRead::Broken(message) => {
                 self.report(message, wall_ms);
-                self.timing.read = Some(id);
+                self.timing.read = Some(fingerprint);
             }
             ManifestRead::Unreadable(message) => self.report(message, wall_ms),
             ManifestRead::Changed => self.timing.not_tried(),
@@ -140,55 +167,60 @@ impl ManifestFile {
 
     /// Whether the file may still be being written. The modification time may be in the future, so this also checks when
     /// the change was seen and how long the file has kept changing.
-    fn is_young(&self, id: &FileId, now: Monotonic, wall_ms: u64) -> bool {
-        Duration::from_millis(id.age_ms(wall_ms)) < HOLD_BACK
+    fn is_young(&self, fingerprint: &FileId, now: Monotonic, wall_ms: u64) -> bool {
+        Duration::from_millis(fingerprint.age_ms(wall_ms)) < HOLD_BACK
             && now.duration_since(self.timing.changed_at) < HOLD_BACK
             && self.timing.unread_for(now) < RESTLESS
     }
 
     fn report(&mut self, message: String, since_ms: u64) {
-        if self
+        let is_new = self
             .problem
             .as_ref()
-            .is_none_or(|before| before.message != message)
-        {
-            self.problem = Some(Problem {
-                sha256: None,
-                message,
-                since_ms,
-            });
+            .is_none_or(|previous| previous.message != message);
+        if is_new {
+            self.problem = Some(Problem::without_hash(message, since_ms));
         }
     }
 
     /// The time until this file needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        let missing = self.timing.next_look_if_missing();
-        missing.or_else(|| match &self.unreadable {
+        if let Some(wait) = self.timing.next_look_if_missing() {
+            return Some(wait);
+        }
+
+        match &self.unreadable {
             Some(unreadable) => unreadable.next_check(now),
             None => self.timing.next_read(RETRY, now),
-        })
+        }
     }
 }
 
 /// Reads the manifest of the module at `path`, if it is the one that the scan saw.
-pub(crate) fn read(path: &Path, id: &FileId) -> ManifestRead {
+pub(crate) fn read(path: &Path, fingerprint: &FileId) -> ManifestRead {
     let path = manifest_of(path);
-    let shown = path.file_name().unwrap_or_default().to_string_lossy();
-    if id.len > MANIFEST_BYTES_MAX {
+    let file_name = path.file_name().unwrap_or_default().to_string_lossy();
+    if fingerprint.len > MANIFEST_BYTES_MAX {
         let message = format!(
-            "{shown}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
-            id.len
+            "{file_name}: expected at most {MANIFEST_BYTES_MAX} bytes, got {}",
+            fingerprint.len
         );
         return ManifestRead::Broken(message);
     }
-    let text = match crate::files::read::unchanged(&path, id, FileId::eq) {
-        Ok(Some(bytes)) => text::decoded(&bytes).map_err(|message| format!("{shown}: {message}")),
+
+    let text = match crate::files::read::unchanged(&path, fingerprint, FileId::eq) {
+        Ok(Some(bytes)) => {
+            text::decoded(&bytes).map_err(|message| format!("{file_name}: {message}"))
+        }
         Ok(None) => return ManifestRead::Changed,
         // Deleted since the scan: the next scan sees that.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return ManifestRead::Changed,
-        Err(error) => return ManifestRead::Unreadable(format!("{shown}: cannot be read: {error}")),
+        Err(error) => {
+            return ManifestRead::Unreadable(format!("{file_name}: cannot be read: {error}"));
+        }
     };
-    match text.and_then(|text| parsed(&shown, text).map_err(|problems| problems.to_string())) {
+
+    match text.and_then(|text| parsed(&file_name, text).map_err(|problems| problems.to_string())) {
         Ok(parsed) => ManifestRead::Good(Arc::new(parsed)),
         Err(message) => ManifestRead::Broken(message),
     }
@@ -199,41 +231,43 @@ pub(crate) fn read(path: &Path, id: &FileId) -> ManifestRead {
 /// # Errors
 /// All errors in the manifest, or why it can't be read.
 pub(crate) fn manifest_beside(path: &Path) -> Result<Option<Manifest>, Problems> {
-    let toml = manifest_of(path);
-    let id = match PathState::at(&toml) {
-        PathState::File(id) => id,
+    let manifest_path = manifest_of(path);
+    let fingerprint = match PathState::at(&manifest_path) {
+        PathState::File(fingerprint) => fingerprint,
         PathState::Missing => return Ok(None),
-        PathState::Unreadable(why) => {
+        PathState::Unreadable(reason) => {
             return Err(Problems::one(format!(
-                "{}: cannot be accessed: {why}",
-                toml.display()
+                "{}: cannot be accessed: {reason}",
+                manifest_path.display()
             )));
         }
     };
-    match read(path, &id) {
+
+    match read(path, &fingerprint) {
         ManifestRead::Good(parsed) => Ok(Some(parsed.manifest.clone())),
         ManifestRead::Broken(message) | ManifestRead::Unreadable(message) => {
             Err(Problems::one(message))
         }
         ManifestRead::Changed => Err(Problems::one(format!(
             "{}: it has just changed: try again",
-            toml.display()
+            manifest_path.display()
         ))),
     }
 }
 
-/// Parses a manifest; `shown` is the name of its file in messages.
+/// Parses a manifest, and makes its directories canonical. Error messages use `file_name`.
 ///
 /// # Errors
 /// All errors in the manifest.
-pub(crate) fn parsed(shown: &str, text: String) -> Result<ParsedManifest, Problems> {
-    let mut manifest = manifest::parse(shown, &text)?;
+pub(crate) fn parsed(file_name: &str, text: String) -> Result<ParsedManifest, Problems> {
+    let mut manifest = manifest::parse(file_name, &text)?;
     for dir in &mut manifest.allow.dirs {
         // Resolve symlinks, as for the operator's directories, so that no link leads outside those. A missing directory is left unchanged.
-        if let Ok(real) = fs::canonicalize(&dir.host) {
-            dir.host = real;
+        if let Ok(canonical) = fs::canonicalize(&dir.host) {
+            dir.host = canonical;
         }
     }
+
     Ok(ParsedManifest { text, manifest })
 }
 
@@ -244,7 +278,9 @@ mod tests {
     #[test]
     fn a_manifest_may_be_utf_16_and_another_encoding_is_named() {
         let dir = tempfile::tempdir().unwrap();
-        let (module, manifest) = (dir.path().join("k.wasm"), dir.path().join("k.toml"));
+        let module = dir.path().join("k.wasm");
+        let manifest = dir.path().join("k.toml");
+
         let text = "\u{feff}timeout = '3s'\r\n";
         fs::write(
             &manifest,
@@ -257,6 +293,7 @@ mod tests {
             manifest_beside(&module).unwrap().unwrap().timeout_ms,
             Some(3_000)
         );
+
         fs::write(&manifest, b"# f\xfcr Zo\xeb\n").unwrap();
         let problems = manifest_beside(&module).unwrap_err().to_string();
         assert!(

@@ -14,7 +14,7 @@ use super::file_check;
 use super::pairing::FileState;
 use super::problem::{Problem, UnreadablePath};
 use super::retries::Retries;
-use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY};
+use super::when_to_load::{HOLD_BACK, LoadTiming, RESTLESS, RETRY, ReadPolicy};
 use crate::files::loader::{LoadOrder, Loaded};
 use crate::files::scan::{FileId, PathState};
 
@@ -30,7 +30,7 @@ pub(crate) struct ModuleFile {
     in_place: bool,
     /// When the file began to change repeatedly. Time spent loading it is not counted.
     changing_since: Option<Monotonic>,
-    /// The file state that is being loaded, and when the load began.
+    /// The fingerprint of the file that is being loaded, and when the load began.
     loading: Option<(FileId, Monotonic)>,
     /// It is being compiled, which may take minutes.
     compiling: bool,
@@ -76,48 +76,50 @@ impl ModuleFile {
     pub(crate) fn take_in(
         &mut self,
         path: &Path,
-        seen: &PathState,
-        at_start: bool,
+        scanned: &PathState,
+        is_first_scan: bool,
         now: Monotonic,
         wall_ms: u64,
     ) -> bool {
-        match seen {
+        match scanned {
             PathState::Missing => {
-                let was_there = self.is_there() || self.problem.is_some();
-                return was_there && self.timing.is_deleted(now);
+                let existed = self.is_there() || self.problem.is_some();
+                return existed && self.timing.is_deleted(now);
             }
-            PathState::File(id) => {
+            PathState::File(fingerprint) => {
                 self.unreadable = None;
-                if self.timing.id != Some(*id) {
-                    self.changed(*id, now, wall_ms);
+                if self.timing.id != Some(*fingerprint) {
+                    self.changed(*fingerprint, now, wall_ms);
                 }
             }
-            PathState::Unreadable(why) => {
+            PathState::Unreadable(reason) => {
                 self.unreadable
-                    .get_or_insert_with(|| UnreadablePath::new(path, why, now, wall_ms));
+                    .get_or_insert_with(|| UnreadablePath::new(path, reason, now, wall_ms));
             }
         }
+
         self.timing.is_there();
-        self.awaited |= at_start;
+        self.awaited |= is_first_scan;
         false
     }
 
-    fn changed(&mut self, id: FileId, now: Monotonic, wall_ms: u64) {
-        let before = self.timing.id;
-        if !before.is_some_and(|before| before.same_length(&id)) {
+    fn changed(&mut self, fingerprint: FileId, now: Monotonic, wall_ms: u64) {
+        let previous = self.timing.id;
+        if !previous.is_some_and(|previous| previous.same_length(&fingerprint)) {
             // The contents are new, so failures of the old contents no longer matter.
             self.length_changed_at = now;
             self.held = None;
             self.compilations = Retries::default();
         }
-        if self.timing.read == Some(id) {
+        if self.timing.read == Some(fingerprint) {
             self.held = None;
         }
-        if before.is_some() {
+        if previous.is_some() {
             self.changing_since.get_or_insert(now);
         }
-        self.timing.changed(id, now, wall_ms);
-        self.in_place = before.is_some_and(|before| before.same_file(&id));
+
+        self.timing.changed(fingerprint, now, wall_ms);
+        self.in_place = previous.is_some_and(|previous| previous.same_file(&fingerprint));
         self.timing.moved_in &= !self.in_place;
         self.touched = false;
     }
@@ -129,19 +131,22 @@ impl ModuleFile {
 
     /// Why the newest contents do not load.
     pub(crate) fn problem(&self, now: Monotonic) -> Option<&Problem> {
-        self.unreadable
-            .as_ref()
-            .map_or(self.problem.as_ref(), |unreadable| unreadable.problem(now))
+        match &self.unreadable {
+            Some(unreadable) => unreadable.problem(now),
+            None => self.problem.as_ref(),
+        }
     }
 
     /// The problem, if it is new since the last call.
     pub(crate) fn new_problem(&mut self, now: Monotonic) -> Option<Problem> {
-        if !std::mem::replace(&mut self.is_logged, true) {
+        if !self.is_logged {
+            self.is_logged = true;
             return self.problem.clone();
         }
-        let new = self.unreadable.as_mut()?.new_problem(now).cloned();
-        self.awaited &= new.is_none();
-        new
+
+        let problem = self.unreadable.as_mut()?.new_problem(now)?.clone();
+        self.awaited = false;
+        Some(problem)
     }
 
     /// The state of the module in the directory.
@@ -149,9 +154,11 @@ impl ModuleFile {
         if self.problem(now).is_some() {
             return FileState::Broken;
         }
+
         // A file of which only the timestamps keep changing counts as known once it has been read.
         let is_known = self.timing.id == self.timing.read || self.touched;
         let is_pending = self.loading.is_some() || self.held.is_some() || self.unreadable.is_some();
+
         match &self.module {
             Some(module) if is_known && !is_pending => {
                 FileState::Ready(Arc::clone(module), self.timing.read)
@@ -162,18 +169,21 @@ impl ModuleFile {
 
     /// The hash of the latest contents that were read, if any.
     pub(crate) fn sha256(&self) -> Option<String> {
-        let of_problem = self
-            .problem
-            .as_ref()
-            .and_then(|problem| problem.sha256.clone());
-        of_problem.or_else(|| {
-            self.module
-                .as_ref()
-                .map(|module| module.sha256().to_owned())
-        })
+        if let Some(problem) = &self.problem
+            && problem.sha256.is_some()
+        {
+            return problem.sha256.clone();
+        }
+
+        self.loaded_sha256().map(str::to_owned)
     }
 
-    /// Whether a load failure is being held back.
+    /// The hash of the last module that loaded.
+    fn loaded_sha256(&self) -> Option<&str> {
+        self.module.as_deref().map(Module::sha256)
+    }
+
+    /// Whether a load has failed, and the report is deferred because a copy may be in progress.
     pub(crate) fn is_held(&self) -> bool {
         self.held.is_some()
     }
@@ -185,10 +195,10 @@ impl ModuleFile {
     /// Whether startup must wait for this file's first load. The wait for a file that keeps changing ends after
     /// [`RESTLESS`]. The wait for a queued or running load has no limit.
     pub(crate) fn keeps_the_start_waiting(&self, now: Monotonic) -> bool {
-        let restless = self
+        let has_timed_out = self
             .changing_since
             .is_some_and(|since| now.duration_since(since) >= RESTLESS);
-        self.awaited && (self.loading.is_some() || !restless)
+        self.awaited && (self.loading.is_some() || !has_timed_out)
     }
 
     /// Forgets a failure, so that the same contents are loaded again.
@@ -208,174 +218,193 @@ impl ModuleFile {
         now: Monotonic,
         wall_ms: u64,
     ) -> Option<LoadOrder> {
-        let id = self
-            .timing
-            .id
-            .filter(|_| self.loading.is_none() && self.unreadable.is_none())?;
+        let fingerprint = self.timing.id?;
+        if !self.can_start_load() {
+            return None;
+        }
+
         if let Some((problem, _)) = self.held.take_if(|(_, report_at)| *report_at <= now) {
             self.report(problem);
             self.awaited = false;
         }
-        if self.timing.read == Some(id) || !self.is_due(now) {
+        if self.timing.read == Some(fingerprint) || !self.is_due(now) {
             return None;
         }
-        if let Some(message) =
-            file_check::refused_unread(file_check::format_of(path), stem, id.len, bytes_max)
+
+        let format = file_check::format_of(path);
+        if let Some(message) = file_check::refused_unread(format, stem, fingerprint.len, bytes_max)
         {
-            self.report(Problem {
-                sha256: None,
-                message,
-                since_ms: wall_ms,
-            });
-            self.timing.read = Some(id);
+            self.report(Problem::without_hash(message, wall_ms));
+            self.timing.read = Some(fingerprint);
             self.awaited = false;
             return None;
         }
-        self.loading = Some((id, now));
+
+        self.loading = Some((fingerprint, now));
         self.timing.tried(now);
-        let of_module = self
-            .module
-            .as_ref()
-            .map(|module| module.sha256().to_owned());
-        let of_problems = [
-            self.problem.as_ref(),
-            self.held.as_ref().map(|(problem, _)| problem),
-        ];
-        let of_problems = of_problems
-            .into_iter()
-            .flatten()
-            .filter_map(|problem| problem.sha256.clone());
+
         Some(LoadOrder {
             path: path.to_owned(),
             stem: stem.to_owned(),
-            id,
-            known: of_module.into_iter().chain(of_problems).collect(),
+            id: fingerprint,
+            known: self.known_hashes(),
             // For a file that keeps changing, only two reads with the same hash prove that it is complete.
             twice: !self.timing.is_quiet(now),
             read: self.read_hash.clone(),
         })
     }
 
-    fn is_due(&self, now: Monotonic) -> bool {
-        // If the length is stable, the contents most likely are too.
-        let length_stands = now.duration_since(self.length_changed_at) >= RETRY;
-        self.timing.is_due(
-            self.compilations.pause(),
-            self.held.is_none(),
-            length_stands,
-            now,
-        )
+    fn can_start_load(&self) -> bool {
+        self.loading.is_none() && self.unreadable.is_none()
     }
 
-    /// Records that the load needs a compilation. Returns false if the order is stale.
-    pub(crate) fn compiles(&mut self, order: &LoadOrder) -> bool {
-        let is_current = self.loading.is_some_and(|(id, _)| id == order.id);
+    /// The hashes that needn't be loaded again: those of the last module and the latest failures.
+    fn known_hashes(&self) -> Vec<String> {
+        let mut hashes = Vec::from_iter(self.loaded_sha256().map(str::to_owned));
+        if let Some(problem) = &self.problem {
+            hashes.extend(problem.sha256.clone());
+        }
+        if let Some((problem, _)) = &self.held {
+            hashes.extend(problem.sha256.clone());
+        }
+
+        hashes
+    }
+
+    fn is_due(&self, now: Monotonic) -> bool {
+        // If the length is stable, the contents most likely are too.
+        let is_length_stable = now.duration_since(self.length_changed_at) >= RETRY;
+        let policy = ReadPolicy {
+            interval: self.compilations.pause(),
+            rereads_unchanged: self.held.is_none(),
+            reads_while_changing: is_length_stable,
+        };
+
+        self.timing.is_due(policy, now)
+    }
+
+    /// Records that the load needs a compilation. Returns false if the request is stale.
+    pub(crate) fn compiles(&mut self, request: &LoadOrder) -> bool {
+        let is_current = self
+            .loading
+            .is_some_and(|(fingerprint, _)| fingerprint == request.id);
         self.compiling |= is_current;
         is_current
     }
 
     pub(crate) fn loaded(
         &mut self,
-        order: &LoadOrder,
+        request: &LoadOrder,
         loaded: Loaded,
         now: Monotonic,
         wall_ms: u64,
     ) {
-        let Some((_, since)) = self.loading.take_if(|(id, _)| *id == order.id) else {
+        let Some((_, started_at)) = self
+            .loading
+            .take_if(|(fingerprint, _)| *fingerprint == request.id)
+        else {
             return;
         };
-        if let Some(changing) = &mut self.changing_since {
-            *changing += now.duration_since(since.max(*changing));
+
+        // The duration of the load doesn't count as time in which the file kept changing.
+        if let Some(changing_since) = &mut self.changing_since {
+            *changing_since += now.duration_since(started_at.max(*changing_since));
         }
-        // The result is stale: the file was replaced or its length has changed.
-        let is_past = self.timing.id.is_none_or(|id| !id.same_length(&order.id));
-        let changed = is_past || matches!(loaded, Loaded::Changed | Loaded::ReadOnce(_));
         self.read_hash = None;
         self.compiling = false;
+
+        // The result is stale if the file was replaced or its length has changed.
+        let is_stale = self
+            .timing
+            .id
+            .is_none_or(|current| !current.same_length(&request.id));
+        let needs_reread = is_stale || matches!(loaded, Loaded::Changed | Loaded::ReadOnce(_));
         match loaded {
-            Loaded::NotNow(_) if !is_past => self.compilations.failed(),
+            Loaded::NotNow(_) if !is_stale => self.compilations.failed(),
             _ => self.compilations = Retries::default(),
         }
+
         match loaded {
-            _ if is_past => self.timing.not_tried(),
-            Loaded::Changed if self.timing.id == Some(order.id) => self.timing.not_tried(),
+            _ if is_stale => self.timing.not_tried(),
+            Loaded::Changed if self.timing.id == Some(request.id) => self.timing.not_tried(),
             Loaded::Changed => {}
             Loaded::ReadOnce(sha256) => self.read_hash = Some(sha256),
             Loaded::Known(sha256) => {
-                if self
-                    .module
-                    .as_ref()
-                    .is_some_and(|module| module.sha256() == sha256)
-                {
-                    (self.problem, self.held) = (None, None);
+                if self.loaded_sha256() == Some(&sha256) {
+                    self.clear_problems();
                 }
-                self.timing.read = Some(order.id);
+                self.timing.read = Some(request.id);
             }
             Loaded::Version(module) => {
                 self.module = Some(module);
-                (self.problem, self.held) = (None, None);
-                self.timing.read = Some(order.id);
+                self.clear_problems();
+                self.timing.read = Some(request.id);
             }
-            Loaded::Failed { sha256, error } => self.failed(order, sha256, &error, now, wall_ms),
-            Loaded::Unreadable(why) => {
-                let message = format!("cannot be read: {why}");
-                self.report(Problem {
-                    sha256: None,
-                    message,
-                    since_ms: wall_ms,
-                });
+            Loaded::Failed { sha256, error } => self.failed(request, sha256, &error, now, wall_ms),
+            Loaded::Unreadable(reason) => {
+                let message = format!("cannot be read: {reason}");
+                self.report(Problem::without_hash(message, wall_ms));
             }
-            Loaded::NotNow(message) => self.report(Problem {
-                sha256: None,
-                message,
-                since_ms: wall_ms,
-            }),
+            Loaded::NotNow(message) => self.report(Problem::without_hash(message, wall_ms)),
         }
-        self.touched = !changed;
-        self.awaited &= changed || self.held.is_some();
+
+        self.touched = !needs_reread;
+        if !needs_reread && self.held.is_none() {
+            self.awaited = false;
+        }
     }
 
+    fn clear_problems(&mut self) {
+        self.problem = None;
+        self.held = None;
+    }
+
+    /// Records a failed load. If the file was written recently, the report is deferred.
     fn failed(
         &mut self,
-        order: &LoadOrder,
+        request: &LoadOrder,
         sha256: String,
         error: &LoadError,
         now: Monotonic,
         wall_ms: u64,
     ) {
-        let age = match self.in_place {
-            true => now.duration_since(self.timing.changed_at),
-            false => Duration::from_millis(order.id.age_ms(wall_ms)),
+        let age = if self.in_place {
+            now.duration_since(self.timing.changed_at)
+        } else {
+            Duration::from_millis(request.id.age_ms(wall_ms))
         };
-        let hold = match error {
+        let report_delay = match error {
             LoadError::Incomplete(_) => HOLD_BACK_INCOMPLETE,
             _ => HOLD_BACK,
         };
+
         let problem = Problem {
             sha256: Some(sha256),
             message: error.to_string(),
             since_ms: wall_ms,
         };
-        let is_held = self
+        let is_already_deferred = self
             .held
             .as_ref()
-            .is_some_and(|(held, _)| held.sha256 == problem.sha256);
-        if age >= hold {
+            .is_some_and(|(deferred, _)| deferred.sha256 == problem.sha256);
+
+        if age >= report_delay {
             self.held = None;
             self.report(problem);
-            self.timing.read = Some(order.id);
-        } else if !is_held {
-            self.held = Some((problem, now + (hold - age)));
+            self.timing.read = Some(request.id);
+        } else if !is_already_deferred {
+            self.held = Some((problem, now + (report_delay - age)));
         }
     }
 
     /// Records the problem unless it is already known, so that the same contents are reported only once.
     fn report(&mut self, problem: Problem) {
-        let same = |before: &Problem| {
-            before.sha256 == problem.sha256
-                && (before.sha256.is_some() || before.message == problem.message)
+        let is_same = |previous: &Problem| {
+            previous.sha256 == problem.sha256
+                && (previous.sha256.is_some() || previous.message == problem.message)
         };
-        if !self.problem.as_ref().is_some_and(same) {
+
+        if !self.problem.as_ref().is_some_and(is_same) {
             self.problem = Some(problem);
             self.is_logged = false;
         }
@@ -383,18 +412,23 @@ impl ModuleFile {
 
     /// The time until this file needs a rescan that no file system event will trigger.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        let held = self
+        let until_report = self
             .held
             .as_ref()
             .map(|(_, report_at)| report_at.saturating_duration_since(now));
-        let is_free = self.loading.is_none() && self.unreadable.is_none();
-        let read = is_free
-            .then(|| self.timing.next_read(self.compilations.pause(), now))
-            .flatten();
-        let unreadable = self
+        let until_read = if self.can_start_load() {
+            self.timing.next_read(self.compilations.pause(), now)
+        } else {
+            None
+        };
+        let until_unreadable_report = self
             .unreadable
             .as_ref()
             .and_then(|unreadable| unreadable.next_check(now));
-        held.into_iter().chain(read).chain(unreadable).min()
+
+        [until_report, until_read, until_unreadable_report]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

@@ -20,20 +20,23 @@ pub(crate) enum FileState<T> {
     /// It is being written, read or compiled.
     Pending,
     Broken,
-    /// The contents, and the `FileId` of the file that they came from; `None` if there is no file.
+    /// The contents, and the fingerprint of their file; `None` if there is no file.
     Ready(T, Option<FileId>),
 }
 
-/// The states of a module file and of its manifest file.
-type FileIds = (Option<FileId>, Option<FileId>);
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ModuleAndManifestFingerprints {
+    module: Option<FileId>,
+    manifest: Option<FileId>,
+}
 
 /// The version formed by the module and the manifest of one entry.
 #[derive(Debug, Default)]
 pub(crate) struct Pairing {
     usable: Option<LoadedVersion>,
-    last_usable: Option<(LoadedVersion, FileIds)>,
+    last_usable: Option<(LoadedVersion, ModuleAndManifestFingerprints)>,
     /// The last pair of files that conflicted. `problem` has the reason.
-    refused: Option<FileIds>,
+    refused: Option<ModuleAndManifestFingerprints>,
     pub(crate) problem: Option<Problem>,
     /// The version that is waiting for its second file, and when the wait began. Writing the same contents again does not restart the wait.
     incomplete: Option<(LoadedVersion, Monotonic)>,
@@ -46,61 +49,69 @@ impl Pairing {
         self.usable.as_ref()
     }
 
-    /// Applies the state of both files. `agree` builds the handlers of a version, or returns why it can't. `follow` is
-    /// how long to wait for the second file. Returns true if there is a new problem.
+    /// Applies the state of both files, and builds the handlers of a new version. `timeout` is how
+    /// long to wait for the second file. Returns true if there is a new problem.
     pub(crate) fn update(
         &mut self,
         module: FileState<Arc<Module>>,
         manifest: FileState<Option<Arc<ParsedManifest>>>,
-        follow: Duration,
+        timeout: Duration,
         now: Monotonic,
         wall_ms: u64,
-        agree: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
+        build_handlers: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
     ) -> bool {
-        (self.usable, self.is_waiting) = (None, false);
+        self.usable = None;
+        self.is_waiting = false;
         if matches!(module, FileState::Broken) || matches!(manifest, FileState::Broken) {
             self.incomplete = None;
         }
-        let (FileState::Ready(module, of_module), FileState::Ready(manifest, of_manifest)) =
-            (module, manifest)
+
+        let (
+            FileState::Ready(module, module_fingerprint),
+            FileState::Ready(manifest, manifest_fingerprint),
+        ) = (module, manifest)
         else {
             return false;
         };
-        let files = (of_module, of_manifest);
+        let files = ModuleAndManifestFingerprints {
+            module: module_fingerprint,
+            manifest: manifest_fingerprint,
+        };
         if self.refused == Some(files) {
             return false;
         }
+
         let mut version = LoadedVersion::new(module, manifest, wall_ms);
-        let same = self
-            .last_usable
-            .as_ref()
-            .filter(|(last, _)| last.is(&version))
-            .map(|(last, _)| last.clone());
-        match same {
-            Some(last) => version = last,
-            None if self.may_follow(&files, &version, follow, now) => {
-                self.is_waiting = true;
-                return false;
-            }
-            None => {
-                self.incomplete = None;
-                if let Err(message) = agree(&mut version) {
-                    self.refused = Some(files);
-                    return self.report(message, &version, wall_ms);
-                }
+        if let Some((last, _)) = &self.last_usable
+            && last.is(&version)
+        {
+            version = last.clone();
+        } else if self.may_follow(&files, &version, timeout, now) {
+            self.is_waiting = true;
+            return false;
+        } else {
+            self.incomplete = None;
+            if let Err(message) = build_handlers(&mut version) {
+                self.refused = Some(files);
+                return self.report(message, &version, wall_ms);
             }
         }
+
         self.last_usable = Some((version.clone(), files));
         self.usable = Some(version);
-        (self.incomplete, self.refused, self.problem) = (None, None, None);
+        self.incomplete = None;
+        self.refused = None;
+        self.problem = None;
         false
     }
 
+    /// Records why the two files conflict. Returns whether the message is new.
     fn report(&mut self, message: String, version: &LoadedVersion, since_ms: u64) -> bool {
         let is_new = self
             .problem
             .as_ref()
-            .is_none_or(|before| before.message != message);
+            .is_none_or(|previous| previous.message != message);
+
         if is_new {
             // Without a manifest, the module causes the problem.
             let sha256 = version
@@ -113,6 +124,7 @@ impl Pairing {
                 since_ms,
             });
         }
+
         is_new
     }
 
@@ -120,38 +132,48 @@ impl Pairing {
     /// the new version has a manifest. A webhook waits like any manifest: its first part may be valid by itself.
     fn may_follow(
         &mut self,
-        files: &FileIds,
+        files: &ModuleAndManifestFingerprints,
         version: &LoadedVersion,
-        follow: Duration,
+        timeout: Duration,
         now: Monotonic,
     ) -> bool {
-        let Some((last, (module, manifest))) = &self.last_usable else {
+        let Some((last, last_files)) = &self.last_usable else {
             return false;
         };
-        let only_one_changed = version.module.format() == Format::Webhook
-            || (files.0 == *module) != (files.1 == *manifest);
-        if !only_one_changed || version.manifest.is_none() && last.manifest.is_none() {
+
+        let module_changed = files.module != last_files.module;
+        let manifest_changed = files.manifest != last_files.manifest;
+        let only_one_changed =
+            version.module.format() == Format::Webhook || module_changed != manifest_changed;
+        let uses_manifest = version.manifest.is_some() || last.manifest.is_some();
+        if !only_one_changed || !uses_manifest {
             return false;
         }
-        let incomplete = self
-            .incomplete
-            .take()
-            .filter(|(incomplete, _)| incomplete.is(version));
-        let (_, since) = self
-            .incomplete
-            .insert(incomplete.unwrap_or_else(|| (version.clone(), now)));
-        now.duration_since(*since) < follow
+
+        let waiting_since = match &self.incomplete {
+            Some((incomplete, since)) if incomplete.is(version) => *since,
+            _ => {
+                self.incomplete = Some((version.clone(), now));
+                now
+            }
+        };
+        now.duration_since(waiting_since) < timeout
     }
 
     /// Clears the problem, so that the same files are paired again.
     pub(crate) fn try_again(&mut self) {
-        (self.refused, self.problem) = (None, None);
+        self.refused = None;
+        self.problem = None;
     }
 
     /// The time until the wait for the second file ends.
-    pub(crate) fn next_check(&self, follow: Duration, now: Monotonic) -> Option<Duration> {
-        let (_, since) = self.incomplete.as_ref().filter(|_| self.is_waiting)?;
-        Some((*since + follow).saturating_duration_since(now))
+    pub(crate) fn next_check(&self, timeout: Duration, now: Monotonic) -> Option<Duration> {
+        if !self.is_waiting {
+            return None;
+        }
+
+        let (_, since) = self.incomplete.as_ref()?;
+        Some((*since + timeout).saturating_duration_since(now))
     }
 }
 
@@ -187,6 +209,7 @@ mod tests {
         types.ty().function([], []);
         let mut functions = FunctionSection::new();
         functions.function(0);
+
         let mut memories = MemorySection::new();
         let memory = MemoryType {
             minimum: 1,
@@ -196,10 +219,12 @@ mod tests {
             page_size_log2: None,
         };
         memories.memory(memory);
+
         let mut exports = ExportSection::new();
         exports
             .export("memory", ExportKind::Memory, 0)
             .export("_start", ExportKind::Func, 0);
+
         let mut body = Function::new([]);
         body.instructions().end();
         let mut code = CodeSection::new();
@@ -208,6 +233,7 @@ mod tests {
             name: mark.into(),
             data: [][..].into(),
         };
+
         module
             .section(&types)
             .section(&functions)
@@ -227,14 +253,14 @@ mod tests {
 
     impl Names {
         fn new() -> Self {
-            let mut names = Self {
+            let mut fixture = Self {
                 pairing: Pairing::default(),
                 start: clock::monotonic(),
                 module: FileState::Pending,
                 manifest: FileState::Ready(None, None),
             };
-            names.put_module(0);
-            names
+            fixture.put_module(0);
+            fixture
         }
 
         fn put_module(&mut self, n: usize) {
@@ -255,7 +281,7 @@ mod tests {
         /// The module and the timeout that serve at `ms` milliseconds after the start.
         fn at(&mut self, ms: u64) -> Option<(usize, Option<u64>)> {
             let now = self.start + Duration::from_millis(ms);
-            let agree = |pair: &mut LoadedVersion| match pair
+            let build_handlers = |pair: &mut LoadedVersion| match pair
                 .manifest
                 .as_ref()
                 .and_then(|m| m.manifest.timeout_ms)
@@ -263,14 +289,16 @@ mod tests {
                 Some(13_000) => Err("13 is no good".to_owned()),
                 _ => Ok(()),
             };
+
             self.pairing.update(
                 self.module.clone(),
                 self.manifest.clone(),
                 FOLLOW,
                 now,
                 ms,
-                agree,
+                build_handlers,
             );
+
             let version = self.pairing.usable()?;
             let module = MODULES
                 .iter()
@@ -289,105 +317,113 @@ mod tests {
     #[test]
     fn a_module_and_its_manifest_begin_together_in_either_order() {
         for module_first in [true, false] {
-            let mut names = Names::new();
-            names.put_manifest(1);
-            assert_eq!(names.at(0), Some((0, Some(1_000))));
+            let mut fixture = Names::new();
+            fixture.put_manifest(1);
+            assert_eq!(fixture.at(0), Some((0, Some(1_000))));
             if module_first {
-                names.put_module(1)
+                fixture.put_module(1)
             } else {
-                names.put_manifest(2)
+                fixture.put_manifest(2)
             }
             assert_eq!(
-                (names.at(1_000), names.at(5_900)),
+                (fixture.at(1_000), fixture.at(5_900)),
                 (None, None),
                 "the other may follow"
             );
             if module_first {
-                names.put_manifest(2)
+                fixture.put_manifest(2)
             } else {
-                names.put_module(1)
+                fixture.put_module(1)
             }
-            assert_eq!(names.at(5_950), Some((1, Some(2_000))));
+            assert_eq!(fixture.at(5_950), Some((1, Some(2_000))));
         }
     }
 
     #[test]
     fn one_that_is_written_anew_again_and_again_counts_too_and_another_one_waits_anew() {
-        let mut names = Names::new();
-        names.put_manifest(1);
-        names.at(0);
-        names.put_manifest(2);
-        assert_eq!(names.at(1_000), None);
-        let manifest = std::mem::replace(&mut names.manifest, FileState::Pending);
-        assert_eq!(names.at(4_000), None);
-        names.manifest = manifest;
-        assert_eq!(names.at(6_000), Some((0, Some(2_000))));
-        names.put_module(1);
-        assert_eq!(names.at(7_000), None);
-        names.module = FileState::Pending;
+        let mut fixture = Names::new();
+        fixture.put_manifest(1);
+        fixture.at(0);
+        fixture.put_manifest(2);
+        assert_eq!(fixture.at(1_000), None);
+        let manifest = std::mem::replace(&mut fixture.manifest, FileState::Pending);
+        assert_eq!(fixture.at(4_000), None);
+        fixture.manifest = manifest;
+        assert_eq!(fixture.at(6_000), Some((0, Some(2_000))));
+
+        fixture.put_module(1);
+        assert_eq!(fixture.at(7_000), None);
+        fixture.module = FileState::Pending;
         assert_eq!(
             (
-                names.at(60_000),
-                names.pairing.next_check(FOLLOW, names.start)
+                fixture.at(60_000),
+                fixture.pairing.next_check(FOLLOW, fixture.start)
             ),
             (None, None)
         );
-        names.put_manifest(3);
-        names.put_module(0);
-        assert_eq!(names.at(61_000), None, "another change");
+        fixture.put_manifest(3);
+        fixture.put_module(0);
+        assert_eq!(fixture.at(61_000), None, "another change");
     }
 
     #[test]
     fn one_that_comes_alone_counts_after_a_moment() {
-        let mut names = Names::new();
-        assert_eq!(names.at(0), Some((0, None)));
-        names.put_module(1);
+        let mut fixture = Names::new();
+        assert_eq!(fixture.at(0), Some((0, None)));
+        fixture.put_module(1);
         assert_eq!(
-            names.at(100),
+            fixture.at(100),
             Some((1, None)),
             "there is no manifest to wait for"
         );
-        names.put_manifest(3);
-        assert_eq!((names.at(1_000), names.at(5_999)), (None, None));
+
+        fixture.put_manifest(3);
+        assert_eq!((fixture.at(1_000), fixture.at(5_999)), (None, None));
         assert_eq!(
-            names
+            fixture
                 .pairing
-                .next_check(FOLLOW, names.start + Duration::from_secs(2)),
+                .next_check(FOLLOW, fixture.start + Duration::from_secs(2)),
             Some(Duration::from_secs(4))
         );
-        assert_eq!(names.at(6_000), Some((1, Some(3_000))));
-        names.manifest = FileState::Ready(None, None);
-        assert_eq!((names.at(7_000), names.at(12_000)), (None, Some((1, None))));
+        assert_eq!(fixture.at(6_000), Some((1, Some(3_000))));
+
+        fixture.manifest = FileState::Ready(None, None);
+        assert_eq!(
+            (fixture.at(7_000), fixture.at(12_000)),
+            (None, Some((1, None)))
+        );
     }
 
     #[test]
     fn while_one_is_on_its_way_or_broken_or_they_disagree_nothing_of_it_serves() {
-        let mut names = Names::new();
-        names.at(0);
-        names.put_manifest(2);
-        names.module = FileState::Pending;
+        let mut fixture = Names::new();
+        fixture.at(0);
+        fixture.put_manifest(2);
+        fixture.module = FileState::Pending;
         assert_eq!(
-            (names.at(1_000), names.at(60_000)),
+            (fixture.at(1_000), fixture.at(60_000)),
             (None, None),
             "it takes a minute to compile"
         );
-        names.module = FileState::Broken;
-        assert_eq!(names.at(61_000), None);
-        names.put_module(1);
-        assert_eq!(names.at(62_000), Some((1, Some(2_000))));
-        names.put_manifest(13);
-        assert_eq!((names.at(70_000), names.at(75_000)), (None, None));
-        let problem = names.pairing.problem.clone().unwrap();
+        fixture.module = FileState::Broken;
+        assert_eq!(fixture.at(61_000), None);
+        fixture.put_module(1);
+        assert_eq!(fixture.at(62_000), Some((1, Some(2_000))));
+
+        fixture.put_manifest(13);
+        assert_eq!((fixture.at(70_000), fixture.at(75_000)), (None, None));
+        let problem = fixture.pairing.problem.clone().unwrap();
         assert_eq!(
             (problem.message.as_str(), problem.since_ms),
             ("13 is no good", 75_000)
         );
-        names.at(76_000);
-        assert_eq!(names.pairing.problem, Some(problem));
+        fixture.at(76_000);
+        assert_eq!(fixture.pairing.problem, Some(problem));
+
         // Reverting to the last usable version takes effect at once.
-        names.put_manifest(2);
+        fixture.put_manifest(2);
         assert_eq!(
-            (names.at(77_000), &names.pairing.problem),
+            (fixture.at(77_000), &fixture.pairing.problem),
             (Some((1, Some(2_000))), &None)
         );
     }

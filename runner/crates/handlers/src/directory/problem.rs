@@ -17,6 +17,17 @@ pub(crate) struct Problem {
     pub(crate) since_ms: u64,
 }
 
+impl Problem {
+    /// A problem that the contents of a module didn't cause.
+    pub(crate) fn without_hash(message: String, since_ms: u64) -> Self {
+        Self {
+            sha256: None,
+            message,
+            since_ms,
+        }
+    }
+}
+
 /// A path whose metadata cannot be read: a dangling symlink, or access denied. Or a file that is being written. It is
 /// reported only after a while, because a deployment may be in progress.
 #[derive(Debug)]
@@ -27,25 +38,22 @@ pub(crate) struct UnreadablePath {
 }
 
 impl UnreadablePath {
-    pub(crate) fn new(path: &Path, why: &str, now: Monotonic, since_ms: u64) -> Self {
+    pub(crate) fn new(path: &Path, reason: &str, now: Monotonic, since_ms: u64) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let (message, hold) = match why {
+        let (message, report_delay) = match reason {
             BEING_WRITTEN => (
                 format!(
-                    "{name}: {why}: it loads when the writer closes it, or when it is copied again"
+                    "{name}: {reason}: it loads when the writer closes it, or when it is copied again"
                 ),
                 RESTLESS,
             ),
-            _ => (format!("{name}: cannot be accessed: {why}"), HOLD_BACK),
+            _ => (format!("{name}: cannot be accessed: {reason}"), HOLD_BACK),
         };
+
         Self {
-            report_at: now + hold,
+            report_at: now + report_delay,
             is_reported: false,
-            problem: Problem {
-                sha256: None,
-                message,
-                since_ms,
-            },
+            problem: Problem::without_hash(message, since_ms),
         }
     }
 
@@ -59,6 +67,7 @@ impl UnreadablePath {
         if self.is_reported || self.problem(now).is_none() {
             return None;
         }
+
         self.is_reported = true;
         Some(&self.problem)
     }

@@ -37,11 +37,13 @@ impl Retries {
 
     /// The time between the last attempt and the next.
     pub(crate) fn pause(&self) -> Duration {
-        PAUSE * (1 << self.failures.saturating_sub(1).min(DOUBLED_MAX))
+        let doublings = self.failures.saturating_sub(1).min(DOUBLED_MAX);
+        PAUSE * (1 << doublings)
     }
 
+    /// The time until the next attempt may begin; `None` before the first.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.last
-            .map(|last| (last + self.pause()).saturating_duration_since(now))
+        let next_attempt_at = self.last? + self.pause();
+        Some(next_attempt_at.saturating_duration_since(now))
     }
 }

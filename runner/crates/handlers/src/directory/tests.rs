@@ -49,9 +49,9 @@ impl Fixture {
             pin: None,
             rolled_back: None,
         };
-        let mut orders = self.names.take_in(vec![seen], self.now(), WALL_MS + now_ms);
-        assert!(orders.len() <= 1);
-        orders.pop()
+        let mut requests = self.names.take_in(vec![seen], self.now(), WALL_MS + now_ms);
+        assert!(requests.len() <= 1);
+        requests.pop()
     }
 
     fn scan_nothing(&mut self, now_ms: u64) {
@@ -63,14 +63,15 @@ impl Fixture {
         );
     }
 
-    fn end(&mut self, order: &LoadOrder, loaded: Loaded) {
-        let (now, wall_ms) = (self.now(), WALL_MS + self.now_ms);
-        self.entry().loaded(order, loaded, now, wall_ms);
+    fn end(&mut self, request: &LoadOrder, loaded: Loaded) {
+        let now = self.now();
+        let wall_ms = WALL_MS + self.now_ms;
+        self.entry().loaded(request, loaded, now, wall_ms);
     }
 
-    fn fail(&mut self, order: &LoadOrder, sha256: &str, error: LoadError) {
+    fn fail(&mut self, request: &LoadOrder, sha256: &str, error: LoadError) {
         self.end(
-            order,
+            request,
             Loaded::Failed {
                 sha256: sha256.to_owned(),
                 error,
@@ -79,9 +80,9 @@ impl Fixture {
     }
 
     fn restore_nothing(&mut self) {
-        let orders = self.names.restores_due(self.now());
-        assert_eq!(orders.len(), 1);
-        self.entry().restored(&orders[0], Ok(None), 0);
+        let requests = self.names.restores_due(self.now());
+        assert_eq!(requests.len(), 1);
+        self.entry().restored(&requests[0], Ok(None), 0);
     }
 
     fn problem(&self) -> Option<&Problem> {
@@ -107,7 +108,9 @@ impl Fixture {
             Ok(manifest) => ManifestRead::Good(Arc::new(manifest)),
             Err(problems) => ManifestRead::Broken(problems.to_string()),
         };
-        let (now, wall_ms) = (self.now(), WALL_MS + self.now_ms);
+
+        let now = self.now();
+        let wall_ms = WALL_MS + self.now_ms;
         self.entry().manifest.read(id, read, now, wall_ms);
     }
 
@@ -140,12 +143,14 @@ fn a_manifest_counts_when_it_was_quiet_and_goes_when_it_is_deleted() {
     dir.read(&first, "timeout = '1s'");
     assert_eq!(dir.timeout(), Some(Some(1_000)));
     assert!(!dir.scan_manifest(3_000, &first), "known");
+
     // A file that was moved in is read at once.
     let second = manifest_of(3, 5, WALL_MS);
     assert!(dir.scan_manifest(4_000, &second));
     assert_eq!(dir.timeout(), None);
     dir.read(&second, "timeout = '2s'");
     assert_eq!(dir.timeout(), Some(Some(2_000)));
+
     // One scan without the file doesn't prove that it was deleted.
     dir.scan_manifest(6_000, &PathState::Missing);
     assert_eq!(dir.timeout(), None);
@@ -161,6 +166,7 @@ fn a_manifest_that_cannot_be_looked_at_is_not_taken_for_none() {
     dir.scan_manifest(0, &unreadable);
     assert!(dir.timeout().is_none() && dir.manifest().problem(dir.now()).is_none());
     assert!(!dir.names.is_settled(dir.now()));
+
     dir.scan_manifest(2_000, &unreadable);
     let problem = dir.manifest().problem(dir.now()).expect("said").clone();
     assert_eq!(
@@ -168,6 +174,7 @@ fn a_manifest_that_cannot_be_looked_at_is_not_taken_for_none() {
         "k.toml: cannot be accessed: Permission denied"
     );
     assert_eq!(dir.timeout(), None);
+
     let seen = manifest_of(2, 5, 0);
     assert!(dir.scan_manifest(3_000, &seen));
     dir.read(&seen, "timeout = '1s'");
@@ -183,6 +190,7 @@ fn a_broken_manifest_is_said_when_it_is_no_longer_young() {
     let good = manifest_of(2, 5, 0);
     assert!(dir.scan_manifest(0, &good));
     dir.read(&good, "timeout = '1s'");
+
     let bad = manifest_of(2, 6, WALL_MS + 1_000);
     assert!(!dir.scan_manifest(1_000, &bad));
     assert!(dir.scan_manifest(1_300, &bad));
@@ -203,10 +211,11 @@ fn a_broken_manifest_is_said_when_it_is_no_longer_young() {
     );
     assert_eq!(dir.timeout(), None);
     assert!(!dir.scan_manifest(9_000, &bad), "said once");
-    let mended = manifest_of(2, 7, WALL_MS + 9_500);
-    dir.scan_manifest(9_500, &mended);
-    assert!(dir.scan_manifest(9_800, &mended));
-    dir.read(&mended, "timeout = '3s'");
+
+    let repaired = manifest_of(2, 7, WALL_MS + 9_500);
+    dir.scan_manifest(9_500, &repaired);
+    assert!(dir.scan_manifest(9_800, &repaired));
+    dir.read(&repaired, "timeout = '3s'");
     assert_eq!(
         (dir.timeout(), dir.manifest().problem(dir.now())),
         (Some(Some(3_000)), None)
@@ -214,7 +223,7 @@ fn a_broken_manifest_is_said_when_it_is_no_longer_young() {
 }
 
 #[test]
-fn a_broken_manifest_from_the_future_or_without_rest_is_said_all_the_same() {
+fn invalid_manifest_with_a_future_mtime_is_reported() {
     let mut dir = Fixture::new();
     let future = manifest_of(2, 5, WALL_MS + 3_600_000);
     dir.scan_manifest(0, &future);
@@ -223,7 +232,10 @@ fn a_broken_manifest_from_the_future_or_without_rest_is_said_all_the_same() {
     assert!(dir.scan_manifest(2_400, &future));
     dir.read(&future, "timeout = ");
     assert!(dir.manifest().problem(dir.now()).is_some());
+}
 
+#[test]
+fn invalid_manifest_that_keeps_changing_is_reported() {
     let mut dir = Fixture::new();
     for step in 0..130 {
         let manifest = manifest_of(2, 5, WALL_MS + step * 100);
@@ -259,9 +271,9 @@ fn a_file_is_loaded_when_it_was_quiet_and_then_not_again() {
     assert!(dir.scan(0, 10, WALL_MS).is_none(), "just written");
     assert!(dir.scan(200, 20, WALL_MS + 200).is_none(), "still written");
     assert!(dir.scan(400, 20, WALL_MS + 200).is_none());
-    let order = dir.scan(450, 20, WALL_MS + 200).expect("quiet for 250 ms");
+    let request = dir.scan(450, 20, WALL_MS + 200).expect("quiet for 250 ms");
     assert!(dir.scan(800, 20, WALL_MS + 200).is_none(), "under way");
-    dir.end(&order, Loaded::Known("aa".to_owned()));
+    dir.end(&request, Loaded::Known("aa".to_owned()));
     assert!(dir.scan(10_000, 20, WALL_MS + 200).is_none());
     assert_eq!(dir.names.next_check(dir.now()), None);
 }
@@ -280,8 +292,8 @@ fn a_failure_of_a_young_file_is_held_back_and_then_reported_once() {
     ] {
         let mut dir = Fixture::new();
         dir.scan(0, 10, WALL_MS);
-        let order = dir.scan(250, 10, WALL_MS).unwrap();
-        dir.fail(&order, "aa", error.clone());
+        let request = dir.scan(250, 10, WALL_MS).unwrap();
+        dir.fail(&request, "aa", error.clone());
         assert!(dir.problem().is_none());
         let check = dir.names.next_check(dir.now()).unwrap();
         assert!(check <= Duration::from_millis(2_000), "{check:?}");
@@ -289,11 +301,13 @@ fn a_failure_of_a_young_file_is_held_back_and_then_reported_once() {
             assert_eq!(again.known, ["aa"]);
             dir.end(&again, Loaded::Known("aa".to_owned()));
         }
+
         dir.scan(held_ms, 10, WALL_MS);
         let since = dir.problem().expect("reported").since_ms;
         if let Some(again) = dir.scan(held_ms + 2_000, 10, WALL_MS) {
             dir.end(&again, Loaded::Known("aa".to_owned()));
         }
+
         // Rewriting the same contents doesn't count as a new failure.
         dir.scan(20_000, 10, WALL_MS + 20_000);
         let again = dir.scan(20_300, 10, WALL_MS + 20_000).unwrap();
@@ -326,9 +340,9 @@ fn a_file_touched_without_end_is_tried_every_two_seconds_and_not_more() {
     let mut tried = Vec::new();
     for step in 0..600 {
         let now = step * 100;
-        if let Some(order) = dir.scan(now, 10, WALL_MS + now) {
+        if let Some(request) = dir.scan(now, 10, WALL_MS + now) {
             tried.push(now);
-            dir.end(&order, Loaded::Known("aa".to_owned()));
+            dir.end(&request, Loaded::Known("aa".to_owned()));
         }
     }
     assert!((20..=30).contains(&tried.len()), "{tried:?}");
@@ -341,34 +355,36 @@ fn a_file_touched_without_end_is_tried_every_two_seconds_and_not_more() {
 #[test]
 fn a_file_that_cannot_be_read_is_tried_again_and_said_once() {
     let mut dir = Fixture::new();
-    let order = dir.scan(0, 10, 0).unwrap();
-    dir.end(&order, Loaded::Unreadable("permission denied".to_owned()));
+    let request = dir.scan(0, 10, 0).unwrap();
+    dir.end(&request, Loaded::Unreadable("permission denied".to_owned()));
     let since = dir.problem().unwrap().since_ms;
     assert!(dir.scan(1_000, 10, 0).is_none());
-    let order = dir.scan(2_000, 10, 0).expect("tried again");
-    dir.end(&order, Loaded::Unreadable("permission denied".to_owned()));
+    let request = dir.scan(2_000, 10, 0).expect("tried again");
+    dir.end(&request, Loaded::Unreadable("permission denied".to_owned()));
     assert_eq!(dir.problem().unwrap().since_ms, since);
 }
 
 #[test]
 fn a_file_that_cannot_be_compiled_now_is_tried_again_with_nothing_known_of_it() {
     let mut dir = Fixture::new();
-    let order = dir.scan(0, 10, 0).unwrap();
-    dir.end(&order, Loaded::NotNow("cannot start".to_owned()));
+    let request = dir.scan(0, 10, 0).unwrap();
+    dir.end(&request, Loaded::NotNow("cannot start".to_owned()));
     assert_eq!(dir.problem().unwrap().message, "cannot start");
     assert!(dir.names.next_check(dir.now()).is_some());
-    let order = dir.scan(2_000, 10, 0).expect("tried again");
-    assert!(order.known.is_empty(), "{:?}", order.known);
+    let request = dir.scan(2_000, 10, 0).expect("tried again");
+    assert!(request.known.is_empty(), "{:?}", request.known);
+
     // Each try costs a compilation, so the pauses grow. A file that is written again is tried at once.
     let mut tries = vec![2];
-    dir.end(&order, Loaded::NotNow("killed".to_owned()));
+    dir.end(&request, Loaded::NotNow("killed".to_owned()));
     for second in 3..1_000 {
-        if let Some(order) = dir.scan(second * 1_000, 10, 0) {
+        if let Some(request) = dir.scan(second * 1_000, 10, 0) {
             tries.push(second);
-            dir.end(&order, Loaded::NotNow("killed".to_owned()));
+            dir.end(&request, Loaded::NotNow("killed".to_owned()));
         }
     }
     assert_eq!(tries, [2, 6, 14, 30, 62, 126, 254, 510, 766]);
+
     dir.scan(1_000_000, 10, WALL_MS + 1_000_000);
     assert!(dir.scan(1_000_300, 10, WALL_MS + 1_000_000).is_some());
 }
@@ -394,8 +410,8 @@ fn too_large_a_file_is_refused_unread_and_said_once_while_it_grows() {
 #[test]
 fn a_file_is_forgotten_after_two_scans_without_it() {
     let mut dir = Fixture::new();
-    let order = dir.scan(0, 10, 0).unwrap();
-    dir.end(&order, Loaded::Known("aa".to_owned()));
+    let request = dir.scan(0, 10, 0).unwrap();
+    dir.end(&request, Loaded::Known("aa".to_owned()));
     dir.scan_nothing(2_000);
     assert_eq!(dir.names.iter().count(), 1);
     dir.scan(2_100, 10, 0);
@@ -413,18 +429,19 @@ fn a_file_is_forgotten_after_two_scans_without_it() {
 #[test]
 fn the_start_waits_for_the_load_thread_as_long_as_it_takes() {
     let mut dir = Fixture::new();
-    let order = dir.scan(0, 10, 0).unwrap();
+    let request = dir.scan(0, 10, 0).unwrap();
     for minute in 1..=60 {
         // The load stays queued, and the file is even rewritten meanwhile.
         dir.scan(minute * 60_000, 10 + minute, WALL_MS + minute * 60_000);
         assert!(!dir.names.is_settled(dir.now()), "after {minute} minutes");
     }
-    dir.end(&order, Loaded::Changed);
+
+    dir.end(&request, Loaded::Changed);
     assert!(!dir.names.is_settled(dir.now()), "it has changed once");
-    let order = dir.scan(3_601_000, 70, WALL_MS + 3_600_000).unwrap();
+    let request = dir.scan(3_601_000, 70, WALL_MS + 3_600_000).unwrap();
     dir.now_ms += 60_000;
     assert!(!dir.names.is_settled(dir.now()));
-    dir.end(&order, Loaded::Known("aa".to_owned()));
+    dir.end(&request, Loaded::Known("aa".to_owned()));
     assert!(dir.names.is_settled(dir.now()));
 }
 
@@ -438,7 +455,10 @@ fn the_start_gives_up_a_file_that_keeps_changing_for_ten_seconds() {
     }
     dir.scan(10_100, 200, WALL_MS + 10_100);
     assert!(dir.names.is_settled(dir.now()));
-    // A deleted file doesn't block startup either.
+}
+
+#[test]
+fn deleted_file_does_not_block_startup() {
     let mut dir = Fixture::new();
     dir.scan(0, 10, WALL_MS);
     dir.scan_nothing(100);
@@ -450,25 +470,28 @@ fn the_start_gives_up_a_file_that_keeps_changing_for_ten_seconds() {
 #[test]
 fn what_was_there_first_is_settled_when_it_was_tried() {
     let mut dir = Fixture::new();
-    let order = dir.scan(0, 10, 0).unwrap();
+    let request = dir.scan(0, 10, 0).unwrap();
     assert!(!dir.names.is_settled(dir.now()));
-    dir.end(&order, Loaded::Changed);
+    dir.end(&request, Loaded::Changed);
     assert!(!dir.names.is_settled(dir.now()));
-    let order = dir.scan(2_000, 10, 0).unwrap();
-    dir.fail(&order, "aa", refused());
+    let request = dir.scan(2_000, 10, 0).unwrap();
+    dir.fail(&request, "aa", refused());
+
     // Startup waits until it is known whether an earlier version can be restored.
     assert!(!dir.names.is_settled(dir.now()));
     dir.restore_nothing();
     assert!(dir.names.is_settled(dir.now()));
+
     // A recently written file settles only once its failure is reported, because a copy may just have paused.
     let mut dir = Fixture::new();
     dir.scan(0, 10, WALL_MS);
-    let order = dir.scan(300, 10, WALL_MS).unwrap();
-    dir.fail(&order, "aa", refused());
+    let request = dir.scan(300, 10, WALL_MS).unwrap();
+    dir.fail(&request, "aa", refused());
     dir.restore_nothing();
     assert!(!dir.names.is_settled(dir.now()));
     dir.scan(2_300, 10, WALL_MS);
     assert!(dir.problem().is_some() && dir.names.is_settled(dir.now()));
+
     // A start does not wait for files that come later.
     assert!(Fixture::new().names.is_settled(dir.now()));
 }

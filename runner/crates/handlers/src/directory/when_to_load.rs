@@ -29,6 +29,15 @@ pub(crate) const RESTLESS: Duration = Duration::from_secs(10);
 const MISSING_SCANS: u32 = 2;
 const MISSING: Duration = Duration::from_millis(500);
 
+/// When a file may be read, besides once after each debounced change.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReadPolicy {
+    /// The time between two reads.
+    pub(crate) interval: Duration,
+    pub(crate) rereads_unchanged: bool,
+    pub(crate) reads_while_changing: bool,
+}
+
 /// Tracks the changes of one file across scans, and which of its states was read.
 #[derive(Debug)]
 pub(crate) struct LoadTiming {
@@ -59,16 +68,17 @@ impl LoadTiming {
     }
 
     /// Records a file state that differs from that of the previous scan.
-    pub(crate) fn changed(&mut self, id: FileId, now: Monotonic, wall_ms: u64) {
+    pub(crate) fn changed(&mut self, fingerprint: FileId, now: Monotonic, wall_ms: u64) {
         if self.id == self.read {
             self.unread_since = now;
         }
-        if self.read == Some(id) {
+        if self.read == Some(fingerprint) {
             // An earlier file is back, but the known contents may be those of the file in between. Read it again.
             self.forget();
         }
-        self.moved_in = id.age_ms(wall_ms) >= OLD_MS;
-        self.id = Some(id);
+
+        self.moved_in = fingerprint.age_ms(wall_ms) >= OLD_MS;
+        self.id = Some(fingerprint);
         self.changed_at = now;
     }
 
@@ -79,9 +89,11 @@ impl LoadTiming {
 
     /// Records that a scan missed the file. Returns true once it counts as deleted.
     pub(crate) fn is_deleted(&mut self, now: Monotonic) -> bool {
-        let (scans, since) = self.missing.unwrap_or((0, now));
-        self.missing = Some((scans + 1, since));
-        scans + 1 >= MISSING_SCANS && now.duration_since(since) >= MISSING
+        let (earlier_scans, since) = self.missing.unwrap_or((0, now));
+        let scans = earlier_scans + 1;
+        self.missing = Some((scans, since));
+
+        scans >= MISSING_SCANS && now.duration_since(since) >= MISSING
     }
 
     pub(crate) fn is_missing(&self) -> bool {
@@ -90,7 +102,8 @@ impl LoadTiming {
 
     /// Forces another read, whether or not the file changes.
     pub(crate) fn forget(&mut self) {
-        (self.read, self.tried_at) = (None, None);
+        self.read = None;
+        self.tried_at = None;
     }
 
     /// Records the start of a read.
@@ -103,7 +116,7 @@ impl LoadTiming {
         self.tried_at = None;
     }
 
-    /// Whether the file was moved in, or has been unchanged for `QUIET`.
+    /// Whether the file was moved in, or has been unchanged for [`QUIET`].
     pub(crate) fn is_quiet(&self, now: Monotonic) -> bool {
         self.moved_in || now.duration_since(self.changed_at) >= QUIET
     }
@@ -112,20 +125,17 @@ impl LoadTiming {
         now.duration_since(self.unread_since)
     }
 
-    /// Whether the file should be read now. `pause` is the time between two reads. `again` allows reading an unchanged
-    /// file again, and `restless` allows reading a file that keeps changing.
-    pub(crate) fn is_due(
-        &self,
-        pause: Duration,
-        again: bool,
-        restless: bool,
-        now: Monotonic,
-    ) -> bool {
-        let rested = self
+    /// Whether the file should be read now.
+    pub(crate) fn is_due(&self, policy: ReadPolicy, now: Monotonic) -> bool {
+        let has_interval_passed = self
             .tried_at
-            .is_none_or(|tried| now.duration_since(tried) >= pause);
-        let retries = rested && restless && self.unread_for(now) >= RETRY;
-        self.is_quiet(now) && (!self.tried_this() || rested && again) || retries
+            .is_none_or(|tried_at| now.duration_since(tried_at) >= policy.interval);
+        let may_read = !self.tried_this() || (has_interval_passed && policy.rereads_unchanged);
+        if may_read && self.is_quiet(now) {
+            return true;
+        }
+
+        has_interval_passed && policy.reads_while_changing && self.unread_for(now) >= RETRY
     }
 
     fn tried_this(&self) -> bool {
@@ -138,12 +148,15 @@ impl LoadTiming {
     }
 
     /// The time until the next read, if one is needed.
-    pub(crate) fn next_read(&self, pause: Duration, now: Monotonic) -> Option<Duration> {
-        self.id.filter(|id| self.read != Some(*id))?;
-        let at = match self.tried_at.filter(|_| self.tried_this()) {
-            Some(tried) => tried + pause,
-            None => self.changed_at + QUIET,
+    pub(crate) fn next_read(&self, interval: Duration, now: Monotonic) -> Option<Duration> {
+        if self.id.is_none() || self.id == self.read {
+            return None;
+        }
+
+        let read_at = match self.tried_at {
+            Some(tried_at) if self.tried_this() => tried_at + interval,
+            _ => self.changed_at + QUIET,
         };
-        Some(at.saturating_duration_since(now))
+        Some(read_at.saturating_duration_since(now))
     }
 }

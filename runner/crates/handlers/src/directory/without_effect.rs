@@ -10,7 +10,7 @@ use crate::versions::candidate::manifest_of;
 use crate::versions::version::LoadedVersion;
 
 impl Entry {
-    /// `path` is the module file.
+    /// The valid file of this entry that has no effect, with the reason. `path` is the module file.
     pub(super) fn ignored_file(&self, path: &Path) -> Option<IgnoredFile> {
         let in_directory = self.pairing.usable()?;
         let promoted = self.promoted.usable.as_ref();
@@ -26,7 +26,7 @@ impl Entry {
         Some(IgnoredFile { file, reason })
     }
 
-    /// Only a new version counts. One that has served is what the operator has pinned away.
+    /// Only a new version gets a message. The operator has set the pin to replace the earlier ones.
     fn why_pinned_out(&self, version: &LoadedVersion) -> Option<String> {
         let pinned = self.pinned.as_ref()?.usable.as_ref()?.key();
         let key = version.key();
@@ -43,11 +43,14 @@ impl Entry {
 
     fn why_manifest_unused(&self, in_directory: &LoadedVersion) -> Option<String> {
         let is_edited = self.promoted.promotions.ignores(&in_directory.outline());
+        if !is_edited || self.is_rolled_back(in_directory) {
+            return None;
+        }
 
-        (is_edited && !self.is_rolled_back(in_directory)).then(|| {
-            let stem = &self.stem;
-            format!("the promoted version has a manifest of its own: copy its module into the directory as {stem}")
-        })
+        let stem = &self.stem;
+        Some(format!(
+            "the promoted version has a manifest of its own: copy its module into the directory as {stem}"
+        ))
     }
 
     fn why_rolled_back(&self, in_directory: &LoadedVersion) -> Option<String> {

@@ -21,7 +21,7 @@ use crate::registry::Shared;
 use crate::versions::history_file::HistoryUpdate;
 use crate::versions::pins;
 use crate::versions::restore::{RestoreError, RestoreOrder, Restored, RestoredManifest, Which};
-use crate::{Versions, served_stem, sha256_of};
+use crate::{SHORT_HASH_LEN, Versions, served_stem, sha256_of};
 
 #[derive(Debug, Clone)]
 pub(crate) struct LoadOrder {
@@ -323,7 +323,7 @@ fn load(shared: &Shared, request: &LoadOrder, may_compile: bool) -> Result<Loade
     let duration_ms = clock::monotonic().duration_since(started).as_millis() as u64;
     let cached = module.build().compile_ms.is_none();
     tracing::info!(
-        file = %request.path.display(), hash = &sha256[..12], duration_ms, cached,
+        file = %request.path.display(), hash = &sha256[..SHORT_HASH_LEN], duration_ms, cached,
         "handler loaded"
     );
 

@@ -33,7 +33,7 @@ impl Registry {
     }
 
     fn kept_with_steps(&self, kind: &Name, stable: &Handler) -> Option<WithSteps> {
-        let order = RestoreOrder {
+        let request = RestoreOrder {
             path: stable.file.clone(),
             stem: stable.name.clone(),
             which: Which::WithSteps(kind.clone()),
@@ -41,8 +41,8 @@ impl Registry {
             loaded: Vec::new(),
         };
 
-        let restored = restore(&self.0.shared, &order).ok()??;
+        let restored = restore(&self.0.shared, &request).ok()??;
         let version = restored.version(&FileState::Pending, wall_ms())?;
-        Some(WithSteps::new(order.path, version))
+        Some(WithSteps::new(request.path, version))
     }
 }

@@ -63,14 +63,20 @@ impl Change {
             _ => None,
         }
     }
+
+    /// The id of the set that it uploads.
+    fn uploaded_set(&self) -> Option<FileHash> {
+        let (index, _) = self.upload()?;
+        Some(FileHash::of(index.as_bytes()))
+    }
 }
 
-/// Why a change is refused. Each text says what to do.
+/// Why a change is refused. Each message includes the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refused {
-    /// What it names does not exist.
+    /// The release, module, pin or canary does not exist.
     NotFound(String),
-    /// It doesn't fit what serves.
+    /// The change conflicts with the current release.
     Conflict(String),
 }
 
@@ -83,7 +89,7 @@ impl Releases {
     /// The release that a change would make. `sets` has the uploaded set, and all that the store still has of the others.
     ///
     /// # Errors
-    /// Why there is none.
+    /// Why the change is refused.
     pub fn plan(
         &self,
         change: &Change,
@@ -91,9 +97,7 @@ impl Releases {
         by: &str,
         sets: &Sets,
     ) -> Result<Release, Refused> {
-        let set = change
-            .upload()
-            .map(|(index, _)| FileHash::of(index.as_bytes()));
+        let set = change.uploaded_set();
         let mut next = match (self.current(), change, &set) {
             (Some(current), ..) => current.clone(),
             (None, Change::Deploy { .. }, Some(set)) => Release::of_set(set),
@@ -103,14 +107,17 @@ impl Releases {
                 ));
             }
         };
+
         let uploaded = set.unwrap_or_else(|| next.set.clone());
         if let Some((_, Some(signature))) = change.upload() {
             next.signatures.insert(uploaded.clone(), signature.clone());
         }
+
         next.what = match change {
             Change::Deploy { .. } => {
-                (next.set, next.promoted, next.candidates) =
-                    (uploaded, BTreeMap::new(), BTreeMap::new());
+                next.set = uploaded;
+                next.promoted.clear();
+                next.candidates.clear();
                 check_pins_signed(&next, change)?;
                 What::Deploy
             }
@@ -137,13 +144,10 @@ impl Releases {
                 What::Rollback(target.number)
             }
             Change::ModuleRollback { module } => {
-                let target = self.module_rollback_target(module, sets);
-                pin(
-                    &mut next,
-                    module,
-                    target.ok_or_else(|| no_way_back(&format!("another version of {module}")))?,
-                    sets,
-                )?;
+                let target = self
+                    .module_rollback_target(module, sets)
+                    .ok_or_else(|| no_way_back(&format!("another version of {module}")))?;
+                pin(&mut next, module, target, sets)?;
                 What::ModuleRollback(module.clone())
             }
             Change::Pin { module, release } => {
@@ -157,6 +161,7 @@ impl Releases {
                 What::Unpin(module.clone())
             }
         };
+
         let next = Release {
             number: 0,
             id,
@@ -166,6 +171,7 @@ impl Releases {
             ..next
         }
         .tidied();
+
         // An unpin needs no other set than the release before it, and is the way out of a pin that is lost.
         if matches!(change, Change::Unpin { .. }) {
             return Ok(next);
@@ -173,7 +179,7 @@ impl Releases {
         check_stored(next, sets)
     }
 
-    /// Ending the candidates is a rollback to the release before them.
+    /// Removes all candidates from `next`. That counts as a rollback to the release before them.
     fn end_candidates(&self, next: &mut Release) -> What {
         next.candidates.clear();
         let definition = next.clone().tidied().definition();
@@ -181,21 +187,20 @@ impl Releases {
             .list
             .iter()
             .rfind(|release| release.definition() == definition);
+
         What::Rollback(same.unwrap_or(next).number)
     }
 
     fn numbered(&self, number: u64) -> Result<&Release, Refused> {
-        self.list
-            .iter()
-            .find(|release| release.number == number)
-            .ok_or_else(|| {
-                let kept =
-                    Vec::from_iter(self.list.iter().map(|release| release.number.to_string()));
-                Refused::NotFound(format!(
-                    "there is no release {number}: expected one of {}",
-                    kept.join(", ")
-                ))
-            })
+        if let Some(release) = self.list.iter().find(|release| release.number == number) {
+            return Ok(release);
+        }
+
+        let kept = Vec::from_iter(self.list.iter().map(|release| release.number.to_string()));
+        Err(Refused::NotFound(format!(
+            "there is no release {number}: expected one of {}",
+            kept.join(", ")
+        )))
     }
 
     /// Where `deploy rollback` goes if there is no candidate: the last release with other versions or schedules that no rollback has left.
@@ -208,10 +213,9 @@ impl Releases {
                 .modules(sets)?
                 .into_iter()
                 .map(|(name, module)| (name, module.version()));
-            Some((
-                Vec::from_iter(versions),
-                sets.get(&release.set)?.schedules.clone(),
-            ))
+            let schedules = sets.get(&release.set)?.schedules.clone();
+
+            Some((Vec::from_iter(versions), schedules))
         })
     }
 
@@ -220,16 +224,25 @@ impl Releases {
         self.last_other(|release| Some(release.place(name).module(name, sets)?.version()))
     }
 
-    /// Of releases that serve the same, only the last one counts: leaving it leaves them all.
-    fn last_other<T: PartialEq>(&self, serves: impl Fn(&Release) -> Option<T>) -> Option<&Release> {
+    /// The latest release whose `served_by` differs from the current one's, and that was not rolled
+    /// back. Of releases that serve the same, only the last counts: rolling it back excludes them all.
+    fn last_other<T: PartialEq>(
+        &self,
+        served_by: impl Fn(&Release) -> Option<T>,
+    ) -> Option<&Release> {
         let (current, earlier) = self.list.split_last()?;
-        let mut seen = vec![None, serves(current)];
-        earlier.iter().rev().find(|release| {
-            let served = serves(release);
-            let is_new = !seen.contains(&served);
+        // `None` skips the releases whose set or module is missing.
+        let mut seen = vec![None, served_by(current)];
+
+        for release in earlier.iter().rev() {
+            let served = served_by(release);
+            if !seen.contains(&served) && !release.left {
+                return Some(release);
+            }
             seen.push(served);
-            is_new && !release.left
-        })
+        }
+
+        None
     }
 
     /// The files of all releases and of the pending one, each once.
@@ -240,24 +253,26 @@ impl Releases {
     /// Drops the oldest releases until `fits`, but neither the current one nor the one that a rollback goes to. Returns
     /// whether the rest fits.
     pub fn drop_until(&mut self, sets: &Sets, fits: impl Fn(&Self) -> bool) -> bool {
-        let stay =
+        let protected =
             [self.current(), self.rollback_target(sets)].map(|it| it.map(|release| release.number));
+
         while !fits(self) {
-            let Some(at) = self
+            let Some(oldest) = self
                 .list
                 .iter()
-                .position(|release| !stay.contains(&Some(release.number)))
+                .position(|release| !protected.contains(&Some(release.number)))
             else {
                 return false;
             };
-            self.list.remove(at);
+            self.list.remove(oldest);
         }
+
         true
     }
 }
 
 impl Canaries {
-    /// As [`Releases::plan`], with what was decided about candidates.
+    /// Like [`Releases::plan`], but also checks the decisions of canaries.
     ///
     /// # Errors
     /// Also when it deploys a candidate again that the current release has, and that was aborted.
@@ -269,28 +284,27 @@ impl Canaries {
         sets: &Sets,
     ) -> Result<Release, Refused> {
         let next = self.releases.plan(change, id, by, sets)?;
-        let uploaded = change
-            .upload()
-            .map(|(index, _)| FileHash::of(index.as_bytes()));
-        for (
-            name,
-            Candidate {
-                place,
-                kinds,
-                versions,
-            },
-        ) in &next.candidates
-        {
-            let is_again = Some(&place.set) == uploaded.as_ref()
-                && self.releases.has_candidate(kinds, versions);
-            if is_again && self.of(kinds, versions).is_some_and(Canary::is_given_up) {
+        let uploaded = change.uploaded_set();
+
+        for (name, candidate) in &next.candidates {
+            let is_redeployed = Some(&candidate.place.set) == uploaded.as_ref()
+                && self
+                    .releases
+                    .has_candidate(&candidate.kinds, &candidate.versions);
+            if is_redeployed && self.is_candidate_aborted(candidate) {
                 return Err(Refused::Conflict(format!(
                     "this candidate of {name} was aborted, and gets no jobs: change it, or leave it out. To try it anew, \
                      first end it with `hourhand deploy abort`"
                 )));
             }
         }
+
         Ok(next)
+    }
+
+    fn is_candidate_aborted(&self, candidate: &Candidate) -> bool {
+        self.of(&candidate.kinds, &candidate.versions)
+            .is_some_and(Canary::is_given_up)
     }
 
     /// Makes the pending release the current one, with a number above `above`, and frees the slot. If it is the same as the
@@ -303,84 +317,102 @@ impl Canaries {
             return Ok(());
         };
         let next = pending.release;
+
         if let Some(current) = self.releases.list.last_mut() {
+            let has_base_changed = pending.base != Some(current.id);
             // A deploy takes nothing but the pins from the release before it.
-            if pending.base != Some(current.id)
-                && (next.what != What::Deploy || next.pins != current.pins)
-            {
+            let depends_on_base = next.what != What::Deploy || next.pins != current.pins;
+            if has_base_changed && depends_on_base {
                 return Err(Refused::Conflict(format!(
                     "release {} ({}) came meanwhile: run the command again",
                     current.number, current.what
                 )));
             }
+
             if current.definition() == next.definition() {
-                (current.id, self.releases.pending) = (next.id, None);
+                current.id = next.id;
+                self.releases.pending = None;
                 return Ok(());
             }
             current.left = next.what.is_rollback();
         }
+
         if matches!(next.what, What::Promotion(_)) {
             self.promote_canaries(now_ms, &next.by)?;
         }
         if let What::Rollback(target) = next.what {
-            self.releases
-                .list
-                .iter_mut()
-                .for_each(|release| release.left |= release.number > target);
+            for release in &mut self.releases.list {
+                release.left |= release.number > target;
+            }
         }
+
         let before = self.releases.clone();
         self.releases.pending = None;
         self.releases.push(next.clone(), now_ms, above);
-        for Candidate {
-            kinds, versions, ..
-        } in before
-            .current()
-            .iter()
-            .flat_map(|it| it.candidates.values())
-        {
-            let is_gone = !self.releases.has_candidate(kinds, versions);
-            if let Some(canary) = self
-                .of_mut(kinds, versions)
-                .filter(|it| is_gone && it.is_undecided())
-            {
-                canary.end(now_ms);
-            }
+
+        if let Some(previous) = before.current() {
+            self.end_canaries_of_removed_candidates(previous, now_ms);
         }
-        // A new candidate begins anew, whatever was decided about that version before.
-        for Candidate {
-            kinds, versions, ..
-        } in next.candidates.values()
-        {
-            if !before.has_candidate(kinds, versions) && self.has_seen(kinds, versions) {
-                self.forget(kinds, versions);
-            }
-        }
+        self.reset_canaries_of_new_candidates(&before, &next);
+
         self.releases
             .drop_until(sets, |releases| releases.list.len() <= RELEASES_KEPT);
         Ok(())
     }
 
-    /// Part of the switch, because runners may abort a candidate until then.
+    fn end_canaries_of_removed_candidates(&mut self, previous: &Release, now_ms: u64) {
+        for candidate in previous.candidates.values() {
+            let Candidate {
+                kinds, versions, ..
+            } = candidate;
+            let is_removed = !self.releases.has_candidate(kinds, versions);
+
+            if let Some(canary) = self.of_mut(kinds, versions)
+                && is_removed
+                && canary.is_undecided()
+            {
+                canary.end(now_ms);
+            }
+        }
+    }
+
+    /// A new candidate starts over, whatever was decided about that version before.
+    fn reset_canaries_of_new_candidates(&mut self, before: &Releases, next: &Release) {
+        for candidate in next.candidates.values() {
+            let Candidate {
+                kinds, versions, ..
+            } = candidate;
+
+            if !before.has_candidate(kinds, versions) && self.has_seen(kinds, versions) {
+                self.forget(kinds, versions);
+            }
+        }
+    }
+
+    /// Marks the canaries of all candidates as promoted. This is part of the switch, because runners
+    /// may abort a candidate until then.
     fn promote_canaries(&mut self, now_ms: u64, by: &str) -> Result<(), Refused> {
         let candidates = self
             .releases
             .current()
             .map(|it| it.candidates.clone())
             .unwrap_or_default();
-        for (
-            name,
-            Candidate {
-                kinds, versions, ..
-            },
-        ) in &candidates
-        {
-            if self.of(kinds, versions).is_some_and(Canary::is_given_up) {
+
+        for (name, candidate) in &candidates {
+            if self.is_candidate_aborted(candidate) {
                 return Err(Refused::Conflict(format!(
                     "the canary of {name} was aborted: deploy a fix with --canary, or run `hourhand deploy abort`"
                 )));
             }
-            self.decide(kinds, versions, State::Promoted, now_ms, by);
+            self.decide(
+                &candidate.kinds,
+                &candidate.versions,
+                State::Promoted,
+                now_ms,
+                by,
+            );
         }
+
         Ok(())
     }
 }
@@ -392,26 +424,34 @@ fn back_to(target: &Release, current: &Release) -> Release {
         pins: current.pins.clone(),
         ..target.clone()
     };
-    next.promoted.extend(
-        target
-            .pins
-            .clone()
-            .into_iter()
-            .filter(|(name, _)| !current.pins.contains_key(name)),
-    );
+
+    for (name, location) in &target.pins {
+        if !current.pins.contains_key(name) {
+            next.promoted.insert(name.clone(), location.clone());
+        }
+    }
+
     next.signatures.extend(current.signatures.clone());
     next
 }
 
 /// A signed deploy is what makes a key usable in `deploy_keys`, so that key must cover the pins too.
 fn check_pins_signed(next: &Release, change: &Change) -> Result<(), Refused> {
-    let other = next
+    let is_signed = change
+        .upload()
+        .is_some_and(|(_, signature)| signature.is_some());
+    if !is_signed {
+        return Ok(());
+    }
+
+    let unsigned_pin = next
         .pins
         .iter()
-        .find(|(_, place)| !place.sets().all(|set| next.is_signed_alike(set)));
-    let (Some((name, _)), Some((_, Some(_)))) = (other, change.upload()) else {
+        .find(|(_, location)| !location.sets().all(|set| next.is_signed_alike(set)));
+    let Some((name, _)) = unsigned_pin else {
         return Ok(());
     };
+
     Err(Refused::Conflict(format!(
         "{name} is pinned to a version that this key has not signed, so runners with only this key would not serve it: \
          put the version that is to serve into the directory, deploy that as before, run `hourhand handler unpin {name} \
@@ -421,22 +461,24 @@ fn check_pins_signed(next: &Release, change: &Change) -> Result<(), Refused> {
 
 /// Refuses a release that needs a set which the store has lost.
 fn check_stored(next: Release, sets: &Sets) -> Result<Release, Refused> {
-    if let Some((name, _)) = next
+    let lost_pin = next
         .pins
         .iter()
-        .find(|(name, place)| place.module(name, sets).is_none())
-    {
+        .find(|(name, location)| location.module(name, sets).is_none());
+    if let Some((name, _)) = lost_pin {
         return Err(Refused::Conflict(format!(
             "the store has lost the version that {name} is pinned to: deploy the directory that had it, or run \
              `hourhand handler unpin {name} --handlers-from store`"
         )));
     }
-    let missing = next
-        .sets()
-        .into_iter()
-        .find(|set| !sets.contains_key(set))
-        .map(lost);
-    missing.map_or(Ok(next), Err)
+
+    for set in next.sets() {
+        if !sets.contains_key(set) {
+            return Err(lost(set));
+        }
+    }
+
+    Ok(next)
 }
 
 fn no_canary(current: &Release) -> Refused {
@@ -447,10 +489,14 @@ fn no_canary(current: &Release) -> Refused {
     ))
 }
 
+/// Describes the missing rollback target for an error message, with the pinned modules.
 fn other_versions(current: &Release) -> String {
-    match Vec::from_iter(current.pins.keys().map(String::as_str)).join(", ") {
-        pinned if pinned.is_empty() => "other versions".to_owned(),
-        pinned => format!("other versions of unpinned modules (held by a pin: {pinned})"),
+    let pinned = Vec::from_iter(current.pins.keys().map(String::as_str)).join(", ");
+
+    if pinned.is_empty() {
+        "other versions".to_owned()
+    } else {
+        format!("other versions of unpinned modules (held by a pin: {pinned})")
     }
 }
 
@@ -467,57 +513,70 @@ fn lost(set: &FileHash) -> Refused {
     ))
 }
 
+/// Pins the module `name` in `next` to its version in the release `from`, and ends its candidate.
 fn pin(next: &mut Release, name: &str, from: &Release, sets: &Sets) -> Result<(), Refused> {
-    let place = from.place(name);
-    if place.module(name, sets).is_none() {
+    let location = from.place(name);
+    if location.module(name, sets).is_none() {
         return Err(Refused::NotFound(format!(
             "release {} has no module {name}",
             from.number
         )));
     }
+
     for (set, signature) in &from.signatures {
         next.signatures
             .entry(set.clone())
             .or_insert_with(|| signature.clone());
     }
-    next.pins.insert(name.to_owned(), place);
+
+    next.pins.insert(name.to_owned(), location);
     next.candidates.remove(name);
     Ok(())
 }
 
-/// Modules of the set that are the same as those that serve lose their candidates. Other modules keep theirs.
+/// Makes each module of the set a candidate if it differs from the serving version. If it is the
+/// same, the module loses its candidate. Modules outside the set keep theirs.
 fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(), Refused> {
     let serving = next.modules(sets).ok_or_else(|| lost(&next.set))?;
-    let had = next.candidates.len();
-    let mut differs = false;
-    for (name, own) in &sets.get(set).ok_or_else(|| lost(set))?.modules {
+    let uploaded = sets.get(set).ok_or_else(|| lost(set))?;
+    let count_before = next.candidates.len();
+    let mut has_added = false;
+
+    for (name, module) in &uploaded.modules {
         let stable: &Module = serving.get(name).ok_or_else(|| {
             Refused::NotFound(format!(
                 "{name} has no stable version to compare with: deploy it without --canary"
             ))
         })?;
+
         // The manifest of a webhook is its module.
-        let shares =
-            own.manifest.is_none() && stable.manifest.is_some() && stable.format != Format::Webhook;
+        let shares_manifest = module.manifest.is_none()
+            && stable.manifest.is_some()
+            && stable.format != Format::Webhook;
         let Place {
             set: stable_set,
             manifest_set,
         } = next.place(name);
         let place = Place {
             set: set.clone(),
-            manifest_set: shares.then(|| manifest_set.unwrap_or(stable_set)),
+            manifest_set: shares_manifest.then(|| manifest_set.unwrap_or(stable_set)),
         };
         let candidate = place.module(name, sets).ok_or_else(|| lost(set))?;
-        let Some(versions) = Versions::of(&stable.version(), &candidate.version(), true) else {
+        let has_own_manifest = true;
+        let Some(versions) =
+            Versions::of(&stable.version(), &candidate.version(), has_own_manifest)
+        else {
             next.candidates.remove(name);
             continue;
         };
+
         if next.pins.contains_key(name) {
             return Err(Refused::Conflict(format!(
                 "{name} is pinned, so a candidate would never serve: unpin it, or leave it out of the directory"
             )));
         }
-        differs = true;
+
+        has_added = true;
         next.candidates.insert(
             name.clone(),
             Candidate {
@@ -527,7 +586,9 @@ fn add_candidates(next: &mut Release, set: &FileHash, sets: &Sets) -> Result<(),
             },
         );
     }
-    if differs || next.candidates.len() < had {
+
+    let has_removed = next.candidates.len() < count_before;
+    if has_added || has_removed {
         return Ok(());
     }
     Err(Refused::Conflict(

@@ -41,13 +41,15 @@ impl Changes {
     pub fn between(current: Option<&Release>, next: &Release, sets: &Sets) -> Self {
         let modules =
             |release: Option<&Release>| release.and_then(|it| it.modules(sets)).unwrap_or_default();
-        let (before, after) = (modules(current), modules(Some(next)));
+        let before = modules(current);
+        let after = modules(Some(next));
         let deployed = modules(Some(&Release {
             pins: BTreeMap::new(),
             ..next.clone()
         }));
+
         let schedules = |release: &Release| sets.get(&release.set)?.schedules.as_ref();
-        let names = |release: Option<&Release>| {
+        let schedule_names = |release: Option<&Release>| {
             let set = release.and_then(|release| sets.get(&release.set));
             Vec::from_iter(
                 set.iter()
@@ -55,12 +57,15 @@ impl Changes {
                     .map(ToString::to_string),
             )
         };
-        let (old_names, new_names) = (names(current), names(Some(next)));
-        let candidate = |release: Option<&Release>, name: &str| {
-            let place: &Place = &release?.candidates.get(name)?.place;
-            Some(place.module(name, sets)?.version())
+        let old_schedules = schedule_names(current);
+        let new_schedules = schedule_names(Some(next));
+
+        let candidate_version = |release: Option<&Release>, name: &str| {
+            let location: &Place = &release?.candidates.get(name)?.place;
+            Some(location.module(name, sets)?.version())
         };
-        let had_candidates = current.iter().flat_map(|current| current.candidates.keys());
+        let old_candidates = current.iter().flat_map(|current| current.candidates.keys());
+
         Self {
             added: those(after.keys(), |name| !before.contains_key(name)),
             changed: those(after.keys(), |name| {
@@ -73,19 +78,19 @@ impl Changes {
                 deployed.get(name) != after.get(name)
             }),
             candidates: those(next.candidates.keys(), |name| {
-                candidate(current, name) != candidate(Some(next), name)
+                candidate_version(current, name) != candidate_version(Some(next), name)
             }),
-            candidates_ended: those(had_candidates, |name| !next.candidates.contains_key(name)),
+            candidates_ended: those(old_candidates, |name| !next.candidates.contains_key(name)),
             manifests_removed: those(after.keys(), |name| {
                 after[name].manifest.is_none()
                     && before.get(name).is_some_and(|old| old.manifest.is_some())
             }),
             schedules: current.and_then(schedules) != schedules(next),
-            schedules_added: those(new_names.iter(), |name| {
-                old_names.iter().all(|old| old != name)
+            schedules_added: those(new_schedules.iter(), |name| {
+                old_schedules.iter().all(|old| old != name)
             }),
-            schedules_removed: those(old_names.iter(), |name| {
-                new_names.iter().all(|new| new != name)
+            schedules_removed: those(old_schedules.iter(), |name| {
+                new_schedules.iter().all(|new| new != name)
             }),
             unchanged: current.is_some_and(|current| current.definition() == next.definition()),
         }
@@ -93,7 +98,7 @@ impl Changes {
 
     /// A line for each sort of change.
     pub fn lines(&self) -> Vec<String> {
-        let sorts = [
+        let categories = [
             ("added", &self.added),
             ("changed", &self.changed),
             ("REMOVED", &self.removed),
@@ -104,16 +109,20 @@ impl Changes {
             ("schedules added", &self.schedules_added),
             ("schedules REMOVED", &self.schedules_removed),
         ];
-        let line = |(sort, names): &(&str, &Vec<String>)| {
-            (!names.is_empty()).then(|| format!("{sort}: {}", names.join(", ")))
-        };
-        let mut lines = Vec::from_iter(self.unchanged.then(|| "nothing has changed".to_owned()));
-        lines.extend(
-            sorts
-                .iter()
-                .filter_map(line)
-                .chain(self.schedules.then(|| "schedules.toml changed".to_owned())),
-        );
+
+        let mut lines = Vec::new();
+        if self.unchanged {
+            lines.push("nothing has changed".to_owned());
+        }
+        for (label, names) in categories {
+            if !names.is_empty() {
+                lines.push(format!("{label}: {}", names.join(", ")));
+            }
+        }
+        if self.schedules {
+            lines.push("schedules.toml changed".to_owned());
+        }
+
         lines
     }
 
@@ -128,6 +137,9 @@ impl Changes {
     }
 }
 
-fn those<'a>(names: impl Iterator<Item = &'a String>, is: impl Fn(&str) -> bool) -> Vec<String> {
-    names.filter(|name| is(name)).cloned().collect()
+fn those<'a>(
+    names: impl Iterator<Item = &'a String>,
+    predicate: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    names.filter(|name| predicate(name)).cloned().collect()
 }

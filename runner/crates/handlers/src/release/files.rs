@@ -20,9 +20,8 @@ use crate::MODULE_BYTES_MAX;
 
 /// The pieces of one read, and of one [`put`].
 const STEP_PIECES: usize = 4;
-/// The most bytes of one [`put`].
+/// The maximum size of one [`put`], in bytes.
 pub const PUT_BYTES_MAX: usize = STEP_PIECES * PIECE_BYTES;
-/// Small calls that are made at once.
 const CALLS_AT_ONCE: usize = 16;
 
 /// An entry of the catalog.
@@ -52,7 +51,7 @@ fn listed(value: &[u8]) -> Listed {
     })
 }
 
-/// Runs small calls of the store, some at once.
+/// Runs small calls of the store with limited concurrency. Stops at the first error.
 async fn all<T>(
     calls: Vec<impl Future<Output = Result<T, StoreError>>>,
 ) -> Result<Vec<T>, StoreError> {
@@ -72,10 +71,8 @@ pub async fn catalog(store: &dyn HandlerState) -> Result<BTreeMap<FileHash, List
 
 /// The bytes that the pieces of all files take, with their keys.
 pub async fn bytes_used(store: &dyn HandlerState) -> Result<u64, StoreError> {
-    Ok(store
-        .read_state(&Bucket::ReleasePieces.name(), &[])
-        .await?
-        .bytes)
+    let bucket = store.read_state(&Bucket::ReleasePieces.name(), &[]).await?;
+    Ok(bucket.bytes)
 }
 
 /// Enters files into the catalog, as whole or as open for [`put`].
@@ -86,13 +83,14 @@ pub async fn list(
 ) -> Result<(), StoreError> {
     let mut calls = Vec::new();
     for file in files {
-        let value = serde_json::to_vec(&Listed {
+        let entry = Listed {
             bytes: file.bytes,
             is_whole,
-        })
-        .unwrap_or_default();
+        };
+        let value = serde_json::to_vec(&entry).unwrap_or_default();
         calls.push(async move { own::write(store, ReleaseFile(file.hash.as_str()), &value).await });
     }
+
     all(calls).await.map(drop)
 }
 
@@ -113,13 +111,16 @@ pub async fn put(
             "expected a file that the deploy lacks, got {hash}"
         )));
     };
-    let expected = bytes.saturating_sub(offset).min(PUT_BYTES_MAX as u64);
-    if !offset.is_multiple_of(PUT_BYTES_MAX as u64) || part.len() as u64 != expected {
+
+    let is_aligned = offset.is_multiple_of(PUT_BYTES_MAX as u64);
+    let expected_len = bytes.saturating_sub(offset).min(PUT_BYTES_MAX as u64);
+    if !is_aligned || part.len() as u64 != expected_len {
         return Err(StoreError::Invalid(format!(
             "expected {PUT_BYTES_MAX} bytes at a multiple of that, or the end of the file of {bytes} bytes, got {} at {offset}",
             part.len()
         )));
     }
+
     if is_whole || part.is_empty() {
         Ok(())
     } else {
@@ -133,13 +134,14 @@ async fn write_part(
     offset: usize,
     part: &[u8],
 ) -> Result<(), StoreError> {
-    let (first, mut calls) = (offset / PIECE_BYTES, Vec::new());
-    for (key, piece) in keys(hash, first..first + STEP_PIECES)
-        .into_iter()
-        .zip(part.chunks(PIECE_BYTES))
-    {
+    let first_piece = offset / PIECE_BYTES;
+    let part_keys = keys(hash, first_piece..first_piece + STEP_PIECES);
+
+    let mut calls = Vec::new();
+    for (key, piece) in part_keys.into_iter().zip(part.chunks(PIECE_BYTES)) {
         calls.push(own::write(store, key, piece));
     }
+
     all(calls).await.map(drop)
 }
 
@@ -153,9 +155,10 @@ pub async fn write(
         hash: hash.clone(),
         bytes: bytes.len() as u64,
     };
+
     list(store, &[&file], false).await?;
-    for (step, part) in bytes.chunks(PUT_BYTES_MAX).enumerate() {
-        write_part(store, hash, step * PUT_BYTES_MAX, part).await?;
+    for (index, part) in bytes.chunks(PUT_BYTES_MAX).enumerate() {
+        write_part(store, hash, index * PUT_BYTES_MAX, part).await?;
     }
     list(store, &[&file], true).await
 }
@@ -166,15 +169,18 @@ pub async fn read(store: &dyn HandlerState, file: &File) -> Result<Option<Bytes>
     Ok(bytes.filter(|bytes| bytes.len() as u64 == file.bytes))
 }
 
-/// Reads up to `pieces` pieces, and checks their hash. Hashing each step as it comes keeps the thread free for other tasks.
+/// Reads up to `pieces` pieces, and checks their hash. Hashing each part as it arrives keeps the
+/// thread free for other tasks.
 async fn read_pieces(
     store: &dyn HandlerState,
     hash: &FileHash,
     pieces: usize,
 ) -> Result<Option<Bytes>, StoreError> {
-    let (mut bytes, mut digest) = (Vec::new(), Sha256::new());
-    for step in keys(hash, 0..pieces).chunks(STEP_PIECES) {
-        let found = own::read(store, step).await?;
+    let mut bytes = Vec::new();
+    let mut digest = Sha256::new();
+
+    for part_keys in keys(hash, 0..pieces).chunks(STEP_PIECES) {
+        let found = own::read(store, part_keys).await?;
         for piece in found.iter().map_while(Option::as_ref) {
             digest.update(piece);
             bytes.extend_from_slice(piece);
@@ -183,8 +189,9 @@ async fn read_pieces(
             break;
         }
     }
-    let found = hex::encode(digest.finalize());
-    Ok((found == hash.as_str()).then(|| bytes.into()))
+
+    let actual_hash = hex::encode(digest.finalize());
+    Ok((actual_hash == hash.as_str()).then(|| bytes.into()))
 }
 
 /// Reads the index of a set; `None` if it is missing or damaged.
@@ -198,23 +205,24 @@ pub async fn read_index(
 /// Reads the indexes of all sets of these releases. Those that are missing or damaged are left out.
 ///
 /// # Errors
-/// [`StoreError::Refused`] for an index that this version can't read: nobody could tell which files it needs.
+/// [`StoreError::Refused`] for an index that this version can't read, because the files that it
+/// needs are then unknown.
 pub async fn read_sets(
     store: &dyn HandlerState,
     releases: &[&Release],
 ) -> Result<Sets, StoreError> {
-    let (mut ids, mut sets) = (
-        Vec::from_iter(releases.iter().flat_map(|it| it.sets())),
-        Sets::new(),
-    );
+    let mut ids = Vec::from_iter(releases.iter().flat_map(|release| release.sets()));
     ids.sort();
     ids.dedup();
+
+    let mut sets = Sets::new();
     for id in ids {
         if let Some(index) = read_index(store, id).await? {
             let refused = |error| StoreError::Refused(format!("set {}: {error}", id.short()));
             sets.insert(id.clone(), Set::parse(&index).map_err(refused)?);
         }
     }
+
     Ok(sets)
 }
 
@@ -224,12 +232,14 @@ pub async fn remove(store: &dyn HandlerState, file: &File) -> Result<(), StoreEr
     match list(store, &[file], false).await {
         // A full store still deletes.
         Err(StoreError::Full(_)) => {}
-        listed => listed?,
+        result => result?,
     }
+
     let mut calls = Vec::new();
     for key in keys(&file.hash, 0..pieces_of(file.bytes)) {
         calls.push(own::delete(store, key));
     }
     all(calls).await?;
+
     own::delete(store, ReleaseFile(file.hash.as_str())).await
 }

@@ -1,6 +1,6 @@
 //! Loads the files of a release, so that all its modules begin to serve at the same moment.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use crate::manifest::Operator;
 use crate::publish::{Choice, Chosen, agree};
 use crate::schedules_file::{self, FileSchedules};
 use crate::snapshot::one_line;
-use crate::versions::candidate::{candidate_stem, served_stem, stable_stem};
+use crate::versions::candidate::{candidate_stem, is_candidate, served_stem};
 use crate::versions::version::{LoadedVersion, ParsedManifest};
-use crate::which_serves::{Candidate, Candidates, Source, decide};
+use crate::which_serves::{Candidate, Candidates, Decision, Source, decide};
 use crate::{Handler, HandlerStatus, sha256_of};
 
 /// A module with its manifest.
@@ -62,7 +62,7 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// What doesn't load among the wanted modules and the schedules, each as `FILE: reason`.
+    /// The load errors of the wanted modules and the schedules, each as `FILE: reason`.
     pub fn problems(&self) -> &[String] {
         &self.problems
     }
@@ -73,13 +73,13 @@ impl Prepared {
     }
 
     /// Lists a module as broken whose files could not be read.
-    pub fn add_broken(&mut self, name: &str, why: &str) {
+    pub fn add_broken(&mut self, name: &str, reason: &str) {
         let since_ms = self.schedules.changed_ms;
         self.choice.broken.push(HandlerStatus::broken(
             name.into(),
             served_stem(name),
             None,
-            why,
+            reason,
             since_ms,
         ));
     }
@@ -88,10 +88,10 @@ impl Prepared {
     #[must_use]
     pub fn released_at(mut self, at_ms: u64) -> Self {
         Arc::make_mut(&mut self.schedules).changed_ms = at_ms;
-        self.choice
-            .broken
-            .iter_mut()
-            .for_each(|file| file.since_ms = at_ms);
+        for file in &mut self.choice.broken {
+            file.since_ms = at_ms;
+        }
+
         self
     }
 }
@@ -116,94 +116,109 @@ impl ModuleFiles {
     }
 
     /// `FILE: reason`. The reason of a webhook begins with its file already.
-    fn problem(&self, why: &str) -> String {
-        let (file, why) = (format!("{}:", self.file()), one_line(why));
-        if why.starts_with(&file) {
-            why
+    fn problem(&self, reason: &str) -> String {
+        let prefix = format!("{}:", self.file());
+        let reason = one_line(reason);
+
+        if reason.starts_with(&prefix) {
+            reason
         } else {
-            format!("{file} {why}")
+            format!("{prefix} {reason}")
         }
     }
 
     fn parsed(&self) -> Result<Option<ParsedManifest>, String> {
-        let parsed = self
-            .manifest
-            .clone()
-            .map(|text| manifest_file::parsed(&format!("{}.toml", self.name), text));
-        parsed
-            .transpose()
+        let Some(text) = &self.manifest else {
+            return Ok(None);
+        };
+
+        manifest_file::parsed(&format!("{}.toml", self.name), text.clone())
+            .map(Some)
             .map_err(|problems| one_line(&problems.to_string()))
     }
 
-    /// Loads it as the file `path`, unless its module is among those that are `loaded`.
+    /// Checks and loads this version. Reuses its module if that is among the `loaded` ones.
     fn load(&self, loaded: &[Arc<Module>], sandbox: &Sandbox) -> Result<LoadedVersion, LoadError> {
         self.kinds().map_err(LoadError::Refused)?;
+
         let sha256 = sha256_of(&self.bytes);
-        let is_it = |module: &&Arc<Module>| module.sha256() == sha256 && module.name() == self.name;
-        let module = match loaded.iter().find(is_it) {
+        let reusable = loaded
+            .iter()
+            .find(|module| module.sha256() == sha256 && module.name() == self.name);
+        let module = match reusable {
             Some(module) => Arc::clone(module),
-            None => {
-                let load =
-                    AssertUnwindSafe(|| sandbox.load_as(self.format, &self.name, &self.bytes));
-                Arc::new(
-                    catch_unwind(load)
-                        .map_err(|_| LoadError::Refused("loading it panicked".to_owned()))??,
-                )
-            }
+            None => Arc::new(self.load_catching_panics(sandbox)?),
         };
-        Ok(LoadedVersion::new(
-            module,
-            self.parsed().map_err(LoadError::Refused)?.map(Arc::new),
-            clock::wall_ms(),
-        ))
+
+        let manifest = self.parsed().map_err(LoadError::Refused)?.map(Arc::new);
+        Ok(LoadedVersion::new(module, manifest, clock::wall_ms()))
+    }
+
+    fn load_catching_panics(&self, sandbox: &Sandbox) -> Result<Module, LoadError> {
+        let load = AssertUnwindSafe(|| sandbox.load_as(self.format, &self.name, &self.bytes));
+        catch_unwind(load).map_err(|_| LoadError::Refused("loading it panicked".to_owned()))?
     }
 }
 
 /// The problems that show without a compiler and without a runner's settings, each as `FILE: reason`.
 pub fn check(contents: &Contents) -> Vec<String> {
     let mut problems = schedules(contents).problems();
-    let mut served: Vec<(Name, &ModuleFiles)> = Vec::new();
+
+    // The first module with each kind.
+    let mut modules_by_kind: BTreeMap<Name, &ModuleFiles> = BTreeMap::new();
     for module in &contents.modules {
-        let kinds = module.kinds().unwrap_or_else(|why| {
-            problems.push(module.problem(&why));
-            Vec::new()
-        });
-        for kind in kinds {
-            if let Some((_, other)) = served.iter().find(|(known, _)| *known == kind) {
-                let (file, other) = (module.file(), other.file());
-                problems.push(format!(
-                    "{file}: {other} has the kind {kind} too: take it out of one of them"
-                ));
+        let kinds = match module.kinds() {
+            Ok(kinds) => kinds,
+            Err(reason) => {
+                problems.push(module.problem(&reason));
+                continue;
             }
-            served.push((kind, module));
+        };
+
+        for kind in kinds {
+            if let Some(other) = modules_by_kind.get(&kind) {
+                problems.push(format!(
+                    "{}: {} has the kind {kind} too: take it out of one of them",
+                    module.file(),
+                    other.file()
+                ));
+            } else {
+                modules_by_kind.insert(kind, module);
+            }
         }
     }
+
     for candidate in &contents.candidates {
-        let server = |kind: &Name| {
-            served
-                .iter()
-                .find(|(known, _)| known == kind)
-                .map(|(_, module)| *module)
-        };
-        let why = candidate.kinds().map_or_else(Some, |kinds| {
-            let mut servers = kinds
-                .iter()
-                .filter_map(|kind| Some((kind, server(kind)?)))
-                .peekable();
-            if servers.peek().is_none() {
-                return Some(
-                    "it has no kind of a stable version: deploy it without --canary".to_owned(),
-                );
-            }
-            let (kind, other) = servers.find(|(_, module)| module.name != candidate.name)?;
-            Some(format!(
+        if let Err(reason) = check_candidate(candidate, &modules_by_kind) {
+            problems.push(candidate.problem(&reason));
+        }
+    }
+
+    problems
+}
+
+/// Checks that a candidate shares a kind with its stable version, and none with another module.
+fn check_candidate(
+    candidate: &ModuleFiles,
+    modules_by_kind: &BTreeMap<Name, &ModuleFiles>,
+) -> Result<(), String> {
+    let kinds = candidate.kinds()?;
+    if !kinds.iter().any(|kind| modules_by_kind.contains_key(kind)) {
+        return Err("it has no kind of a stable version: deploy it without --canary".to_owned());
+    }
+
+    for kind in &kinds {
+        if let Some(other) = modules_by_kind.get(kind)
+            && other.name != candidate.name
+        {
+            return Err(format!(
                 "{} has the kind {kind} too: take it out of one of them",
                 other.file()
-            ))
-        });
-        problems.extend(why.map(|why| candidate.problem(&why)));
+            ));
+        }
     }
-    problems
+
+    Ok(())
 }
 
 fn schedules(contents: &Contents) -> FileSchedules {
@@ -214,95 +229,94 @@ fn schedules(contents: &Contents) -> FileSchedules {
     }
 }
 
-/// Loads all modules. A problem counts if its module has a `wanted` kind, or is new and would load on no runner. Blocking.
+/// Loads all modules. A problem counts if its module has a wanted kind, or is new and would load on
+/// no runner. Blocking.
 pub(crate) fn prepare(
     contents: &Contents,
-    wanted: &dyn Fn(&Name) -> bool,
+    is_wanted: &dyn Fn(&Name) -> bool,
     loaded: &[Arc<Module>],
-    (sandbox, operator): (&Sandbox, &Operator),
+    sandbox: &Sandbox,
+    operator: &Operator,
 ) -> Prepared {
     let schedules = schedules(contents);
-    let mut problems = schedules.problems();
-    let (mut chosen, mut broken, mut lacking, mut new) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let strict = Operator {
         allows_early_reads: false,
         ..operator.clone()
     };
+
+    let mut problems = schedules.problems();
+    let mut chosen = Vec::new();
+    let mut broken = Vec::new();
+    let mut failed_modules = Vec::new();
+    let mut new_handlers = Vec::new();
+
     let stable = contents
         .modules
         .iter()
         .map(|module| (module.name.clone(), module));
-    for (stem, module) in stable.chain(
-        contents
-            .candidates
-            .iter()
-            .map(|it| (candidate_stem(&it.name), it)),
-    ) {
+    let candidates = contents
+        .candidates
+        .iter()
+        .map(|module| (candidate_stem(&module.name), module));
+    for (stem, module) in stable.chain(candidates) {
         let path = PathBuf::from(module.format.file_name(&stem));
-        let version = module.load(loaded, sandbox);
-        let loads_nowhere = !matches!(
-            version,
+        let operator = if module.is_new { &strict } else { operator };
+
+        let load_result = module.load(loaded, sandbox);
+        let fails_on_every_runner = !matches!(
+            load_result,
             Ok(_) | Err(LoadError::TooLarge(_) | LoadError::NotNow(_))
         );
-        let version = version
-            .map_err(|error| error.to_string())
-            .and_then(|mut version| {
-                version.has_own_manifest = stable_stem(&stem).is_some();
-                agree(
-                    &path,
-                    &mut version,
-                    sandbox,
-                    if module.is_new { &strict } else { operator },
-                )
-                .map(|()| version)
-            });
-        match version {
-            Ok(version) => {
-                new.extend(version.handlers.iter().filter(|_| module.is_new).cloned());
-                chosen.push((
-                    stem,
-                    Chosen {
-                        path,
-                        version,
-                        source: Source::Release,
-                        pin: None,
-                    },
-                ));
+        let built = match load_result {
+            Ok(mut version) => {
+                version.has_own_manifest = is_candidate(&stem);
+                agree(&path, &mut version, sandbox, operator).map(|()| version)
             }
-            Err(why) => {
-                let is_wanted = module
-                    .kinds()
-                    .map_or(true, |kinds| kinds.iter().any(wanted));
-                if is_wanted || module.is_new && loads_nowhere {
-                    let of = if stable_stem(&stem).is_some() {
+            Err(error) => Err(error.to_string()),
+        };
+
+        match built {
+            Ok(version) => {
+                if module.is_new {
+                    new_handlers.extend_from_slice(&version.handlers);
+                }
+
+                let serving = Chosen {
+                    path,
+                    version,
+                    source: Source::Release,
+                    pin: None,
+                };
+                chosen.push((stem, serving));
+            }
+            Err(reason) => {
+                let may_have_wanted_kind = match module.kinds() {
+                    Ok(kinds) => kinds.iter().any(is_wanted),
+                    Err(_) => true,
+                };
+                if may_have_wanted_kind || (module.is_new && fails_on_every_runner) {
+                    let prefix = if is_candidate(&stem) {
                         "candidate "
                     } else {
                         ""
                     };
-                    problems.push(format!("{of}{}", module.problem(&why)));
-                    lacking.push(stem.clone());
+                    problems.push(format!("{prefix}{}", module.problem(&reason)));
+                    failed_modules.push(stem.clone());
                 }
+
                 let sha256 = Some(sha256_of(&module.bytes));
                 broken.push(HandlerStatus::broken(
                     path,
                     served_stem(&stem),
                     sha256,
-                    &why,
+                    &reason,
                     contents.changed_ms,
                 ));
             }
         }
     }
-    let versions = chosen.iter().map(|(stem, chosen)| Candidates {
-        directory: Candidate::Usable(if stable_stem(stem).is_some() {
-            &[]
-        } else {
-            chosen.version.kinds()
-        }),
-        ..Candidates::of(stem)
-    });
-    let decision = decide(&versions.collect::<Vec<_>>());
+
+    let decision = assign_kinds(&chosen);
     let reserved = contents
         .kinds
         .iter()
@@ -317,11 +331,31 @@ pub(crate) fn prepare(
         ignored: Vec::new(),
         reserved,
     };
+
     Prepared {
         choice,
         schedules: Arc::new(schedules),
         problems,
-        lacking,
-        new,
+        lacking: failed_modules,
+        new: new_handlers,
     }
+}
+
+/// Decides which of the loaded modules, each given with its file stem, serves each kind.
+fn assign_kinds(modules: &[(String, Chosen)]) -> Decision {
+    let mut available = Vec::new();
+    for (stem, chosen) in modules {
+        // A canary's candidate serves no kind by itself.
+        let kinds = if is_candidate(stem) {
+            &[]
+        } else {
+            chosen.version.kinds()
+        };
+        available.push(Candidates {
+            directory: Candidate::Usable(kinds),
+            ..Candidates::of(stem)
+        });
+    }
+
+    decide(&available)
 }

@@ -9,7 +9,7 @@ use super::set::{File, FileHash, Module, Sets};
 use super::signature::Signature;
 use crate::canary::{Canaries, Promotion, Versions};
 
-/// The most releases that are kept.
+/// The maximum number of releases that are kept.
 pub const RELEASES_KEPT: usize = 10;
 /// How long a command holds the slot without renewing it, in milliseconds.
 pub const SLOT_LEASE_MS: u64 = 10_000;
@@ -19,7 +19,7 @@ pub const SLOT_LEASE_MS: u64 = 10_000;
 pub struct Releases {
     /// Oldest first. The last one is current.
     pub list: Vec<Release>,
-    /// The slot.
+    /// The slot for the one change that may be in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<Pending>,
 }
@@ -54,7 +54,8 @@ pub struct Release {
     /// The signatures of those of its sets that have one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<FileHash, Signature>,
-    /// Whether a rollback has left it or jumped over it. No later rollback goes to it, except by its number.
+    /// Whether it was rolled back, or skipped by a rollback. No later rollback goes to it, except by
+    /// its number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub left: bool,
 }
@@ -105,7 +106,7 @@ impl std::fmt::Display for What {
     }
 }
 
-/// Where a version of a module is.
+/// The sets that hold the files of a module version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     /// The set with the module.
@@ -123,16 +124,18 @@ impl Place {
 
     /// The version of the module `name` that is here; `None` if `sets` lacks it.
     pub fn module(&self, name: &str, sets: &Sets) -> Option<Module> {
-        let of = |set: &FileHash| sets.get(set)?.modules.get(name);
-        let mut module = of(&self.set)?.clone();
+        let module_in = |set: &FileHash| sets.get(set)?.modules.get(name);
+        let mut module = module_in(&self.set)?.clone();
+
         if let Some(set) = &self.manifest_set {
-            let other = of(set)?;
-            module.manifest.clone_from(&other.manifest);
+            let manifest_owner = module_in(set)?;
+            module.manifest.clone_from(&manifest_owner.manifest);
             // A module that declares no kinds gets them from its manifest.
             if module.kinds.iter().all(|kind| kind.as_str() == name) {
-                module.kinds.clone_from(&other.kinds);
+                module.kinds.clone_from(&manifest_owner.kinds);
             }
         }
+
         Some(module)
     }
 }
@@ -140,7 +143,7 @@ impl Place {
 /// A candidate of a release.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Where it is.
+    /// The sets with its files.
     pub place: Place,
     /// The kinds of the stable version. With `versions`, they find its canary.
     pub kinds: Vec<Name>,
@@ -162,7 +165,7 @@ pub struct Pending {
     pub since_ms: u64,
     /// How many of its files are verified, in the order of their hashes.
     pub verified: usize,
-    /// Whether all are, so that runners load them.
+    /// Whether all files are verified, so that runners load them.
     pub loading: bool,
     /// Whether it never switches.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -172,7 +175,8 @@ pub struct Pending {
 impl Pending {
     /// Whether its lease lasts. One that ends far ahead is from before a jump of the store's clock.
     pub fn is_held(&self, now_ms: u64) -> bool {
-        (now_ms + 1..=now_ms + 2 * SLOT_LEASE_MS).contains(&self.until_ms)
+        let plausible_ends_ms = now_ms + 1..=now_ms + 2 * SLOT_LEASE_MS;
+        plausible_ends_ms.contains(&self.until_ms)
     }
 }
 
@@ -201,7 +205,7 @@ impl Release {
     /// The ids of all sets that it uses.
     pub fn sets(&self) -> BTreeSet<&FileHash> {
         self.places()
-            .flat_map(|(_, place)| place.sets())
+            .flat_map(|(_, location)| location.sets())
             .chain([&self.set])
             .collect()
     }
@@ -211,12 +215,15 @@ impl Release {
         self.sets().into_iter().all(|set| self.is_signed_alike(set))
     }
 
-    /// Whether one key has signed both this set and its own.
+    /// Whether one key has signed both `set` and the set of the last full deploy.
     pub(super) fn is_signed_alike(&self, set: &FileHash) -> bool {
-        let both = self.signatures.get(set).zip(self.signatures.get(&self.set));
-        both.is_some_and(|(one, other)| one.signer() == other.signer())
+        match (self.signatures.get(set), self.signatures.get(&self.set)) {
+            (Some(given), Some(deployed)) => given.signer() == deployed.signer(),
+            _ => false,
+        }
     }
 
+    /// The locations of all promoted, pinned and candidate versions, by module.
     fn places(&self) -> impl Iterator<Item = (&String, &Place)> {
         let candidates = self
             .candidates
@@ -225,10 +232,10 @@ impl Release {
         self.promoted.iter().chain(&self.pins).chain(candidates)
     }
 
-    /// Where the version of a module is that serves: a pin comes first, then a promotion, then the set.
+    /// The location of a module's serving version: a pin comes first, then a promotion, then the set.
     pub fn place(&self, name: &str) -> Place {
-        let place = self.pins.get(name).or_else(|| self.promoted.get(name));
-        place.cloned().unwrap_or_else(|| Place {
+        let location = self.pins.get(name).or_else(|| self.promoted.get(name));
+        location.cloned().unwrap_or_else(|| Place {
             set: self.set.clone(),
             manifest_set: None,
         })
@@ -249,23 +256,24 @@ impl Release {
 
     /// All files that the store keeps for it, as far as `sets` has its indexes. The indexes are among them.
     pub fn files(&self, sets: &Sets) -> NamedFiles {
-        let index = |id: &FileHash| {
+        let index_file = |id: &FileHash| {
             let file = File {
                 hash: id.clone(),
                 bytes: sets.get(id)?.index_bytes,
             };
             Some((format!("the index of set {}", id.short()), file))
         };
-        let placed = self
+        let override_files = self
             .places()
-            .filter_map(|(name, place)| Some(place.module(name, sets)?.files(name)));
-        let own = sets.get(&self.set).into_iter().flat_map(|set| set.files());
+            .filter_map(|(name, location)| Some(location.module(name, sets)?.files(name)));
+        let deployed_files = sets.get(&self.set).into_iter().flat_map(|set| set.files());
+
         let all = self
             .sets()
             .into_iter()
-            .filter_map(index)
-            .chain(own)
-            .chain(placed.flatten());
+            .filter_map(index_file)
+            .chain(deployed_files)
+            .chain(override_files.flatten());
         all.map(|(name, file)| (file.hash.clone(), (name, file)))
             .collect()
     }
@@ -283,16 +291,16 @@ impl Release {
 
     /// Makes the chosen candidates the stable versions. Returns their names.
     pub(super) fn promote(&mut self, is_chosen: impl Fn(&Candidate) -> bool) -> Vec<String> {
-        let chosen = Vec::from_iter(
-            self.candidates
-                .extract_if(.., |_, candidate| is_chosen(candidate)),
-        );
-        self.promoted.extend(
-            chosen
-                .iter()
-                .map(|(name, candidate)| (name.clone(), candidate.place.clone())),
-        );
-        chosen.into_iter().map(|(name, _)| name).collect()
+        let mut names = Vec::new();
+        for (name, candidate) in self
+            .candidates
+            .extract_if(.., |_, candidate| is_chosen(candidate))
+        {
+            self.promoted.insert(name.clone(), candidate.place);
+            names.push(name);
+        }
+
+        names
     }
 
     /// Drops the signatures of sets that it no longer uses.
@@ -316,12 +324,13 @@ impl Releases {
 
     /// Whether the current release has this candidate for the module with these kinds.
     pub fn has_candidate(&self, kinds: &[Name], versions: &Versions) -> bool {
-        let mut all = self
-            .current()
-            .into_iter()
-            .flat_map(|current| current.candidates.values());
-        all.any(|it| {
-            it.versions.matches(versions) && it.kinds.iter().any(|kind| kinds.contains(kind))
+        let Some(current) = self.current() else {
+            return false;
+        };
+
+        current.candidates.values().any(|candidate| {
+            candidate.versions.matches(versions)
+                && candidate.kinds.iter().any(|kind| kinds.contains(kind))
         })
     }
 
@@ -343,28 +352,25 @@ impl Releases {
     pub fn restore(&mut self, known: &Self) -> bool {
         let at_ms = |releases: &Self| releases.current().map(|release| release.at_ms);
         let is_later = at_ms(known) > at_ms(self);
+
         if is_later {
             self.list.clone_from(&known.list);
-            self.list
-                .last_mut()
-                .into_iter()
-                .for_each(|current| current.candidates.clear());
+            if let Some(current) = self.list.last_mut() {
+                current.candidates.clear();
+            }
         }
+
         is_later
     }
 
     /// Makes a release the current one. It gets a number above `above` and above all others.
     pub(super) fn push(&mut self, release: Release, now_ms: u64, above: u64) {
-        let (number, at_ms) = self
-            .current()
-            .map_or((0, 0), |current| (current.number, current.at_ms));
-        let (number, at_ms) = (
-            number.max(above).saturating_add(1),
-            now_ms.max(at_ms.saturating_add(1)),
-        );
+        let last_number = self.current().map_or(0, |current| current.number);
+        let last_at_ms = self.current().map_or(0, |current| current.at_ms);
+
         self.list.push(Release {
-            number,
-            at_ms,
+            number: last_number.max(above).saturating_add(1),
+            at_ms: now_ms.max(last_at_ms.saturating_add(1)),
             left: false,
             ..release
         });
@@ -378,22 +384,22 @@ impl Canaries {
         let Some(mut next) = self.releases.current().cloned() else {
             return false;
         };
-        let promoted =
-            next.promote(|it| self.promotion(&it.kinds, &it.versions) == Promotion::Stands);
+        let promoted = next.promote(|candidate| {
+            self.promotion(&candidate.kinds, &candidate.versions) == Promotion::Stands
+        });
         if promoted.is_empty() {
             return false;
         }
+
         next.what = What::Promotion(promoted);
         // The time of the switch serves as the id: no other release has it.
-        (next.id, next.by) = (
-            now_ms.max(next.at_ms.saturating_add(1)),
-            "canary".to_owned(),
-        );
+        next.id = now_ms.max(next.at_ms.saturating_add(1));
+        next.by = "canary".to_owned();
         self.releases.push(next.tidied(), now_ms, 0);
+
         // A rollback goes to the release before, so the oldest ones can go.
-        self.releases
-            .list
-            .drain(..self.releases.list.len().saturating_sub(RELEASES_KEPT));
+        let excess = self.releases.list.len().saturating_sub(RELEASES_KEPT);
+        self.releases.list.drain(..excess);
         true
     }
 }

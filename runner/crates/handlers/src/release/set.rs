@@ -15,9 +15,9 @@ use crate::directory::file_check::refused_unread;
 use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::versions::candidate::stable_stem;
 use crate::versions::version::{ManifestKey, VersionKey};
-use crate::{MODULE_BYTES_MAX, sha256_of};
+use crate::{MODULE_BYTES_MAX, SHORT_HASH_LEN, sha256_of};
 
-/// The most modules of a set.
+/// The maximum number of modules in a set.
 pub const MODULES_MAX: usize = 500;
 /// The largest index, in bytes.
 pub const INDEX_BYTES_MAX: usize = 256 << 10;
@@ -45,7 +45,7 @@ impl FileHash {
 
     /// The first 12 digits, for people.
     pub fn short(&self) -> &str {
-        &self.0[..12]
+        &self.0[..SHORT_HASH_LEN]
     }
 }
 
@@ -53,16 +53,14 @@ impl TryFrom<String> for FileHash {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        match text.len() == 64
-            && text
-                .bytes()
-                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-        {
-            true => Ok(Self(text)),
-            false => Err(cut_short(format!(
-                "expected a hash of 64 lowercase hex digits, got {text:?}"
-            ))),
+        let is_lower_hex = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+        if text.len() == 64 && text.bytes().all(is_lower_hex) {
+            return Ok(Self(text));
         }
+
+        Err(cut_short(format!(
+            "expected a hash of 64 lowercase hex digits, got {text:?}"
+        )))
     }
 }
 
@@ -167,22 +165,22 @@ impl Set {
         schedules: Option<(File, Vec<Name>)>,
     ) -> String {
         let (schedules, names) = schedules.unzip();
-        let schedule_names = names.unwrap_or_default();
-        // Cannot fail: all keys are strings.
-        serde_json::to_string(&Self {
+        let index = Self {
             format: FORMAT,
             modules,
             schedules,
-            schedule_names,
+            schedule_names: names.unwrap_or_default(),
             index_bytes: 0,
-        })
-        .unwrap_or_default()
+        };
+
+        // Cannot fail: all keys are strings.
+        serde_json::to_string(&index).unwrap_or_default()
     }
 
     /// Parses an index. Anyone who writes the store can have made it, so every name, count and size is checked.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Why the index is invalid.
     pub fn parse(index: &[u8]) -> Result<Self, String> {
         if index.len() > INDEX_BYTES_MAX {
             return Err(format!(
@@ -190,6 +188,7 @@ impl Set {
                 index.len()
             ));
         }
+
         let set: Self = serde_json::from_slice(index).map_err(|error| {
             cut_short(format!(
                 "this version cannot read the index of the set: {error}"
@@ -201,30 +200,39 @@ impl Set {
                 set.format
             ));
         }
+
         check_count(set.modules.len())?;
         for (name, module) in &set.modules {
             check_module(module.format, name, module.file.bytes).map_err(|error| {
                 cut_short(format!("{:?}: {error}", module.format.file_name(name)))
             })?;
         }
+        set.check_file_sizes()?;
+
+        Ok(Self {
+            index_bytes: index.len() as u64,
+            ..set
+        })
+    }
+
+    /// Checks that TOML files are within their limit, and that each hash has only one size.
+    fn check_file_sizes(&self) -> Result<(), String> {
         let mut sizes = BTreeMap::new();
-        for (name, File { hash, bytes }) in set.files() {
+
+        for (name, File { hash, bytes }) in self.files() {
             if name.ends_with(".toml") && bytes > MANIFEST_BYTES_MAX {
                 return Err(format!(
                     "{name}: expected at most {MANIFEST_BYTES_MAX} bytes, got {bytes}"
                 ));
             }
-            if sizes
-                .insert(hash, bytes)
-                .is_some_and(|before| before != bytes)
-            {
+
+            let earlier_size = sizes.insert(hash, bytes);
+            if earlier_size.is_some_and(|earlier| earlier != bytes) {
                 return Err(format!("{name}: the index has two sizes for this file"));
             }
         }
-        Ok(Self {
-            index_bytes: index.len() as u64,
-            ..set
-        })
+
+        Ok(())
     }
 
     /// Its files with their names, without the index.
@@ -259,5 +267,9 @@ pub(super) fn check_module(format: Format, name: &str, bytes: u64) -> Result<(),
             "a set has no candidates: name it {file} in a directory of its own, and deploy that with --canary"
         ));
     }
-    refused_unread(format, name, bytes, MODULE_BYTES_MAX).map_or(Ok(()), Err)
+
+    match refused_unread(format, name, bytes, MODULE_BYTES_MAX) {
+        Some(refusal) => Err(refusal),
+        None => Ok(()),
+    }
 }

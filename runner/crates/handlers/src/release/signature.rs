@@ -19,6 +19,7 @@ use super::set::FileHash;
 const PRIVATE_DER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 const PUBLIC_DER: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 const SIGNED_BYTES: usize = 64;
+const KEY_BYTES: usize = 32;
 const BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
 const END: &str = "-----END PRIVATE KEY-----";
 
@@ -36,10 +37,11 @@ impl PrivateKey {
     /// # Errors
     /// When the system has no random numbers.
     pub fn generate() -> Result<String, String> {
-        let mut seed = [0; 32];
+        let mut seed = [0; KEY_BYTES];
         SystemRandom::new()
             .fill(&mut seed)
             .map_err(|_| "the system gave no random numbers")?;
+
         Ok(format!(
             "{BEGIN}\n{}\n{END}\n",
             BASE64.encode([PRIVATE_DER, &seed].concat())
@@ -51,18 +53,23 @@ impl PrivateKey {
     /// # Errors
     /// What was expected. The message has no part of the text.
     pub fn from_pem(pem: &str) -> Result<Self, String> {
-        let body = pem
-            .split_once(BEGIN)
-            .and_then(|(_, rest)| rest.split_once(END));
-        let der = body.and_then(|(body, _)| {
-            BASE64
-                .decode(String::from_iter(body.split_whitespace()))
-                .ok()
-        });
-        der.and_then(|der| Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).ok()).map(Self).ok_or_else(|| {
-            "expected an Ed25519 private key in PEM without a password, as `openssl genpkey -algorithm ed25519` writes it"
+        Self::decode_pem(pem).ok_or_else(|| {
+            "expected an Ed25519 private key in PEM without a password, as \
+             `openssl genpkey -algorithm ed25519` writes it"
                 .to_owned()
         })
+    }
+
+    fn decode_pem(pem: &str) -> Option<Self> {
+        let (_, rest) = pem.split_once(BEGIN)?;
+        let (body, _) = rest.split_once(END)?;
+        let der = BASE64
+            .decode(String::from_iter(body.split_whitespace()))
+            .ok()?;
+
+        Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der)
+            .ok()
+            .map(Self)
     }
 
     /// The key that checks its signatures.
@@ -88,7 +95,7 @@ impl FromStr for PublicKey {
     fn from_str(text: &str) -> Result<Self, String> {
         let der = BASE64.decode(text.trim()).unwrap_or_default();
         let got = match der.strip_prefix(PUBLIC_DER) {
-            Some(key) if key.len() == 32 => return Ok(Self(key.to_vec())),
+            Some(key) if key.len() == KEY_BYTES => return Ok(Self(key.to_vec())),
             _ if der.starts_with(PRIVATE_DER) || text.contains(BEGIN) => "a private key",
             _ => "another text",
         };
@@ -111,7 +118,7 @@ impl fmt::Display for PublicKey {
 pub struct Signature(String);
 
 impl Signature {
-    /// The key that it claims to be of. Only [`check_signature`] proves anything.
+    /// The public key inside the signature, unverified. Only [`check_signature`] proves anything.
     pub(super) fn signer(&self) -> PublicKey {
         PublicKey(self.bytes().split_off(SIGNED_BYTES))
     }
@@ -125,8 +132,12 @@ impl TryFrom<String> for Signature {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let signature = Some(Self(text)).filter(|it| it.bytes().len() == SIGNED_BYTES + 32);
-        signature.ok_or("expected a signature with its public key, 96 bytes in base64")
+        let signature = Self(text);
+        if signature.bytes().len() != SIGNED_BYTES + KEY_BYTES {
+            return Err("expected a signature with its public key, 96 bytes in base64");
+        }
+
+        Ok(signature)
     }
 }
 
@@ -141,6 +152,7 @@ pub fn check_signature(
 ) -> Result<(), String> {
     let mut bytes = signature.map(Signature::bytes).unwrap_or_default();
     bytes.truncate(SIGNED_BYTES);
+
     let has_signed = |key: &PublicKey| {
         UnparsedPublicKey::new(&ED25519, &key.0)
             .verify(message(set).as_bytes(), &bytes)
@@ -149,6 +161,7 @@ pub fn check_signature(
     if keys.is_empty() || keys.iter().any(has_signed) {
         return Ok(());
     }
+
     let got = if signature.is_some() {
         "is signed by another key"
     } else {

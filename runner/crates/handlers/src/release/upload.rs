@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use hourhand_core::names::Name;
-use hourhand_sandbox::{Format, Script, declared_in};
+use hourhand_sandbox::{Format, declared_in};
 use hourhand_util::problems::Problems;
 use hourhand_util::text;
 
@@ -16,7 +16,7 @@ use crate::files::scan::{FileId, PathState};
 use crate::files::{module_path, read, writers};
 use crate::manifest::{self, MANIFEST_BYTES_MAX, Operator};
 use crate::schedule::SCHEDULES_FILE;
-use crate::versions::candidate::stable_stem;
+use crate::versions::candidate::is_candidate;
 use crate::versions::pins;
 use crate::{MODULE_BYTES_MAX, schedules_file};
 
@@ -45,21 +45,24 @@ impl Upload {
     /// # Errors
     /// A line for each file that can't be part of a set.
     pub fn read(dir: &Path) -> Result<Self, Problems> {
-        let of_dir = |error: String| Problems::one(format!("{}: {error}", dir.display()));
-        let listed =
-            std::fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+        let dir_error = |error: String| Problems::one(format!("{}: {error}", dir.display()));
+        let listed = std::fs::read_dir(dir)
+            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
         let mut paths: Vec<PathBuf> =
-            listed.map_err(|error| of_dir(format!("cannot read it: {error}")))?;
+            listed.map_err(|error| dir_error(format!("cannot read it: {error}")))?;
         paths.sort();
+
         let files = paths
             .iter()
             .filter(|path| path.is_file() && !path.ends_with(SCHEDULES_FILE));
         let stems = files.filter_map(|path| file_check::stem(path.file_name()?.to_str()?));
         // An empty set is refused later, after the files that may explain it.
-        check_count(BTreeSet::from_iter(stems).len().max(1)).map_err(of_dir)?;
-        let (mut found, mut problems) = (Found::default(), Problems::default());
+        check_count(BTreeSet::from_iter(stems).len().max(1)).map_err(dir_error)?;
+
+        let mut builder = Found::default();
+        let mut problems = Problems::default();
         for path in paths {
-            if let Err(error) = found.add(&path) {
+            if let Err(error) = builder.add(&path) {
                 problems.push(format!("{}: {error}", path.display()));
             }
         }
@@ -67,13 +70,13 @@ impl Upload {
             modules,
             schedules,
             mut files,
-        } = problems.or(found)?;
+        } = problems.or(builder)?;
+
         let index = Set::index(modules, schedules);
-        let (id, set) = (
-            FileHash::of(index.as_bytes()),
-            Set::parse(index.as_bytes()).map_err(of_dir)?,
-        );
+        let id = FileHash::of(index.as_bytes());
+        let set = Set::parse(index.as_bytes()).map_err(dir_error)?;
         files.insert(id.clone(), index.clone().into());
+
         Ok(Self {
             id,
             index,
@@ -82,41 +85,41 @@ impl Upload {
         })
     }
 
-    /// What its manifests ask for and don't get from this operator, and scripts that can lose rows. Nothing is compiled.
+    /// Warnings about requests that this operator doesn't grant, and about scripts that can lose
+    /// rows. Nothing is compiled.
     pub fn notes(&self, operator: &Operator) -> BTreeSet<String> {
-        let notes = |module: &ModuleFiles| {
-            let manifest =
-                manifest::parse(&format!("{}.toml", module.name), module.manifest.as_ref()?)
-                    .ok()?;
-            let declared = declared_in(&module.bytes).unwrap_or_default();
-            let is_script = module.format == Format::Sql;
-            let script = is_script
-                .then(|| Script::read(&module.bytes).ok())
-                .flatten();
-            Some(
-                match manifest::effective_of(
-                    &module.kinds().ok()?,
-                    &declared,
-                    Some(&manifest),
-                    operator,
-                ) {
-                    Ok(all) => all
-                        .into_iter()
-                        .flat_map(|(_, mut effective)| {
-                            file_check::take_notes(&module.file(), script.as_ref(), &mut effective)
-                        })
-                        .collect(),
-                    Err(problems) => problems.0,
-                },
-            )
-        };
         self.contents()
             .modules
             .iter()
-            .filter_map(notes)
+            .filter_map(|module| module_notes(module, operator))
             .flatten()
             .collect()
     }
+}
+
+/// The warnings for one module; `None` if it has no valid manifest, or serves no kinds.
+fn module_notes(module: &ModuleFiles, operator: &Operator) -> Option<Vec<String>> {
+    let manifest_name = format!("{}.toml", module.name);
+    let manifest = manifest::parse(&manifest_name, module.manifest.as_ref()?).ok()?;
+    let declared = declared_in(&module.bytes).unwrap_or_default();
+    let script = file_check::parse_if_script(module.format, &module.bytes);
+    let kinds = module.kinds().ok()?;
+
+    let settings_by_kind =
+        match manifest::effective_of(&kinds, &declared, Some(&manifest), operator) {
+            Ok(settings_by_kind) => settings_by_kind,
+            Err(Problems(messages)) => return Some(messages),
+        };
+
+    let mut notes = Vec::new();
+    for (_, mut settings) in settings_by_kind {
+        notes.extend(file_check::take_notes(
+            &module.file(),
+            script.as_ref(),
+            &mut settings,
+        ));
+    }
+    Some(notes)
 }
 
 #[derive(Default)]
@@ -127,44 +130,58 @@ struct Found {
 }
 
 impl Found {
+    /// Adds a module with its manifest, or the schedules. Skips the files that runners ignore.
     fn add(&mut self, path: &Path) -> Result<(), String> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let lower = name.to_ascii_lowercase();
-        if pins::stem(&lower).is_some() {
+        let lowercase_name = name.to_ascii_lowercase();
+        if pins::stem(&lowercase_name).is_some() {
             return Err(PIN.to_owned());
         }
-        if file_check::stem(&lower).is_none() {
+        if file_check::stem(&lowercase_name).is_none() {
             return Ok(());
         }
-        let Some(id) = state(path)? else {
+        let Some(fingerprint) = state(path)? else {
             return Ok(());
         };
         let stem = file_check::stem(&name).ok_or(UPPER_CASE)?;
+
         if name == SCHEDULES_FILE {
-            self.schedules = toml(path)?.map(|text| {
-                // `check` and the runners report what is wrong with it.
-                let all = schedules_file::parse(&text).schedules;
-                (
-                    self.keep(text.into()),
-                    all.into_iter().map(|(name, _)| name).collect(),
-                )
-            });
-            return Ok(());
+            return self.add_schedules(path);
         }
-        let (format, first) = (format_of(path), module_path::all(path, &|_| false).next());
-        let first = first
-            .map(|(_, first)| first)
-            .filter(|_| stable_stem(stem).is_none());
+
+        // The file that a runner would load for this name. A set has no candidates.
+        let module_file = match module_path::all(path, &|_| false).next() {
+            Some((_, file)) if !is_candidate(stem) => Some(file),
+            _ => None,
+        };
+        let format = format_of(path);
         // A manifest is read with its module.
-        if format == Format::Webhook && first.as_ref().is_some_and(|first| first != path) {
+        if format == Format::Webhook
+            && module_file
+                .as_ref()
+                .is_some_and(|module_file| module_file != path)
+        {
             return Ok(());
         }
-        check_module(format, stem, id.len)?;
-        match first {
+
+        check_module(format, stem, fingerprint.len)?;
+        match module_file {
             None => Err(NO_MODULE.to_owned()),
-            Some(first) if first != path => Err(module_path::ignored_for(&first)),
+            Some(module_file) if module_file != path => Err(module_path::ignored_for(&module_file)),
             Some(_) => self.add_module(path, stem, format),
         }
+    }
+
+    fn add_schedules(&mut self, path: &Path) -> Result<(), String> {
+        let Some(text) = toml(path)? else {
+            return Ok(());
+        };
+
+        // The release check and the runners report the errors in the file.
+        let schedules = schedules_file::parse(&text).schedules;
+        let names = schedules.into_iter().map(|(name, _)| name).collect();
+        self.schedules = Some((self.keep(text.into()), names));
+        Ok(())
     }
 
     fn add_module(&mut self, path: &Path, stem: &str, format: Format) -> Result<(), String> {
@@ -174,26 +191,25 @@ impl Found {
             Format::Webhook => text.clone().unwrap_or_default().into(),
             Format::Wasm | Format::Sql => whole(path, MODULE_BYTES_MAX)?.unwrap_or_default().into(),
         };
+
         let parsed = text
             .as_ref()
             .and_then(|text| manifest::parse(stem, text).ok());
-        // `check` and the runners report why a module has no kinds.
+        // The release check and the runners report why a module has no kinds.
         let kinds = kinds_of(format, stem, &bytes, parsed.as_ref()).unwrap_or_default();
         let steps = file_check::kinds_with_steps(&bytes)
             .into_iter()
-            .filter(|it| kinds.contains(it))
+            .filter(|kind| kinds.contains(kind))
             .collect();
-        let (file, manifest) = (self.keep(bytes), text.map(|text| self.keep(text.into())));
-        self.modules.insert(
-            stem.to_owned(),
-            Module {
-                format,
-                file,
-                manifest,
-                kinds,
-                steps,
-            },
-        );
+
+        let module = Module {
+            format,
+            file: self.keep(bytes),
+            manifest: text.map(|text| self.keep(text.into())),
+            kinds,
+            steps,
+        };
+        self.modules.insert(stem.to_owned(), module);
         Ok(())
     }
 
@@ -208,25 +224,27 @@ impl Found {
 fn state(path: &Path) -> Result<Option<FileId>, String> {
     match PathState::at(path) {
         PathState::Missing => Ok(None),
-        PathState::File(id) => Ok(Some(id)),
-        PathState::Unreadable(why) => Err(format!("cannot read it: {why}")),
+        PathState::File(fingerprint) => Ok(Some(fingerprint)),
+        PathState::Unreadable(reason) => Err(format!("cannot read it: {reason}")),
     }
 }
 
+/// Reads a file unless it is too large or still being written; `None` if it is missing.
 fn whole(path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
-    let Some(id) = state(path)? else {
+    let Some(fingerprint) = state(path)? else {
         return Ok(None);
     };
-    if id.len > bytes_max {
+    if fingerprint.len > bytes_max {
         return Err(format!(
             "expected at most {bytes_max} bytes, got {}",
-            id.len
+            fingerprint.len
         ));
     }
-    if writers::is_written_after_a_wait(path, &id) {
+    if writers::is_written_after_a_wait(path, &fingerprint) {
         return Err("it is still open for writing: deploy again when it is complete".to_owned());
     }
-    let bytes = read::unchanged(path, &id, FileId::eq)
+
+    let bytes = read::unchanged(path, &fingerprint, FileId::eq)
         .map_err(|error| format!("cannot read it: {error}"))?;
     bytes
         .map(Some)

@@ -16,6 +16,11 @@ pub fn stable_stem(stem: &str) -> Option<&str> {
         .filter(|stable| !stable.is_empty())
 }
 
+/// Whether this is the file stem of a candidate, such as `charge.next`.
+pub(crate) fn is_candidate(stem: &str) -> bool {
+    stable_stem(stem).is_some()
+}
+
 /// The file stem of a module's candidate.
 pub(crate) fn candidate_stem(stable: &str) -> String {
     format!("{stable}{SUFFIX}")
@@ -25,12 +30,12 @@ pub(crate) fn candidate_stem(stable: &str) -> String {
 pub(crate) fn stable_of(path: &Path) -> Option<PathBuf> {
     let stem = path.file_stem()?.to_string_lossy();
     let stable = module_path::of(path.parent()?, stable_stem(&stem)?);
-    // A missing one is expected in the candidate's format.
-    Some(if stable.exists() {
-        stable
-    } else {
-        stable.with_extension(path.extension()?)
-    })
+    if stable.exists() {
+        return Some(stable);
+    }
+
+    // A missing stable file is expected in the candidate's format.
+    Some(stable.with_extension(path.extension()?))
 }
 
 /// The name by which a module serves: that of its stable version, or its own.
@@ -38,10 +43,12 @@ pub fn served_stem(stem: &str) -> &str {
     stable_stem(stem).unwrap_or(stem)
 }
 
-/// The manifest of the module at `path`, which need not exist.
+/// The manifest of the module at `path`, which need not exist. A candidate without its own gets
+/// that of the stable version.
 pub(crate) fn manifest_of(path: &Path) -> PathBuf {
     let own = path.with_extension("toml");
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+
     match stable_stem(&stem) {
         Some(stable) if own.symlink_metadata().is_err() => {
             path.with_file_name(format!("{stable}.toml"))
@@ -54,8 +61,10 @@ pub(crate) fn manifest_of(path: &Path) -> PathBuf {
 pub(crate) fn without_stable(path: &Path, kind: &Name) -> String {
     let stable = stable_of(path).unwrap_or_default();
     let name = stable.file_name().unwrap_or_default().to_string_lossy();
-    match stable.exists() {
-        true => format!("it is a candidate for {name}, which does not serve {kind}"),
-        false => format!("it is a candidate for {name}, which is missing"),
+
+    if stable.exists() {
+        format!("it is a candidate for {name}, which does not serve {kind}")
+    } else {
+        format!("it is a candidate for {name}, which is missing")
     }
 }

@@ -25,6 +25,59 @@ pub struct ServedVersion {
     pub rolled_back: bool,
 }
 
+impl ServedVersion {
+    /// Parses a line of the history file; `None` if it is invalid.
+    fn parse_line(line: &str) -> Option<Self> {
+        let words: Vec<&str> = line.split(' ').collect();
+        let [sha256, manifest, since_ms, ref rest @ ..] = words[..] else {
+            return None;
+        };
+        if !is_sha256(sha256) {
+            return None;
+        }
+
+        let rolled_back = match rest {
+            [] => false,
+            [LEFT] => true,
+            _ => return None,
+        };
+        let manifest = match manifest {
+            "-" => ManifestKey::None,
+            hash if is_sha256(hash) => ManifestKey::Hash(hash.to_owned()),
+            _ => ManifestKey::Directory,
+        };
+
+        Some(Self {
+            version: VersionKey {
+                sha256: sha256.to_owned(),
+                manifest,
+            },
+            since_ms: since_ms.parse().ok()?,
+            rolled_back,
+        })
+    }
+
+    /// Its line in the history file: the hash of its module, the hash of its manifest (`-` for none,
+    /// `?` if unknown), the time since when it served, and `left` if it was rolled back.
+    fn to_line(&self) -> String {
+        let manifest = match &self.version.manifest {
+            ManifestKey::None => "-",
+            ManifestKey::Hash(hash) => hash,
+            ManifestKey::Directory => "?",
+        };
+        let marker = if self.rolled_back {
+            format!(" {LEFT}")
+        } else {
+            String::new()
+        };
+
+        format!(
+            "{} {manifest} {}{marker}\n",
+            self.version.sha256, self.since_ms
+        )
+    }
+}
+
 /// The versions that have served, the oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
@@ -45,65 +98,24 @@ impl History {
     pub(crate) fn parse(text: &str) -> Self {
         let mut history = Self::default();
         for line in text.lines() {
-            let words: Vec<&str> = line.split(' ').collect();
-            let (version, rolled_back) = match words[..] {
-                [REMOVED] => {
-                    history.removed = true;
-                    continue;
-                }
-                [sha256, manifest, since_ms] => ((sha256, manifest, since_ms), false),
-                [sha256, manifest, since_ms, LEFT] => ((sha256, manifest, since_ms), true),
-                _ => continue,
-            };
-            let (sha256, manifest, Ok(since_ms)) = (version.0, version.1, version.2.parse()) else {
-                continue;
-            };
-            let manifest = match manifest {
-                "-" => ManifestKey::None,
-                hash if is_sha256(hash) => ManifestKey::Hash(hash.to_owned()),
-                _ => ManifestKey::Directory,
-            };
-            if is_sha256(sha256) {
-                let version = VersionKey {
-                    sha256: sha256.to_owned(),
-                    manifest,
-                };
-                history.served.push(ServedVersion {
-                    version,
-                    since_ms,
-                    rolled_back,
-                });
+            if line == REMOVED {
+                history.removed = true;
+            } else if let Some(served) = ServedVersion::parse_line(line) {
+                history.served.push(served);
             }
         }
+
         history
     }
 
-    /// A line for each version: the hash of its module, the hash of its manifest (`-` for none, `?` if it is not
-    /// known), the time since when it served, and `left` if it was rolled back.
+    /// The contents of the history file: a line for each version, and one if the module was removed.
     pub(crate) fn text(&self) -> String {
-        let line = |ServedVersion {
-                        version,
-                        since_ms,
-                        rolled_back,
-                    }: &ServedVersion| {
-            let manifest = match &version.manifest {
-                ManifestKey::None => "-",
-                ManifestKey::Hash(hash) => hash,
-                ManifestKey::Directory => "?",
-            };
-            let mark = if *rolled_back {
-                format!(" {LEFT}")
-            } else {
-                String::new()
-            };
-            format!("{} {manifest} {since_ms}{mark}\n", version.sha256)
-        };
-        let removed = if self.removed {
-            format!("{REMOVED}\n")
-        } else {
-            String::new()
-        };
-        self.served.iter().map(line).chain([removed]).collect()
+        let mut text: String = self.served.iter().map(ServedVersion::to_line).collect();
+        if self.removed {
+            text += &format!("{REMOVED}\n");
+        }
+
+        text
     }
 
     /// The versions that have served, the oldest first.
@@ -118,7 +130,7 @@ impl History {
 
     /// The version that served last; `None` when its module was removed.
     pub fn last(&self) -> Option<&ServedVersion> {
-        self.newest().filter(|_| !self.removed)
+        if self.removed { None } else { self.newest() }
     }
 
     /// Records that a version from the handlers directory has begun to serve.
@@ -130,56 +142,65 @@ impl History {
         {
             return;
         }
+
         // An entry with the same module and an unknown manifest counts as the same version.
-        let same = |served: &ServedVersion| {
+        let is_same = |served: &ServedVersion| {
             served.version == version || served.version.is_half_of(&version)
         };
-        self.served.retain(|served| !same(served));
+        self.served.retain(|served| !is_same(served));
         self.served.push(ServedVersion {
             version,
             since_ms,
             rolled_back: false,
         });
-        for rolled_back in [true, false] {
-            let all = self
-                .served
-                .iter()
-                .filter(|served| served.rolled_back == rolled_back)
-                .count();
-            let mut beyond = all.saturating_sub(LENGTH_MAX);
-            self.served.retain(|served| {
-                let goes = served.rolled_back == rolled_back && beyond > 0;
-                beyond -= usize::from(goes);
-                !goes
-            });
-        }
+
+        self.drop_oldest_over_limit(|served| served.rolled_back);
+        self.drop_oldest_over_limit(|served| !served.rolled_back);
+    }
+
+    /// Keeps only the newest [`LENGTH_MAX`] versions of a group.
+    fn drop_oldest_over_limit(&mut self, is_in_group: impl Fn(&ServedVersion) -> bool) {
+        let count = self
+            .served
+            .iter()
+            .filter(|served| is_in_group(served))
+            .count();
+        let mut excess = count.saturating_sub(LENGTH_MAX);
+
+        self.served.retain(|served| {
+            let is_dropped = excess > 0 && is_in_group(served);
+            if is_dropped {
+                excess -= 1;
+            }
+            !is_dropped
+        });
     }
 
     /// Records that a pinned version has begun to serve, and marks newer versions as rolled back.
     pub(crate) fn pinned(&mut self, version: VersionKey, since_ms: u64) {
-        let Some(place) = self.place(&version) else {
+        let Some(index) = self.place(&version) else {
             return self.deployed(version, since_ms);
         };
+
         self.removed = false;
-        let served = &mut self.served[place];
+        let served = &mut self.served[index];
         served.rolled_back = false;
         if served.version.is_half_of(&version) {
             served.version = version;
         }
-        self.served[place + 1..]
-            .iter_mut()
-            .for_each(|served| served.rolled_back = true);
+
+        for newer in &mut self.served[index + 1..] {
+            newer.rolled_back = true;
+        }
     }
 
     /// Records that the promotion of a version was withdrawn, so that no rollback goes to it.
     pub(crate) fn withdrawn(&mut self, version: &VersionKey) {
-        let is_it = |served: &&mut ServedVersion| {
-            served.version == *version || version.is_half_of(&served.version)
-        };
-        self.served
-            .iter_mut()
-            .filter(is_it)
-            .for_each(|served| served.rolled_back = true);
+        for served in &mut self.served {
+            if served.version == *version || version.is_half_of(&served.version) {
+                served.rolled_back = true;
+            }
+        }
     }
 
     /// Marks the versions of rollbacks that no runner has seen, because a deploy has deleted their pin first.
@@ -189,7 +210,8 @@ impl History {
         }
     }
 
-    /// The versions that a rollback to `target` leaves: those that have served since, and those that are `about_to_serve`.
+    /// The versions that a rollback to `target` marks as rolled back: those that have served since,
+    /// and those that are `about_to_serve`.
     ///
     /// Their modules also count without a manifest, because a deploy into an emptied directory may copy the module first.
     pub fn left_by_rollback(
@@ -197,20 +219,21 @@ impl History {
         target: &VersionKey,
         about_to_serve: &[&VersionKey],
     ) -> Vec<VersionKey> {
-        let since = self
-            .place(target)
-            .map_or(&[][..], |place| &self.served[place + 1..]);
-        let since = since.iter().map(|it| &it.version);
+        let newer = match self.place(target) {
+            Some(index) => &self.served[index + 1..],
+            None => &[],
+        };
+        let newer = newer.iter().map(|served| &served.version);
 
-        let mut left = Vec::new();
-        for version in since.chain(about_to_serve.iter().copied()) {
-            left.push(version.clone());
-            left.push(VersionKey {
+        let mut rolled_back = Vec::new();
+        for version in newer.chain(about_to_serve.iter().copied()) {
+            rolled_back.push(version.clone());
+            rolled_back.push(VersionKey {
                 sha256: version.sha256.clone(),
                 manifest: ManifestKey::None,
             });
         }
-        left
+        rolled_back
     }
 
     pub(crate) fn removed(&mut self) {
@@ -289,10 +312,12 @@ mod tests {
             None,
             "nothing served before, and 2 was rolled back"
         );
+
         // Versions copied in during the pin never served. So the version that serves after the pin directly follows 1.
         history.deployed(version(7), 7);
         assert_eq!(all(&history), [1, 102, 7]);
         assert_eq!(number(history.before_folder(Some(&version(7)))), Some(1));
+
         // From a version that has not served, a rollback goes to the one that served last.
         assert_eq!(number(history.before_folder(Some(&version(8)))), Some(7));
         assert_eq!(number(history.before_folder(None)), Some(7));
@@ -305,6 +330,7 @@ mod tests {
         history.pinned(version(2), 4);
         history.pinned(version(1), 5);
         assert_eq!(all(&history), [1, 102, 103]);
+
         // Unpinned, then pinned to the middle version.
         history.deployed(version(3), 6);
         history.pinned(version(2), 7);
@@ -329,16 +355,16 @@ mod tests {
             manifest,
             ..version(1)
         };
-        let (one, two) = (
-            ManifestKey::Hash("a".repeat(64)),
-            ManifestKey::Hash("b".repeat(64)),
-        );
+        let one = ManifestKey::Hash("a".repeat(64));
+        let two = ManifestKey::Hash("b".repeat(64));
+
         let mut history = deployed(&[1]);
         history.deployed(with(one.clone()), 2);
         assert_eq!(
             history.before(&with(one.clone())).unwrap().version,
             version(1)
         );
+
         // Pinned by hand, with the manifest in the directory: no new deployment.
         history.deployed(version(2), 3);
         history.pinned(with(two), 4);
@@ -346,6 +372,7 @@ mod tests {
             (all(&history), number(history.before(&with(one.clone())))),
             (vec![1, 1, 102], Some(1))
         );
+
         // Written by an older hourhand: only the module is known.
         let half = ServedVersion {
             version: with(ManifestKey::Directory),
@@ -393,6 +420,10 @@ mod tests {
         assert_eq!(History::parse(&history.text()), history);
         history.deployed(version(2), 9);
         assert_eq!(number(history.last()), Some(2));
+    }
+
+    #[test]
+    fn invalid_history_lines_are_skipped() {
         assert_eq!(
             History::parse("x\n1 2 3\nremoved 1\n\n"),
             History::default()

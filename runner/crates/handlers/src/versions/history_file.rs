@@ -17,7 +17,7 @@ use super::pins::{self, StoredManifest, StoredVersion};
 use super::promotions::Promotions;
 use super::version::{LoadedVersion, ManifestKey, VersionKey};
 use crate::directory::file_check::stem_of;
-use crate::{MODULE_BYTES_MAX, VERSIONS_KEPT, Version, Versions, sha256_of};
+use crate::{MODULE_BYTES_MAX, VERSIONS_KEPT, Versions, sha256_of};
 
 const HISTORY: &str = "served";
 const PROMOTIONS: &str = "promoted";
@@ -61,28 +61,27 @@ impl Versions {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(History::default()),
             checked => checked?,
         };
+
         match fs::read_to_string(dir.join(HISTORY)) {
             Ok(text) => Ok(History::parse(&text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // Written by an older hourhand, which kept modules and no history.
-                let of_version = |Version {
-                                      sha256, since_ms, ..
-                                  }| {
-                    let version = VersionKey {
-                        sha256,
-                        manifest: ManifestKey::Directory,
-                    };
-                    ServedVersion {
-                        version,
-                        since_ms,
-                        rolled_back: false,
-                    }
-                };
-                let newest = self.list(stem)?.into_iter().take(VERSIONS_KEPT);
-                Ok(History::of(newest.rev().map(of_version).collect()))
-            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.infer_history(stem),
             Err(error) => Err(error),
         }
+    }
+
+    /// Derives a history from the kept modules, for the cache of an older Hourhand that wrote none.
+    fn infer_history(&self, stem: &str) -> io::Result<History> {
+        let newest_first = self.list(stem)?.into_iter().take(VERSIONS_KEPT);
+        let served = newest_first.rev().map(|module| ServedVersion {
+            version: VersionKey {
+                sha256: module.sha256,
+                manifest: ManifestKey::Directory,
+            },
+            since_ms: module.since_ms,
+            rolled_back: false,
+        });
+
+        Ok(History::of(served.collect()))
     }
 
     /// The history of a module, in which all rolled-back versions are marked.
@@ -142,6 +141,7 @@ impl Versions {
                 }
             }
         };
+
         Ok(Some(StoredVersion { bytes, manifest }))
     }
 
@@ -179,8 +179,12 @@ impl Versions {
         Some(self.stored(stem, &good.version).ok()??.manifest)
     }
 
+    /// The history of a module; `None` unless it has rolled-back versions.
     fn history_during_rollback(&self, stem: &str) -> Option<History> {
-        self.rolled_back(stem).ok().filter(|it| !it.is_empty())?;
+        if self.rolled_back(stem).ok()?.is_empty() {
+            return None;
+        }
+
         self.history_with_rollbacks(stem).ok()
     }
 
@@ -189,6 +193,7 @@ impl Versions {
         if !self.writes() {
             return;
         }
+
         let written = self.try_remember(update);
         Trouble::CacheDir.set("the history of versions", written.as_ref().err());
         if let Err(error) = written {
@@ -199,11 +204,13 @@ impl Versions {
         }
     }
 
-    fn try_remember(&self, HistoryUpdate { path, stem, change }: &HistoryUpdate) -> io::Result<()> {
+    fn try_remember(&self, update: &HistoryUpdate) -> io::Result<()> {
+        let HistoryUpdate { path, stem, change } = update;
         let dir = own_dir::make(&self.dir().join(stem))?;
         // Another runner may use the same directories.
         let lock = File::open(&dir)?;
         lock.lock()?;
+
         let before = self.history(stem)?;
         let mut history = before.clone();
         let since_ms = clock::wall_ms();
@@ -214,64 +221,53 @@ impl Versions {
             HistoryChange::Pinned(version) => history.pinned(kept(&dir, path, version)?, since_ms),
             HistoryChange::Promotions(promotions, withdrawn) => {
                 self.keep_promotions(&dir, stem, promotions)?;
-                withdrawn
-                    .iter()
-                    .for_each(|version| history.withdrawn(version));
+                for version in withdrawn {
+                    history.withdrawn(version);
+                }
             }
             HistoryChange::Removed => history.removed(),
         }
+
         if history == before {
             return Ok(());
         }
         put(&dir.join(HISTORY), history.text().as_bytes())?;
-        let is_named = |manifest: &Path| {
-            let hash = manifest
-                .file_stem()
-                .and_then(|hash| hash.to_str())
-                .unwrap_or_default();
-            history
-                .served()
-                .iter()
-                .any(|served| served.version.manifest == ManifestKey::Hash(hash.to_owned()))
-        };
-        for entry in fs::read_dir(&dir)? {
-            let path = entry?.path();
-            if path
-                .extension()
-                .is_some_and(|extension| extension == "toml")
-                && !is_named(&path)
-            {
-                fs::remove_file(path)?;
-            }
-        }
-        Ok(())
+        remove_unused_manifests(&dir, &history)
     }
 
+    /// Writes the promotions file, or deletes it if there are none. Also keeps the promoted module.
     fn keep_promotions(&self, dir: &Path, stem: &str, promotions: &Promotions) -> io::Result<()> {
         if *promotions == Promotions::default() {
             return pins::gone(&dir.join(PROMOTIONS)).map(drop);
         }
+
         self.begin_history(stem, dir)?;
-        if let Some(promoted) = promotions
-            .stable()
-            .filter(|it| !file_in(dir, &it.sha256).exists())
+        if let Some(promoted) = promotions.stable()
+            && !file_in(dir, &promoted.sha256).exists()
             && let Some(bytes) = self.of_either(stem, &promoted.sha256)
         {
             put(&file_in(dir, &promoted.sha256), &bytes)?;
         }
+
         put(&dir.join(PROMOTIONS), &serde_json::to_vec(promotions)?)
     }
 
-    /// Records which modules were removed while no runner watched the directory. `is_there` returns whether a name still exists.
-    pub(crate) fn note_removed(&self, is_there: impl Fn(&str) -> bool) {
+    /// Records which modules were removed while no runner watched the directory.
+    pub(crate) fn note_removed(&self, is_in_directory: impl Fn(&str) -> bool) {
         for stem in self.stems().unwrap_or_default() {
-            if !is_there(&stem)
-                && self
-                    .history(&stem)
-                    .is_ok_and(|history| history.last().is_some())
-            {
-                let (path, change) = (PathBuf::from(&stem), HistoryChange::Removed);
-                self.remember(&HistoryUpdate { path, stem, change });
+            if is_in_directory(&stem) {
+                continue;
+            }
+
+            let was_serving = self
+                .history(&stem)
+                .is_ok_and(|history| history.last().is_some());
+            if was_serving {
+                self.remember(&HistoryUpdate {
+                    path: PathBuf::from(&stem),
+                    stem,
+                    change: HistoryChange::Removed,
+                });
             }
         }
     }
@@ -293,17 +289,43 @@ fn manifest_in(dir: &Path, hash: &str) -> PathBuf {
     dir.join(format!("{hash}.toml"))
 }
 
+/// Deletes the manifests in `dir` that no version of the history uses.
+fn remove_unused_manifests(dir: &Path, history: &History) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension().is_none_or(|extension| extension != "toml") {
+            continue;
+        }
+
+        let hash = path
+            .file_stem()
+            .and_then(|stem| stem.to_str())
+            .unwrap_or_default();
+        let is_used = history
+            .served()
+            .iter()
+            .any(|served| served.version.manifest.hash() == Some(hash));
+        if !is_used {
+            fs::remove_file(path)?;
+        }
+    }
+
+    Ok(())
+}
+
 /// Stores the manifest of a version, and its module too if that is missing from `dir`. `path` is the module file.
 fn kept(dir: &Path, path: &Path, version: &LoadedVersion) -> io::Result<VersionKey> {
     let key = version.key();
     if let (ManifestKey::Hash(hash), Some(parsed)) = (&key.manifest, &version.manifest) {
         put(&manifest_in(dir, hash), parsed.text.as_bytes())?;
     }
+
     let module = file_in(dir, &key.sha256);
     if !module.exists()
         && let Ok(found) = pins::find(path, &key.sha256, None, MODULE_BYTES_MAX)
     {
         put(&module, &found.bytes)?;
     }
+
     Ok(key)
 }

@@ -15,7 +15,7 @@ use hourhand_util::own_dir;
 
 use super::history_file;
 use super::version::is_sha256;
-use crate::sha256_of;
+use crate::{SHORT_HASH_LEN, sha256_of};
 
 /// How many versions of one module are kept: this many that have served, plus this many that were loaded most recently.
 pub const VERSIONS_KEPT: usize = 5;
@@ -24,6 +24,8 @@ const BYTES_MAX: u64 = 1 << 30;
 const FILES_MAX: usize = 5_000;
 /// The extension of versions of either format: their first bytes show which one they have.
 const EXTENSION: &str = "wasm";
+/// The hex digits of a handlers directory's hashed path that name its subdirectory.
+const DIR_KEY_LEN: usize = 16;
 
 /// The kept versions of one handlers directory.
 #[derive(Debug, Clone)]
@@ -51,21 +53,12 @@ impl Versions {
     pub fn of_folder(cache_dir: &Path, handlers: &Path) -> Self {
         // One key for all ways to write the path. Links are not resolved: a deployment may replace the directory under
         // the same name.
-        let mut way = PathBuf::new();
-        for part in std::path::absolute(handlers)
-            .unwrap_or_else(|_| handlers.to_owned())
-            .components()
-        {
-            match part {
-                Component::ParentDir => drop(way.pop()),
-                part => way.push(part),
-            }
-        }
-        let handlers = way;
+        let handlers = normalize_lexically(handlers);
         let key = sha256_of(handlers.as_os_str().as_encoded_bytes());
+
         let root = cache_dir.join("versions");
         Self {
-            dir: root.join(&key[..16]),
+            dir: root.join(&key[..DIR_KEY_LEN]),
             root,
             writes: true,
         }
@@ -97,26 +90,32 @@ impl Versions {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             checked => checked?,
         };
+
         let mut found: Vec<(Duration, Version)> = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            let (name, metadata) = (entry.file_name(), entry.metadata()?);
+            let name = entry.file_name();
+            let metadata = entry.metadata()?;
             let Some(sha256) = name.to_str().and_then(hash_in) else {
                 continue;
             };
-            let served = metadata
+
+            let mtime = metadata
                 .modified()?
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default();
-            let since_ms = served.as_millis() as u64;
+            let since_ms = mtime.as_millis() as u64;
             let version = Version {
                 sha256: sha256.to_owned(),
                 since_ms,
                 size_bytes: metadata.len(),
             };
-            found.push((served, version));
+            found.push((mtime, version));
         }
-        found.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.sha256.cmp(&b.1.sha256)));
+
+        found.sort_by(|(a_mtime, a), (b_mtime, b)| {
+            b_mtime.cmp(a_mtime).then_with(|| a.sha256.cmp(&b.sha256))
+        });
         Ok(found.into_iter().map(|(_, version)| version).collect())
     }
 
@@ -129,6 +128,7 @@ impl Versions {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
+
         let mut stems: Vec<String> = entries
             .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
             .collect();
@@ -154,11 +154,12 @@ impl Versions {
         if !self.writes {
             return;
         }
+
         let kept = self.try_keep(stem, sha256, bytes);
         Trouble::CacheDir.set("versions for rollbacks", kept.as_ref().err());
         if let Err(error) = kept {
             tracing::warn!(
-                dir = %self.dir.display(), handler = stem, hash = &sha256[..12], %error,
+                dir = %self.dir.display(), handler = stem, hash = &sha256[..SHORT_HASH_LEN], %error,
                 "cannot keep this version: no rollback to it is possible"
             );
         }
@@ -173,44 +174,63 @@ impl Versions {
 
     /// Keeps a version that another machine may have loaded. A version that is already kept stays at its position in the order.
     pub(crate) fn keep_if_new(&self, stem: &str, sha256: &str, bytes: &[u8]) {
-        let is_here = |all: Vec<Version>| all.iter().any(|version| version.sha256 == sha256);
-        if !self.list(stem).is_ok_and(is_here) {
+        let is_kept = self
+            .list(stem)
+            .is_ok_and(|kept| kept.iter().any(|version| version.sha256 == sha256));
+        if !is_kept {
             self.keep(stem, sha256, bytes);
         }
     }
 
     fn try_keep(&self, stem: &str, sha256: &str, bytes: &[u8]) -> io::Result<()> {
-        let before = self.list(stem)?;
-        if before
-            .first()
-            .is_some_and(|version| version.sha256 == sha256)
-        {
+        let kept = self.list(stem)?;
+        let is_newest = kept.first().is_some_and(|newest| newest.sha256 == sha256);
+        if is_newest {
             return Ok(());
         }
+
         let dir = own_dir::make(&self.dir.join(stem))?;
         self.begin_history(stem, &dir)?;
         put(&file_in(&dir, sha256), bytes)?;
+
+        self.remove_unused_modules(stem, &dir)
+    }
+
+    /// Deletes all but the newest modules of a name, unless the history or a promotion needs them.
+    fn remove_unused_modules(&self, stem: &str, dir: &Path) -> io::Result<()> {
         let history = self.history(stem)?;
         let promotions = self.promotions(stem);
-        let served = |old: &Version| {
-            history
+
+        for old in self.list(stem)?.iter().skip(VERSIONS_KEPT) {
+            let has_served = history
                 .served()
                 .iter()
-                .any(|s| s.version.sha256 == old.sha256)
-                || promotions
-                    .latest()
-                    .any(|promoted| promoted.sha256 == old.sha256)
-        };
-        for old in self
-            .list(stem)?
-            .iter()
-            .skip(VERSIONS_KEPT)
-            .filter(|old| !served(old))
-        {
-            fs::remove_file(file_in(&dir, &old.sha256))?;
+                .any(|served| served.version.sha256 == old.sha256);
+            let is_promoted = promotions
+                .latest()
+                .any(|promoted| promoted.sha256 == old.sha256);
+            if !has_served && !is_promoted {
+                fs::remove_file(file_in(dir, &old.sha256))?;
+            }
         }
+
         Ok(())
     }
+}
+
+/// Makes a path absolute and removes its `..`, without resolving links.
+fn normalize_lexically(path: &Path) -> PathBuf {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+
+    let mut normalized = PathBuf::new();
+    for component in absolute.components() {
+        if component == Component::ParentDir {
+            normalized.pop();
+        } else {
+            normalized.push(component);
+        }
+    }
+    normalized
 }
 
 /// The file of a version, in the directory of its module.
@@ -231,58 +251,81 @@ fn hash_in(name: &str) -> Option<&str> {
 
 /// Removes the oldest versions in the cache until the rest is within the limits. Versions that may serve go after all
 /// others, and those of this handlers directory last.
-fn trim(Versions { root, dir: own, .. }: &Versions, bytes_max: u64, files_max: usize) {
-    let below = |dir: &Path| -> Vec<PathBuf> {
-        fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path())
-            .collect()
-    };
-    let of_module = |dir: &PathBuf| -> Vec<(bool, Duration, u64, PathBuf)> {
-        let last = history_file::last_served_in(dir).map(|last| file_in(dir, &last));
-        let version = |path: PathBuf| {
-            let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
-            let loaded = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
-            let is_one = path
-                .extension()
-                .is_some_and(|extension| extension == EXTENSION || extension == "tmp");
-            is_one.then(|| (last.as_ref() == Some(&path), loaded, metadata.len(), path))
-        };
-        let mut all: Vec<_> = below(dir).into_iter().filter_map(version).collect();
-        // A version serves before the history has it.
-        if let Some((may_serve, ..)) = all.iter_mut().max_by_key(|(_, loaded, ..)| *loaded) {
-            *may_serve = true;
+fn trim(cache: &Versions, bytes_max: u64, files_max: usize) {
+    let mut files = Vec::new();
+    for handlers_dir in paths_in(&cache.root) {
+        for module_dir in paths_in(&handlers_dir) {
+            files.extend(module_files_in(&module_dir));
         }
-        all
-    };
-    let modules: Vec<PathBuf> = below(root)
-        .iter()
-        .flat_map(|folder| below(folder))
-        .collect();
-    let mut files: Vec<_> = modules.iter().flat_map(of_module).collect();
-    files.sort_by_key(|(may_serve, loaded, _, path)| {
-        (*may_serve, *may_serve && path.starts_with(own), *loaded)
+    }
+    files.sort_by_key(|file| {
+        let may_serve_here = file.may_serve && file.path.starts_with(&cache.dir);
+        (file.may_serve, may_serve_here, file.mtime)
     });
-    let mut total: u64 = files.iter().map(|(_, _, size, _)| size).sum();
-    let mut number = files.len();
-    for (_, _, size, path) in files {
-        if total <= bytes_max && number <= files_max {
+
+    let mut total_bytes: u64 = files.iter().map(|file| file.size_bytes).sum();
+    let mut file_count = files.len();
+    for file in files {
+        if total_bytes <= bytes_max && file_count <= files_max {
             return;
         }
-        if fs::remove_file(&path).is_ok() {
-            total -= size;
-            number -= 1;
+
+        if fs::remove_file(&file.path).is_ok() {
+            total_bytes -= file.size_bytes;
+            file_count -= 1;
         }
-        // Remove the module's directory with its last version, and the parent directory if that is then empty.
-        if let Some(module) = path
-            .parent()
-            .filter(|module| of_module(&module.to_path_buf()).is_empty())
+
+        // Remove the module's directory with its last version, and the parent if that is then empty.
+        if let Some(module_dir) = file.path.parent()
+            && module_files_in(module_dir).is_empty()
         {
-            let _ = fs::remove_dir_all(module);
-            let _ = module.parent().map(fs::remove_dir);
+            let _ = fs::remove_dir_all(module_dir);
+            let _ = module_dir.parent().map(fs::remove_dir);
         }
+    }
+}
+
+/// A kept module, or the temporary file of one, that counts towards the cache's limits.
+struct CachedModuleFile {
+    path: PathBuf,
+    size_bytes: u64,
+    /// Since 1970.
+    mtime: Duration,
+    /// Whether it served last or is the newest of its name.
+    may_serve: bool,
+}
+
+/// The module files in the cache directory of one name. Unreadable ones are skipped.
+fn module_files_in(dir: &Path) -> Vec<CachedModuleFile> {
+    let last_served = history_file::last_served_in(dir).map(|sha256| file_in(dir, &sha256));
+    let inspect = |path: PathBuf| {
+        let metadata = fs::metadata(&path).ok().filter(fs::Metadata::is_file)?;
+        let mtime = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+        let is_module = path
+            .extension()
+            .is_some_and(|extension| extension == EXTENSION || extension == "tmp");
+
+        is_module.then(|| CachedModuleFile {
+            may_serve: last_served.as_ref() == Some(&path),
+            path,
+            size_bytes: metadata.len(),
+            mtime,
+        })
+    };
+    let mut files: Vec<_> = paths_in(dir).into_iter().filter_map(inspect).collect();
+
+    // A version serves before the history has it.
+    if let Some(newest) = files.iter_mut().max_by_key(|file| file.mtime) {
+        newest.may_serve = true;
+    }
+    files
+}
+
+/// The paths in a directory; none if it can't be read.
+fn paths_in(dir: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(dir) {
+        Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
+        Err(_) => Vec::new(),
     }
 }
 
@@ -310,6 +353,7 @@ mod tests {
         let cache = tempfile::tempdir().unwrap();
         let versions = versions(cache.path());
         assert_eq!(versions.list("k").unwrap(), []);
+
         let all: Vec<String> = (0..7_u8).map(|n| sha256_of(&[n])).collect();
         for (n, sha256) in (0..7_u8).zip(&all) {
             versions.keep("k", sha256, &[n]);
@@ -317,16 +361,19 @@ mod tests {
         }
         let newest_first: Vec<String> = all.iter().rev().take(5).cloned().collect();
         assert_eq!(hashes(&versions), newest_first);
+
         versions.keep("k", &all[3], &[3]);
         assert_eq!(hashes(&versions)[..2], [all[3].clone(), all[6].clone()]);
         assert_eq!(versions.bytes("k", &all[3]).unwrap(), Some(vec![3]));
         assert_eq!(versions.bytes("k", &all[0]).unwrap(), None);
         assert_eq!(versions.stems().unwrap(), ["k"]);
+
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!(
             (mode(versions.dir()), mode(&versions.dir().join("k"))),
             (0o700, 0o700)
         );
+
         let same = Versions::of_folder(cache.path(), Path::new("/srv/x/.././/handlers/"));
         assert_eq!(same.dir(), versions.dir());
         // Another directory has no versions.
@@ -342,6 +389,7 @@ mod tests {
         versions.keep("k", &sha256, b"module");
         fs::write(file_in(&versions.dir().join("k"), &sha256), b"mOdule").unwrap();
         assert_eq!(versions.bytes("k", &sha256).unwrap(), None);
+
         fs::set_permissions(versions.dir().join("k"), fs::Permissions::from_mode(0o777)).unwrap();
         let error = versions.list("k").unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
@@ -371,6 +419,7 @@ mod tests {
             )
             .unwrap();
         }
+
         // By the history the oldest version serves, and the newest is about to.
         let may_serve = [3, 1].map(|byte| sha256_of(&[byte; 100]));
         trim(&other, 350, 10);

@@ -12,6 +12,7 @@ use hourhand_core::clock::Monotonic;
 use super::pins::Pin;
 use super::restore::{Restore, RestoreError, Restored, Which};
 use super::version::{LoadedVersion, ParsedManifest};
+use crate::SHORT_HASH_LEN;
 use crate::directory::pairing::FileState;
 
 /// A pin, and the result of loading its version.
@@ -33,15 +34,17 @@ impl PinnedVersion {
             usable: None,
             problem: None,
         };
+
         match pinned.pin.wanted.clone() {
-            Ok(wanted) => {
+            Ok(hash_prefix) => {
                 tracing::info!(
-                    file = %path.display(), hash = wanted.get(..12),
+                    file = %path.display(), hash = hash_prefix.get(..SHORT_HASH_LEN),
                     "handler pinned: the version in the handlers directory is ignored"
                 );
             }
             Err(message) => pinned.report(path, format!("its pin: {message}")),
         }
+
         pinned
     }
 
@@ -52,8 +55,8 @@ impl PinnedVersion {
 
     /// The load to start now for this pin, if one is due.
     pub(crate) fn order(&mut self, now: Monotonic) -> Option<Which> {
-        (self.pin.wanted.is_ok() && self.restore.order(now))
-            .then(|| Which::Pinned(self.pin.clone()))
+        let has_started = self.pin.wanted.is_ok() && self.restore.order(now);
+        has_started.then(|| Which::Pinned(self.pin.clone()))
     }
 
     pub(crate) fn loaded(
@@ -75,7 +78,7 @@ impl PinnedVersion {
         path: &Path,
         manifest: &FileState<Option<Arc<ParsedManifest>>>,
         wall_ms: u64,
-        agree: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
+        build_handlers: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
     ) {
         let Some(restored) = &self.restore.found else {
             return;
@@ -90,20 +93,25 @@ impl PinnedVersion {
             }
             return;
         };
-        if self
+
+        let is_unchanged = self
             .usable
             .as_ref()
-            .is_some_and(|usable| usable.is(&version))
-        {
+            .is_some_and(|usable| usable.is(&version));
+        if is_unchanged {
             self.problem = None;
             return;
         }
-        match agree(&mut version) {
-            Ok(()) => (self.usable, self.problem) = (Some(version), None),
-            Err(message) => self.report(
-                path,
-                format!("it is pinned to {}: {message}", self.wanted()),
-            ),
+
+        match build_handlers(&mut version) {
+            Ok(()) => {
+                self.usable = Some(version);
+                self.problem = None;
+            }
+            Err(reason) => {
+                let message = format!("it is pinned to {}: {reason}", self.wanted());
+                self.report(path, message);
+            }
         }
     }
 
@@ -126,9 +134,11 @@ impl PinnedVersion {
         }
     }
 
+    /// The time until a failed load is retried.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.restore
-            .next_check(now)
-            .filter(|_| self.pin.wanted.is_ok())
+        match self.pin.wanted {
+            Ok(_) => self.restore.next_check(now),
+            Err(_) => None,
+        }
     }
 }

@@ -74,12 +74,15 @@ pub struct StoredVersion {
 }
 
 impl StoredVersion {
-    /// The manifest that applies. A webhook is its own, whatever is stored with it.
+    /// The manifest that applies. A webhook is its own manifest, whatever is stored with it.
     pub(crate) fn applied_manifest(&self) -> StoredManifest {
-        let own = (Format::of_stored(&self.bytes) == Format::Webhook)
-            .then(|| text::decoded(&self.bytes).ok());
-        own.flatten()
-            .map_or_else(|| self.manifest.clone(), StoredManifest::Text)
+        if Format::of_stored(&self.bytes) == Format::Webhook
+            && let Ok(text) = text::decoded(&self.bytes)
+        {
+            return StoredManifest::Text(text);
+        }
+
+        self.manifest.clone()
     }
 }
 
@@ -96,27 +99,13 @@ pub enum StoredManifest {
 
 /// Reads the pin of a module; `None` when it has none.
 pub fn read(dir: &Path, stem: &str) -> Option<Pin> {
-    let path = pin_file(dir, stem);
-    let mut text = String::new();
-    let written_ms = |metadata: fs::Metadata| {
-        let modified = metadata.modified()?;
-        Ok::<_, io::Error>(
-            modified
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |at| at.as_millis() as u64),
-        )
-    };
-    let read = (|| {
-        let file = read::open(&path)?;
-        let since_ms = written_ms(file.metadata()?)?;
-        TextReader::new(file.take(FILE_BYTES_MAX)).read_to_string(&mut text)?;
-        Ok::<_, io::Error>(since_ms)
-    })();
+    let contents = read_text_and_mtime(&pin_file(dir, stem));
     let manifest_ms = fs::metadata(manifest_file(dir, stem))
-        .and_then(written_ms)
+        .and_then(|metadata| mtime_ms(&metadata))
         .ok();
-    match read {
-        Ok(since_ms) => Some(Pin {
+
+    match contents {
+        Ok((text, since_ms)) => Some(Pin {
             wanted: wanted(&text),
             since_ms,
             manifest_ms,
@@ -131,21 +120,37 @@ pub fn read(dir: &Path, stem: &str) -> Option<Pin> {
     }
 }
 
+fn read_text_and_mtime(path: &Path) -> io::Result<(String, u64)> {
+    let file = read::open(path)?;
+    let modified_ms = mtime_ms(&file.metadata()?)?;
+
+    let mut text = String::new();
+    TextReader::new(file.take(FILE_BYTES_MAX)).read_to_string(&mut text)?;
+    Ok((text, modified_ms))
+}
+
+/// The modification time in milliseconds since 1970; 0 if it is earlier.
+fn mtime_ms(metadata: &fs::Metadata) -> io::Result<u64> {
+    let since_epoch = metadata.modified()?.duration_since(UNIX_EPOCH);
+    Ok(since_epoch.unwrap_or_default().as_millis() as u64)
+}
+
 /// Parses the hash or hash prefix in `text`, and returns it in lower case.
 ///
 /// # Errors
 /// A message with the expected form and a description of the input.
 pub fn wanted(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let digits = text.bytes().all(|b| b.is_ascii_hexdigit());
-    if digits && (DIGITS_MIN..=DIGITS_MAX).contains(&text.len()) {
+    let is_hex = text.bytes().all(|b| b.is_ascii_hexdigit());
+    if is_hex && (DIGITS_MIN..=DIGITS_MAX).contains(&text.len()) {
         return Ok(text.to_ascii_lowercase());
     }
+
     // Not quoted: a pin may be a link to a secret file.
     Err(format!(
         "expected {DIGITS_MIN} to {DIGITS_MAX} hex digits of a module's sha256, got {} bytes of {}text",
         text.len(),
-        if digits { "" } else { "other " }
+        if is_hex { "" } else { "other " }
     ))
 }
 
@@ -159,22 +164,19 @@ pub fn write(dir: &Path, stem: &str, version: &StoredVersion) -> io::Result<()> 
     // The same users may read these files and the module, whatever the umask is.
     let module = fs::metadata(module_path::of(dir, stem));
     let mode = module.map_or(0o644, |module| module.permissions().mode() & 0o777);
+
     put(&copy_file(dir, stem), &version.bytes, mode)?;
+
+    let manifest_path = manifest_file(dir, stem);
+    let header = first_line(&sha256);
     match &version.manifest {
-        StoredManifest::Unknown => drop(gone(&manifest_file(dir, stem))?),
-        StoredManifest::None => put(
-            &manifest_file(dir, stem),
-            first_line(&sha256).as_bytes(),
-            mode,
-        )?,
-        StoredManifest::Text(text) => {
-            put(
-                &manifest_file(dir, stem),
-                (first_line(&sha256) + text).as_bytes(),
-                mode,
-            )?;
+        StoredManifest::Unknown => {
+            gone(&manifest_path)?;
         }
+        StoredManifest::None => put(&manifest_path, header.as_bytes(), mode)?,
+        StoredManifest::Text(text) => put(&manifest_path, (header + text).as_bytes(), mode)?,
     }
+
     put(&pin_file(dir, stem), format!("{sha256}\n").as_bytes(), mode)
 }
 
@@ -205,22 +207,20 @@ fn put(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     })
 }
 
-/// Finds the version whose hash begins with `wanted`, and the manifest that was pinned with it. Searches the kept
-/// versions, the copy beside the pin, and the module file.
+/// Finds the version whose hash begins with `hash_prefix`, and the manifest that was pinned with it.
+/// Searches the kept versions, the copy beside the pin, and the module file.
 ///
 /// # Errors
 /// The places that were searched.
 pub(crate) fn find(
     file: &Path,
-    wanted: &str,
+    hash_prefix: &str,
     versions: Option<&Versions>,
     bytes_max: u64,
 ) -> Result<StoredVersion, String> {
-    let (dir, stem) = (
-        file.parent().unwrap_or(Path::new("")),
-        &file_check::stem_of(file),
-    );
-    let stored = |bytes: Vec<u8>| {
+    let dir = file.parent().unwrap_or(Path::new(""));
+    let stem = &file_check::stem_of(file);
+    let with_manifest = |bytes: Vec<u8>| {
         let sha256 = sha256_of(&bytes);
         let mut manifest = own_manifest(dir, stem, &sha256)?;
         // A deploy may delete the copy and leave the pin. After a rollback, the directory's manifest is likely the bad one.
@@ -231,37 +231,40 @@ pub(crate) fn find(
         }
         Ok(StoredVersion { bytes, manifest })
     };
-    let mut looked = Vec::new();
+
+    let mut searched = Vec::new();
     if let Some(versions) = versions {
-        match kept(versions, stem, wanted) {
-            Ok(Some(bytes)) => return stored(bytes),
-            Ok(None) => looked.push(format!("the versions kept in {}", versions.dir().display())),
-            Err(error) => looked.push(format!(
+        match kept(versions, stem, hash_prefix) {
+            Ok(Some(bytes)) => return with_manifest(bytes),
+            Ok(None) => searched.push(format!("the versions kept in {}", versions.dir().display())),
+            Err(error) => searched.push(format!(
                 "the versions kept in {} ({error})",
                 versions.dir().display()
             )),
         }
     }
+
     for path in [copy_file(dir, stem), file.to_owned()] {
         match read::whole(&path, bytes_max) {
-            Ok(bytes) if sha256_of(&bytes).starts_with(wanted) => return stored(bytes),
-            Ok(_) => looked.push(path.display().to_string()),
-            Err(error) => looked.push(format!("{} ({error})", path.display())),
+            Ok(bytes) if sha256_of(&bytes).starts_with(hash_prefix) => return with_manifest(bytes),
+            Ok(_) => searched.push(path.display().to_string()),
+            Err(error) => searched.push(format!("{} ({error})", path.display())),
         }
     }
+
     Err(format!(
-        "it is pinned to {wanted}, which is in none of: {}; pin it to an existing version, or unpin it",
-        looked.join(", ")
+        "it is pinned to {hash_prefix}, which is in none of: {}; pin it to an existing version, or unpin it",
+        searched.join(", ")
     ))
 }
 
-/// The copy beside the pin, if its hash begins with `wanted`.
-pub fn copy(dir: &Path, stem: &str, wanted: &str) -> Option<StoredVersion> {
+/// The copy beside the pin, if its hash begins with `hash_prefix`.
+pub fn copy(dir: &Path, stem: &str, hash_prefix: &str) -> Option<StoredVersion> {
     let bytes = read::whole(&copy_file(dir, stem), MODULE_BYTES_MAX).ok()?;
     let sha256 = sha256_of(&bytes);
     let manifest = own_manifest(dir, stem, &sha256).ok()?;
     sha256
-        .starts_with(wanted)
+        .starts_with(hash_prefix)
         .then_some(StoredVersion { bytes, manifest })
 }
 
@@ -278,6 +281,7 @@ fn own_manifest(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, 
         }
         Err(error) => return Err(unreadable(error)),
     };
+
     let text = match text.strip_prefix(&first_line(sha256)) {
         Some(text) => text,
         // It belongs to another version, which was pinned before or is about to be.
@@ -285,27 +289,30 @@ fn own_manifest(dir: &Path, stem: &str, sha256: &str) -> Result<StoredManifest, 
         // It was written by hand.
         None => &text,
     };
-    Ok(if text.is_empty() {
-        StoredManifest::None
+
+    if text.is_empty() {
+        Ok(StoredManifest::None)
     } else {
-        StoredManifest::Text(text.to_owned())
-    })
+        Ok(StoredManifest::Text(text.to_owned()))
+    }
 }
 
-fn kept(versions: &Versions, stem: &str, wanted: &str) -> Result<Option<Vec<u8>>, String> {
+/// The bytes of the kept module whose hash begins with `hash_prefix`. Fails if several match.
+fn kept(versions: &Versions, stem: &str, hash_prefix: &str) -> Result<Option<Vec<u8>>, String> {
     let all = versions.list(stem).map_err(|error| error.to_string())?;
-    let mut of_it = all
+    let mut matching = all
         .iter()
-        .filter(|version| version.sha256.starts_with(wanted));
-    let Some(first) = of_it.next() else {
+        .filter(|version| version.sha256.starts_with(hash_prefix));
+    let Some(first) = matching.next() else {
         return Ok(None);
     };
-    if let Some(second) = of_it.next() {
+    if let Some(second) = matching.next() {
         return Err(format!(
             "{} and {} both begin with it",
             first.sha256, second.sha256
         ));
     }
+
     versions
         .bytes(stem, &first.sha256)
         .map_err(|error| error.to_string())
@@ -366,6 +373,7 @@ mod tests {
             "nothing else is left"
         );
         let file = dir.join("a.b.wasm");
+
         assert_eq!(
             find(&file, &hash[..12], None, 10),
             Ok(version(b"two", text()))
@@ -386,6 +394,7 @@ mod tests {
                 .unwrap_err()
                 .contains("too large")
         );
+
         assert!(remove(dir, "a.b").unwrap());
         assert!(!remove(dir, "a.b").unwrap());
         assert_eq!(fs::read_dir(dir).unwrap().count(), 1);
@@ -404,6 +413,7 @@ mod tests {
         );
         fs::create_dir(dir.path().join("d.pin")).unwrap();
         assert!(read(dir.path(), "d").unwrap().wanted.is_err());
+
         // A FIFO without a writer: a blocking read would wait forever.
         let pipe = dir.path().join("p.pin");
         assert!(

@@ -8,9 +8,11 @@ use hourhand_core::clock::Monotonic;
 use hourhand_sandbox::Module;
 
 use super::candidate::candidate_stem;
-use super::promotions::{Outline, Promotions};
+use super::promotions::Promotions;
 use super::restore::{Restore, RestoreError, Restored, Which};
-use super::version::LoadedVersion;
+use super::version::{LoadedVersion, Outline, ParsedManifest};
+use crate::SHORT_HASH_LEN;
+use crate::directory::problem::Problem;
 use crate::directory::{file_check, manifest_file};
 use crate::snapshot::one_line;
 
@@ -26,7 +28,7 @@ pub(crate) struct PromotedVersion {
     /// The promoted version, if it may serve.
     pub(crate) usable: Option<LoadedVersion>,
     /// Why it does not serve, and since when.
-    pub(crate) problem: Option<(String, u64)>,
+    pub(crate) problem: Option<Problem>,
 }
 
 impl PromotedVersion {
@@ -41,7 +43,7 @@ impl PromotedVersion {
         path: &Path,
         loaded: impl Iterator<Item = &'a Arc<Module>>,
         wall_ms: u64,
-        agree: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
+        build_handlers: impl FnOnce(&mut LoadedVersion) -> Result<(), String>,
     ) {
         let known: Vec<Arc<Module>> = loaded.cloned().chain(self.modules.drain(..)).collect();
         let module_of = |version: &Outline| {
@@ -55,49 +57,43 @@ impl PromotedVersion {
             .filter_map(module_of)
             .cloned()
             .collect();
+
         if self.wanted.as_ref() != self.promotions.stable() {
             self.wanted = self.promotions.stable().cloned();
-            (self.restore, self.usable, self.problem) = Default::default();
+            self.restore = Restore::default();
+            self.usable = None;
+            self.problem = None;
         }
-        let Some(wanted) = self.wanted.as_ref().filter(|_| self.usable.is_none()) else {
+
+        if self.usable.is_some() {
+            return;
+        }
+        let Some(target) = &self.wanted else {
             return;
         };
-        let Some(module) = module_of(wanted) else {
+        let Some(module) = module_of(target) else {
             return;
         };
-        let stem = file_check::stem_of(path);
-        let shown = format!(
-            "{}.toml",
-            if wanted.has_own_manifest {
-                candidate_stem(&stem)
-            } else {
-                stem
-            }
-        );
-        let manifest = wanted
-            .manifest
-            .clone()
-            .map(|text| manifest_file::parsed(&shown, text).map(Arc::new));
-        let version = manifest
-            .transpose()
-            .map_err(|problems| one_line(&problems.to_string()));
-        let version = version.and_then(|manifest| {
+
+        let version = parse_promoted_manifest(path, target).and_then(|manifest| {
             let mut version = LoadedVersion::new(Arc::clone(module), manifest, wall_ms);
-            agree(&mut version).map(|()| version)
+            build_handlers(&mut version).map(|()| version)
         });
         match version {
-            Ok(version) => (self.usable, self.problem) = (Some(version), None),
+            Ok(version) => {
+                self.usable = Some(version);
+                self.problem = None;
+            }
             Err(message) => self.report(path, &message, wall_ms),
         }
     }
 
     /// The hash of the module that has to be read from the kept versions, if any.
     fn missing(&self) -> Option<&str> {
-        let wanted = self.wanted.as_ref()?.sha256.as_str();
-        self.modules
-            .iter()
-            .all(|module| module.sha256() != wanted)
-            .then_some(wanted)
+        let sha256 = self.wanted.as_ref()?.sha256.as_str();
+        let is_loaded = self.modules.iter().any(|module| module.sha256() == sha256);
+
+        if is_loaded { None } else { Some(sha256) }
     }
 
     /// The load to start now, if one is due.
@@ -116,27 +112,30 @@ impl PromotedVersion {
         if self.missing() != Some(sha256) {
             return;
         }
+
         if let Some(message) = self.restore.loaded(loaded) {
             self.report(path, &message, wall_ms);
         }
-        self.modules
-            .extend(self.restore.found.take().map(|restored| restored.module));
+        if let Some(restored) = self.restore.found.take() {
+            self.modules.push(restored.module);
+        }
     }
 
-    fn report(&mut self, path: &Path, why: &str, wall_ms: u64) {
+    fn report(&mut self, path: &Path, reason: &str, wall_ms: u64) {
         let hash = self
             .wanted
             .as_ref()
-            .and_then(|wanted| wanted.sha256.get(..12))
+            .and_then(|target| target.sha256.get(..SHORT_HASH_LEN))
             .unwrap_or_default();
-        let message = format!("the promoted version {hash} cannot serve: {why}");
-        if self
+        let message = format!("the promoted version {hash} cannot serve: {reason}");
+
+        let is_new = self
             .problem
             .as_ref()
-            .is_none_or(|(before, _)| *before != message)
-        {
+            .is_none_or(|previous| previous.message != message);
+        if is_new {
             tracing::error!(file = %path.display(), error = message, "handler does not serve");
-            self.problem = Some((message, wall_ms));
+            self.problem = Some(Problem::without_hash(message, wall_ms));
         }
     }
 
@@ -145,9 +144,31 @@ impl PromotedVersion {
         self.restore.try_again();
     }
 
+    /// The time until a failed load is retried.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.restore
-            .next_check(now)
-            .filter(|_| self.missing().is_some())
+        match self.missing() {
+            Some(_) => self.restore.next_check(now),
+            None => None,
+        }
     }
+}
+
+/// Parses the manifest of a promoted version, under the file name that it had as a candidate. `path`
+/// is the stable module file.
+fn parse_promoted_manifest(
+    path: &Path,
+    promoted: &Outline,
+) -> Result<Option<Arc<ParsedManifest>>, String> {
+    let Some(text) = &promoted.manifest else {
+        return Ok(None);
+    };
+
+    let mut stem = file_check::stem_of(path);
+    if promoted.has_own_manifest {
+        stem = candidate_stem(&stem);
+    }
+
+    let parsed = manifest_file::parsed(&format!("{stem}.toml"), text.clone())
+        .map_err(|problems| one_line(&problems.to_string()))?;
+    Ok(Some(Arc::new(parsed)))
 }

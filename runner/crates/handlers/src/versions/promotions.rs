@@ -1,45 +1,19 @@
 //! The candidates that have taken the place of a module in the handlers directory. Runners and commands both call
 //! [`Promotions::follow`]. No IO, no clock.
 //!
-//! The store's record says what was promoted. Each machine remembers what it has taken from there, and over which file. So a
-//! promoted version stays when its file is replaced by the next candidate, and goes when the directory gets a new module.
+//! The store records each promotion. Each machine persists which ones it has applied, and over which
+//! file. So a promoted version stays when its file is replaced by the next candidate, and ends when
+//! the directory gets a new module.
 
-use hourhand_core::names::Name;
 use serde::{Deserialize, Serialize};
 
 use super::rolled_back::RolledBack;
-use super::version::{ManifestKey, VersionKey};
+use super::version::{ManifestKey, Outline, VersionKey};
 use crate::VERSIONS_KEPT;
 use crate::canary::{Canaries, Canary, Promotion, Versions};
 
 /// How many ended promotions are remembered.
 const ENDED_KEPT: usize = 20;
-
-/// A version without the bytes of its module.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outline {
-    pub(crate) sha256: String,
-    /// The text of its manifest.
-    pub(crate) manifest: Option<String>,
-    /// Whether the manifest is a candidate's own. Otherwise it is that of the stable file, and changes with it.
-    pub(crate) has_own_manifest: bool,
-    pub(crate) kinds: Vec<Name>,
-}
-
-impl Outline {
-    pub(crate) fn key(&self) -> VersionKey {
-        VersionKey {
-            sha256: self.sha256.clone(),
-            manifest: ManifestKey::of(self.manifest.as_deref()),
-        }
-    }
-
-    /// The versions of this candidate's trial; `None` if it is a copy of the stable version.
-    pub(crate) fn against(&self, stable: &VersionKey) -> Option<Versions> {
-        let differs = self.has_own_manifest || self.sha256 != stable.sha256;
-        Versions::of(stable, &self.key(), self.has_own_manifest).filter(|_| differs)
-    }
-}
 
 /// The versions of one name in the handlers directory, as far as they can serve.
 #[derive(Debug, Default)]
@@ -88,49 +62,65 @@ impl Promotions {
         self.stable().is_some_and(differs) && self.over.as_ref().is_some_and(differs)
     }
 
-    /// Follows the directory, and the store's record if that is known. Returns the versions whose promotion was withdrawn.
-    /// One that shared its manifest may have served with several, so its key names none.
+    /// Updates the promotions from the directory, and from the store's record if that is known.
+    /// Returns the versions whose promotion was withdrawn.
     pub(crate) fn follow(
         &mut self,
-        found: &InDirectory,
+        directory: &InDirectory,
         canaries: Option<&Canaries>,
     ) -> Vec<VersionKey> {
-        if let Some(stable) = &found.stable {
+        if let Some(stable) = &directory.stable {
             self.follow_directory(stable);
         }
+
         let mut withdrawn = Vec::new();
         if let Some(canaries) = canaries {
             // First, because the record voids a promotion if the version before it is promoted again.
-            self.adopt(found, canaries);
-            let said = |step: &Step| canaries.promotion(&step.version.kinds, &step.trial);
-            while let Some(Step { version, .. }) =
-                self.steps.pop_if(|it| said(it) == Promotion::Withdrawn)
-            {
-                let manifest = if version.has_own_manifest {
-                    version.key().manifest
-                } else {
-                    ManifestKey::Directory
-                };
-                withdrawn.push(VersionKey {
-                    sha256: version.sha256,
-                    manifest,
-                });
-            }
-            self.adopt(found, canaries);
+            self.adopt(directory, canaries);
+            withdrawn = self.pop_withdrawn(canaries);
+            self.adopt(directory, canaries);
+
             if let Some(step) = self.steps.last_mut()
                 && let Some(canary) = canaries.of(&step.version.kinds, &step.trial)
             {
                 step.decided_ms = step.decided_ms.max(canary.since_ms);
             }
         }
-        if let Some(stable) = &found.stable {
-            let sharing = self
-                .steps
-                .iter_mut()
-                .filter(|step| !step.version.has_own_manifest);
-            sharing.for_each(|step| step.version.manifest.clone_from(&stable.manifest));
+
+        if let Some(stable) = &directory.stable {
+            for step in &mut self.steps {
+                if !step.version.has_own_manifest {
+                    step.version.manifest.clone_from(&stable.manifest);
+                }
+            }
         }
-        self.over.take_if(|_| self.steps.is_empty());
+        if self.steps.is_empty() {
+            self.over = None;
+        }
+
+        withdrawn
+    }
+
+    /// Removes the latest promotions, as far as the store has withdrawn them. Returns their versions.
+    fn pop_withdrawn(&mut self, canaries: &Canaries) -> Vec<VersionKey> {
+        let is_withdrawn = |step: &mut Step| {
+            canaries.promotion(&step.version.kinds, &step.trial) == Promotion::Withdrawn
+        };
+
+        let mut withdrawn = Vec::new();
+        while let Some(Step { version, .. }) = self.steps.pop_if(is_withdrawn) {
+            // A version that shared its manifest may have served with several, so its key names none.
+            let manifest = if version.has_own_manifest {
+                version.key().manifest
+            } else {
+                ManifestKey::Directory
+            };
+            withdrawn.push(VersionKey {
+                sha256: version.sha256,
+                manifest,
+            });
+        }
+
         withdrawn
     }
 
@@ -140,67 +130,107 @@ impl Promotions {
         while let Some(step) = self.steps.pop_if(|it| rolled_back.has(&it.version.key())) {
             self.ended.push(step);
         }
-        self.over.take_if(|_| self.steps.is_empty());
+
+        if self.steps.is_empty() {
+            self.over = None;
+        }
     }
 
     /// A new module in the directory ends all promotions. So does a new manifest, if it is for the promoted module. A directory
     /// that only catches up with an earlier promotion leaves the later ones.
     fn follow_directory(&mut self, stable: &Outline) {
-        let (Some(over), Some(promoted)) = (&self.over, self.stable()) else {
+        let (Some(replaced), Some(promoted)) = (&self.over, self.stable()) else {
             return;
         };
-        if stable.sha256 == over.sha256
-            && (stable.sha256 != promoted.sha256 || stable.manifest == over.manifest)
-        {
+
+        let has_new_module = stable.sha256 != replaced.sha256;
+        let has_new_manifest_for_promoted =
+            stable.sha256 == promoted.sha256 && stable.manifest != replaced.manifest;
+        if !has_new_module && !has_new_manifest_for_promoted {
             return;
         }
-        let reached = self
+
+        let same_version = self
             .steps
             .iter()
             .rposition(|step| step.version.key() == stable.key());
-        let reached = reached.or(self
+        let same_module = self
             .steps
             .iter()
-            .rposition(|step| step.version.sha256 == stable.sha256));
-        let end = reached.map_or(self.steps.len(), |place| place + 1);
-        self.ended.extend(self.steps.drain(..end));
-        self.ended
-            .drain(..self.ended.len().saturating_sub(ENDED_KEPT));
+            .rposition(|step| step.version.sha256 == stable.sha256);
+        let ended_count = match same_version.or(same_module) {
+            Some(index) => index + 1,
+            None => self.steps.len(),
+        };
+
+        self.ended.extend(self.steps.drain(..ended_count));
+        keep_newest(&mut self.ended, ENDED_KEPT);
         self.over = Some(stable.clone());
     }
 
     /// Whether the directory has ended the promotion of this candidate, and its `canary` has had no decision since.
     fn has_ended(&self, candidate: &Outline, canary: Option<&Canary>) -> bool {
-        let is_it = |ended: &&Step| ended.version.sha256 == candidate.sha256;
-        let last = self.ended.iter().rfind(is_it);
-        last.is_some_and(|ended| canary.is_none_or(|canary| canary.since_ms <= ended.decided_ms))
+        let last_ended = self
+            .ended
+            .iter()
+            .rfind(|step| step.version.sha256 == candidate.sha256);
+        let Some(last_ended) = last_ended else {
+            return false;
+        };
+
+        canary.is_none_or(|canary| canary.since_ms <= last_ended.decided_ms)
     }
 
-    /// Takes the candidate as the stable version, if it was promoted over that.
-    fn adopt(&mut self, found: &InDirectory, canaries: &Canaries) {
-        let in_directory = found.stable.as_ref().or(found.stand_in.as_ref());
-        if let (Some(stable), Some(candidate)) = (self.stable().or(in_directory), &found.candidate)
-            && let Some(trial) = candidate.against(&stable.key())
-            && canaries.promotion(&candidate.kinds, &trial) == Promotion::Stands
-            && !self.has_ended(candidate, canaries.of(&candidate.kinds, &trial))
-        {
-            let decided_ms = canaries
-                .latest(&candidate.kinds)
-                .map_or(0, |(_, canary)| canary.since_ms);
-            self.over = found
-                .stable
-                .clone()
-                .or(found.rolled_back.clone())
-                .or(self.over.take())
-                .or(found.stand_in.clone());
-            self.steps.push(Step {
-                version: candidate.clone(),
-                trial,
-                decided_ms,
-            });
-            self.steps
-                .drain(..self.steps.len().saturating_sub(VERSIONS_KEPT));
+    /// Makes the candidate the stable version, if the store has promoted it over the current one.
+    fn adopt(&mut self, directory: &InDirectory, canaries: &Canaries) {
+        let stable = self
+            .stable()
+            .or(directory.stable.as_ref())
+            .or(directory.stand_in.as_ref());
+        let (Some(stable), Some(candidate)) = (stable, &directory.candidate) else {
+            return;
+        };
+        let Some(trial) = candidate.against(&stable.key()) else {
+            return;
+        };
+
+        let is_promoted = canaries.promotion(&candidate.kinds, &trial) == Promotion::Stands;
+        if !is_promoted || self.has_ended(candidate, canaries.of(&candidate.kinds, &trial)) {
+            return;
         }
+
+        let decided_ms = canaries
+            .latest(&candidate.kinds)
+            .map_or(0, |(_, canary)| canary.since_ms);
+        self.over = directory
+            .stable
+            .clone()
+            .or(directory.rolled_back.clone())
+            .or(self.over.take())
+            .or(directory.stand_in.clone());
+
+        self.steps.push(Step {
+            version: candidate.clone(),
+            trial,
+            decided_ms,
+        });
+        keep_newest(&mut self.steps, VERSIONS_KEPT);
+    }
+}
+
+fn keep_newest(oldest_first: &mut Vec<Step>, max: usize) {
+    let excess = oldest_first.len().saturating_sub(max);
+    oldest_first.drain(..excess);
+}
+
+impl Outline {
+    /// The versions of this candidate's trial; `None` if it is a copy of the stable version.
+    pub(crate) fn against(&self, stable: &VersionKey) -> Option<Versions> {
+        if !self.has_own_manifest && self.sha256 == stable.sha256 {
+            return None;
+        }
+
+        Versions::of(stable, &self.key(), self.has_own_manifest)
     }
 }
 

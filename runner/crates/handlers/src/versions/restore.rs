@@ -67,6 +67,7 @@ impl Restored {
             (RestoredManifest::Directory, FileState::Ready(manifest, _)) => manifest.clone(),
             (RestoredManifest::Directory, _) => return None,
         };
+
         Some(LoadedVersion::new(
             Arc::clone(&self.module),
             manifest,
@@ -105,12 +106,12 @@ pub(crate) struct Restore {
 impl Restore {
     /// Whether a load should start now. If so, marks it as started.
     pub(crate) fn order(&mut self, now: Monotonic) -> bool {
-        let begins = self.is_wanted() && !self.is_loading && self.retries.may_begin(now);
-        if begins {
+        let is_due = self.is_wanted() && !self.is_loading && self.retries.may_begin(now);
+        if is_due {
             self.is_loading = true;
             self.retries.begin(now);
         }
-        begins
+        is_due
     }
 
     /// Applies the result of a load. Returns the error if it differs from the previous one.
@@ -119,6 +120,7 @@ impl Restore {
         loaded: Result<Option<Restored>, RestoreError>,
     ) -> Option<String> {
         self.is_loading = false;
+
         match loaded {
             Ok(found) => {
                 self.is_missing = found.is_none();
@@ -130,7 +132,9 @@ impl Restore {
                 let RestoreError::Failed(message) = error else {
                     return None;
                 };
-                let is_new = self.failure.replace(message.clone()).as_ref() != Some(&message);
+
+                let is_new = self.failure.as_ref() != Some(&message);
+                self.failure = Some(message.clone());
                 is_new.then_some(message)
             }
         }
@@ -151,9 +155,12 @@ impl Restore {
         self.retries = Retries::default();
     }
 
+    /// The time until a failed load is retried.
     pub(crate) fn next_check(&self, now: Monotonic) -> Option<Duration> {
-        self.retries
-            .next_check(now)
-            .filter(|_| self.is_wanted() && !self.is_loading)
+        if !self.is_wanted() || self.is_loading {
+            return None;
+        }
+
+        self.retries.next_check(now)
     }
 }

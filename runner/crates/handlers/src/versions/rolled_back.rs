@@ -1,4 +1,5 @@
-//! The versions of a module that `handler rollback` has left. Only a pin lets them serve, until `handler unpin`.
+//! The versions of a module that `handler rollback` has replaced. Only a pin lets them serve, until
+//! `handler unpin`.
 //!
 //! A rollback's pin lies in the handlers directory, where a deploy tool may delete it. So the command also writes this
 //! list, as the JSON file `rolled-back` beside the kept versions. A runner treats a listed version like one that doesn't
@@ -34,9 +35,9 @@ impl RolledBack {
         self.versions.contains(version)
     }
 
-    /// Records a rollback that leaves these versions, and goes to `target`.
-    pub fn add(&mut self, left: &[VersionKey], target: &VersionKey) {
-        for version in left {
+    /// Records a rollback from the `replaced` versions to `target`.
+    pub fn add(&mut self, replaced: &[VersionKey], target: &VersionKey) {
+        for version in replaced {
             self.remove(version);
             self.versions.push(version.clone());
         }

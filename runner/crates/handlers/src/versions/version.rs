@@ -6,10 +6,9 @@ use hourhand_core::names::Name;
 use hourhand_sandbox::Module;
 use serde::{Deserialize, Serialize};
 
-use super::candidate::stable_stem;
-use super::promotions::Outline;
+use super::candidate::is_candidate;
 use crate::manifest::Manifest;
-use crate::{Handler, sha256_of};
+use crate::{Handler, SHORT_HASH_LEN, sha256_of};
 
 /// The placeholder for the manifest hash in the name of a version without a manifest.
 pub const NO_MANIFEST: &str = "none";
@@ -38,7 +37,7 @@ pub enum ManifestKey {
 impl VersionKey {
     /// The name `MODULE+MANIFEST` in short hashes. It distinguishes versions that share a module.
     pub fn full_name(&self) -> String {
-        let short = |hash: &str| hash.chars().take(12).collect::<String>();
+        let short = |hash: &str| hash.chars().take(SHORT_HASH_LEN).collect::<String>();
         match &self.manifest {
             ManifestKey::None => format!("{}+{NO_MANIFEST}", short(&self.sha256)),
             ManifestKey::Hash(hash) => format!("{}+{}", short(&self.sha256), short(hash)),
@@ -82,6 +81,27 @@ pub(crate) struct ParsedManifest {
     pub manifest: Manifest,
 }
 
+/// A version without the bytes of its module.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Outline {
+    pub(crate) sha256: String,
+    /// The text of its manifest.
+    pub(crate) manifest: Option<String>,
+    /// Whether the manifest is a candidate's own. Otherwise it is that of the stable file, and
+    /// changes with it.
+    pub(crate) has_own_manifest: bool,
+    pub(crate) kinds: Vec<Name>,
+}
+
+impl Outline {
+    pub(crate) fn key(&self) -> VersionKey {
+        VersionKey {
+            sha256: self.sha256.clone(),
+            manifest: ManifestKey::of(self.manifest.as_deref()),
+        }
+    }
+}
+
 /// A version whose module is loaded.
 #[derive(Debug, Clone)]
 pub(crate) struct LoadedVersion {
@@ -102,10 +122,11 @@ impl LoadedVersion {
         manifest: Option<Arc<ParsedManifest>>,
         since_ms: u64,
     ) -> Self {
-        let file = manifest
+        let manifest_stem = manifest
             .as_ref()
             .and_then(|parsed| parsed.manifest.file.strip_suffix(".toml"));
-        let has_own_manifest = file.and_then(stable_stem).is_some();
+        let has_own_manifest = manifest_stem.is_some_and(is_candidate);
+
         Self {
             module,
             manifest,

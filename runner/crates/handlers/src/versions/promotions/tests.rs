@@ -1,3 +1,5 @@
+use hourhand_core::names::Name;
+
 use super::*;
 use crate::canary::{Ramp, State};
 
@@ -33,7 +35,8 @@ impl World {
     }
 
     fn files(&mut self, stable: u8, candidate: u8) -> u8 {
-        (self.found.stable, self.found.candidate) = (Some(module(stable)), Some(module(candidate)));
+        self.found.stable = Some(module(stable));
+        self.found.candidate = Some(module(candidate));
         self.serves()
     }
 
@@ -78,6 +81,7 @@ fn a_directory_that_catches_up_keeps_a_later_promotion_of_a_manifest() {
     let canary = Canary::new(trial, Ramp::fixed(0), 9, 9).in_state(State::Promoted);
     world.canaries.begin(&version.kinds, canary, "test");
     world.found.candidate = Some(version.clone());
+
     for stable in [1, 3, 3] {
         world.found.stable = Some(module(stable));
         world.serves();
@@ -115,6 +119,7 @@ fn the_module_of_the_directory_can_be_promoted_again_and_an_abort_goes_one_step_
         []
     );
     assert_eq!(world.serves(), 2);
+
     world.decide(3, 2, State::Aborted);
     let withdrawn = VersionKey {
         sha256: module(2).sha256,
