@@ -1,7 +1,7 @@
 //! The sandbox: compiles modules, limits what they may use, and runs each job in a fresh instance.
 //!
-//! Only this module imports wasmtime. A process has one [`Sandbox`], a version of a handler one [`Module`], and a job
-//! one instance, which is dropped after the job whatever happened.
+//! Only this crate imports wasmtime. A process has one [`Sandbox`], a version of a handler one
+//! [`Module`], and a job one instance, which is dropped after the job whatever happened.
 
 mod attempt;
 mod capabilities;
@@ -13,7 +13,7 @@ mod scrub;
 mod trace;
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use self::attempt::run::SharedEngine;
 use self::capabilities::files::calls::FileCalls;
 use self::capabilities::http;
 use self::limits::cpu_slots::CpuSlots;
-use self::limits::engine::Allocation;
+use self::limits::engine::InstanceAllocation;
 use self::limits::limiter::Meter;
 use self::limits::ticker::Ticker;
 use self::limits::{engine, kernel};
@@ -169,28 +169,18 @@ impl Sandbox {
     pub fn new(config: SandboxConfig) -> Result<Arc<Self>, SandboxError> {
         check_memory(&config)?;
         let (engine, settings) = engine::build(&config)?;
-        let pooled = settings.allocation != Allocation::OnDemand;
+        let pooled = settings.allocation != InstanceAllocation::OnDemand;
+
         let http = Arc::new(http::Client::new(config.io.clone()));
-        let of_ticker = Arc::clone(&http);
-        let ticker = Ticker::start(&engine, &config.loops, move || of_ticker.check_time())?;
+        let ticker_http = Arc::clone(&http);
+        let ticker = Ticker::start(&engine, &config.loops, move || ticker_http.check_time())?;
         engine::check_interruption(&engine)?;
-        let cache =
-            config
-                .cache_dir
-                .clone()
-                .and_then(|dir| match CodeCache::open(dir.clone(), &engine) {
-                    Ok(cache) => Some(cache),
-                    Err(error) => {
-                        tracing::warn!(
-                            dir = %dir.display(), %error,
-                            "no cache for compiled code: each start compiles all handlers again"
-                        );
-                        Trouble::CacheDir.begin("compiled code", error);
-                        None
-                    }
-                });
+
+        let cache_dir = config.cache_dir.as_deref();
+        let cache = cache_dir.and_then(|dir| open_cache_or_warn(dir, &engine));
         let loader =
             Loader::new(&engine, settings, cache, &config, pooled).map_err(SandboxError::Engine)?;
+
         Ok(Arc::new(Self {
             shared: SharedEngine {
                 engine,
@@ -230,11 +220,10 @@ impl Sandbox {
     pub fn load_as(&self, format: Format, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
         match format {
             Format::Wasm => self.load(name, bytes),
-            Format::Sql => Ok(Module::native(
-                name,
-                bytes,
-                Entry::Script(Script::parse(bytes)?),
-            )),
+            Format::Sql => {
+                let script = Script::parse(bytes)?;
+                Ok(Module::native(name, bytes, Entry::Script(script)))
+            }
             Format::Webhook => Ok(Module::native(name, bytes, Entry::Webhook)),
         }
     }
@@ -244,7 +233,8 @@ impl Sandbox {
         self.loader.code.has(bytes, sha256)
     }
 
-    /// Lets an engine prepare a program: see [`Prepared`]. `log` gets the lines of its log. Blocking.
+    /// Lets an interpreter (`engine`) load a program, for a snapshot: see [`Prepared`]. `log`
+    /// receives the program's log lines. Blocking.
     ///
     /// # Errors
     /// [`SnapshotError`] when the engine does not load, or the program fails or takes longer than `time_max`.
@@ -269,7 +259,7 @@ impl Sandbox {
         self.shared.http.allow_until(until);
     }
 
-    /// Whether a guest that has used up a time slice has its next turn now.
+    /// Whether a preempted, CPU-bound guest holds a CPU slot now.
     pub fn has_computing_guests(&self) -> bool {
         self.shared.cpu_slots.is_any_taken()
     }
@@ -291,10 +281,8 @@ impl Sandbox {
 
     /// Files that running jobs may still open.
     pub fn files_left(&self) -> u64 {
-        self.shared
-            .files
-            .cap()
-            .saturating_sub(self.shared.files.in_use())
+        let files = &self.shared.files;
+        files.cap().saturating_sub(files.in_use())
     }
 
     /// False when the address space is too small for a pool. Jobs are slower then.
@@ -308,18 +296,33 @@ impl Sandbox {
     }
 }
 
+fn open_cache_or_warn(dir: &Path, engine: &wasmtime::Engine) -> Option<CodeCache> {
+    match CodeCache::open(dir.to_owned(), engine) {
+        Ok(cache) => Some(cache),
+        Err(error) => {
+            tracing::warn!(
+                dir = %dir.display(), %error,
+                "no cache for compiled code: each start compiles all handlers again"
+            );
+            Trouble::CacheDir.begin("compiled code", error);
+            None
+        }
+    }
+}
+
 fn check_memory(config: &SandboxConfig) -> Result<(), SandboxError> {
-    for (what, bytes) in [
+    for (setting, bytes) in [
         ("memory of a handler", config.memory_bytes_max),
         ("memory of all jobs", config.memory_bytes_total),
     ] {
         if bytes < *MEMORY_BYTES.start() {
             return Err(SandboxError::Setting(format!(
-                "{what}: expected 64 KiB or more, got {}",
+                "{setting}: expected 64 KiB or more, got {}",
                 exact_size(bytes)
             )));
         }
     }
+
     if config.memory_bytes_max > *MEMORY_BYTES.end() {
         let got = exact_size(config.memory_bytes_max);
         return Err(SandboxError::Setting(format!(

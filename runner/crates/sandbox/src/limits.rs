@@ -1,4 +1,4 @@
-//! What bounds the time and memory of guests.
+//! The limits on the time and memory of guests.
 
 pub(crate) mod cpu_slots;
 pub(crate) mod engine;

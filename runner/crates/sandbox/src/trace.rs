@@ -14,7 +14,12 @@ const CALLS_MAX: usize = 128;
 /// The longest text of an attribute, in bytes.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
-/// What a `traceparent` has.
+// Values in a `traceparent`.
+const FLAG_SAMPLED: u128 = 1;
+const FLAG_RANDOM: u128 = 2;
+const VERSION_INVALID: u128 = 0xff;
+
+/// The fields of a W3C `traceparent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceContext {
     /// Never 0.
@@ -23,7 +28,7 @@ pub struct TraceContext {
     pub span_id: u64,
     /// Whether the spans are exported.
     pub is_sampled: bool,
-    /// Whether the trace's maker vouches that its id is random. Samplers rely on it.
+    /// Whether the trace id is declared to be random. Samplers rely on that.
     pub is_random: bool,
 }
 
@@ -34,30 +39,33 @@ impl TraceContext {
     /// Parses a `traceparent`; `None` if it is not valid.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        let mut hex = |digits: usize| {
-            let is_hex = |part: &&str| {
-                part.bytes()
-                    .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-            };
-            u128::from_str_radix(
-                parts
-                    .next()
-                    .filter(|part| part.len() == digits)
-                    .filter(is_hex)?,
-                16,
-            )
-            .ok()
-        };
-        let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)? as u64, hex(2)?);
+        let version = parse_lower_hex(parts.next()?, 2)?;
+        let trace_id = parse_lower_hex(parts.next()?, 32)?;
+        let span_id = parse_lower_hex(parts.next()?, 16)? as u64;
+        let flags = parse_lower_hex(parts.next()?, 2)?;
+
         // Later versions may have more parts.
-        let is_known = version != 0xff && (version > 0 || parts.next().is_none());
-        (is_known && trace_id != 0 && span_id != 0).then_some(Self {
+        let has_excess_parts = version == 0 && parts.next().is_some();
+        if version == VERSION_INVALID || has_excess_parts || trace_id == 0 || span_id == 0 {
+            return None;
+        }
+
+        Some(Self {
             trace_id,
             span_id,
-            is_sampled: flags & 1 != 0,
-            is_random: flags & 2 != 0,
+            is_sampled: flags & FLAG_SAMPLED != 0,
+            is_random: flags & FLAG_RANDOM != 0,
         })
     }
+}
+
+/// Parses exactly `digits` lower-case hex digits.
+fn parse_lower_hex(text: &str, digits: usize) -> Option<u128> {
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    if text.len() != digits || !text.bytes().all(is_digit) {
+        return None;
+    }
+    u128::from_str_radix(text, 16).ok()
 }
 
 impl fmt::Display for TraceContext {
@@ -81,7 +89,7 @@ pub enum Attribute {
 }
 
 impl Attribute {
-    /// A text. Only so much is kept as the scrubber looks at.
+    /// A text, truncated to the length that the scrubber examines.
     pub fn text(text: impl Into<String>) -> Self {
         let mut text = capped(text.into(), 2 * TEXT_BYTES_MAX);
         text.shrink_to(2 * TEXT_BYTES_MAX);
@@ -109,14 +117,21 @@ pub struct Span {
 /// The trace of one attempt.
 #[derive(Debug)]
 pub struct Trace {
-    /// That of the attempt's own span.
+    /// The context of the attempt's own span.
     pub context: TraceContext,
     /// When the attempt began, in nanoseconds since 1970.
     pub start_ns: u64,
     /// The same moment. Later times count from here, so that a step of the wall clock changes no duration.
     began: Monotonic,
-    /// The spans of calls, and how many calls have none.
-    calls: Mutex<(Vec<Span>, u64)>,
+    calls: Mutex<CallSpans>,
+}
+
+/// The spans of an attempt's requests and statements.
+#[derive(Debug, Default)]
+struct CallSpans {
+    spans: Vec<Span>,
+    /// The number of calls beyond [`CALLS_MAX`], which have no span.
+    left_out: u64,
 }
 
 impl Trace {
@@ -146,13 +161,16 @@ impl Trace {
         if !self.context.is_sampled {
             return None;
         }
-        let (spans, left_out) = &mut *self.calls.lock();
-        let place = spans.len();
-        if place >= CALLS_MAX {
+
+        let CallSpans { spans, left_out } = &mut *self.calls.lock();
+        let index = spans.len();
+        if index >= CALLS_MAX {
             *left_out += 1;
             return None;
         }
-        let ((name, attributes), id) = (describe(), self.context.span_id ^ (place as u64 + 1));
+
+        let (name, attributes) = describe();
+        let id = self.context.span_id ^ (index as u64 + 1);
         let error = Some("unanswered".to_owned());
         spans.push(Span {
             id,
@@ -162,9 +180,10 @@ impl Trace {
             attributes,
             error,
         });
+
         Some(OpenSpan {
             trace: Arc::clone(self),
-            place,
+            place: index,
             context: TraceContext {
                 span_id: id,
                 ..self.context
@@ -175,7 +194,10 @@ impl Trace {
     /// Takes the spans of the calls, and the number of calls without one. It scrubs them only now, because the scrubber
     /// learns values until the attempt ends.
     pub fn take_calls(&self, scrub: &Scrub) -> (Vec<Span>, u64) {
-        let (mut spans, left_out) = std::mem::take(&mut *self.calls.lock());
+        let CallSpans {
+            mut spans,
+            left_out,
+        } = std::mem::take(&mut *self.calls.lock());
         for span in &mut spans {
             if span.end_ns == 0 {
                 span.end_ns = self.now_ns();
@@ -199,9 +221,9 @@ pub struct OpenSpan {
 }
 
 impl OpenSpan {
-    /// Notes the answer: an attribute with its status, and the class of a failure.
+    /// Records the response: an attribute with its status, and the class of a failure.
     pub fn answered(&self, status: Option<(&'static str, Attribute)>, error: Option<String>) {
-        if let Some(span) = self.trace.calls.lock().0.get_mut(self.place) {
+        if let Some(span) = self.trace.calls.lock().spans.get_mut(self.place) {
             span.attributes.extend(status);
             span.error = error;
         }
@@ -210,7 +232,7 @@ impl OpenSpan {
 
 impl Drop for OpenSpan {
     fn drop(&mut self) {
-        if let Some(span) = self.trace.calls.lock().0.get_mut(self.place) {
+        if let Some(span) = self.trace.calls.lock().spans.get_mut(self.place) {
             span.end_ns = self.trace.now_ns();
         }
     }

@@ -12,3 +12,13 @@ wasmtime::component::bindgen!({
     exports: { default: async },
     require_store_data_send: true,
 });
+
+/// What a handler returns: the job's result, or the failure that the handler reports.
+pub(crate) type HandlerResult = Result<Vec<u8>, hourhand::job::types::Failure>;
+
+impl hourhand::job::types::Failure {
+    /// A failure that is retried after `after_ms`, or else after the usual backoff.
+    pub(super) fn retry(message: String, after_ms: Option<u64>) -> Self {
+        Self::Retry(hourhand::job::types::Retry { message, after_ms })
+    }
+}

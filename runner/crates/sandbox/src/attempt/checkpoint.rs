@@ -26,7 +26,8 @@ pub(super) fn install(store: &mut Store<GuestState>) {
     store.set_epoch_deadline(1);
     // The hook runs around this callback too, and yields there.
     store.epoch_deadline_callback(|mut store| {
-        check(store.data_mut()).map(|()| UpdateDeadline::Continue(1))
+        check(store.data_mut())?;
+        Ok(UpdateDeadline::Continue(1))
     });
 }
 
@@ -46,12 +47,15 @@ pub(crate) async fn pass(state: &mut GuestState) -> Result<()> {
 
 fn check(state: &mut GuestState) -> Result<()> {
     check_stop(state)?;
+
     let now = clock::monotonic();
-    let mut until = state.deadline;
+    let mut deadline = state.deadline;
     if state.stop.may_end_itself() {
-        until = until.min(*state.cancelled_until.get_or_insert(now + CANCEL_GRACE));
+        let grace_end = *state.cancelled_until.get_or_insert(now + CANCEL_GRACE);
+        deadline = deadline.min(grace_end);
     }
-    if now < until {
+
+    if now < deadline {
         Ok(())
     } else {
         Err(Trap::Interrupt.into())
@@ -84,6 +88,7 @@ impl CallHookHandler<GuestState> for Hook {
             CallHook::ReturningFromHost => host_usage::after_call(state),
             CallHook::CallingWasm | CallHook::ReturningFromWasm => return go_on(),
         };
+
         match checked {
             Err(error) => Box::pin(ready(Err(error))),
             Ok(()) if state.ticking.is_slice_over() => {

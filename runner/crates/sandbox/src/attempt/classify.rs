@@ -8,6 +8,7 @@ use hourhand_core::outcome::{MESSAGE_BYTES_MAX, Reason, RunEnd};
 use wasmtime::{PoolConcurrencyLimitError, Trap, WasmBacktrace};
 use wasmtime_wasi::I32Exit;
 
+use super::bindings::HandlerResult;
 use super::bindings::hourhand::job::types::Failure;
 use super::command;
 use super::direct::TooMuchAtOnce;
@@ -24,9 +25,18 @@ use crate::module::load::Entry;
 const SNOOZE_MS_MIN: u64 = 1_000;
 /// Frames of a backtrace that go into a message.
 const FRAMES_SHOWN: usize = 4;
+/// Lines of a printed panic that go into a message.
+const PANIC_LINES_SHOWN: usize = 6;
+
+// Messages of wasmtime. If an upgrade rewords one, copy the new text from the failing test:
+// `a_result_over_the_limit_reads_as_output` for the first, the test below for the others.
+const HOSTCALL_FUEL_EXHAUSTED: &str = "too much data is being copied";
+const RESOURCE_TABLE_FULL: &str = "resource table has no free keys";
+const TRAP_PREFIX: &str = "wasm trap: ";
 
 pub(crate) enum Ended {
-    Called(wasmtime::Result<Result<Vec<u8>, Failure>>),
+    /// The call returned what the handler returned, or a trap.
+    Called(wasmtime::Result<HandlerResult>),
     /// The guest's future was dropped at the timeout.
     TimedOut,
     Stopped(Stop),
@@ -34,8 +44,8 @@ pub(crate) enum Ended {
 }
 
 /// Maps the reason of a stop to the end of the run.
-pub(crate) fn stopped(why: Stop) -> RunEnd {
-    match why {
+pub(crate) fn stopped(reason: Stop) -> RunEnd {
+    match reason {
         Stop::Cancel => RunEnd::Cancelled,
         Stop::Release => RunEnd::Released("the runner stops".to_owned()),
         Stop::Lost => RunEnd::Released("the runner had lost its lease".to_owned()),
@@ -45,6 +55,7 @@ pub(crate) fn stopped(why: Stop) -> RunEnd {
 /// The end of a run whose guest has ended. Its message is scrubbed, and has at most [`MESSAGE_BYTES_MAX`].
 pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunEnd {
     state.log.end();
+
     let mut end = match ended {
         Ended::Called(Ok(Ok(result))) => completed(result, limits),
         // An interpreter turns the denied growth into an exception of the handler.
@@ -56,7 +67,7 @@ pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunE
         Ended::Called(Ok(Err(failure))) => handler_said(failure),
         Ended::Called(Err(error)) => trapped(&error, state, limits),
         Ended::TimedOut => timeout(limits),
-        Ended::Stopped(why) => stopped(why),
+        Ended::Stopped(reason) => stopped(reason),
         Ended::HostPanic(text) => {
             tracing::error!(
                 panic = state.log.scrub().marked(&text),
@@ -65,31 +76,33 @@ pub(crate) fn run_end(ended: Ended, state: &GuestState, limits: &Limits) -> RunE
             failed(Reason::Trap, format!("the sandbox itself failed: {text}"))
         }
     };
+
     if let RunEnd::Failed {
         reason, message, ..
     }
     | RunEnd::Permanent { reason, message } = &mut end
     {
-        if matches!(
+        let may_follow_refusal = matches!(
             reason,
             Reason::Error | Reason::Permanent | Reason::Panic | Reason::Trap | Reason::Exit
-        ) {
+        );
+        if may_follow_refusal {
             add_refusals(state, reason, message);
         }
-        *message = state
-            .log
-            .scrub()
-            .message(std::mem::take(message), MESSAGE_BYTES_MAX);
+
+        let scrubber = state.log.scrub();
+        *message = scrubber.message(std::mem::take(message), MESSAGE_BYTES_MAX);
     }
     end
 }
 
 /// Refused calls explain why a guest then fails by itself. Only a missing grant changes the reason.
 fn add_refusals(state: &GuestState, reason: &mut Reason, message: &mut String) {
-    let denial = state
-        .capabilities
-        .denied()
-        .inspect(|_| *reason = Reason::Denied);
+    let denial = state.capabilities.denied();
+    if denial.is_some() {
+        *reason = Reason::Denied;
+    }
+
     for refusal in denial.iter().chain(&state.capabilities.limit) {
         if !message.contains(refusal) {
             *message += &format!(" (after: {refusal})");
@@ -125,23 +138,14 @@ fn handler_said(failure: Failure) -> RunEnd {
 
 fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunEnd {
     let trap = error.downcast_ref::<Trap>();
-    if let Some(why) = state.stop.get().filter(|_| trap == Some(&Trap::Interrupt)) {
-        return stopped(why);
+    let was_interrupted = trap == Some(&Trap::Interrupt);
+    if was_interrupted && let Some(reason) = state.stop.get() {
+        return stopped(reason);
     }
-    if let Some(full) = error.downcast_ref::<RunnerMemoryFull>() {
-        return RunEnd::NoRoom(full.to_string());
+    if let Some(message) = runner_shortage(error, trap) {
+        return RunEnd::NoRoom(message);
     }
-    if let Some(full) = error.downcast_ref::<RunnerFilesFull>() {
-        return RunEnd::NoRoom(full.to_string());
-    }
-    if let Some(exhausted) = error.downcast_ref::<PoolConcurrencyLimitError>() {
-        return RunEnd::NoRoom(format!("the sandbox pool is used up: {exhausted}"));
-    }
-    if trap.is_none() && is_out_of_host_memory(error) {
-        return RunEnd::NoRoom(format!(
-            "the machine has no memory for a sandbox: {error:#}"
-        ));
-    }
+
     if let Some(I32Exit(code)) = error.downcast_ref::<I32Exit>() {
         return match (&state.command, code) {
             (Some(command), code) => command.ended(*code, &state.log),
@@ -149,62 +153,87 @@ fn trapped(error: &wasmtime::Error, state: &GuestState, limits: &Limits) -> RunE
             (None, code) => failed(Reason::Exit, format!("exit code {code}")),
         };
     }
-    if error.downcast_ref::<OutputFull>().is_some() {
+    if error.is::<OutputFull>() {
         return output("stdout", limits);
     }
-    if trap == Some(&Trap::Interrupt) {
+    if was_interrupted {
         return timeout(limits);
     }
     if let Some(too_many) = error.downcast_ref::<TooManyCalls>() {
         return failed(Reason::Trap, too_many.to_string());
     }
+
     if let Some(panic) = &state.panic {
         // File and line come first, because a long message is truncated at its end.
-        return failed(
-            Reason::Panic,
-            format!("{}:{}: {}", panic.file, panic.line, panic.message),
-        );
+        let message = format!("{}:{}: {}", panic.file, panic.line, panic.message);
+        return failed(Reason::Panic, message);
     }
     if state.memory.denied() {
-        return failed(
-            Reason::Memory,
-            format!("memory limit {}", state.memory.limit()),
-        );
+        let message = format!("memory limit {}", state.memory.limit());
+        return failed(Reason::Memory, message);
     }
+
     if let Some(message) = stack_overflow::message(error) {
         return failed(Reason::Stack, message);
     }
     if trap.is_none() && too_much_at_once(error) {
-        return match error.downcast_ref::<WasmBacktrace>() {
-            Some(_) => failed(
-                Reason::Trap,
-                "a host call carried too much data at once".to_owned(),
-            ),
-            None => output("the result", limits),
-        };
+        let was_in_host_call = error.is::<WasmBacktrace>();
+        if was_in_host_call {
+            let message = "a host call carried too much data at once".to_owned();
+            return failed(Reason::Trap, message);
+        }
+        return output("the result", limits);
     }
-    if let Some(panic) =
-        printed_panic(state).filter(|_| trap == Some(&Trap::UnreachableCodeReached))
+    if trap == Some(&Trap::UnreachableCodeReached)
+        && let Some(panic) = printed_panic(state)
     {
         return failed(Reason::Panic, panic);
     }
-    let mut what = trap_text(error, trap);
-    let is_stack_known = matches!(state.module.entry(), Entry::Direct(_));
-    if trap == Some(&Trap::MemoryOutOfBounds) && !is_stack_known {
-        what += &format!(
+
+    failed(Reason::Trap, trap_text_with_hints(error, trap, state))
+}
+
+/// Describes the resource that the runner has run out of, if that caused the error.
+fn runner_shortage(error: &wasmtime::Error, trap: Option<&Trap>) -> Option<String> {
+    if let Some(full) = error.downcast_ref::<RunnerMemoryFull>() {
+        return Some(full.to_string());
+    }
+    if let Some(full) = error.downcast_ref::<RunnerFilesFull>() {
+        return Some(full.to_string());
+    }
+    if let Some(exhausted) = error.downcast_ref::<PoolConcurrencyLimitError>() {
+        return Some(format!("the sandbox pool is used up: {exhausted}"));
+    }
+    if trap.is_none() && is_out_of_host_memory(error) {
+        return Some(format!(
+            "the machine has no memory for a sandbox: {error:#}"
+        ));
+    }
+    None
+}
+
+fn trap_text_with_hints(
+    error: &wasmtime::Error,
+    trap: Option<&Trap>,
+    state: &GuestState,
+) -> String {
+    let mut text = trap_text(error, trap);
+
+    let is_stack_pointer_known = matches!(state.module.entry(), Entry::Direct(_));
+    if trap == Some(&Trap::MemoryOutOfBounds) && !is_stack_pointer_known {
+        text += &format!(
             " (if this is a stack overflow: {})",
             stack_overflow::SETTING
         );
     }
+
     // Commands report no panics, so their last stderr lines explain more than the trap.
-    if let Some(words) = state
-        .command
-        .as_ref()
-        .and_then(|_| command::last_words(&state.log))
+    if state.command.is_some()
+        && let Some(stderr) = command::last_words(&state.log)
     {
-        what = format!("{what}: {words}");
+        text = format!("{text}: {stderr}");
     }
-    failed(Reason::Trap, what)
+    text
 }
 
 fn failed(reason: Reason, message: String) -> RunEnd {
@@ -222,11 +251,11 @@ fn timeout(limits: &Limits) -> RunEnd {
     )
 }
 
-fn output(what: &str, limits: &Limits) -> RunEnd {
+fn output(subject: &str, limits: &Limits) -> RunEnd {
     failed(
         Reason::Output,
         format!(
-            "{what} is over the output limit {} bytes",
+            "{subject} is over the output limit {} bytes",
             limits.output_bytes
         ),
     )
@@ -234,56 +263,79 @@ fn output(what: &str, limits: &Limits) -> RunEnd {
 
 /// Finds a cause by wasmtime's message, for errors that have no type of their own. Only the prefix is compared, because
 /// names that the module chose may follow.
-pub(super) fn cause_beginning_with(error: &wasmtime::Error, words: &str) -> Option<String> {
+pub(super) fn cause_beginning_with(error: &wasmtime::Error, prefix: &str) -> Option<String> {
     error
         .chain()
         .map(ToString::to_string)
-        .find(|cause| cause.starts_with(words))
+        .find(|cause| cause.starts_with(prefix))
 }
 
 fn too_much_at_once(error: &wasmtime::Error) -> bool {
-    error.is::<TooMuchAtOnce>()
-        || cause_beginning_with(error, "too much data is being copied").is_some()
+    error.is::<TooMuchAtOnce>() || cause_beginning_with(error, HOSTCALL_FUEL_EXHAUSTED).is_some()
 }
 
 /// Whether the host ran out of memory: without a pool, each instance maps new memory. An error raised after the module's
 /// code has started is attributed to the module.
 fn is_out_of_host_memory(error: &wasmtime::Error) -> bool {
-    let by_io = |io: &std::io::Error| io.kind() == std::io::ErrorKind::OutOfMemory;
-    error.downcast_ref::<WasmBacktrace>().is_none()
-        && (error.downcast_ref::<std::io::Error>().is_some_and(by_io)
-            || error.downcast_ref::<rustix::io::Errno>() == Some(&rustix::io::Errno::NOMEM))
+    let has_guest_started = error.is::<WasmBacktrace>();
+    if has_guest_started {
+        return false;
+    }
+
+    let io_kind = error.downcast_ref().map(std::io::Error::kind);
+    io_kind == Some(std::io::ErrorKind::OutOfMemory)
+        || error.downcast_ref::<rustix::io::Errno>() == Some(&rustix::io::Errno::NOMEM)
 }
 
 /// A Rust guest without our panic hook writes the reason to stderr before it traps.
 fn printed_panic(state: &GuestState) -> Option<String> {
     let text = state.log.text();
-    let at = text.rfind("panicked at ")?;
-    let words = text[at..]
+    let start = text.rfind("panicked at ")?;
+    let lines = text[start..]
         .lines()
         .take_while(|line| !line.starts_with("note: run with"))
-        .take(6);
-    Some(words.collect::<Vec<_>>().join("\n"))
+        .take(PANIC_LINES_SHOWN);
+    Some(lines.collect::<Vec<_>>().join("\n"))
 }
 
+/// The cause of the error, with the names of the innermost functions.
 fn trap_text(error: &wasmtime::Error, trap: Option<&Trap>) -> String {
-    let what = trap.map_or_else(|| error.root_cause().to_string(), ToString::to_string);
-    let mut what = what.strip_prefix("wasm trap: ").unwrap_or(&what).to_owned();
-    if what.contains("resource table has no free keys") {
-        what += ": too many open files, connections or other resources";
+    let cause = match trap {
+        Some(trap) => trap.to_string(),
+        None => error.root_cause().to_string(),
+    };
+    let mut text = cause.strip_prefix(TRAP_PREFIX).unwrap_or(&cause).to_owned();
+    if text.contains(RESOURCE_TABLE_FULL) {
+        text += ": too many open files, connections or other resources";
     }
+
     let Some(trace) = error.downcast_ref::<WasmBacktrace>() else {
-        return what;
+        return text;
     };
     let frames: Vec<&str> = trace
         .frames()
         .iter()
-        .filter_map(|f| f.func_name())
+        .filter_map(|frame| frame.func_name())
         .take(FRAMES_SHOWN)
         .collect();
     if frames.is_empty() {
-        what
+        text
     } else {
-        format!("{what} in {}", frames.join(" < "))
+        format!("{text} in {}", frames.join(" < "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wasmtime::component::ResourceTableError;
+
+    use super::*;
+
+    #[test]
+    fn wasmtime_still_has_the_messages_that_are_matched() {
+        assert_eq!(ResourceTableError::Full.to_string(), RESOURCE_TABLE_FULL);
+
+        let trap = Trap::Interrupt.to_string();
+        assert!(trap.starts_with(TRAP_PREFIX), "{trap}");
     }
 }

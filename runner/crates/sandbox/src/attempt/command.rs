@@ -54,37 +54,40 @@ impl Command {
         wasi.arg(&self.name)
             .envs(&self.variables)
             .stdin(MemoryInputPipe::new(self.payload.clone()))
-            .stdout(Output::Result(
-                Arc::clone(&self.result),
-                self.result_bytes_max,
-            ));
+            .stdout(Output::Result {
+                buffer: Arc::clone(&self.result),
+                bytes_max: self.result_bytes_max,
+            });
     }
 
-    /// The size of its result so far.
     pub(crate) fn bytes(&self) -> usize {
         self.result.lock().len()
     }
 
     /// The outcome of a command with this exit code.
     pub(crate) fn ended(&self, code: i32, log: &JobLog) -> RunEnd {
-        let said =
-            |otherwise: String| capped(last_words(log).unwrap_or(otherwise), MESSAGE_BYTES_MAX);
+        let stderr_or =
+            |fallback: String| capped(last_words(log).unwrap_or(fallback), MESSAGE_BYTES_MAX);
+
         match code {
-            0 => RunEnd::Completed(Bytes::from(std::mem::take(&mut *self.result.lock()))),
+            0 => {
+                let result = std::mem::take(&mut *self.result.lock());
+                RunEnd::Completed(Bytes::from(result))
+            }
             EXIT_RETRY => RunEnd::Failed {
                 reason: Reason::Error,
-                message: said(format!("exit code {code}: retry later")),
+                message: stderr_or(format!("exit code {code}: retry later")),
                 after_ms: None,
             },
             EXIT_PERMANENT => RunEnd::Permanent {
                 reason: Reason::Permanent,
-                message: said(format!("exit code {code}: a retry cannot help")),
+                message: stderr_or(format!("exit code {code}: a retry cannot help")),
             },
             code => {
-                let words = last_words(log)
-                    .map(|words| format!(": {words}"))
+                let stderr = last_words(log)
+                    .map(|stderr| format!(": {stderr}"))
                     .unwrap_or_default();
-                let message = capped(format!("exit code {code}{words}"), MESSAGE_BYTES_MAX);
+                let message = capped(format!("exit code {code}{stderr}"), MESSAGE_BYTES_MAX);
                 RunEnd::Failed {
                     reason: Reason::Exit,
                     message,
@@ -104,8 +107,12 @@ pub(crate) fn last_words(log: &JobLog) -> Option<String> {
         .filter(|line| !line.trim().is_empty())
         .take(LAST_WORDS_LINES)
         .collect();
+    if lines.is_empty() {
+        return None;
+    }
+
     lines.reverse();
-    (!lines.is_empty()).then(|| lines.join("\n").trim_start().to_owned())
+    Some(lines.join("\n").trim_start().to_owned())
 }
 
 /// The variables that describe the job, each name once.
@@ -124,6 +131,7 @@ fn variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
     .into_iter()
     .map(|(name, value)| (format!("HOURHAND_{name}"), value))
     .collect();
+
     let facts = job
         .facts
         .iter()
@@ -133,6 +141,7 @@ fn variables(job: &GuestJob, deadline_ms: u64) -> Vec<(String, String)> {
         .iter()
         .map(|(key, value)| (format!("HOURHAND_META_{}", shouted(key)), value.clone()));
     variables.extend(facts.chain(meta));
+
     // Two keys may map to the same variable name; the first wins. `HOURHAND_META` contains both.
     let mut seen = BTreeSet::new();
     variables.retain(|(name, _)| seen.insert(name.clone()));
@@ -200,15 +209,16 @@ mod tests {
             ("q\"", "\n"),
         ]);
         let variables = variables(&job, 61_000);
-        let of = |name: &str| {
+        let value_of = |name: &str| {
             let found: Vec<&str> = variables
                 .iter()
-                .filter(|v| v.0 == name)
-                .map(|v| v.1.as_str())
+                .filter(|(key, _)| key == name)
+                .map(|(_, value)| value.as_str())
                 .collect();
             assert!(found.len() <= 1, "{name}: {found:?}");
             found.first().copied()
         };
+
         for (name, value) in [
             ("HOURHAND_ID", "order-7"),
             ("HOURHAND_KIND", "k"),
@@ -223,9 +233,11 @@ mod tests {
             ("HOURHAND_META_TEN_ANT", "a"),
             ("HOURHAND_META_Q_", "\n"),
         ] {
-            assert_eq!(of(name), Some(value), "{name}");
+            assert_eq!(value_of(name), Some(value), "{name}");
         }
-        let meta: serde_json::Value = serde_json::from_str(of("HOURHAND_META").unwrap()).unwrap();
+
+        let meta: serde_json::Value =
+            serde_json::from_str(value_of("HOURHAND_META").unwrap()).unwrap();
         assert_eq!(meta["TEN-ANT"], "b");
         assert_eq!(meta["q\""], "\n");
     }

@@ -11,7 +11,8 @@ use wasmtime::{
     ModuleExport, Store, StoreContext, TypedFunc, WasmParams, WasmResults,
 };
 
-use super::bindings::hourhand::job::types::{self as wit, Failure, Job};
+use super::bindings::HandlerResult;
+use super::bindings::hourhand::job::types::{self as wit, Job};
 use super::guest::GuestState;
 use super::preview1;
 use super::stack_overflow::StackPointerWrapped;
@@ -27,9 +28,11 @@ mod values;
 
 pub(crate) use core_function::CoreFunction;
 pub(crate) use types::{FromGuest, ToGuest, record, test_order, variant};
-pub(crate) use values::{Layout, Reader, TooMuchAtOnce, Writer};
+pub(crate) use values::{AbiLayout, GuestValueReader, GuestValueWriter, TooMuchAtOnce};
 
-record!(wit::Job<'_> { id, kind, queue, attempt, max_attempts, enqueued_at, due_at, deadline, meta, facts, payload });
+record!(wit::Job<'_> {
+    id, kind, queue, attempt, max_attempts, enqueued_at, due_at, deadline, meta, facts, payload
+});
 record!(wit::Retry { message, after_ms });
 variant!(wit::Failure { Retry(retry), Permanent(message), Snooze(ms), Decode(message) });
 variant!(wit::Refusal { Denied(message), Limit(message), Invalid(message), Unavailable(message) });
@@ -64,21 +67,24 @@ pub(crate) fn is_possible(info: &ModuleInfo) -> bool {
         Some((interface, name)) => world::core_signature(interface, name).is_some(),
         None => false,
     };
-    // The wrapper accepts alternative export names for the same functions, and would call those.
-    let is_other_name = |export: &String| {
-        export.starts_with("cm32p2") || export.starts_with("cabi_post_") && export != AFTER_HANDLE
+    // wit-component accepts alternative export names for the same functions, and would call those.
+    // After an upgrade, compare these prefixes with the names in its `validation.rs`.
+    let is_alternative_name = |export: &String| {
+        export.starts_with("cm32p2") || (export.starts_with("cabi_post_") && export != AFTER_HANDLE)
     };
-    info.exports
+    let is_exported = |name: &str| info.exports.iter().any(|export| export == name);
+    let is_built_with_sdk = info
+        .exports
         .iter()
-        .any(|export| export.starts_with(SDK_EXPORT))
+        .any(|export| export.starts_with(SDK_EXPORT));
+
+    is_built_with_sdk
         && info.imports.iter().all(is_offered)
-        && [HANDLE, REALLOC, MEMORY]
-            .iter()
-            .all(|name| info.exports.iter().any(|export| export == name))
-        && !info.exports.iter().any(is_other_name)
+        && [HANDLE, REALLOC, MEMORY].into_iter().all(is_exported)
+        && !info.exports.iter().any(is_alternative_name)
 }
 
-/// A linked handler.
+/// A linked handler that runs without a component around it.
 pub(crate) struct DirectHandler {
     linked: InstancePre<GuestState>,
     memory: ModuleExport,
@@ -90,9 +96,9 @@ pub(crate) struct DirectHandler {
 
 impl DirectHandler {
     pub(crate) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Self, LoadError> {
-        let refused = |why: String| {
+        let refused = |reason: String| {
             LoadError::Refused(format!(
-                "{why}; build it with the hourhand-sdk of this runner's version"
+                "{reason}; build it with the hourhand-sdk of this runner's version"
             ))
         };
         let export = |name| {
@@ -100,6 +106,7 @@ impl DirectHandler {
                 .get_export_index(name)
                 .ok_or_else(|| refused(format!("it exports no {name}")))
         };
+
         Ok(Self {
             linked: linker
                 .instantiate_pre(module)
@@ -117,7 +124,7 @@ impl DirectHandler {
         &self,
         store: &mut Store<GuestState>,
         job: Job<'_>,
-    ) -> wasmtime::Result<Result<Vec<u8>, Failure>> {
+    ) -> wasmtime::Result<HandlerResult> {
         let instance = self.linked.instantiate_async(&mut *store).await?;
         let memory = instance
             .get_module_export(&mut *store, &self.memory)
@@ -130,20 +137,22 @@ impl DirectHandler {
         if let Some(initialize) = &self.initialize {
             heap.call::<(), ()>(store, instance, initialize, ()).await?;
         }
-        let job_at = heap
+
+        let job_address = heap
             .allocate(store, Job::LAYOUT.align, Job::LAYOUT.size)
             .await?;
-        heap.put(store, job_at, &job).await?;
-        let result_at = match heap.call(store, instance, &self.handle, job_at).await {
+        heap.put(store, job_address, &job).await?;
+        let result_address = match heap.call(store, instance, &self.handle, job_address).await {
             Err(error) if heap.has_lost_stack(store, instance) => {
                 return Err(error.context(StackPointerWrapped));
             }
             called => called?,
         };
-        let result = heap.reader(store.as_context()).value_at(result_at)?;
+
+        let result = heap.reader(store.as_context()).read_at(result_address)?;
         if let Some(after_handle) = &self.after_handle {
             function::<u32, ()>(store, instance, after_handle)?
-                .call_async(store, result_at)
+                .call_async(store, result_address)
                 .await?;
         }
         Ok(result)
@@ -172,15 +181,16 @@ pub(crate) struct Heap {
 }
 
 impl Heap {
-    fn reader<'a>(&self, store: StoreContext<'a, GuestState>) -> Reader<'a> {
-        Reader::new(self.memory.data(store), self.bytes_max)
+    fn reader<'a>(&self, store: StoreContext<'a, GuestState>) -> GuestValueReader<'a> {
+        GuestValueReader::new(self.memory.data(store), self.bytes_max)
     }
 
     /// Whether the stack pointer lies outside the memory.
     fn has_lost_stack(&self, store: &mut Store<GuestState>, instance: Instance) -> bool {
         let global = instance.get_global(&mut *store, stack_pointer::EXPORT);
         let pointer = global.and_then(|global| global.get(&mut *store).i32());
-        pointer.is_some_and(|it| it.cast_unsigned() as usize > self.memory.data_size(store))
+        pointer
+            .is_some_and(|address| address.cast_unsigned() as usize > self.memory.data_size(store))
     }
 
     /// Calls a function that may call the host.
@@ -214,23 +224,22 @@ impl Heap {
     async fn put(
         &self,
         store: &mut impl AsContextMut<Data = GuestState>,
-        at: u32,
+        address: u32,
         value: &(impl ToGuest + Sync),
     ) -> wasmtime::Result<()> {
-        let (value, lists) = Writer::blocks(value);
-        value.write(self.memory.data_mut(&mut *store), at)?;
-        let mut addresses = Vec::with_capacity(1 + lists.len());
-        addresses.push(at);
+        let (root, lists) = GuestValueWriter::lay_out(value);
+        root.write(self.memory.data_mut(&mut *store), address)?;
+
+        let mut block_addresses = Vec::with_capacity(1 + lists.len());
+        block_addresses.push(address);
         for list in lists {
-            let at = self.allocate(store, list.align, list.bytes.len()).await?;
-            list.write(self.memory.data_mut(&mut *store), at)?;
-            let (block, offset) = list.pointer;
-            self.memory.write(
-                &mut *store,
-                addresses[block] as usize + offset,
-                &at.to_le_bytes(),
-            )?;
-            addresses.push(at);
+            let list_address = self.allocate(store, list.align, list.bytes.len()).await?;
+            list.write(self.memory.data_mut(&mut *store), list_address)?;
+
+            let pointer_address = block_addresses[list.parent_block] as usize + list.pointer_offset;
+            self.memory
+                .write(&mut *store, pointer_address, &list_address.to_le_bytes())?;
+            block_addresses.push(list_address);
         }
         Ok(())
     }

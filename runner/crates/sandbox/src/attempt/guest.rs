@@ -76,7 +76,7 @@ pub(crate) struct PanicReport {
     pub(crate) line: u32,
 }
 
-/// The limits of a run.
+/// The parts of a [`GuestState`] that enforce the limits of an attempt.
 pub(crate) struct Bounds {
     pub(crate) memory: JobMemory,
     pub(crate) usage: HostUsage,
@@ -99,11 +99,13 @@ pub(crate) fn wasi(
     let mut wasi = WasiCtxBuilder::new();
     let log = Output::Log(Arc::clone(log));
     wasi.stdout(log.clone()).stderr(log);
+
     // Set the command's variables before the manifest's: if two have the same name, guests use the first.
     if let Some(command) = command {
         command.set_up(&mut wasi);
     }
     wasi.envs(&grants.env);
+
     if let Some(recorder) = recorder {
         wasi.wall_clock(RecordedWall(Arc::clone(recorder)));
         wasi.monotonic_clock(RecordedMonotonic(Arc::clone(recorder), clock::monotonic()));
@@ -134,6 +136,7 @@ impl GuestState {
             stop,
             log,
         } = bounds;
+
         let has_dirs = !capabilities.grants().dirs.is_empty();
         let resources_max = if has_dirs {
             RESOURCES_MAX_WITH_DIRS
@@ -141,6 +144,7 @@ impl GuestState {
             RESOURCES_MAX
         };
         wasi.ctx().table.set_max_capacity(resources_max);
+
         Self {
             wasi,
             memory,
@@ -163,43 +167,45 @@ impl GuestState {
         }
     }
 
-    /// A pollable for `stream`. The engine of JavaScript asks for one before each read, and drops none. So all handles
-    /// for a stream share one resource, and only the store's limit on handles bounds their number.
+    /// A pollable for `stream`. The JavaScript interpreter requests one before each read, and drops
+    /// none. So all handles for a stream share one resource, and only the store's limit on handles
+    /// bounds their number.
     pub(crate) fn subscribe(
         &mut self,
         stream: Resource<DynInputStream>,
     ) -> wasmtime::Result<Resource<DynPollable>> {
-        let rep = stream.rep();
-        if let Some(known) = self
-            .subscriptions
-            .iter_mut()
-            .find(|known| known.stream == rep)
-        {
-            known.handles += 1;
-            return Ok(Resource::new_own(known.pollable));
+        let stream_id = stream.rep();
+        for subscription in &mut self.subscriptions {
+            if subscription.stream == stream_id {
+                subscription.handles += 1;
+                return Ok(Resource::new_own(subscription.pollable));
+            }
         }
+
         let pollable = HostInputStream::subscribe(self.wasi.ctx().table, stream)?;
         self.subscriptions.push(Subscription {
-            stream: rep,
+            stream: stream_id,
             pollable: pollable.rep(),
             handles: 1,
         });
         Ok(pollable)
     }
 
-    /// Drops a handle to any pollable. The pollable goes with its last handle.
+    /// Drops a handle to any pollable, and with the last handle the pollable itself.
     pub(crate) fn drop_pollable(&mut self, pollable: u32) -> wasmtime::Result<()> {
-        if let Some(at) = self
+        let shared_index = self
             .subscriptions
             .iter()
-            .position(|known| known.pollable == pollable)
-        {
-            self.subscriptions[at].handles -= 1;
-            if self.subscriptions[at].handles > 0 {
+            .position(|subscription| subscription.pollable == pollable);
+        if let Some(index) = shared_index {
+            let subscription = &mut self.subscriptions[index];
+            subscription.handles -= 1;
+            if subscription.handles > 0 {
                 return Ok(());
             }
-            self.subscriptions.swap_remove(at);
+            self.subscriptions.swap_remove(index);
         }
+
         HostPollable::drop(self.wasi.ctx().table, Resource::new_own(pollable))
     }
 

@@ -21,12 +21,14 @@ const POLLED_MAX: usize = 10_000;
 pub(crate) fn linkers(engine: &Engine) -> wasmtime::Result<Linkers> {
     let mut linker = Linker::new(engine);
     wasmtime_wasi::p2::add_to_linker_async(&mut linker)?;
+
     linker.allow_shadowing(true);
     linker
         .instance(POLL)?
         .func_wrap_async("poll", |store, (list,)| Box::new(poll(store, list)))?;
     random::link(&mut linker)?;
     linker.allow_shadowing(false);
+
     // With the generator of WASI 0.2, a journal replays on a handler whether or not the handler is wrapped.
     let direct = preview1::wasi_linker(engine, random::Generator::Secure)?;
     let mut linkers = Linkers {
@@ -47,5 +49,27 @@ async fn poll(
             list.len()
         )));
     }
-    Ok((store.data_mut().wasi.ctx().table.poll(list).await?,))
+
+    let ready_indexes = store.data_mut().wasi.ctx().table.poll(list).await?;
+    Ok((ready_indexes,))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With a wrong version, an override lands beside the original and its limit does not apply.
+    /// After an upgrade, set each version in this crate to that in wasmtime-wasi's WIT files.
+    #[test]
+    fn wasmtime_wasi_defines_the_overridden_functions_in_the_same_version() {
+        let mut linker = Linker::<GuestState>::new(&Engine::default());
+        wasmtime_wasi::p2::add_to_linker_async(&mut linker).unwrap();
+
+        for (interface, name) in [(POLL, "poll"), random::SECURE_BYTES, random::INSECURE_BYTES] {
+            // Without shadowing, only a second definition fails.
+            let mut instance = linker.instance(interface).unwrap();
+            let defined = instance.func_wrap(name, |_, (): ()| Ok(()));
+            assert!(defined.is_err(), "no {name} in {interface}");
+        }
+    }
 }

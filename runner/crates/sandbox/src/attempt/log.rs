@@ -37,16 +37,24 @@ struct Kept {
     unkept: Option<String>,
 }
 
+/// A copy of a log's first and last bytes.
+struct LogHeadAndTail {
+    head: Vec<u8>,
+    tail: Vec<u8>,
+    /// The number of bytes that are missing between them.
+    cut_bytes: u64,
+}
+
 impl JobLog {
     /// An empty log that keeps about `cap` bytes.
     pub fn new(cap: usize) -> Self {
-        let kept = Mutex::new(Kept {
+        let buffer = Mutex::new(Kept {
             at_line_start: true,
             ..Kept::default()
         });
         Self {
             cap,
-            kept,
+            kept: buffer,
             scrub: OnceLock::new(),
         }
     }
@@ -73,37 +81,44 @@ impl JobLog {
 
     /// Its size, in bytes.
     pub fn bytes(&self) -> usize {
-        let kept = self.kept.lock();
-        kept.head.len() + kept.tail.len()
+        let buffer = self.kept.lock();
+        buffer.head.len() + buffer.tail.len()
     }
 
     /// The log as text of about `cap` bytes: the head, the number of bytes that were cut, the tail.
     pub fn text(&self) -> String {
-        let (head, tail, cut) = self.scrubbed_parts();
-        if cut == 0 {
+        let LogHeadAndTail {
+            head,
+            tail,
+            cut_bytes,
+        } = self.scrubbed_parts();
+        if cut_bytes == 0 {
             return shown(&[head, tail].concat(), self.cap);
         }
-        let half = self.cap / 2;
-        let torn = torn_end(&head);
-        let (head_text, head_rest) = escaped_head(&head[..head.len() - torn], self.cap - half);
-        let head_rest = head_rest + torn;
-        let (tail_text, tail_rest) = escaped_tail(&tail, half);
-        joined(
-            head_text,
-            cut + head_rest as u64 + tail_rest as u64,
-            &tail_text,
-        )
+
+        let tail_cap = self.cap / 2;
+        let incomplete = torn_end(&head);
+        let head = &head[..head.len() - incomplete];
+        let (head_text, head_rest) = escaped_head(head, self.cap - tail_cap);
+        let (tail_text, tail_rest) = escaped_tail(&tail, tail_cap);
+
+        let omitted_bytes = cut_bytes + (incomplete + head_rest + tail_rest) as u64;
+        joined(head_text, omitted_bytes, &tail_text)
     }
 
     /// The head, the tail, and the number of bytes between them. Scrubbing them here, and not each write, finds a value
     /// that came in several writes, and costs a guest nothing for output that is cut anyway.
-    fn scrubbed_parts(&self) -> (Vec<u8>, Vec<u8>, u64) {
-        let kept = self.kept.lock();
-        let (mut head, mut tail, mut cut) = kept.parts();
-        let has_ended = kept.has_ended;
-        drop(kept);
+    fn scrubbed_parts(&self) -> LogHeadAndTail {
+        let buffer = self.kept.lock();
+        let LogHeadAndTail {
+            mut head,
+            mut tail,
+            mut cut_bytes,
+        } = buffer.parts();
+        let has_ended = buffer.has_ended;
+        drop(buffer);
 
-        if cut == 0 {
+        if cut_bytes == 0 {
             tail = [std::mem::take(&mut head), tail].concat();
         }
         // Before scrubbing, because a colour may lie inside a secret.
@@ -111,39 +126,45 @@ impl JobLog {
         tail = without_colours(tail);
 
         let Some(scrub) = self.scrub.get().filter(|scrub| scrub.is_active()) else {
-            return (head, tail, cut);
+            return LogHeadAndTail {
+                head,
+                tail,
+                cut_bytes,
+            };
         };
         if !has_ended {
             // An unfinished line may end with the first bytes of a value.
-            tail.truncate(
-                tail.iter()
-                    .rposition(|byte| *byte == b'\n')
-                    .map_or(0, |at| at + 1),
-            );
+            let last_newline = tail.iter().rposition(|byte| *byte == b'\n');
+            tail.truncate(last_newline.map_or(0, |index| index + 1));
         }
         scrub.mark_output(&mut head);
         scrub.mark_output(&mut tail);
-        if cut > 0 {
+
+        if cut_bytes > 0 {
             // Either side of the cut may have a piece of a value, so the cut grows by the size of one.
-            let [of_head, of_tail] =
-                [&head, &tail].map(|side| side.len().min(scrub.value_bytes_max()));
-            head.truncate(head.len() - of_head);
-            tail.drain(..of_tail);
-            cut += (of_head + of_tail) as u64;
+            let from_head = head.len().min(scrub.value_bytes_max());
+            let from_tail = tail.len().min(scrub.value_bytes_max());
+            head.truncate(head.len() - from_head);
+            tail.drain(..from_tail);
+            cut_bytes += (from_head + from_tail) as u64;
         }
-        (head, tail, cut)
+        LogHeadAndTail {
+            head,
+            tail,
+            cut_bytes,
+        }
     }
 
     /// Adds output of the guest.
     pub(crate) fn print(&self, bytes: &[u8]) {
         if !bytes.is_empty() {
-            let mut kept = self.kept.lock();
-            kept.push(bytes, self.cap);
-            kept.version += 1;
+            let mut buffer = self.kept.lock();
+            buffer.push(bytes, self.cap);
+            buffer.version += 1;
         }
     }
 
-    /// Adds a line of the runner.
+    /// Adds a `WARN` line of the runner, which the job's record does not count.
     pub fn note(&self, message: &str) {
         self.line("WARN", message);
     }
@@ -160,9 +181,9 @@ impl JobLog {
     }
 
     /// Explains why the attempt completes without its result, here and in the job's record.
-    pub(crate) fn drop_result(&self, why: String) {
-        self.note(&why);
-        self.kept.lock().unkept = Some(self.scrub().message(why, MESSAGE_BYTES_MAX));
+    pub(crate) fn drop_result(&self, reason: String) {
+        self.note(&reason);
+        self.kept.lock().unkept = Some(self.scrub().message(reason, MESSAGE_BYTES_MAX));
     }
 
     /// Why the attempt has completed without its result.
@@ -170,7 +191,7 @@ impl JobLog {
         self.kept.lock().unkept.clone()
     }
 
-    /// Takes the messages of a database server.
+    /// A listener that adds the warnings and notices of a database server to this log.
     pub fn listener(self: &Arc<Self>) -> Listener {
         // An unused connection keeps its last listener.
         let log = Arc::downgrade(self);
@@ -183,15 +204,15 @@ impl JobLog {
 
     /// Adds a separate line: `LEVEL message`.
     pub fn line(&self, level: &str, message: &str) {
-        let mut kept = self.kept.lock();
-        if !kept.at_line_start {
-            kept.push(b"\n", self.cap);
+        let mut buffer = self.kept.lock();
+        if !buffer.at_line_start {
+            buffer.push(b"\n", self.cap);
         }
-        kept.push(level.as_bytes(), self.cap);
-        kept.push(b" ", self.cap);
-        kept.push(message.as_bytes(), self.cap);
-        kept.push(b"\n", self.cap);
-        kept.version += 1;
+        buffer.push(level.as_bytes(), self.cap);
+        buffer.push(b" ", self.cap);
+        buffer.push(message.as_bytes(), self.cap);
+        buffer.push(b"\n", self.cap);
+        buffer.version += 1;
     }
 }
 
@@ -199,6 +220,7 @@ impl Kept {
     fn push(&mut self, mut bytes: &[u8], cap: usize) {
         let Some(last) = bytes.last() else { return };
         self.at_line_start = *last == b'\n';
+
         let head_cap = cap - cap / 2;
         let into_head = (head_cap - self.head.len()).min(bytes.len());
         self.head.extend_from_slice(&bytes[..into_head]);
@@ -213,9 +235,11 @@ impl Kept {
             self.tail_start = 0;
             return;
         }
+
         let into_free = (tail_cap - self.tail.len()).min(bytes.len());
         self.tail.extend_from_slice(&bytes[..into_free]);
         bytes = &bytes[into_free..];
+
         // The tail is full: overwrite the oldest bytes, in at most two pieces.
         self.cut += bytes.len() as u64;
         while !bytes.is_empty() {
@@ -226,9 +250,13 @@ impl Kept {
         }
     }
 
-    fn parts(&self) -> (Vec<u8>, Vec<u8>, u64) {
+    fn parts(&self) -> LogHeadAndTail {
         let (newer, older) = self.tail.split_at(self.tail_start);
-        (self.head.clone(), [older, newer].concat(), self.cut)
+        LogHeadAndTail {
+            head: self.head.clone(),
+            tail: [older, newer].concat(),
+            cut_bytes: self.cut,
+        }
     }
 }
 
@@ -263,6 +291,7 @@ fn shown(bytes: &[u8], cap: usize) -> String {
     if rest == 0 {
         return text;
     }
+
     let (head, rest) = escaped_head(bytes, cap - cap / 2);
     let after_head = &bytes[bytes.len() - rest..];
     let (tail, cut) = escaped_tail(after_head, cap / 2);
@@ -281,53 +310,55 @@ fn joined(mut head: String, cut: u64, tail: &str) -> String {
 /// Escapes a prefix of `bytes` into at most `budget` bytes of text. Also returns the number of input bytes left over.
 fn escaped_head(bytes: &[u8], budget: usize) -> (String, usize) {
     let mut text = String::with_capacity(bytes.len().min(budget));
-    let mut used = 0;
-    for (raw, character) in characters(bytes) {
-        let before = text.len();
+    let mut consumed = 0;
+    for (input_len, character) in characters(bytes) {
+        let previous_len = text.len();
         push_escaped(&mut text, character);
         if text.len() > budget {
-            text.truncate(before);
+            text.truncate(previous_len);
             break;
         }
-        used += raw;
+        consumed += input_len;
     }
-    (text, bytes.len() - used)
+    (text, bytes.len() - consumed)
 }
 
 /// Escapes a suffix of `bytes` into at most `budget` bytes of text. Also returns the number of input bytes before that suffix.
 fn escaped_tail(bytes: &[u8], budget: usize) -> (String, usize) {
     // The tail may begin inside a character: skip the rest of that one.
-    let inside = bytes
-        .iter()
-        .take(3)
-        .take_while(|b| (**b & 0xC0) == 0x80)
-        .count();
-    let all: Vec<(usize, char)> = characters(&bytes[inside..]).collect();
-    let (mut size, mut from) = (0, all.len());
-    while from > 0 && size + escaped_len(all[from - 1].1) <= budget {
-        from -= 1;
-        size += escaped_len(all[from].1);
+    let is_continuation = |byte: &&u8| (**byte & 0xC0) == 0x80;
+    let skipped = bytes.iter().take(3).take_while(is_continuation).count();
+    let decoded: Vec<(usize, char)> = characters(&bytes[skipped..]).collect();
+
+    let mut text_len = 0;
+    let mut first_kept = decoded.len();
+    for &(_, character) in decoded.iter().rev() {
+        if text_len + escaped_len(character) > budget {
+            break;
+        }
+        text_len += escaped_len(character);
+        first_kept -= 1;
     }
-    let mut text = String::with_capacity(size);
-    all[from..]
-        .iter()
-        .for_each(|(_, character)| push_escaped(&mut text, *character));
-    (
-        text,
-        inside + all[..from].iter().map(|(raw, _)| raw).sum::<usize>(),
-    )
+
+    let (omitted, kept) = decoded.split_at(first_kept);
+    let mut text = String::with_capacity(text_len);
+    for &(_, character) in kept {
+        push_escaped(&mut text, character);
+    }
+    let omitted_bytes: usize = omitted.iter().map(|(input_len, _)| input_len).sum();
+    (text, skipped + omitted_bytes)
 }
 
 /// The number of bytes at the end that begin an incomplete character.
 fn torn_end(bytes: &[u8]) -> usize {
-    let torn = bytes
+    let invalid_len = bytes
         .utf8_chunks()
         .last()
         .map_or(0, |chunk| chunk.invalid().len());
     // The last chunk may also end with bytes that begin no character.
-    let end = &bytes[bytes.len() - torn..];
+    let end = &bytes[bytes.len() - invalid_len..];
     match std::str::from_utf8(end) {
-        Err(error) if error.error_len().is_none() => torn,
+        Err(error) if error.error_len().is_none() => invalid_len,
         _ => 0,
     }
 }
@@ -335,8 +366,8 @@ fn torn_end(bytes: &[u8]) -> usize {
 /// The characters of `bytes`, each with its number of bytes. Invalid UTF-8 becomes U+FFFD.
 fn characters(bytes: &[u8]) -> impl Iterator<Item = (usize, char)> + '_ {
     bytes.utf8_chunks().flat_map(|chunk| {
-        let bad = chunk.invalid().len();
-        let replaced = (bad > 0).then_some((bad, char::REPLACEMENT_CHARACTER));
+        let invalid_len = chunk.invalid().len();
+        let replaced = (invalid_len > 0).then_some((invalid_len, char::REPLACEMENT_CHARACTER));
         chunk
             .valid()
             .chars()
@@ -350,7 +381,7 @@ fn escaped_len(character: char) -> usize {
     match character {
         '\n' | '\t' => 1,
         '\r' => 2,
-        c if c.is_control() && (c as u32) < 0x80 => 4,
+        c if c.is_ascii_control() => 4,
         c if c.is_control() => 6,
         c => c.len_utf8(),
     }
@@ -360,7 +391,7 @@ fn push_escaped(text: &mut String, character: char) {
     match character {
         '\n' | '\t' => text.push(character),
         '\r' => text.push_str("\\r"),
-        c if c.is_control() && (c as u32) < 0x80 => text.push_str(&format!("\\x{:02x}", c as u32)),
+        c if c.is_ascii_control() => text.push_str(&format!("\\x{:02x}", c as u32)),
         c if c.is_control() => text.push_str(&format!("\\u{{{:x}}}", c as u32)),
         c => text.push(c),
     }
@@ -415,7 +446,8 @@ mod tests {
             let log = JobLog::new(100);
             written.chunks(piece).for_each(|bytes| log.print(bytes));
             let text = log.text();
-            let (head, tail) = (&written[..50], &written[9_950..]);
+            let head = &written[..50];
+            let tail = &written[9_950..];
             let wanted = format!(
                 "{}\n... 9900 bytes cut ...\n{}",
                 std::str::from_utf8(head).unwrap(),
@@ -444,6 +476,7 @@ mod tests {
                     "{before}, {after}: {text}"
                 );
             }
+
             log.end();
             let text = log.text();
             assert!(

@@ -23,20 +23,23 @@ pub(crate) struct OutputFull;
 #[derive(Clone)]
 pub(crate) enum Output {
     Log(Arc<JobLog>),
-    /// The result and its size limit, in bytes. A write beyond the limit ends the command, because output can't be taken back.
-    Result(Arc<Mutex<Vec<u8>>>, usize),
+    /// A write beyond the limit ends the command, because output can't be taken back.
+    Result {
+        buffer: Arc<Mutex<Vec<u8>>>,
+        bytes_max: usize,
+    },
 }
 
 impl Output {
     fn push(&self, bytes: &[u8]) -> Result<(), OutputFull> {
         match self {
             Self::Log(log) => log.print(bytes),
-            Self::Result(kept, bytes_max) => {
-                let mut kept = kept.lock();
-                if bytes.len() > bytes_max.saturating_sub(kept.len()) {
+            Self::Result { buffer, bytes_max } => {
+                let mut buffer = buffer.lock();
+                if bytes.len() > bytes_max.saturating_sub(buffer.len()) {
                     return Err(OutputFull);
                 }
-                kept.extend_from_slice(bytes);
+                buffer.extend_from_slice(bytes);
             }
         }
         Ok(())
@@ -85,11 +88,8 @@ impl AsyncWrite for Output {
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<std::io::Result<usize>> {
-        Poll::Ready(
-            self.push(bytes)
-                .map(|()| bytes.len())
-                .map_err(std::io::Error::other),
-        )
+        self.push(bytes).map_err(std::io::Error::other)?;
+        Poll::Ready(Ok(bytes.len()))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
@@ -107,12 +107,15 @@ mod tests {
 
     #[test]
     fn a_result_is_kept_up_to_its_limit() {
-        let kept = Arc::<Mutex<Vec<u8>>>::default();
-        let stdout = Output::Result(Arc::clone(&kept), 5);
+        let buffer = Arc::<Mutex<Vec<u8>>>::default();
+        let stdout = Output::Result {
+            buffer: Arc::clone(&buffer),
+            bytes_max: 5,
+        };
         assert!(
             stdout.push(b"abc").is_ok() && stdout.push(b"de").is_ok() && stdout.push(b"").is_ok()
         );
         assert!(stdout.push(b"f").is_err());
-        assert_eq!(*kept.lock(), b"abcde");
+        assert_eq!(*buffer.lock(), b"abcde");
     }
 }

@@ -3,7 +3,7 @@
 //! They run unchanged. An adapter to WASI 0.2 would keep its state in the program's memory, which the allocators of Go
 //! and old C libraries would overwrite.
 
-use wasmtime::{Caller, Engine, Error, Extern, InstancePre, Linker, Memory, Module, Store};
+use wasmtime::{Caller, Engine, Error, Extern, InstancePre, Linker, Memory, Module, Store, Trap};
 use wasmtime_wasi::I32Exit;
 use wasmtime_wasi::p1::wasi_snapshot_preview1::WasiSnapshotPreview1;
 use wasmtime_wasi::p1::{self, WasiP1Ctx};
@@ -22,6 +22,8 @@ pub(crate) const WASI: &str = "wasi_snapshot_preview1";
 const START: &str = "_start";
 /// The most that one call of wasmtime-wasi may copy, in bytes. A longer iovec list gets an error code.
 const COPY_BYTES_MAX: usize = 4 << 20;
+/// The error code of a call that succeeds.
+const SUCCESS: i32 = 0;
 /// The error code of all calls to sockets.
 const NO_SOCKET: i32 = 57;
 
@@ -39,32 +41,52 @@ pub(super) fn wasi_linker(
 ) -> wasmtime::Result<Linker<GuestState>> {
     let mut linker = Linker::new(engine);
     p1::add_to_linker_async(&mut linker, |state: &mut GuestState| &mut state.wasi)?;
+
     linker.allow_shadowing(true);
     random::link_preview1(&mut linker, generator)?;
     // The wasmtime-wasi version refuses codes above 125. This one keeps the low 8 bits of a code, as Unix does.
     linker.func_wrap(WASI, "proc_exit", |code: u32| -> wasmtime::Result<()> {
         Err(I32Exit(i32::from(code as u8)).into())
     })?;
-    linker.func_wrap_async(WASI, "fd_readdir", |caller, arguments| {
-        Box::new(listing::read(caller, arguments))
-    })?;
+    linker.func_wrap_async(
+        WASI,
+        "fd_readdir",
+        |caller, (fd, buffer, length, cookie, used_address)| {
+            Box::new(listing::read(
+                caller,
+                fd,
+                buffer,
+                length,
+                cookie,
+                used_address,
+            ))
+        },
+    )?;
+    override_transfers(&mut linker)?;
+    override_sockets(&mut linker)?;
+    linker.allow_shadowing(false);
+
+    Ok(linker)
+}
+
+/// Replaces the functions that read and write files with ones that copy in pieces.
+fn override_transfers(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     for (name, transfer) in [("fd_read", Transfer::Read), ("fd_write", Transfer::Write)] {
         linker.func_wrap_async(
             WASI,
             name,
-            move |caller, (fd, list, count, done_at): (i32, i32, i32, i32)| {
-                Box::new(transfer.run(
-                    caller,
-                    Buffers {
-                        fd,
-                        list,
-                        count,
-                        done_at,
-                    },
-                ))
+            move |caller, (fd, iovecs, count, result_address)| {
+                let args = Buffers {
+                    fd,
+                    iovecs,
+                    count,
+                    result_address,
+                };
+                Box::new(transfer.run(caller, args))
             },
         )?;
     }
+
     for (name, transfer) in [
         ("fd_pread", Transfer::ReadAt as fn(u64) -> _),
         ("fd_pwrite", Transfer::WriteAt),
@@ -72,20 +94,22 @@ pub(super) fn wasi_linker(
         linker.func_wrap_async(
             WASI,
             name,
-            move |caller, (fd, list, count, offset, done_at): (i32, i32, i32, u64, i32)| {
-                Box::new(transfer(offset).run(
-                    caller,
-                    Buffers {
-                        fd,
-                        list,
-                        count,
-                        done_at,
-                    },
-                ))
+            move |caller, (fd, iovecs, count, offset, result_address)| {
+                let args = Buffers {
+                    fd,
+                    iovecs,
+                    count,
+                    result_address,
+                };
+                Box::new(transfer(offset).run(caller, args))
             },
         )?;
     }
-    // The wasmtime-wasi versions log a line at each call.
+    Ok(())
+}
+
+/// Lets all socket functions fail silently. Those of wasmtime-wasi log a line at each call.
+fn override_sockets(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     linker.func_wrap(WASI, "sock_accept", |_: i32, _: i32, _: i32| NO_SOCKET)?;
     linker.func_wrap(
         WASI,
@@ -98,8 +122,7 @@ pub(super) fn wasi_linker(
         |_: i32, _: i32, _: i32, _: i32, _: i32| NO_SOCKET,
     )?;
     linker.func_wrap(WASI, "sock_shutdown", |_: i32, _: i32| NO_SOCKET)?;
-    linker.allow_shadowing(false);
-    Ok(linker)
+    Ok(())
 }
 
 /// Links a program.
@@ -107,14 +130,16 @@ pub(super) fn wasi_linker(
 /// # Errors
 /// [`LoadError::Refused`] when the program imports more than WASI preview 1, or has no valid `_start`.
 pub(crate) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Program, LoadError> {
-    let starts = module
+    let start_type = module
         .get_export(START)
         .and_then(|export| export.func().cloned());
-    if starts.is_none_or(|start| start.params().len() + start.results().len() > 0) {
+    let is_valid = start_type.is_some_and(|ty| ty.params().len() + ty.results().len() == 0);
+    if !is_valid {
         return Err(LoadError::Refused(format!(
             "its {START} has arguments or results; build it for wasm32-wasip1"
         )));
     }
+
     linker.instantiate_pre(module).map_err(|error| {
         LoadError::Refused(format!(
             "{error:#}; to programs the sandbox offers WASI preview 1, nothing else"
@@ -124,14 +149,15 @@ pub(crate) fn link(linker: &Linker<GuestState>, module: &Module) -> Result<Progr
 
 /// Runs the program to its end. A return counts as exit code 0.
 pub(crate) async fn run(program: &Program, store: &mut Store<GuestState>) -> Error {
-    let ended = async {
+    let call = async {
         let instance = program.instantiate_async(&mut *store).await?;
         let start = instance.get_typed_func::<(), ()>(&mut *store, START)?;
         start.call_async(&mut *store, ()).await
     };
-    ended
-        .await
-        .map_or_else(|error| error, |()| I32Exit(0).into())
+    match call.await {
+        Ok(()) => I32Exit(0).into(),
+        Err(error) => error,
+    }
 }
 
 pub(super) fn memory_of(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result<Memory> {
@@ -139,7 +165,35 @@ pub(super) fn memory_of(caller: &mut Caller<'_, GuestState>) -> wasmtime::Result
     memory.ok_or_else(|| Error::msg("the program exports no memory"))
 }
 
+fn read_u32(memory: &[u8], address: u32) -> wasmtime::Result<u32> {
+    let rest = memory.get(address as usize..).unwrap_or_default();
+    let bytes = rest.first_chunk().ok_or(Trap::MemoryOutOfBounds)?;
+    Ok(u32::from_le_bytes(*bytes))
+}
+
+fn write_u32(memory: &mut [u8], address: u32, value: u32) -> wasmtime::Result<()> {
+    guest_slice(memory, address as usize, size_of::<u32>())?.copy_from_slice(&value.to_le_bytes());
+    Ok(())
+}
+
+/// A part of the guest's memory. Traps if it is out of bounds.
+pub(super) fn guest_slice(
+    memory: &mut [u8],
+    address: usize,
+    length: usize,
+) -> Result<&mut [u8], Trap> {
+    memory
+        .get_mut(address..)
+        .and_then(|rest| rest.get_mut(..length))
+        .ok_or(Trap::MemoryOutOfBounds)
+}
+
+/// Stands in for a guest's memory when the host itself calls wasmtime-wasi, which checks the
+/// alignment of host addresses.
+#[repr(align(8))]
+struct AlignedScratchMemory<const BYTES: usize>([u8; BYTES]);
+
 /// Sets enough host-call fuel for the copies of the next wasmtime-wasi call. The caller has already limited their size.
-fn allow_copies(to: &mut WasiP1Ctx) {
-    to.set_hostcall_fuel(COPY_BYTES_MAX);
+fn allow_copies(wasi: &mut WasiP1Ctx) {
+    wasi.set_hostcall_fuel(COPY_BYTES_MAX);
 }

@@ -4,7 +4,7 @@
 //! a checkpoint before each piece. The bytes don't depend on the size of a piece, so journals replay them.
 
 use wasmtime::component::Linker;
-use wasmtime::{Caller, Error, Result, StoreContextMut, Trap};
+use wasmtime::{Caller, Error, Result, StoreContextMut};
 use wasmtime_wasi::p2::bindings::random::insecure::Host as _;
 use wasmtime_wasi::p2::bindings::random::random::Host as _;
 use wasmtime_wasi::random::WasiRandomView;
@@ -16,19 +16,25 @@ use crate::limits::host_usage;
 /// The size of a piece, in bytes. A recorded run computes one hash for each byte, a plain program one for 32 bytes.
 const PIECE_BYTES: usize = 4 << 10;
 
+// The interface and name of each replaced function. A test in `imports.rs` checks the versions.
+pub(super) const SECURE_BYTES: (&str, &str) = ("wasi:random/random@0.2.12", "get-random-bytes");
+pub(super) const INSECURE_BYTES: (&str, &str) =
+    ("wasi:random/insecure@0.2.12", "get-insecure-random-bytes");
+
 /// The generator of a function. Each has its own sequence in a journal.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Generator {
     Secure,
     Insecure,
-    /// That of plain programs.
+    /// For `random_get` of plain programs.
     Program,
 }
 
 impl Generator {
-    async fn fill(self, state: &mut GuestState, place: &mut [u8]) -> Result<()> {
-        for piece in place.chunks_mut(PIECE_BYTES) {
+    async fn fill(self, state: &mut GuestState, buffer: &mut [u8]) -> Result<()> {
+        for piece in buffer.chunks_mut(PIECE_BYTES) {
             checkpoint::pass(state).await?;
+
             let length = piece.len() as u64;
             match (self, &mut state.rng) {
                 (Self::Secure, _) => {
@@ -48,17 +54,9 @@ impl Generator {
 
 /// Replaces the functions of WASI 0.2 that return random bytes. The linker must allow shadowing.
 pub(super) fn link(linker: &mut Linker<GuestState>) -> Result<()> {
-    for (interface, name, generator) in [
-        (
-            "wasi:random/random@0.2.12",
-            "get-random-bytes",
-            Generator::Secure,
-        ),
-        (
-            "wasi:random/insecure@0.2.12",
-            "get-insecure-random-bytes",
-            Generator::Insecure,
-        ),
+    for ((interface, name), generator) in [
+        (SECURE_BYTES, Generator::Secure),
+        (INSECURE_BYTES, Generator::Insecure),
     ] {
         linker
             .instance(interface)?
@@ -77,8 +75,13 @@ pub(super) fn link_preview1(
     linker.func_wrap_async(
         preview1::WASI,
         "random_get",
-        move |caller, (at, length): (u32, u32)| {
-            Box::new(random_get(caller, generator, at as usize, length as usize))
+        move |caller, (address, length): (u32, u32)| {
+            Box::new(random_get(
+                caller,
+                generator,
+                address as usize,
+                length as usize,
+            ))
         },
     )?;
     Ok(())
@@ -98,14 +101,13 @@ async fn bytes(
 async fn random_get(
     mut caller: Caller<'_, GuestState>,
     generator: Generator,
-    at: usize,
+    address: usize,
     length: usize,
 ) -> Result<u32> {
     const SUCCESS: u32 = 0;
+
     let (memory, state) = preview1::memory_of(&mut caller)?.data_and_store_mut(&mut caller);
-    let place = memory.get_mut(at..).and_then(|rest| rest.get_mut(..length));
-    generator
-        .fill(state, place.ok_or(Trap::MemoryOutOfBounds)?)
-        .await?;
+    let buffer = preview1::guest_slice(memory, address, length)?;
+    generator.fill(state, buffer).await?;
     Ok(SUCCESS)
 }

@@ -12,12 +12,14 @@ use futures_util::FutureExt;
 use hourhand_core::clock;
 use hourhand_core::effects::Effects;
 use hourhand_core::outcome::{Reason, RunEnd};
+use tokio::time::{Instant, timeout_at};
 use wasmtime::{Engine, Store};
 use wasmtime_wasi::{I32Exit, WasiCtxBuilder};
 
 use crate::grants::Grants;
 
-use super::bindings::hourhand::job::types::{Failure, Job};
+use super::bindings::HandlerResult;
+use super::bindings::hourhand::job::types::Job;
 use super::checkpoint::{self, CANCEL_GRACE};
 use super::classify::{self, Ended};
 use super::command::Command;
@@ -43,6 +45,8 @@ use crate::{HostAccess, Limits, NewStep, Recorder, RunId, RunSteps, Sandbox, Scr
 const GRACE: Duration = Duration::from_millis(20);
 /// The limit on the bytes that one host call or the result may copy to the host. A larger output limit raises it.
 const CALL_BYTES_MIN: usize = 16 << 20;
+/// How far the limit on copies lies above a large output limit, in bytes.
+const CALL_BYTES_MARGIN: usize = 64 << 10;
 /// The maximum number of live handles of a guest.
 const HANDLES_MAX: usize = 10_000;
 
@@ -76,9 +80,10 @@ pub struct GuestJob {
 }
 
 impl GuestJob {
-    /// The fact that has the backoff after this attempt, in milliseconds.
+    /// The key in `facts` of the backoff after this attempt, in milliseconds.
     pub const BACKOFF_FACT: &str = "backoff_ms";
-    /// The fact that identifies the job over all its attempts, in hex digits. Only webhook handlers get it.
+    /// The key in `facts` of the hex digits that identify the job over all its attempts. Only
+    /// webhook handlers get it.
     pub const KEY_FACT: &str = "key";
 }
 
@@ -110,8 +115,8 @@ impl RunReport {
     }
 }
 
-/// The result of the guest's function, or why there is none.
-pub(super) type Called = wasmtime::Result<Result<Vec<u8>, Failure>>;
+/// What the handler returned, or the trap that ended it.
+pub(super) type Called = wasmtime::Result<HandlerResult>;
 
 /// The engine, and all else that the runs of a process share.
 pub(crate) struct SharedEngine {
@@ -155,52 +160,62 @@ impl Sandbox {
         log: Arc<JobLog>,
     ) -> RunReport {
         let shared = &self.shared;
-        if let Some(why) = stop.get() {
-            return RunReport::before_start(classify::stopped(why));
+        if let Some(reason) = stop.get() {
+            return RunReport::before_start(classify::stopped(reason));
         }
+
         begin_scrubbing(module, &job, &mut access, &log);
         let recorder = access.recorder.clone();
-        let outside = Outside::new(access, &shared.network);
+        let gateway = Outside::new(access, &shared.network);
+
         let timeout = Duration::from_millis(limits.timeout_ms.max(1));
-        let to_connect = if outside.grants.webhook.is_some() {
+        let connect_time = if gateway.grants.webhook.is_some() {
             CONNECT_WITHIN
         } else {
             Duration::ZERO
         };
-        let deadline = clock::monotonic() + to_connect + timeout;
+        let deadline = clock::monotonic() + connect_time + timeout;
         let ticking = shared.ticker.guest();
-        let in_background = recorder
+
+        let is_replay = recorder
             .as_ref()
             .is_some_and(|recorder| recorder.is_replay());
-        let (slots, meter) = match in_background {
-            true => (&shared.background, &shared.background_memory),
-            false => (&shared.cpu_slots, &shared.meter),
+        let (slots, meter) = if is_replay {
+            (&shared.background, &shared.background_memory)
+        } else {
+            (&shared.cpu_slots, &shared.meter)
         };
         let memory = JobMemory::new(Arc::clone(meter), limits.memory_bytes);
+
         let command = match module.entry() {
             Entry::Handler(_) | Entry::Direct(_) | Entry::Script(_) | Entry::Webhook => None,
-            Entry::Command(_) | Entry::Program(_) => Some(Command::new(
-                module.name(),
-                &job,
-                ends_at(timeout, recorder.as_deref()),
-                limits.output_bytes,
-            )),
+            Entry::Command(_) | Entry::Program(_) => {
+                let deadline_ms = ends_at(timeout, recorder.as_deref());
+                Some(Command::new(
+                    module.name(),
+                    &job,
+                    deadline_ms,
+                    limits.output_bytes,
+                ))
+            }
         };
-        let outer = tokio::time::Instant::from_std(deadline + GRACE);
-        let mut wasi = guest::wasi(&outside.grants, recorder.as_ref(), command.as_ref(), &log);
+        let hard_deadline = Instant::from_std(deadline + GRACE);
+        let mut wasi = guest::wasi(&gateway.grants, recorder.as_ref(), command.as_ref(), &log);
         let mut file_threads = None;
-        if !outside.grants.dirs.is_empty() {
-            match with_dirs(shared, module, &outside.grants, wasi, outer, &stop).await {
-                Ok((given, threads)) => (wasi, file_threads) = (given, Some(threads)),
+        if !gateway.grants.dirs.is_empty() {
+            match with_dirs(shared, module, &gateway.grants, wasi, hard_deadline, &stop).await {
+                Ok((wasi_with_dirs, threads)) => {
+                    wasi = wasi_with_dirs;
+                    file_threads = Some(threads);
+                }
                 Err(end) => return RunReport::before_start(end),
             }
         }
-        let http = GuestHttp::new(&shared.http, &outside, module, deadline, &log);
-        let capabilities = Capabilities::new(outside, http, &job);
-        let usage = HostUsage::new(
-            Arc::clone(&shared.files),
-            host_usage::may_be_much(module, &capabilities),
-        );
+
+        let http = GuestHttp::new(&shared.http, &gateway, module, deadline, &log);
+        let capabilities = Capabilities::new(gateway, http, &job);
+        let needs_accounting = host_usage::may_be_much(module, &capabilities);
+        let usage = HostUsage::new(Arc::clone(&shared.files), needs_accounting);
         let opened = file_threads.clone().map(Opened::new);
         let bounds = Bounds {
             memory,
@@ -211,86 +226,96 @@ impl Sandbox {
             stop: stop.clone(),
             log,
         };
+
         let mut state = GuestState::new(module, bounds, wasi.build_p1(), capabilities, command);
         state.rng = recorder.as_ref().map(|recorder| recorder.rng("program"));
         let preempted = state.preempted.clone();
         let mut store = new_store(&shared.engine, state, limits);
 
-        let ends_at = ends_at(timeout, recorder.as_deref());
-        let in_slots = slots.take(preempted, call(&mut store, module, &job, limits, ends_at));
-        let guest = file_calls::on(file_threads.as_deref(), in_slots);
-        let ended = until_end(AssertUnwindSafe(guest).catch_unwind(), outer, &stop).await;
-        let (memory_bytes_peak, delivery) = (
-            store.data().memory.peak(),
-            store.data().capabilities.http.delivery,
+        let deadline_ms = ends_at(timeout, recorder.as_deref());
+        let guest = slots.take(
+            preempted,
+            call(&mut store, module, &job, limits, deadline_ms),
         );
-        module.has_wanted(
-            store.data().memory.wanted(),
-            store.data().usage.files_wanted(),
-        );
-        let (ended, step) = store.data_mut().capabilities.end_step(ended);
-        let mut end = classify::run_end(ended, store.data(), limits);
-        if let (RunEnd::Completed(result), Some(value)) = (
-            &mut end,
-            step.as_ref().and_then(|new| new.step.value.as_ref()),
-        ) {
-            *result = value.as_str().to_owned().into();
-        }
-        let completed = matches!(end, RunEnd::Completed(_));
-        // A cancelled job counts as completed only if `is-cancelled` never returned true to the guest.
-        if stop.is_known_to_the_guest() || (stop.get() == Some(Stop::Cancel) && !completed) {
-            end = RunEnd::Cancelled;
-        }
-        let effects = match end {
-            RunEnd::Completed(_) => store.data_mut().capabilities.take_effects(),
-            _ => None,
-        };
-        if let Some(opened) = store.data_mut().opened.take() {
+        let guest = file_calls::on(file_threads.as_deref(), guest);
+        let ended = until_end(AssertUnwindSafe(guest).catch_unwind(), hard_deadline, &stop).await;
+
+        let state = store.data_mut();
+        module.has_wanted(state.memory.wanted(), state.usage.files_wanted());
+        let report = build_report(ended, state, limits);
+
+        if let Some(open_files) = state.opened.take() {
             // Close the files on the file-call threads, because closing can block as long as a read.
-            let wasi =
-                std::mem::replace(&mut store.data_mut().wasi, WasiCtxBuilder::new().build_p1());
-            opened
-                .close(
-                    wasi,
-                    outer.min(tokio::time::Instant::from_std(
-                        clock::monotonic() + CANCEL_GRACE,
-                    )),
-                )
-                .await;
+            let wasi = std::mem::replace(&mut state.wasi, WasiCtxBuilder::new().build_p1());
+            let grace_end = Instant::from_std(clock::monotonic() + CANCEL_GRACE);
+            open_files.close(wasi, hard_deadline.min(grace_end)).await;
         }
+
         // wasmtime's code drops the instance: a panic there must not end the worker.
         if catch_unwind(AssertUnwindSafe(move || drop(store))).is_err() {
             tracing::error!(handler = module.name(), "panic while dropping a sandbox");
         }
-        RunReport {
-            end,
-            memory_bytes_peak,
-            effects,
-            delivery,
-            step,
-        }
+        report
     }
 }
 
-/// Gives the log a scrubber. It learns hidden values from the payload and the steps, and through a recorder from bodies and state.
+/// Decides the outcome of a guest that has ended, and takes its effects if it has completed.
+fn build_report(ended: Ended, state: &mut GuestState, limits: &Limits) -> RunReport {
+    let memory_bytes_peak = state.memory.peak();
+    let delivery = state.capabilities.http.delivery;
+
+    let (ended, step) = state.capabilities.end_step(ended);
+    let mut end = classify::run_end(ended, state, limits);
+    if let RunEnd::Completed(result) = &mut end
+        && let Some(new_step) = &step
+        && let Some(value) = &new_step.step.value
+    {
+        *result = value.as_str().to_owned().into();
+    }
+
+    // A cancelled job counts as completed only if `is-cancelled` never returned true to the guest.
+    let is_completed = matches!(end, RunEnd::Completed(_));
+    let stop = &state.stop;
+    if stop.is_known_to_the_guest() || (stop.get() == Some(Stop::Cancel) && !is_completed) {
+        end = RunEnd::Cancelled;
+    }
+
+    let effects = match end {
+        RunEnd::Completed(_) => state.capabilities.take_effects(),
+        _ => None,
+    };
+    RunReport {
+        end,
+        memory_bytes_peak,
+        effects,
+        delivery,
+        step,
+    }
+}
+
+/// Gives the log a scrubber. The scrubber learns hidden values from the payload and the steps, and
+/// through a recorder from bodies and state.
 fn begin_scrubbing(module: &Module, job: &GuestJob, access: &mut HostAccess, log: &JobLog) {
     log.begin(Scrub::new(&[&access.grants]));
     // The steps of a trial share their log, and so its first scrubber.
-    let scrub = log.scrub();
-    if !scrub.pointers().is_empty() {
-        scrub.learn(&job.payload);
-        let steps = job.steps.iter().flat_map(|run| run.done.iter());
-        steps
-            .flat_map(|step| RecordedStep::of(step).parts)
-            .for_each(|(_, it)| scrub.learn_step(&it.bytes()));
-        access.recorder = access
-            .recorder
-            .take()
-            .or_else(|| Recorder::record(module.sha256(), job));
-        access
-            .recorder
-            .iter()
-            .for_each(|recorder| recorder.share(&scrub));
+    let scrubber = log.scrub();
+    let hides_values = !scrubber.pointers().is_empty();
+    if !hides_values {
+        return;
+    }
+
+    scrubber.learn(&job.payload);
+    for step in job.steps.iter().flat_map(|run| run.done.iter()) {
+        for (_, part) in RecordedStep::of(step).parts {
+            scrubber.learn_step(&part.bytes());
+        }
+    }
+
+    if access.recorder.is_none() {
+        access.recorder = Recorder::record(module.sha256(), job);
+    }
+    if let Some(recorder) = &access.recorder {
+        recorder.share(&scrubber);
     }
 }
 
@@ -303,7 +328,7 @@ async fn with_dirs(
     module: &Module,
     grants: &Arc<Grants>,
     mut wasi: WasiCtxBuilder,
-    until: tokio::time::Instant,
+    deadline: Instant,
     stop: &StopSignal,
 ) -> Result<(WasiCtxBuilder, Arc<Threads>), RunEnd> {
     let failed = |reason, message| RunEnd::Failed {
@@ -311,64 +336,64 @@ async fn with_dirs(
         message,
         after_ms: None,
     };
-    let silent = |what| {
+    let unresponsive = |detail| {
         failed(
             Reason::Timeout,
-            format!("its directories (allow.dirs) do not respond: {what}"),
+            format!("its directories (allow.dirs) do not respond: {detail}"),
         )
     };
+
     // By manifest: a directory that only a candidate has must not block the threads of the stable version.
-    let threads = shared
-        .file_calls
-        .of(&grants.manifest_of(module.name()))
-        .map_err(|error| {
-            failed(
-                Reason::Trap,
-                format!("no thread for calls to files: {error}"),
-            )
-        })?;
+    let manifest = grants.manifest_of(module.name());
+    let threads = shared.file_calls.of(&manifest).map_err(|error| {
+        let message = format!("no thread for calls to files: {error}");
+        failed(Reason::Trap, message)
+    })?;
     if threads.are_all_kept() {
-        return Err(silent("too many calls of earlier jobs have not returned"));
+        return Err(unresponsive(
+            "too many calls of earlier jobs have not returned",
+        ));
     }
+
     let grants = Arc::clone(grants);
-    let given = threads.call(move || dirs::give(&mut wasi, &grants).map(|()| wasi));
+    let opening = threads.call(move || dirs::give(&mut wasi, &grants).map(|()| wasi));
     tokio::select! {
         biased;
-        given = tokio::time::timeout_at(until, given) => match given {
+        opened = timeout_at(deadline, opening) => match opened {
             Ok(Some(Ok(wasi))) => Ok((wasi, threads)),
             Ok(Some(Err(message))) => Err(failed(Reason::Denied, message)),
             Ok(None) => Err(failed(Reason::Denied, "its directories cannot be opened".to_owned())),
-            Err(_) => Err(silent("they could not be opened in time")),
+            Err(_) => Err(unresponsive("they could not be opened in time")),
         },
-        why = stop.stopped() => Err(classify::stopped(why)),
+        reason = stop.stopped() => Err(classify::stopped(reason)),
     }
 }
 
 /// Waits for the guest's call to return, for its timeout, or for a stop.
-async fn until_end<F>(called: F, outer: tokio::time::Instant, stop: &StopSignal) -> Ended
+async fn until_end<F>(guest: F, hard_deadline: Instant, stop: &StopSignal) -> Ended
 where
-    F: Future<Output = Result<Called, Box<dyn std::any::Any + Send>>>,
+    F: Future<Output = std::thread::Result<Called>>,
 {
-    let mut called = std::pin::pin!(called);
-    let why = tokio::select! {
+    let mut guest = std::pin::pin!(guest);
+    let reason = tokio::select! {
         biased;
-        called = tokio::time::timeout_at(outer, &mut called) => {
+        called = timeout_at(hard_deadline, &mut guest) => {
             return called.map_or(Ended::TimedOut, returned);
         }
-        why = stop.stopped() => why,
+        reason = stop.stopped() => reason,
     };
     if !stop.may_end_itself() {
-        return Ended::Stopped(why);
+        return Ended::Stopped(reason);
     }
-    let until = outer.min(tokio::time::Instant::from_std(
-        clock::monotonic() + CANCEL_GRACE + GRACE,
-    ));
-    tokio::time::timeout_at(until, called)
-        .await
-        .map_or(Ended::Stopped(why), returned)
+
+    let grace_end = Instant::from_std(clock::monotonic() + CANCEL_GRACE + GRACE);
+    match timeout_at(hard_deadline.min(grace_end), guest).await {
+        Ok(called) => returned(called),
+        Err(_) => Ended::Stopped(reason),
+    }
 }
 
-fn returned(called: Result<Called, Box<dyn std::any::Any + Send>>) -> Ended {
+fn returned(called: std::thread::Result<Called>) -> Ended {
     match called {
         Ok(called) => Ended::Called(called),
         Err(panic) => Ended::HostPanic(panic_text(panic.as_ref())),
@@ -376,9 +401,11 @@ fn returned(called: Result<Called, Box<dyn std::any::Any + Send>>) -> Ended {
 }
 
 fn new_store(engine: &Engine, state: GuestState, limits: &Limits) -> Store<GuestState> {
+    let copy_bytes_max = CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(CALL_BYTES_MARGIN));
+
     let mut store = Store::new(engine, state);
     store.limiter(|state| &mut state.memory);
-    store.set_hostcall_fuel(CALL_BYTES_MIN.max(limits.output_bytes.saturating_add(64 << 10)));
+    store.set_hostcall_fuel(copy_bytes_max);
     store.set_max_component_handles(HANDLES_MAX);
     checkpoint::install(&mut store);
     store
@@ -389,11 +416,11 @@ async fn call(
     module: &Module,
     job: &GuestJob,
     limits: &Limits,
-    deadline: u64,
+    deadline_ms: u64,
 ) -> Called {
     let meta = borrowed(&job.meta);
     let facts = borrowed(&job.facts);
-    let lowered = Job {
+    let wit_job = Job {
         id: &job.id,
         kind: &job.kind,
         queue: &job.queue,
@@ -401,30 +428,29 @@ async fn call(
         max_attempts: job.max_attempts,
         enqueued_at: job.enqueued_ms,
         due_at: job.due_ms,
-        deadline,
+        deadline: deadline_ms,
         meta: &meta,
         facts: &facts,
         payload: &job.payload,
     };
+
     match module.entry() {
-        Entry::Direct(handler) => handler.call(store, lowered).await,
+        Entry::Direct(handler) => handler.call(store, wit_job).await,
         Entry::Handler(handler) => {
             let instance = handler.instantiate_async(&mut *store).await?;
             instance
                 .hourhand_job_handler()
-                .call_handle(store, lowered)
+                .call_handle(store, wit_job)
                 .await
         }
         Entry::Command(command) => {
             let command = command.instantiate_async(&mut *store).await?;
-            let ended = command.wasi_cli_run().call_run(store).await?;
+            let status = command.wasi_cli_run().call_run(store).await?;
             // A return counts as an exit code.
-            Err(I32Exit(i32::from(ended.is_err())).into())
+            Err(I32Exit(i32::from(status.is_err())).into())
         }
         Entry::Program(program) => Err(preview1::run(program, store).await),
-        Entry::Script(steps) => {
-            script::run(store.data_mut(), steps, job, limits.output_bytes).await
-        }
+        Entry::Script(sql) => script::run(store.data_mut(), sql, job, limits.output_bytes).await,
         // Boxed, so that the future of other jobs stays small.
         Entry::Webhook => Box::pin(webhook::run(store.data_mut(), job, limits)).await,
     }
@@ -432,8 +458,8 @@ async fn call(
 
 /// The time in milliseconds since 1970 at which an attempt that begins now is stopped.
 fn ends_at(timeout: Duration, recorder: Option<&Recorder>) -> u64 {
-    let real = clock::wall_ms().saturating_add(timeout.as_millis() as u64);
-    recorder.map_or(real, |recorder| recorder.deadline_ms(real))
+    let real_ms = clock::wall_ms().saturating_add(timeout.as_millis() as u64);
+    recorder.map_or(real_ms, |recorder| recorder.deadline_ms(real_ms))
 }
 
 fn borrowed(pairs: &[(String, String)]) -> Vec<(&str, &str)> {
@@ -444,7 +470,11 @@ fn borrowed(pairs: &[(String, String)]) -> Vec<(&str, &str)> {
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "no message".to_owned())
+    if let Some(text) = panic.downcast_ref::<&str>() {
+        (*text).to_owned()
+    } else if let Some(text) = panic.downcast_ref::<String>() {
+        text.clone()
+    } else {
+        "no message".to_owned()
+    }
 }

@@ -10,7 +10,7 @@ use hourhand_sql::{Access, Dialect, Error, Excess, Preparer, Rows, Statement, Va
 use serde::ser::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use super::bindings::hourhand::job::types::{Failure, Retry};
+use super::bindings::hourhand::job::types::Failure;
 use super::direct::TooMuchAtOnce;
 use super::guest::GuestState;
 use super::run::Called;
@@ -24,13 +24,9 @@ pub(super) async fn run(
     job: &GuestJob,
     output_bytes: usize,
 ) -> Called {
-    let retry = |message| {
-        Ok(Err(Failure::Retry(Retry {
-            message,
-            after_ms: None,
-        })))
-    };
+    let retry = |message| Ok(Err(Failure::retry(message, None)));
     let file = |guest: &GuestState| Format::Sql.file_name(guest.module.name());
+
     let [grant] = &guest.capabilities.grants().sql[..] else {
         return retry(format!(
             "{} needs exactly one database in {}",
@@ -39,22 +35,25 @@ pub(super) async fn run(
         ));
     };
     let grant = grant.clone();
-    let known = sql::dialect(guest, &grant).or_else(|| script::dialect_of(&grant));
-    let (dialect, steps) = match script.steps(known, grant.access) {
+
+    let known_dialect = sql::dialect(guest, &grant).or_else(|| script::dialect_of(&grant));
+    let (dialect, steps) = match script.steps(known_dialect, grant.access) {
         Ok(steps) => steps,
-        Err(why) => return retry(format!("{}: {why}", file(guest))),
+        Err(reason) => return retry(format!("{}: {reason}", file(guest))),
     };
     let parameters = match binding::parameters(steps, dialect, job) {
         Ok(parameters) => parameters,
         Err(message) => return Ok(Err(Failure::Decode(format!("{}: {message}", file(guest))))),
     };
+
     let is_in_utc = Facts::of(&job.meta)
         .scheduled_for()
-        .is_some_and(|it| it.ends_with("+00:00") || it.ends_with('Z'));
-    for warning in script::warnings(steps, known, &grant, !is_in_utc) {
+        .is_some_and(|time| time.ends_with("+00:00") || time.ends_with('Z'));
+    for warning in script::warnings(steps, known_dialect, &grant, !is_in_utc) {
         guest.log.warn(&format!("{}: {warning}", file(guest)));
     }
-    let all: Vec<_> = steps
+
+    let statements: Vec<_> = steps
         .iter()
         .zip(&parameters)
         .map(|(step, parameters)| Statement {
@@ -65,39 +64,38 @@ pub(super) async fn run(
     // Rows that are the purpose of the job, or the only trace of deleted ones, must not get lost.
     let needs_rows =
         grant.access == Access::Read || steps.last().is_some_and(|last| last.returns_changes);
-    let (mut changed, mut last) = (0_u64, Rows::default());
-    for (index, (step, statement)) in steps.iter().zip(&all).enumerate() {
-        drop(last);
-        let excess = match needs_rows {
-            _ if index + 1 < all.len() => Excess::Unwanted,
-            true => Excess::Refused,
-            false => Excess::Dropped,
+
+    let mut changed = 0_u64;
+    let mut last_rows = Rows::default();
+    for (index, (step, statement)) in steps.iter().zip(&statements).enumerate() {
+        // Free the previous rows before the next ones arrive.
+        drop(last_rows);
+
+        let is_last = index + 1 == statements.len();
+        let excess = if !is_last {
+            Excess::Unwanted
+        } else if needs_rows {
+            Excess::Refused
+        } else {
+            Excess::Dropped
         };
-        last = match sql::run(
-            guest,
-            grant.name.as_str(),
-            Statement {
-                file: &all,
-                ..*statement
-            },
-            excess,
-        )
-        .await
-        {
+        let statement = Statement {
+            file: &statements,
+            ..*statement
+        };
+
+        last_rows = match sql::run(guest, grant.name.as_str(), statement, excess).await {
             Ok(rows) => rows,
             Err(StatementError::Ends(trap)) => return Err(trap),
             Err(error) => {
-                return retry(format!(
-                    "{}:{}: {}",
-                    file(guest),
-                    step.line,
-                    with_names(&error, step, dialect)
-                ));
+                let message = with_names(&error, step, dialect);
+                return retry(format!("{}:{}: {message}", file(guest), step.line));
             }
         };
-        changed = changed.saturating_add(last.changed);
+        changed = changed.saturating_add(last_rows.changed);
     }
-    match result(changed, &last, output_bytes)? {
+
+    match result(changed, &last_rows, output_bytes)? {
         Some(json) => Ok(Ok(json)),
         // With `autocommit` it has committed, and a retry would write again.
         None if needs_rows && grant.access != Access::Autocommit => Err(TooMuchAtOnce.into()),
@@ -105,10 +103,8 @@ pub(super) async fn run(
             guest.log.warn(
                 "the result has no rows: the last statement returned too many, or several sets of them",
             );
-            Ok(Ok(format!(
-                "{{\"changed\":{changed},\"rows_dropped\":true}}"
-            )
-            .into_bytes()))
+            let json = format!("{{\"changed\":{changed},\"rows_dropped\":true}}");
+            Ok(Ok(json.into_bytes()))
         }
     }
 }
@@ -124,12 +120,12 @@ impl Script {
         access: Access,
     ) -> Result<Vec<(Error, String)>, String> {
         let (dialect, steps) = self.steps(Some(preparer.dialect), access)?;
-        let (all, mut errors) = (
-            Vec::from_iter(steps.iter().map(Step::statement)),
-            Vec::new(),
-        );
+        let statements = Vec::from_iter(steps.iter().map(Step::statement));
+
+        let mut errors = Vec::new();
         for (index, step) in steps.iter().enumerate() {
-            match preparer.prepare(all[index], &all[..index], access).await {
+            let earlier = &statements[..index];
+            match preparer.prepare(statements[index], earlier, access).await {
                 Ok(()) => {}
                 Err(error @ (Error::Broken(_) | Error::Unavailable(_))) => {
                     return Err(error.to_string());
@@ -147,18 +143,20 @@ impl Script {
 /// The message with the file's `:name`s in place of numbers and placeholders, which a file cannot have.
 fn with_names(error: &impl ToString, step: &Step, dialect: Dialect) -> String {
     let mut message = error.to_string().replace("$n::", ":name::");
-    if message.contains("syntax")
+    let is_parameter_in_ddl = message.contains("syntax")
         && !step.names.is_empty()
-        && step.statement().starts_with(dialect, "create alter drop")
-    {
+        && step.statement().starts_with(dialect, "create alter drop");
+    if is_parameter_in_ddl {
         message += ": a :name is sent as a parameter, which DDL does not take";
     }
+
     for advice in [
         "placeholders ?, ?1 or $1, numbered from 1 without gaps",
         "the placeholder ?",
     ] {
         message = message.replace(advice, "a key of the payload, such as :id");
     }
+
     for (number, name) in (1..).zip(&step.names) {
         let name = &step.text[name.clone()];
         message = message
@@ -173,27 +171,31 @@ fn with_names(error: &impl ToString, step: &Step, dialect: Dialect) -> String {
 /// The key of each column in the result. Columns of one name become `id`, `id:2` and so on.
 fn keys(rows: &Rows) -> Vec<String> {
     let mut taken = BTreeSet::new();
-    let key = |(name, _): &(String, String)| {
-        let (mut key, mut number) = (name.clone(), 1);
+    let unique_key = |(name, _): &(String, String)| {
+        let mut key = name.clone();
+        let mut number = 1;
         while !taken.insert(key.clone()) {
             number += 1;
             key = format!("{name}:{number}");
         }
         key
     };
-    rows.columns.iter().map(key).collect()
+    rows.columns.iter().map(unique_key).collect()
 }
 
 /// `{"changed":N}`, with `"rows"` if the last statement has columns. `None` if the rows don't fit.
-fn result(changed: u64, last: &Rows, output_bytes: usize) -> wasmtime::Result<Option<Vec<u8>>> {
+fn result(changed: u64, rows: &Rows, output_bytes: usize) -> wasmtime::Result<Option<Vec<u8>>> {
     let mut json = format!("{{\"changed\":{changed}").into_bytes();
-    if !last.columns.is_empty() {
-        let keys = keys(last);
+    if !rows.columns.is_empty() {
+        let keys = keys(rows);
         json.extend(b",\"rows\":[");
-        for (index, row) in last.values.chunks(last.columns.len()).enumerate() {
-            json.extend((index > 0).then_some(b','));
+        for (index, row) in rows.values.chunks(rows.columns.len()).enumerate() {
+            if index > 0 {
+                json.push(b',');
+            }
             let fields = keys.iter().zip(row.iter().map(AsJson));
             serde_json::Serializer::new(&mut json).collect_map(fields)?;
+
             // Each row repeats the names of the columns, so the result can be much larger than the answer.
             if json.len() + "]}".len() > output_bytes {
                 return Ok(None);
@@ -202,26 +204,29 @@ fn result(changed: u64, last: &Rows, output_bytes: usize) -> wasmtime::Result<Op
         json.push(b']');
     }
     json.push(b'}');
-    Ok((!last.is_dropped).then_some(json))
+
+    Ok((!rows.is_dropped).then_some(json))
 }
 
 struct AsJson<'a>(&'a Value);
 
 impl Serialize for AsJson<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Value::Null => to.serialize_none(),
-            Value::Boolean(value) => value.serialize(to),
-            Value::Integer(value) | Value::Milliseconds(value) => value.serialize(to),
-            Value::Real(value) if value.is_finite() => value.serialize(to),
-            Value::Real(value) => to.collect_str(value),
-            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => text.serialize(to),
-            Value::Bytes(bytes) => BASE64_STANDARD.encode(bytes).serialize(to),
+            Value::Null => serializer.serialize_none(),
+            Value::Boolean(value) => value.serialize(serializer),
+            Value::Integer(value) | Value::Milliseconds(value) => value.serialize(serializer),
+            Value::Real(value) if value.is_finite() => value.serialize(serializer),
+            Value::Real(value) => serializer.collect_str(value),
+            Value::Text(text) | Value::Decimal(text) | Value::Time(text) => {
+                text.serialize(serializer)
+            }
+            Value::Bytes(bytes) => BASE64_STANDARD.encode(bytes).serialize(serializer),
             Value::Json(text) => match serde_json::from_str::<&RawValue>(text) {
-                Ok(json) => json.serialize(to),
-                Err(_) => text.serialize(to),
+                Ok(json) => json.serialize(serializer),
+                Err(_) => text.serialize(serializer),
             },
-            Value::Texts(texts) => texts.serialize(to),
+            Value::Texts(texts) => texts.serialize(serializer),
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::limits::engine::STACK_BYTES;
 
 /// A function that appears this many times among the innermost frames counts as recursive.
 const FRAMES_RECURSIVE: usize = 4;
-/// The prefix of wasmtime's message for an out-of-bounds access. The address follows.
+/// The prefix of wasmtime's message for an out-of-bounds access. The address follows. If an upgrade
+/// rewords the message, a test below fails and prints the new text.
 const FAULT: &str = "memory fault at wasm address 0x";
 /// Addresses from here on are reached by counting down from 0.
 const BELOW_ZERO: u64 = 0xF000_0000;
@@ -72,7 +73,49 @@ fn address_in(fault: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use wasm_encoder as encoder;
+    use wasmtime::{Engine, Instance, Module, Store};
+
     use super::*;
+
+    #[test]
+    fn wasmtime_still_names_the_address_of_a_fault() {
+        let mut types = encoder::TypeSection::new();
+        types.ty().function([], []);
+        let memory = encoder::MemoryType {
+            minimum: 1,
+            maximum: None,
+            memory64: false,
+            shared: false,
+            page_size_log2: None,
+        };
+        let access = encoder::MemArg {
+            offset: 0,
+            align: 0,
+            memory_index: 0,
+        };
+        let mut start = encoder::Function::new([]);
+        start
+            .instructions()
+            .i32_const(-16)
+            .i32_const(0)
+            .i32_store8(access)
+            .end();
+        let mut module = encoder::Module::new();
+        module
+            .section(&types)
+            .section(encoder::FunctionSection::new().function(0))
+            .section(encoder::MemorySection::new().memory(memory))
+            .section(&encoder::StartSection { function_index: 0 })
+            .section(encoder::CodeSection::new().function(&start));
+
+        let engine = Engine::default();
+        let module = Module::new(&engine, module.finish()).unwrap();
+        let error = Instance::new(Store::new(&engine, ()), &module, &[]).unwrap_err();
+
+        let address = cause_beginning_with(&error, FAULT).and_then(|text| address_in(&text));
+        assert!(address >= Some(BELOW_ZERO), "{error:#}");
+    }
 
     #[test]
     fn the_address_is_read_from_wasmtime_s_text() {

@@ -28,11 +28,12 @@ pub struct StopSignal(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     state: AtomicU8,
-    /// What `is-cancelled` has returned to the guest: `ASKS`, `KNOWS`, or 0 before the first call.
+    /// What `is-cancelled` has returned to the guest: [`ASKS`], [`KNOWS`], or [`UNSET`].
     guest: AtomicU8,
     changed: Notify,
 }
 
+const UNSET: u8 = 0;
 const CANCEL: u8 = 1;
 const RELEASE: u8 = 2;
 const LOST: u8 = 3;
@@ -49,18 +50,19 @@ impl StopSignal {
     }
 
     /// Stops the run. Only the first reason counts.
-    pub fn stop(&self, why: Stop) {
-        let code = match why {
+    pub fn stop(&self, reason: Stop) {
+        let code = match reason {
             Stop::Cancel => CANCEL,
             Stop::Release => RELEASE,
             Stop::Lost => LOST,
         };
-        if self
+
+        let was_unset = self
             .0
             .state
-            .compare_exchange(0, code, Ordering::AcqRel, Ordering::Acquire)
-            .is_ok()
-        {
+            .compare_exchange(UNSET, code, Ordering::AcqRel, Ordering::Acquire)
+            .is_ok();
+        if was_unset {
             self.0.changed.notify_waiters();
         }
     }
@@ -75,17 +77,17 @@ impl StopSignal {
         }
     }
 
+    /// Answers the guest's call of `is-cancelled`, and records the answer.
     pub(crate) fn is_cancelled_asks_the_guest(&self) -> bool {
         let cancelled = self.get() == Some(Stop::Cancel);
-        self.0
-            .guest
-            .fetch_max(if cancelled { KNOWS } else { ASKS }, Ordering::AcqRel);
+        let view = if cancelled { KNOWS } else { ASKS };
+        self.0.guest.fetch_max(view, Ordering::AcqRel);
         cancelled
     }
 
     /// Whether the run is cancelled and the guest has called `is-cancelled`. Such a guest gets a grace period.
     pub(crate) fn may_end_itself(&self) -> bool {
-        self.get() == Some(Stop::Cancel) && self.0.guest.load(Ordering::Acquire) != 0
+        self.get() == Some(Stop::Cancel) && self.0.guest.load(Ordering::Acquire) != UNSET
     }
 
     /// Whether `is-cancelled` has returned true to the guest.
@@ -100,8 +102,8 @@ impl StopSignal {
             tokio::pin!(changed);
             // Registered before the check, so that a stop in between is not missed.
             changed.as_mut().enable();
-            if let Some(why) = self.get() {
-                return why;
+            if let Some(reason) = self.get() {
+                return reason;
             }
             changed.await;
         }
@@ -114,15 +116,20 @@ mod tests {
 
     #[test]
     fn only_a_guest_that_asks_may_end_itself_and_only_when_it_is_cancelled() {
-        let (asks, never, released) = (StopSignal::new(), StopSignal::new(), StopSignal::new());
-        assert!(!asks.is_cancelled_asks_the_guest() && !released.is_cancelled_asks_the_guest());
-        assert!(!asks.may_end_itself());
-        asks.stop(Stop::Cancel);
-        never.stop(Stop::Cancel);
+        let polling = StopSignal::new();
+        let unaware = StopSignal::new();
+        let released = StopSignal::new();
+        assert!(!polling.is_cancelled_asks_the_guest() && !released.is_cancelled_asks_the_guest());
+        assert!(!polling.may_end_itself());
+
+        polling.stop(Stop::Cancel);
+        unaware.stop(Stop::Cancel);
         released.stop(Stop::Release);
-        assert!(asks.may_end_itself() && !never.may_end_itself() && !released.may_end_itself());
-        assert!(!asks.is_known_to_the_guest());
-        assert!(asks.is_cancelled_asks_the_guest() && asks.is_known_to_the_guest());
+        assert!(
+            polling.may_end_itself() && !unaware.may_end_itself() && !released.may_end_itself()
+        );
+        assert!(!polling.is_known_to_the_guest());
+        assert!(polling.is_cancelled_asks_the_guest() && polling.is_known_to_the_guest());
         assert!(!released.is_cancelled_asks_the_guest() && !released.is_known_to_the_guest());
     }
 
@@ -135,6 +142,7 @@ mod tests {
             async move { signal.stopped().await }
         });
         tokio::task::yield_now().await;
+
         signal.stop(Stop::Release);
         signal.stop(Stop::Cancel);
         assert_eq!(waiter.await.unwrap(), Stop::Release);

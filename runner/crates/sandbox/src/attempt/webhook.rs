@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::bindings::hourhand::job::types::{Failure, Retry};
+use super::bindings::hourhand::job::types::Failure;
 use super::guest::GuestState;
 use super::run::Called;
 use crate::capabilities::http::webhook::{Delivery, Mark, Post, is_proxy_timeout};
@@ -26,106 +26,122 @@ const BEYOND_BACKOFF_MS_MAX: u64 = 2 * 3_600_000;
 const AT_ONCE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(guest: &mut GuestState, job: &GuestJob, limits: &Limits) -> Called {
-    let retry = |message, after_ms| Ok(Err(Failure::Retry(Retry { message, after_ms })));
-    let Some(to) = guest.capabilities.grants().webhook.clone() else {
-        return retry(
-            format!("{} needs a table [webhook]", guest.manifest()),
-            None,
-        );
+    let retry = |message| Ok(Err(Failure::retry(message, None)));
+    let Some(webhook) = guest.capabilities.grants().webhook.clone() else {
+        return retry(format!("{} needs a table [webhook]", guest.manifest()));
     };
-    let fact = |name| {
-        job.facts
-            .iter()
-            .find(|(key, _)| key == name)
-            .map(|(_, value)| value.as_str())
-    };
-    // A trial has no store, and so no key.
-    let of_trial = || sha256_of(format!("{}/{}/{}", job.queue, job.enqueued_ms, job.id).as_bytes());
-    let id = format!(
-        "msg_{:.32}",
-        fact(GuestJob::KEY_FACT).map_or_else(of_trial, str::to_owned)
-    );
+
+    let id = message_id(job);
     let timeout = Duration::from_millis(limits.timeout_ms.max(1));
     let post = Post {
-        to: &to,
+        to: &webhook,
         id: &id,
-        traceparent: fact("traceparent"),
+        traceparent: find_fact(job, "traceparent"),
         body: body(job).into(),
         timeout,
     };
-    let sent = clock::monotonic();
-    let (head, answer) = match post.send(guest, limits.output_bytes).await? {
+    let sent_at = clock::monotonic();
+    let (head, received) = match post.send(guest, limits.output_bytes).await? {
         Ok(response) => response.into_parts(),
-        Err(why) => return retry(format!("POST {}: {why}", to.url), None),
+        Err(reason) => return retry(format!("POST {}: {reason}", webhook.url)),
     };
+
     let status = head.status;
-    let mark = Mark::of(status, &head.headers);
-    let is_foreign = mark.is_none() && to.requires_outcome;
-    let meaning = match mark {
-        Some(mark) => mark,
-        None if is_foreign => Mark::Retry,
+    let header = Mark::of(status, &head.headers);
+    let lacks_required_header = header.is_none() && webhook.requires_outcome;
+    let outcome = match header {
+        Some(header) => header,
+        None if lacks_required_header => Mark::Retry,
         None => meaning_of(status),
     };
-    guest.capabilities.http.delivery = delivery_of(&head, to.requires_outcome, sent.elapsed());
+    guest.capabilities.http.delivery =
+        delivery_of(&head, webhook.requires_outcome, sent_at.elapsed());
 
-    if meaning == Mark::Completed {
-        if mark.is_none() && is_page(&head.headers, &answer.bytes) {
+    if outcome == Mark::Completed {
+        if header.is_none() && is_page(&head.headers, &received.bytes) {
             guest.log.warn(
                 "the response is an HTML page, which may report a crash: set webhook.require_outcome to tell them apart",
             );
         }
         // The application has done the work, so a bad body must not repeat the job.
-        let Some(why) = answer.cut else {
-            return Ok(Ok(answer.bytes));
+        let Some(reason) = received.cut else {
+            return Ok(Ok(received.bytes));
         };
         guest.log.drop_result(format!(
-            "the response's body is not kept as the result: {why}"
+            "the response's body is not kept as the result: {reason}"
         ));
         return Ok(Ok(Vec::new()));
     }
-    let text = guest.log.scrub().message(
-        String::from_utf8_lossy(&answer.bytes).into_owned(),
-        SHOWN_BYTES,
-    );
-    let lacks = if is_foreign {
+
+    let text = String::from_utf8_lossy(&received.bytes).into_owned();
+    let text = guest.log.scrub().message(text, SHOWN_BYTES);
+    let lacks = if lacks_required_header {
         " without a valid Hourhand-Outcome"
     } else {
         ""
     };
-    let advice = if mark.is_none() { advice(status) } else { "" };
-    let mut message = format!("POST {}: status {}{lacks}{advice}", to.url, status.as_u16());
-    if is_foreign {
+    let advice = if header.is_none() { advice(status) } else { "" };
+    let mut message = format!(
+        "POST {}: status {}{lacks}{advice}",
+        webhook.url,
+        status.as_u16()
+    );
+    if lacks_required_header {
         // Alerts show this message, and an error page may quote the payload.
         guest.log.note(&format!("the response begins: {text}"));
-        return retry(message, None);
+        return retry(message);
     }
-    for (place, word) in text.split_whitespace().enumerate() {
-        message.extend([if place == 0 { ": " } else { " " }, word]);
+    for (index, word) in text.split_whitespace().enumerate() {
+        let separator = if index == 0 { ": " } else { " " };
+        message.extend([separator, word]);
     }
-    let backoff: u64 = fact(GuestJob::BACKOFF_FACT)
+
+    let backoff_ms: u64 = find_fact(job, GuestJob::BACKOFF_FACT)
         .and_then(|ms| ms.parse().ok())
         .unwrap_or(0);
-    let bounded = |ms: u64| ms.clamp(backoff, backoff.saturating_add(BEYOND_BACKOFF_MS_MAX));
-    let asked_ms = retry_after_ms(&head.headers);
-    match meaning {
-        Mark::Permanent => Ok(Err(Failure::Permanent(message))),
-        Mark::Snooze => Ok(Err(Failure::Snooze(asked_ms.unwrap_or(backoff)))),
+    let requested_ms = retry_after_ms(&head.headers);
+    let failure = match outcome {
+        Mark::Permanent => Failure::Permanent(message),
+        Mark::Snooze => Failure::Snooze(requested_ms.unwrap_or(backoff_ms)),
         // The job's own code has chosen the delay, as a module can.
-        _ if mark == Some(Mark::Retry) => retry(message, asked_ms),
-        _ => retry(message, asked_ms.map(bounded)),
-    }
+        _ if header == Some(Mark::Retry) => Failure::retry(message, requested_ms),
+        _ => {
+            let max_ms = backoff_ms.saturating_add(BEYOND_BACKOFF_MS_MAX);
+            let delay_ms = requested_ms.map(|ms| ms.clamp(backoff_ms, max_ms));
+            Failure::retry(message, delay_ms)
+        }
+    };
+    Ok(Err(failure))
+}
+
+fn find_fact<'a>(job: &'a GuestJob, name: &str) -> Option<&'a str> {
+    let (_, value) = job.facts.iter().find(|(key, _)| key == name)?;
+    Some(value)
+}
+
+/// The id of the webhook message, which is the same in all attempts of a job.
+fn message_id(job: &GuestJob) -> String {
+    let key = match find_fact(job, GuestJob::KEY_FACT) {
+        Some(key) => key.to_owned(),
+        // A trial has no store, and so no key.
+        None => sha256_of(format!("{}/{}/{}", job.queue, job.enqueued_ms, job.id).as_bytes()),
+    };
+    format!("msg_{key:.32}")
 }
 
 /// What an answer without `Hourhand-Outcome` means, unless the manifest requires that header.
 fn meaning_of(status: StatusCode) -> Mark {
-    match status {
-        _ if status.is_success() => Mark::Completed,
-        _ if is_final(status) => Mark::Permanent,
-        _ => Mark::Retry,
+    if status.is_success() {
+        Mark::Completed
+    } else if is_final(status) {
+        Mark::Permanent
+    } else {
+        Mark::Retry
     }
 }
 
-/// `None` for a proxy's size limit: it concerns this job, and shows nothing about the application.
+/// What a response shows about the state of the application. `None` for a proxy's size limit,
+/// which concerns only this job.
 fn delivery_of(head: &Parts, requires_outcome: bool, took: Duration) -> Option<Delivery> {
     let status = head.status;
     // Some proxies send 503 in place of 502 or 504: Envoy for a lost connection, and Heroku at its timeout.
@@ -149,10 +165,10 @@ fn delivery_of(head: &Parts, requires_outcome: bool, took: Duration) -> Option<D
 
 /// Whether a body is a page for people. Many frameworks also call a plain "ok" HTML.
 fn is_page(headers: &HeaderMap, body: &[u8]) -> bool {
-    headers
+    let is_html = headers
         .get(CONTENT_TYPE)
-        .is_some_and(|it| it.as_bytes().starts_with(b"text/html"))
-        && body.windows(2).any(|pair| pair == b"</")
+        .is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
+    is_html && body.windows(2).any(|pair| pair == b"</")
 }
 
 /// Whether the application rejects this job itself, so that no retry can help.
@@ -188,10 +204,17 @@ fn body(job: &GuestJob) -> Vec<u8> {
         .map(|(key, value)| (&**key, &**value))
         .collect();
     let head = json!({
-        "kind": job.kind, "id": job.id, "queue": job.queue, "attempt": job.attempt, "max_attempts": job.max_attempts,
-        "enqueued_at": rfc3339(job.enqueued_ms), "meta": meta,
+        "kind": job.kind,
+        "id": job.id,
+        "queue": job.queue,
+        "attempt": job.attempt,
+        "max_attempts": job.max_attempts,
+        "enqueued_at": rfc3339(job.enqueued_ms),
+        "meta": meta,
     });
+
     let mut body = head.to_string();
+    // Remove the closing brace, to append the payload.
     body.pop();
     match std::str::from_utf8(&job.payload) {
         Ok("") => body.push_str(",\"payload\":null}"),
@@ -209,18 +232,24 @@ fn body(job: &GuestJob) -> Vec<u8> {
 
 /// The wait that `Retry-After` asks for. A date counts from the response's own `Date`, because clocks differ.
 pub fn retry_after_ms(headers: &HeaderMap) -> Option<u64> {
-    let text = |name: HeaderName| Some(headers.get(name)?.to_str().ok()?.trim());
-    let ms_of = |date: &str| {
+    let header = |name: HeaderName| Some(headers.get(name)?.to_str().ok()?.trim());
+    let parse_date_ms = |date: &str| {
         let time = jiff::fmt::rfc2822::DateTimeParser::new()
             .parse_timestamp(date)
             .ok()?;
         u64::try_from(time.as_millisecond()).ok()
     };
-    let asked = text(RETRY_AFTER)?;
-    if let Ok(seconds @ 0.0..) = asked.parse::<f64>() {
+
+    let retry_after = header(RETRY_AFTER)?;
+    if let Ok(seconds @ 0.0..) = retry_after.parse::<f64>() {
         return Some((seconds.ceil() as u64).saturating_mul(1_000));
     }
-    Some(ms_of(asked)?.saturating_sub(text(DATE).and_then(ms_of).unwrap_or_else(clock::wall_ms)))
+
+    let retry_at_ms = parse_date_ms(retry_after)?;
+    let now_ms = header(DATE)
+        .and_then(parse_date_ms)
+        .unwrap_or_else(clock::wall_ms);
+    Some(retry_at_ms.saturating_sub(now_ms))
 }
 
 #[cfg(test)]

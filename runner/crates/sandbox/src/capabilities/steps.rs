@@ -17,6 +17,7 @@ use wasmtime::{Error, Result};
 
 use super::http::StepGate;
 use super::{Capabilities, Linkers, jobs};
+use crate::attempt::bindings::HandlerResult;
 use crate::attempt::bindings::hourhand::job::jobs::NewJob;
 use crate::attempt::bindings::hourhand::job::steps as wit;
 use crate::attempt::bindings::hourhand::job::types::{Failure, Refusal};
@@ -433,7 +434,7 @@ impl Capabilities {
 }
 
 /// Whether the handler has returned a result, or exited with code 0.
-fn is_success(called: &Result<Result<Vec<u8>, Failure>>) -> bool {
+fn is_success(called: &Result<HandlerResult>) -> bool {
     match called {
         Ok(returned) => returned.is_ok(),
         Err(trap) => matches!(trap.downcast_ref(), Some(wasmtime_wasi::I32Exit(0))),

@@ -9,8 +9,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 
@@ -29,6 +30,11 @@ impl Preempted {
     /// Marks the guest as preempted. Its future must return `Pending` next.
     pub(crate) fn mark(&self) {
         self.0.store(true, Relaxed);
+    }
+
+    /// Clears the flag, and returns whether it was set.
+    fn take(&self) -> bool {
+        self.0.swap(false, Relaxed)
     }
 }
 
@@ -72,7 +78,7 @@ pub(crate) struct InSlots<F: Future> {
     preempted: Preempted,
     slots: CpuSlots,
     slot: Option<OwnedSemaphorePermit>,
-    queue: Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>>,
+    queue: Option<BoxFuture<'static, Option<OwnedSemaphorePermit>>>,
 }
 
 impl<F: Future> Future for InSlots<F> {
@@ -81,29 +87,30 @@ impl<F: Future> Future for InSlots<F> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.get_mut();
         loop {
-            if let Some(queue) = &mut this.queue {
-                match queue.as_mut().poll(cx) {
-                    Poll::Ready(slot) => this.slot = slot,
-                    Poll::Pending => return Poll::Pending,
-                }
+            if let Some(slot_wait) = &mut this.queue {
+                this.slot = ready!(slot_wait.as_mut().poll(cx));
                 this.queue = None;
             }
+
             let polled = this.guest.as_mut().poll(cx);
             this.slot = None;
-            if polled.is_ready() || !this.preempted.0.swap(false, Relaxed) {
+            if polled.is_ready() || !this.preempted.take() {
                 return polled;
             }
+
             this.queue = Some(Box::pin(this.slots.clone().next()));
         }
     }
 }
 
 /// The future that a checkpoint awaits. It returns `Pending` once, and [`InSlots`] polls it again.
-pub(crate) struct Slice(bool);
+pub(crate) struct Slice {
+    has_yielded: bool,
+}
 
 impl Slice {
     pub(crate) fn over() -> Self {
-        Self(false)
+        Self { has_yielded: false }
     }
 }
 
@@ -111,11 +118,11 @@ impl Future for Slice {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
-        if std::mem::replace(&mut self.0, true) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
+        if self.has_yielded {
+            return Poll::Ready(());
         }
+        self.has_yielded = true;
+        Poll::Pending
     }
 }
 
@@ -130,7 +137,8 @@ mod tests {
         let slices = Arc::new(AtomicU32::new(0));
         let mut computing = tokio::task::JoinSet::new();
         for _ in 0..20 {
-            let (preempted, slices) = (Preempted::default(), Arc::clone(&slices));
+            let preempted = Preempted::default();
+            let slices = Arc::clone(&slices);
             let guest = {
                 let preempted = preempted.clone();
                 async move {
@@ -143,6 +151,7 @@ mod tests {
             };
             computing.spawn(slots.take(preempted, guest));
         }
+
         // Every guest has had one time slice. From now on, only one at a time is in the runtime's queue.
         while slices.load(Relaxed) < 25 {
             yield_now().await;
@@ -156,6 +165,7 @@ mod tests {
             "a fresh guest waited for {} slices",
             seen - before
         );
+
         while computing.join_next().await.is_some() {}
         assert_eq!(slices.load(Relaxed), 200);
     }
@@ -173,6 +183,7 @@ mod tests {
             }
         };
         let waiting = tokio::spawn(slots.take(preempted, waiting));
+
         let other = Preempted::default();
         let computes = {
             let other = other.clone();

@@ -43,13 +43,17 @@ pub(crate) const MEMORIES_MAX: u32 = 4;
 pub(crate) const TABLES_MAX: u32 = 32;
 /// Tables of one core module.
 pub(crate) const TABLES_OF_MODULE_MAX: u32 = 4;
+/// The guard region of a memory without a full reservation, in bytes.
+const SMALL_GUARD_BYTES: u64 = 64 << 10;
+/// How far a memory outside a pool can grow before it is moved, in bytes.
+const GROWTH_RESERVATION_BYTES: u64 = 1 << 20;
 /// The check at start must stop an endless loop within this time.
 const SELF_CHECK: Duration = Duration::from_secs(5);
 
 spelled! {
     /// Where instances get their memory.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum Allocation {
+    pub(crate) enum InstanceAllocation {
         /// From a pool with 4 GiB of address space per slot, so guests need no bounds checks.
         Pool = "pool",
         /// From a pool whose slots reserve only the largest memory that a guest may have.
@@ -59,16 +63,18 @@ spelled! {
     }
 }
 
-impl Allocation {
+impl InstanceAllocation {
     pub(crate) fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|one| one.as_str() == name)
+        Self::ALL
+            .into_iter()
+            .find(|allocation| allocation.as_str() == name)
     }
 }
 
 /// The settings that compiled code depends on, beside this binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CodeSettings {
-    pub(crate) allocation: Allocation,
+    pub(crate) allocation: InstanceAllocation,
     /// The largest memory that any handler may have, in bytes.
     pub(crate) memory_bytes_max: u64,
 }
@@ -77,23 +83,20 @@ pub(crate) struct CodeSettings {
 pub(crate) fn build(config: &SandboxConfig) -> Result<(Engine, CodeSettings), SandboxError> {
     let mut last_error: Option<String> = None;
     for allocation in [
-        Allocation::Pool,
-        Allocation::TightPool,
-        Allocation::OnDemand,
+        InstanceAllocation::Pool,
+        InstanceAllocation::TightPool,
+        InstanceAllocation::OnDemand,
     ] {
         match Engine::new(&engine_config(config, allocation)) {
             Ok(engine) => {
                 if let Some(error) = last_error {
                     warn_about(allocation, config, &error);
                 }
-                let memory_bytes_max = config.memory_bytes_max;
-                return Ok((
-                    engine,
-                    CodeSettings {
-                        allocation,
-                        memory_bytes_max,
-                    },
-                ));
+                let settings = CodeSettings {
+                    allocation,
+                    memory_bytes_max: config.memory_bytes_max,
+                };
+                return Ok((engine, settings));
             }
             Err(error) => last_error = Some(format!("{error:#}")),
         }
@@ -107,7 +110,7 @@ pub(crate) fn build_unpooled(
 ) -> Result<(Engine, CodeSettings), SandboxError> {
     let memory_bytes_max = config.memory_bytes_max;
     let settings = CodeSettings {
-        allocation: Allocation::OnDemand,
+        allocation: InstanceAllocation::OnDemand,
         memory_bytes_max,
     };
     Ok((build_for(settings)?, settings))
@@ -118,11 +121,11 @@ pub(crate) fn build_for(settings: CodeSettings) -> Result<Engine, SandboxError> 
     Engine::new(&code_config(settings)).map_err(|error| SandboxError::Engine(format!("{error:#}")))
 }
 
-fn warn_about(allocation: Allocation, config: &SandboxConfig, error: &str) {
+fn warn_about(allocation: InstanceAllocation, config: &SandboxConfig, error: &str) {
     Trouble::Resources.begin("address space for the sandbox's pool", error);
     let concurrency = config.concurrency;
     match allocation {
-        Allocation::TightPool => tracing::warn!(
+        InstanceAllocation::TightPool => tracing::warn!(
             concurrency,
             error,
             "not enough address space for the sandbox's pool: guests get smaller reservations and run slower; \
@@ -137,12 +140,12 @@ fn warn_about(allocation: Allocation, config: &SandboxConfig, error: &str) {
     }
 }
 
-fn engine_config(config: &SandboxConfig, allocation: Allocation) -> Config {
+fn engine_config(config: &SandboxConfig, allocation: InstanceAllocation) -> Config {
     let mut engine = code_config(CodeSettings {
         allocation,
         memory_bytes_max: config.memory_bytes_max,
     });
-    if allocation != Allocation::OnDemand {
+    if allocation != InstanceAllocation::OnDemand {
         engine.allocation_strategy(InstanceAllocationStrategy::Pooling(pool_config(config)));
     }
     engine
@@ -168,18 +171,19 @@ fn code_config(settings: CodeSettings) -> Config {
         .wasm_memory64(false)
         // Building without a garbage collector is not enough to refuse modules that need one.
         .wasm_gc(false);
+
     match settings.allocation {
-        Allocation::Pool => {}
-        Allocation::TightPool => {
+        InstanceAllocation::Pool => {}
+        InstanceAllocation::TightPool => {
             engine
                 .memory_reservation(settings.memory_bytes_max)
-                .memory_guard_size(64 << 10);
+                .memory_guard_size(SMALL_GUARD_BYTES);
         }
-        Allocation::OnDemand => {
+        InstanceAllocation::OnDemand => {
             engine
                 .memory_reservation(0)
-                .memory_reservation_for_growth(1 << 20)
-                .memory_guard_size(64 << 10);
+                .memory_reservation_for_growth(GROWTH_RESERVATION_BYTES)
+                .memory_guard_size(SMALL_GUARD_BYTES);
         }
     }
     engine
@@ -193,6 +197,8 @@ fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
         .max(1)
         .saturating_add(1 + BACKGROUND_RUNS_MAX as u32);
     let memories = slots.saturating_mul(2).max(MEMORIES_MAX);
+    let resident_bytes = memory_kept_bytes(config.memory_bytes_total, memories, has_pagemap_scan());
+
     let mut pool = PoolingAllocationConfig::new();
     pool.total_component_instances(slots)
         .total_core_instances(slots.saturating_mul(CORE_INSTANCES_MAX))
@@ -209,18 +215,15 @@ fn pool_config(config: &SandboxConfig) -> PoolingAllocationConfig {
         .max_tables_per_module(TABLES_OF_MODULE_MAX)
         .table_elements(TABLE_ELEMENTS_MAX)
         .max_memory_size(config.memory_bytes_max as usize)
-        .linear_memory_keep_resident(memory_kept_bytes(
-            config.memory_bytes_total,
-            memories,
-            has_pagemap_scan(),
-        ))
+        .linear_memory_keep_resident(resident_bytes)
         .table_keep_resident(TABLE_KEPT_BYTES)
         .decommit_batch_size(DECOMMIT_BATCH)
         .pagemap_scan(Enabled::Auto);
     pool
 }
 
-/// Without the kernel's scan for written pages, each job would pay for a copy of all kept memory.
+/// How much of each memory stays resident between jobs. Without the kernel's scan for written
+/// pages, each job would pay for a copy of all of it.
 fn memory_kept_bytes(bytes_total: u64, memories: u32, has_scan: bool) -> usize {
     let share = if has_scan {
         bytes_total / MEMORY_KEPT_DIVISOR / u64::from(memories)
@@ -235,16 +238,17 @@ const SPIN: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x07\x08\
 
 /// Runs an endless loop and checks that it is stopped. Otherwise a runner must not start.
 pub(crate) fn check_interruption(engine: &Engine) -> Result<(), SandboxError> {
-    let (ended, end) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let engine = engine.clone();
     std::thread::Builder::new()
         .name("epoch-check".to_owned())
         .spawn(move || {
             // The receiver is gone after a timeout.
-            let _ = ended.send(spin(&engine));
+            let _ = sender.send(spin(&engine));
         })
         .map_err(|error| SandboxError::Engine(format!("cannot start a thread: {error}")))?;
-    match end.recv_timeout(SELF_CHECK) {
+
+    match receiver.recv_timeout(SELF_CHECK) {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(SandboxError::Engine(format!(
             "the check of interruption failed: {error:#}"
@@ -258,6 +262,7 @@ fn spin(engine: &Engine) -> wasmtime::Result<()> {
     let mut store = Store::new(engine, ());
     store.set_epoch_deadline(1);
     store.epoch_deadline_trap();
+
     let instance = wasmtime::Instance::new(&mut store, &module, &[])?;
     let spin = instance.get_typed_func::<(), ()>(&mut store, "spin")?;
     match spin.call(&mut store, ()) {

@@ -46,12 +46,12 @@ const STREAM_BYTES: usize = 64 << 10;
 const LISTING_BYTES: usize = 64 << 10;
 /// The overhead of a header field in addition to its name and value, in bytes.
 const FIELD_BYTES: usize = 96;
-/// The largest answer that is not counted, in bytes.
+/// The largest reply of a host call that is not counted, in bytes.
 const ANSWER_BYTES_FREE: u64 = 64 << 10;
 
 pub(crate) struct HostUsage {
     is_counted: bool,
-    /// The size of the largest answer so far: see [`reserve_answer`].
+    /// The size of the largest reply so far: see [`reserve_answer`].
     answer_bytes: u64,
     calls: u32,
     connections: usize,
@@ -61,8 +61,8 @@ pub(crate) struct HostUsage {
 }
 
 impl HostUsage {
-    /// `files_of_all` counts the open files of all jobs. `is_counted` comes from [`may_be_much`].
-    pub(crate) fn new(files_of_all: Arc<Meter>, is_counted: bool) -> Self {
+    /// `file_budget` counts the open files of all jobs. `is_counted` comes from [`may_be_much`].
+    pub(crate) fn new(file_budget: Arc<Meter>, is_counted: bool) -> Self {
         Self {
             is_counted,
             answer_bytes: 0,
@@ -70,7 +70,7 @@ impl HostUsage {
             connections: 0,
             files: 0,
             files_wanted: 0,
-            files_of_all,
+            files_of_all: file_budget,
         }
     }
 
@@ -84,17 +84,21 @@ impl HostUsage {
         self.files_wanted
     }
 
+    /// Charges the job's open files and connections to the budget of all jobs.
     fn set_files(&mut self, files: usize) -> wasmtime::Result<()> {
-        let (files, most) = ((files + self.connections) as u64, self.files_of_all.cap());
+        let files = (files + self.connections) as u64;
+        let max = self.files_of_all.cap();
         if files == self.files {
             return Ok(());
         }
-        if files > most {
+
+        if files > max {
             // The job would exceed the limit even if it ran alone, so it fails instead of being released.
             return Err(Error::msg(format!(
-                "it has {files} files open, and all jobs together may have {most} (ulimit -n)"
+                "it has {files} files open, and all jobs together may have {max} (ulimit -n)"
             )));
         }
+
         self.files_wanted = self.files_wanted.max(files);
         if files > self.files && !self.files_of_all.take(files - self.files) {
             return Err(RunnerFilesFull.into());
@@ -120,17 +124,14 @@ pub(crate) fn may_be_much(module: &Module, capabilities: &Capabilities) -> bool 
         || !matches!(module.entry(), Entry::Handler(_) | Entry::Direct(_))
 }
 
-/// Counts a buffer of `bytes` that the host fills for an answer. The largest one stays counted until the attempt ends:
-/// the host keeps the buffer for as long as the guest's allocator runs, and the guest decides how long that is.
+/// Counts a buffer of `bytes` that the host fills for a reply. The largest one stays counted until
+/// the attempt ends: the host keeps the buffer for as long as the guest's allocator runs, and the
+/// guest decides how long that is.
 pub(crate) fn reserve_answer(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
     if bytes > state.usage.answer_bytes.max(ANSWER_BYTES_FREE) {
-        hold(
-            state,
-            state
-                .memory
-                .held()
-                .saturating_add(bytes - state.usage.answer_bytes),
-        )?;
+        let growth = bytes - state.usage.answer_bytes;
+        let host_bytes = state.memory.held().saturating_add(growth);
+        hold(state, host_bytes)?;
         state.usage.answer_bytes = bytes;
     }
     Ok(())
@@ -141,29 +142,34 @@ pub(crate) fn after_call(state: &mut GuestState) -> wasmtime::Result<()> {
     if !state.usage.is_counted {
         return Ok(());
     }
-    let files = state
-        .opened
-        .as_mut()
-        .map_or(0, |opened| opened.look(state.wasi.ctx().table));
+
+    let files = match &mut state.opened {
+        Some(open_files) => open_files.look(state.wasi.ctx().table),
+        None => 0,
+    };
     state.usage.calls += 1;
     if state.usage.calls < CALLS_BETWEEN {
         return state.usage.set_files(files);
     }
+
     state.usage.calls = 0;
+    recount(state, files)
+}
+
+/// Sums up the host's memory and connections for the job, and charges them to its limits.
+fn recount(state: &mut GuestState, files: usize) -> wasmtime::Result<()> {
     let mut objects = Objects::counted(state.wasi.ctx().table);
     if state.opened.is_some() {
         objects.bytes += objects.streams * STREAM_BYTES;
     }
     let held = state.capabilities.held();
-    let kept = state.command.as_ref().map_or(0, |command| command.bytes())
-        + state.listings.values().map(Listing::bytes).sum::<usize>()
-        + state.log.bytes();
+    let stdout_bytes = state.command.as_ref().map_or(0, |command| command.bytes());
+    let listing_bytes: usize = state.listings.values().map(Listing::bytes).sum();
+    let total_bytes = objects.bytes + held.bytes + stdout_bytes + listing_bytes + state.log.bytes();
+
     state.usage.connections = held.connections;
     state.usage.set_files(files)?;
-    hold(
-        state,
-        (objects.bytes + held.bytes + kept) as u64 + state.usage.answer_bytes,
-    )
+    hold(state, total_bytes as u64 + state.usage.answer_bytes)
 }
 
 fn hold(state: &mut GuestState, bytes: u64) -> wasmtime::Result<()> {
@@ -192,21 +198,21 @@ struct Objects {
 /// The bytes that an object holds; `None` for an object of another type.
 type Price = fn(&mut Objects, &dyn Any) -> Option<usize>;
 
-/// Every resource that a guest can get. A test compares the list with `wit/`.
+/// Every resource that a guest can get. A test compares the list with `wit/`. After an upgrade of
+/// wasmtime, also compare the Rust types with the `with` maps in the bindings of wasmtime-wasi and
+/// wasmtime-wasi-http: an object of an unlisted type counts only as [`OBJECT_BYTES`].
 const PRICES: &[(&str, Price)] = &[
     ("wasi:io/poll.pollable", |_, object| {
         object.is::<DynPollable>().then_some(0)
     }),
     ("wasi:io/streams.input-stream", |objects, object| {
-        object
-            .is::<DynInputStream>()
-            .then(|| objects.streams += 1)?;
+        object.downcast_ref::<DynInputStream>()?;
+        objects.streams += 1;
         Some(0)
     }),
     ("wasi:io/streams.output-stream", |objects, object| {
-        object
-            .is::<DynOutputStream>()
-            .then(|| objects.streams += 1)?;
+        object.downcast_ref::<DynOutputStream>()?;
+        objects.streams += 1;
         Some(0)
     }),
     ("wasi:io/error.error", |_, object| {
@@ -279,10 +285,10 @@ impl Objects {
     fn counted(table: &mut ResourceTable) -> Self {
         let mut objects = Self::default();
         for object in table.iter_mut() {
-            let usage = PRICES
+            let content_bytes = PRICES
                 .iter()
-                .find_map(|(_, price)| price(&mut objects, object));
-            objects.bytes += OBJECT_BYTES + usage.unwrap_or(0);
+                .find_map(|(_, measure)| measure(&mut objects, object));
+            objects.bytes += OBJECT_BYTES + content_bytes.unwrap_or(0);
         }
         objects
     }
@@ -404,7 +410,8 @@ mod tests {
 
     #[test]
     fn all_that_modules_may_import_has_its_price() {
-        let (mut resources, mut calls) = (BTreeSet::new(), BTreeSet::new());
+        let mut resources = BTreeSet::new();
+        let mut calls = BTreeSet::new();
         for resolve in world::all() {
             let name = |id| {
                 let name = resolve.id_of(id).expect("an interface with a name");
@@ -417,6 +424,7 @@ mod tests {
                     resources.insert(format!("{}.{own}", name(owner)));
                 }
             }
+
             for (id, interface) in &resolve.interfaces {
                 let free = interface
                     .functions
@@ -433,6 +441,7 @@ mod tests {
                 }
             }
         }
+
         let priced = PRICES
             .iter()
             .map(|(name, _)| *name)

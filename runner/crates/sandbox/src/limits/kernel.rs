@@ -1,5 +1,8 @@
 //! Features and limits of the kernel that the sandbox uses.
 
+/// Half of the usual limit on open files, for when the real one cannot be read.
+const JOB_FILES_FALLBACK: u64 = 512;
+
 /// Whether the kernel reports which pages a guest has touched. Then only those are freed after a job.
 pub fn has_pagemap_scan() -> bool {
     wasmtime::PoolingAllocationConfig::is_pagemap_scan_available()
@@ -16,6 +19,10 @@ pub(crate) fn files_of_all_jobs() -> u64 {
         rlim_max: 0,
     };
     // SAFETY: the pointer is to an rlimit of ours, which the call fills.
-    let asked = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limits) };
-    if asked == 0 { limits.rlim_cur / 2 } else { 512 }
+    let status = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limits) };
+    if status == 0 {
+        limits.rlim_cur / 2
+    } else {
+        JOB_FILES_FALLBACK
+    }
 }

@@ -34,10 +34,10 @@ impl Meter {
         }
     }
 
-    /// A meter for background runs. A run that exceeds `cap` but not `alone` is released, not failed.
-    pub(crate) fn in_background(cap: u64, alone: u64) -> Self {
+    /// A run that exceeds `cap` but not `single_job_max` is released, not failed.
+    pub(crate) fn in_background(cap: u64, single_job_max: u64) -> Self {
         Self {
-            alone,
+            alone: single_job_max,
             ..Self::new(cap)
         }
     }
@@ -50,17 +50,19 @@ impl Meter {
         self.cap
     }
 
-    /// Takes `bytes`, if the limit allows it.
-    pub(crate) fn take(&self, bytes: u64) -> bool {
+    /// Takes `amount`, if the limit allows it.
+    pub(crate) fn take(&self, amount: u64) -> bool {
         self.in_use
-            .try_update(Ordering::Relaxed, Ordering::Relaxed, |now| {
-                now.checked_add(bytes).filter(|then| *then <= self.cap)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |in_use| {
+                in_use
+                    .checked_add(amount)
+                    .filter(|total| *total <= self.cap)
             })
             .is_ok()
     }
 
-    pub(crate) fn give_back(&self, bytes: u64) {
-        self.in_use.fetch_sub(bytes, Ordering::Relaxed);
+    pub(crate) fn give_back(&self, amount: u64) {
+        self.in_use.fetch_sub(amount, Ordering::Relaxed);
     }
 }
 
@@ -96,9 +98,9 @@ pub(crate) struct JobMemory {
 }
 
 impl JobMemory {
-    pub(crate) fn new(meter: Arc<Meter>, limit: u64) -> Self {
+    pub(crate) fn new(budget: Arc<Meter>, limit: u64) -> Self {
         Self {
-            meter,
+            meter: budget,
             limit,
             in_use: 0,
             held: 0,
@@ -145,19 +147,24 @@ impl JobMemory {
         self.denied
     }
 
+    /// Charges `bytes` to the job. Returns false if the growth is denied, and fails if all jobs
+    /// together have no memory left. `beyond_maximum` refers to a memory's or table's own maximum.
     fn grow(&mut self, bytes: u64, beyond_maximum: bool) -> wasmtime::Result<bool> {
         self.pending = 0;
         let wanted = self.in_use.saturating_add(bytes);
-        // A job that wouldn't fit even alone counts as over its own limit. Releasing it would only start it again.
-        let free = self.held.min(HELD_FREE_BYTES);
-        if beyond_maximum || wanted - free > self.limit || wanted > self.meter.alone {
+        let uncounted = self.held.min(HELD_FREE_BYTES);
+        // A job that wouldn't fit even alone counts as over its own limit. Releasing it would only
+        // start it again.
+        if beyond_maximum || wanted - uncounted > self.limit || wanted > self.meter.alone {
             self.denied = true;
             return Ok(false);
         }
+
         self.wanted = self.wanted.max(wanted);
         if !self.meter.take(bytes) {
             return Err(RunnerMemoryFull.into());
         }
+
         self.in_use = wanted;
         self.peak = self.peak.max(wanted);
         self.pending = bytes;
@@ -167,9 +174,10 @@ impl JobMemory {
     /// Updates the host memory used for the job to `bytes`. Returns false if that exceeds the job's limit.
     pub(crate) fn hold(&mut self, bytes: u64) -> wasmtime::Result<bool> {
         let before = std::mem::replace(&mut self.held, bytes);
-        let given_back = before.saturating_sub(bytes);
-        self.in_use -= given_back;
-        self.meter.give_back(given_back);
+        let released = before.saturating_sub(bytes);
+        self.in_use -= released;
+        self.meter.give_back(released);
+
         if bytes > before {
             let grown = self.grow(bytes - before, false);
             self.pending = 0;
@@ -196,10 +204,9 @@ impl ResourceLimiter for JobMemory {
         desired: usize,
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        self.grow(
-            desired.saturating_sub(current) as u64,
-            maximum.is_some_and(|max| desired > max),
-        )
+        let bytes = desired.saturating_sub(current) as u64;
+        let beyond_maximum = maximum.is_some_and(|max| desired > max);
+        self.grow(bytes, beyond_maximum)
     }
 
     fn memory_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
@@ -214,7 +221,8 @@ impl ResourceLimiter for JobMemory {
         maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
         let bytes = (desired.saturating_sub(current) as u64).saturating_mul(TABLE_ELEMENT_BYTES);
-        self.grow(bytes, maximum.is_some_and(|max| desired > max))
+        let beyond_maximum = maximum.is_some_and(|max| desired > max);
+        self.grow(bytes, beyond_maximum)
     }
 
     fn table_grow_failed(&mut self, _error: wasmtime::Error) -> wasmtime::Result<()> {
@@ -247,41 +255,41 @@ mod tests {
 
     #[test]
     fn memories_and_tables_count_together_and_come_back_at_the_end() {
-        let meter = Arc::new(Meter::new(1_000));
-        let mut job = JobMemory::new(Arc::clone(&meter), 500);
+        let budget = Arc::new(Meter::new(1_000));
+        let mut job = JobMemory::new(Arc::clone(&budget), 500);
         assert!(job.memory_growing(0, 300, None).unwrap());
         assert!(job.table_growing(0, 20, None).unwrap());
-        assert_eq!((meter.in_use(), job.peak()), (460, 460));
+        assert_eq!((budget.in_use(), job.peak()), (460, 460));
         assert!(
             !job.memory_growing(300, 341, None).unwrap(),
             "460 + 41 is over 500"
         );
         assert!(job.denied());
         drop(job);
-        assert_eq!(meter.in_use(), 0);
+        assert_eq!(budget.in_use(), 0);
     }
 
     #[test]
     fn a_growth_that_fails_after_it_was_allowed_is_given_back_once() {
-        let meter = Arc::new(Meter::new(1_000));
-        let mut job = JobMemory::new(Arc::clone(&meter), 500);
+        let budget = Arc::new(Meter::new(1_000));
+        let mut job = JobMemory::new(Arc::clone(&budget), 500);
         assert!(job.memory_growing(0, 100, None).unwrap());
         assert!(job.memory_growing(100, 400, None).unwrap());
         job.memory_grow_failed(wasmtime::Error::msg("no")).unwrap();
         job.memory_grow_failed(wasmtime::Error::msg("no")).unwrap();
-        assert_eq!(meter.in_use(), 100);
+        assert_eq!(budget.in_use(), 100);
         assert!(job.denied());
     }
 
     #[test]
     fn the_runner_s_cap_ends_a_job_that_would_fit_alone_and_denies_one_that_never_could() {
-        let meter = Arc::new(Meter::new(1_000));
-        let mut first = JobMemory::new(Arc::clone(&meter), 800);
+        let budget = Arc::new(Meter::new(1_000));
+        let mut first = JobMemory::new(Arc::clone(&budget), 800);
         assert!(first.memory_growing(0, 700, None).unwrap());
-        let mut second = JobMemory::new(Arc::clone(&meter), 800);
+        let mut second = JobMemory::new(Arc::clone(&budget), 800);
         let error = second.memory_growing(0, 400, None).unwrap_err();
         assert!(error.is::<RunnerMemoryFull>());
-        let mut huge = JobMemory::new(Arc::clone(&meter), 5_000);
+        let mut huge = JobMemory::new(Arc::clone(&budget), 5_000);
         assert!(!huge.memory_growing(0, 1_001, None).unwrap());
         assert!(huge.denied());
     }

@@ -44,24 +44,26 @@ pub(crate) struct Ticking {
 }
 
 impl Ticker {
-    /// Starts the thread, which calls `each` at each tick. It must not block.
+    /// Starts the thread, which calls `on_tick` at each tick. `on_tick` must not block.
     ///
     /// # Errors
     /// When the thread cannot be started.
     pub(crate) fn start(
         engine: &Engine,
         loops: &LoopMonitor,
-        each: impl Fn() + Send + 'static,
+        on_tick: impl Fn() + Send + 'static,
     ) -> Result<Self, SandboxError> {
         let shared = Arc::<Shared>::default();
-        let (of_thread, engine, monitored) =
-            (Arc::clone(&shared), engine.weak(), loops.enter("epoch"));
+        let thread_state = Arc::clone(&shared);
+        let engine = engine.weak();
+        let monitored = loops.enter("epoch");
         let run = move || {
-            of_thread.run(&engine, || {
+            thread_state.run(&engine, || {
                 monitored.step();
-                each();
+                on_tick();
             });
         };
+
         let thread = std::thread::Builder::new()
             .name("epoch".to_owned())
             .spawn(run)
@@ -105,23 +107,25 @@ impl Drop for Ticking {
 }
 
 impl Shared {
-    fn run(&self, engine: &EngineWeak, step: impl Fn()) {
-        let mut idle = 0;
+    fn run(&self, engine: &EngineWeak, on_tick: impl Fn()) {
+        let mut idle_ticks = 0;
         while let Some(engine) = engine.upgrade() {
             // Count first, so that a guest that the epoch interrupts finds its slice over.
             self.ticks.fetch_add(1, SeqCst);
             engine.increment_epoch();
             drop(engine);
-            step();
+            on_tick();
+
             if self.guests.load(SeqCst) > 0 {
-                idle = 0;
+                idle_ticks = 0;
             } else {
-                idle += 1;
+                idle_ticks += 1;
             }
-            if idle < TICKS_IDLE {
+            if idle_ticks < TICKS_IDLE {
                 std::thread::sleep(TICK);
                 continue;
             }
+
             self.asleep.store(true, SeqCst);
             if self.guests.load(SeqCst) == 0 {
                 std::thread::park_timeout(NAP);
@@ -140,29 +144,37 @@ mod tests {
         let ticks = Arc::<AtomicU64>::default();
         let shared = Arc::<Shared>::default();
         let engine = Engine::default();
-        let (of_thread, counted, weak) = (Arc::clone(&shared), Arc::clone(&ticks), engine.weak());
+        let thread_state = Arc::clone(&shared);
+        let counted = Arc::clone(&ticks);
+        let weak = engine.weak();
         let began = hourhand_core::clock::monotonic();
-        let joined =
-            std::thread::spawn(move || of_thread.run(&weak, || _ = counted.fetch_add(1, SeqCst)));
+        let handle = std::thread::spawn(move || {
+            thread_state.run(&weak, || _ = counted.fetch_add(1, SeqCst))
+        });
         let ticker = Ticker {
             shared,
-            thread: joined.thread().clone(),
+            thread: handle.thread().clone(),
         };
-        let (is_asleep, now) = (|| ticker.shared.asleep.load(SeqCst), || ticks.load(SeqCst));
+
+        let is_asleep = || ticker.shared.asleep.load(SeqCst);
+        let now = || ticks.load(SeqCst);
         let wait = |is_over: &dyn Fn() -> bool| {
             while !is_over() {
                 std::thread::sleep(TICK);
             }
         };
+
         wait(&|| now() > u64::from(TICKS_IDLE) && is_asleep());
         assert!(
             began.elapsed() >= NAP + TICK * (TICKS_IDLE - 1),
             "it ticked on without a guest"
         );
-        let (guest, before) = (ticker.guest(), now());
+
+        let guest = ticker.guest();
+        let before = now();
         wait(&|| now() >= before + 5);
         assert!(!is_asleep(), "it sleeps beside a guest");
         drop((guest, engine));
-        joined.join().unwrap();
+        handle.join().unwrap();
     }
 }

@@ -21,7 +21,9 @@ use super::wrap::WRAPPER;
 use super::{image, return_checks};
 
 const MAGIC: &[u8; 8] = b"HHCODE01";
-const HEADER_BYTES: usize = MAGIC.len() + 8 + 32;
+const LENGTH_BYTES: usize = 8;
+const HASH_BYTES: usize = 32;
+const HEADER_BYTES: usize = MAGIC.len() + LENGTH_BYTES + HASH_BYTES;
 /// The size limit of the cache, in bytes. The least recently used files are evicted first. While a series of modules
 /// loads, the limit is doubled. Otherwise each start could evict the code that it loads next.
 const BYTES_MAX: u64 = 512 << 20;
@@ -60,6 +62,7 @@ impl CodeCache {
         let path = self.path(sha256);
         let file = fs::read(&path).ok()?;
         let code = checked(&file)?;
+
         // SAFETY: this user's runner wrote the code into a directory that no other user may write (checked in `open`,
         // or declared by `private_volumes`), its hash is right, and wasmtime checks version and settings again.
         let code = unsafe { Code::deserialize(engine, code) }.ok()?;
@@ -73,12 +76,13 @@ impl CodeCache {
     }
 
     /// Writes the output of [`framed`] to the cache. A failure is logged, and the next start compiles again.
-    pub(crate) fn put(&self, sha256: &str, framed: &[u8]) {
-        let private = |file: &File| {
+    pub(crate) fn put(&self, sha256: &str, contents: &[u8]) {
+        let make_private_and_sync = |file: &File| {
             file.set_permissions(Permissions::from_mode(0o600))
                 .and_then(|()| file.sync_all())
         };
-        let written = own_dir::write_whole(&self.path(sha256), framed, private);
+        let written = own_dir::write_whole(&self.path(sha256), contents, make_private_and_sync);
+
         Trouble::CacheDir.set("compiled code", written.as_ref().err());
         match written {
             Ok(()) => self.trim_to(2 * self.bytes_max),
@@ -100,28 +104,48 @@ impl CodeCache {
         let Ok(entries) = fs::read_dir(&self.dir) else {
             return;
         };
-        let mut files: Vec<(Duration, u64, PathBuf)> = entries
+        let mut files: Vec<CodeCacheFile> = entries
             .flatten()
-            .filter_map(|entry| {
-                let metadata = entry.metadata().ok().filter(fs::Metadata::is_file)?;
-                let name = entry.file_name();
-                let ours = name
-                    .to_str()
-                    .is_some_and(|n| n.ends_with(EXTENSION) || n.ends_with(".tmp"));
-                let used = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
-                ours.then(|| (used, metadata.len(), entry.path()))
-            })
+            .filter_map(|entry| CodeCacheFile::from_entry(&entry))
             .collect();
         files.sort();
-        let mut total: u64 = files.iter().map(|(_, size, _)| size).sum();
-        for (_, size, path) in files {
-            if total <= bytes_max {
+
+        let mut total_bytes: u64 = files.iter().map(|file| file.bytes).sum();
+        for file in files {
+            if total_bytes <= bytes_max {
                 return;
             }
-            if fs::remove_file(&path).is_ok() {
-                total -= size;
+            if fs::remove_file(&file.path).is_ok() {
+                total_bytes -= file.bytes;
             }
         }
+    }
+}
+
+/// Sorts from the least to the most recently used.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CodeCacheFile {
+    /// Since 1970.
+    last_used: Duration,
+    bytes: u64,
+    path: PathBuf,
+}
+
+impl CodeCacheFile {
+    /// `None` for an entry that the cache has not written, or that cannot be read.
+    fn from_entry(entry: &fs::DirEntry) -> Option<Self> {
+        let metadata = entry.metadata().ok()?;
+        let name = entry.file_name().into_string().ok()?;
+        let is_ours = name.ends_with(EXTENSION) || name.ends_with(".tmp");
+        if !metadata.is_file() || !is_ours {
+            return None;
+        }
+
+        Some(Self {
+            last_used: metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?,
+            bytes: metadata.len(),
+            path: entry.path(),
+        })
     }
 }
 
@@ -135,31 +159,28 @@ pub(crate) fn engine_compatibility(engine: &Engine) -> u64 {
 
 /// Puts `code` into the cache file format: a header with magic bytes, length and hash, then the code.
 pub(crate) fn framed(code: &[u8]) -> Vec<u8> {
-    [
-        MAGIC,
-        &(code.len() as u64).to_le_bytes()[..],
-        digest(&SHA256, code).as_ref(),
-        code,
-    ]
-    .concat()
+    let length = (code.len() as u64).to_le_bytes();
+    let hash = digest(&SHA256, code);
+    [MAGIC, &length[..], hash.as_ref(), code].concat()
 }
 
 /// The code in a file, if the file is undamaged.
 pub(crate) fn checked(file: &[u8]) -> Option<&[u8]> {
     let (header, code) = file.split_at_checked(HEADER_BYTES)?;
     let (magic, header) = header.split_at_checked(MAGIC.len())?;
-    let (length, hash) = header.split_at_checked(8)?;
-    let whole = magic == MAGIC
+    let (length, hash) = header.split_at_checked(LENGTH_BYTES)?;
+
+    let is_intact = magic == MAGIC
         && u64::from_le_bytes(length.try_into().ok()?) == code.len() as u64
         && digest(&SHA256, code).as_ref() == hash;
-    whole.then_some(code)
+    is_intact.then_some(code)
 }
 
 /// Marks a file as used now. If that fails, it is only removed earlier.
 fn touch(path: &Path) {
     if let Ok(file) = File::open(path) {
-        let _ =
-            file.set_modified(UNIX_EPOCH + Duration::from_micros(hourhand_core::clock::wall_us()));
+        let now = UNIX_EPOCH + Duration::from_micros(hourhand_core::clock::wall_us());
+        let _ = file.set_modified(now);
     }
 }
 
@@ -191,7 +212,8 @@ mod tests {
     #[test]
     fn what_was_kept_comes_back_and_whatever_is_damaged_is_a_miss() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, engine) = (dir.path().join("code"), engine());
+        let dir = dir.path().join("code");
+        let engine = engine();
         let cache = CodeCache::open(dir.clone(), &engine).unwrap();
         assert!(cache.get("aa", &engine).is_none());
         cache.put("aa", &empty(&engine));
@@ -244,6 +266,7 @@ mod tests {
                 .set_modified(UNIX_EPOCH + used)
                 .unwrap();
         }
+
         assert!(cache.get("aa", &engine).is_some(), "used just now");
         let size = fs::metadata(cache.path("aa")).unwrap().len();
         cache.bytes_max = 2 * size;
@@ -259,6 +282,7 @@ mod tests {
         let mut cache = CodeCache::open(dir.path().join("code"), &engine).unwrap();
         let code = empty(&engine);
         cache.bytes_max = 3 * code.len() as u64;
+
         let compiled = (0..5).map(|_| {
             let missed = ["aa", "bb", "cc", "dd"].into_iter().filter(|hash| {
                 // Modification times have a limited resolution.

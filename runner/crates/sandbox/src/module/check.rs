@@ -27,6 +27,7 @@ const WASI_PREVIEW1: &str = "wasi_snapshot_preview1.";
 pub(crate) fn role(info: &ModuleInfo) -> Result<Role, LoadError> {
     const WITHOUT_THREADS: &str =
         "build it for wasm32-wasip1, without threads (no -pthread, no wasm32-wasip1-threads)";
+
     if info.object_file {
         return refused(
             "it is an object file that was not linked",
@@ -45,12 +46,15 @@ pub(crate) fn role(info: &ModuleInfo) -> Result<Role, LoadError> {
             "build it for wasm32-wasip1, not for wasm64",
         );
     }
+
     if let Some(version) = handler_version(info) {
         if !is_served(&version) {
             return other_version(&version);
         }
-        return foreign_imports(info).map(|()| Role::Handler);
+        foreign_imports(info)?;
+        return Ok(Role::Handler);
     }
+
     foreign_imports(info)?;
     match info.form {
         Form::Core => core_role(info),
@@ -72,14 +76,15 @@ fn core_role(info: &ModuleInfo) -> Result<Role, LoadError> {
             ),
         };
     }
-    let what = if exports("_initialize") {
+
+    let cause = if exports("_initialize") {
         "it is a WASI library (exports _initialize) without a handler (hourhand:job/handler)"
     } else if exports("__heap_base") && info.imports.is_empty() {
         "it exports no handler (hourhand:job/handler) and uses no WASI: built for wasm32-unknown-unknown?"
     } else {
         "it exports no handler (hourhand:job/handler) and is no command (_start)"
     };
-    refused(what, HOW_TO_BUILD_EITHER)
+    refused(cause, HOW_TO_BUILD_EITHER)
 }
 
 /// Whether the module is a plain program: a command that runs unchanged, without an adapter to WASI 0.2.
@@ -100,34 +105,35 @@ fn is_wasi(import: &str) -> bool {
 /// Refuses commands that import WASI 0.2 and were built with a C library from before 2023. That library's allocator
 /// claims all existing memory at its first use, including the adapter's state. The command would compute wrong results.
 fn not_too_old(info: &ModuleInfo) -> Result<(), LoadError> {
-    const FIXED: (u32, u32, u32) = (15, 0, 7);
-    let tool = |word: &str| {
-        info.producers
-            .iter()
-            .find(|producer| producer.contains(word))
+    const FIRST_FIXED_CLANG: [u32; 3] = [15, 0, 7];
+
+    let find_tool = |name: &str| info.producers.iter().find(|tool| tool.contains(name));
+    let Some(clang) = find_tool("clang ") else {
+        return Ok(());
     };
-    match tool("clang ").filter(|clang| clang_version(clang).is_some_and(|version| version < FIXED))
-    {
-        // Rust brings its own C library.
-        Some(clang) if tool("rustc ").is_none() => refused(
-            &format!(
-                "it is a command built with {clang}, whose C library misuses memory that WASI 0.2 needs"
-            ),
-            "build it with a compiler and a wasi-libc of 2023 or newer, such as zig cc: see docs/handlers/wasi.md",
-        ),
-        _ => Ok(()),
+    let is_old = clang_version(clang).is_some_and(|version| version < FIRST_FIXED_CLANG);
+    // Rust brings its own C library.
+    if !is_old || find_tool("rustc ").is_some() {
+        return Ok(());
     }
+
+    refused(
+        &format!(
+            "it is a command built with {clang}, whose C library misuses memory that WASI 0.2 needs"
+        ),
+        "build it with a compiler and a wasi-libc of 2023 or newer, such as zig cc: see docs/handlers/wasi.md",
+    )
 }
 
 /// Parses the version from a producer such as `Debian clang 14.0.6`.
-fn clang_version(producer: &str) -> Option<(u32, u32, u32)> {
+fn clang_version(producer: &str) -> Option<[u32; 3]> {
     let (_, after) = producer.split_once("clang ")?;
     let mut numbers = after.split(|c: char| !c.is_ascii_digit()).map(str::parse);
-    Some((
-        numbers.next()?.ok()?,
-        numbers.next()?.ok()?,
-        numbers.next()?.ok()?,
-    ))
+
+    let major = numbers.next()?.ok()?;
+    let minor = numbers.next()?.ok()?;
+    let patch = numbers.next()?.ok()?;
+    Some([major, minor, patch])
 }
 
 fn component_role(info: &ModuleInfo) -> Result<Role, LoadError> {
@@ -145,6 +151,7 @@ fn component_role(info: &ModuleInfo) -> Result<Role, LoadError> {
         }
         None => {}
     }
+
     let serves_http = |export: &String| {
         HTTP_PREFIXES
             .iter()
@@ -156,6 +163,7 @@ fn component_role(info: &ModuleInfo) -> Result<Role, LoadError> {
             HOW_TO_BUILD_EITHER,
         );
     }
+
     refused(
         "the component does not export hourhand:job/handler, and is no command (wasi:cli/run)",
         HOW_TO_BUILD_EITHER,
@@ -193,6 +201,7 @@ fn foreign_imports(info: &ModuleInfo) -> Result<(), LoadError> {
         return Ok(());
     }
     let imports_from = |prefix: &str| info.imports.iter().any(|import| import.starts_with(prefix));
+
     if imports_from("__wbindgen") || imports_from("wbg.") || imports_from("./") {
         return refused(
             "it was built for JavaScript (wasm-bindgen, wasm32-unknown-unknown)",
@@ -208,12 +217,10 @@ fn foreign_imports(info: &ModuleInfo) -> Result<(), LoadError> {
             "build it as a command: GOOS=wasip1 GOARCH=wasm go build",
         );
     }
-    if imports_from("env.")
-        && info
-            .imports
-            .iter()
-            .any(|i| i.contains("emscripten") || i.contains("invoke_"))
-    {
+
+    let is_from_emscripten =
+        |import: &String| import.contains("emscripten") || import.contains("invoke_");
+    if imports_from("env.") && info.imports.iter().any(is_from_emscripten) {
         return refused(
             "it was built with Emscripten, whose imports (env) no sandbox offers",
             "build it as a command with clang --target=wasm32-wasip1 and a WASI sysroot, see docs/handlers/wasi.md",
@@ -231,11 +238,9 @@ fn foreign_imports(info: &ModuleInfo) -> Result<(), LoadError> {
             "build it with its WASI shim (wasi-shim), exporting _start",
         );
     }
-    match info
-        .imports
-        .iter()
-        .find(|import| import.starts_with("env."))
-    {
+
+    let env_import = info.imports.iter().find(|name| name.starts_with("env."));
+    match env_import {
         Some(import) => refused(
             &format!(
                 "it imports {import}, which the sandbox does not offer (wasm32-unknown-unknown?)"
@@ -246,6 +251,6 @@ fn foreign_imports(info: &ModuleInfo) -> Result<(), LoadError> {
     }
 }
 
-fn refused<T>(what: &str, fix: &str) -> Result<T, LoadError> {
-    Err(LoadError::Refused(format!("{what}; {fix}")))
+fn refused<T>(cause: &str, fix: &str) -> Result<T, LoadError> {
+    Err(LoadError::Refused(format!("{cause}; {fix}")))
 }

@@ -33,7 +33,7 @@ impl Source {
         }
     }
 
-    /// An engine, which imports its memory.
+    /// Links an interpreter without its data (an *engine*, see `image`), which imports its memory.
     pub(crate) fn engine(bytes: &[u8]) -> Result<Self, LoadError> {
         let linked = image::linked(bytes).map(Self::Component);
         linked.ok_or_else(|| LoadError::Compile("its core modules cannot be linked".to_owned()))
@@ -42,11 +42,11 @@ impl Source {
     /// Compiles it, in the form that [`Code::deserialize`] reads.
     pub(crate) fn compile(&self, engine: &Engine) -> wasmtime::Result<Vec<u8>> {
         match self {
-            Self::Component(bytes) => {
-                return_checks::compiled(bytes, |all| engine.precompile_component(all))
-            }
+            Self::Component(bytes) => return_checks::compiled(bytes, |with_checks| {
+                engine.precompile_component(with_checks)
+            }),
             Self::Core(bytes) => {
-                return_checks::compiled(bytes, |all| engine.precompile_module(all))
+                return_checks::compiled(bytes, |with_checks| engine.precompile_module(with_checks))
             }
         }
     }
@@ -74,6 +74,7 @@ impl Code {
         }
     }
 
+    /// Builds the copy-on-write image of the initial memory, so that the first job doesn't have to.
     pub(crate) fn prepare_memory(&self) -> wasmtime::Result<()> {
         match self {
             Self::Component(component) => component.initialize_copy_on_write_image(),

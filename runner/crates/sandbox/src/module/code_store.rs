@@ -1,7 +1,7 @@
 //! Finds the compiled code of a module: in memory, in the cache, or by compiling it.
 //!
-//! Code is kept by the hash of exactly the bytes that were compiled. So modules can share an engine (see `image`), and
-//! none can change the code of another.
+//! Code is kept by the hash of exactly the bytes that were compiled. So modules can share an
+//! interpreter (an *engine*, see `image`), and none can change the code of another.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -23,7 +23,7 @@ use crate::{Build, LoadError, Role, SandboxConfig};
 /// Compiled code whose memory is prepared, so that the first job doesn't have to.
 pub(crate) struct Ready {
     pub(crate) code: Arc<Code>,
-    /// The module to link, if the code is an engine.
+    /// The memory image to link, if the code is an interpreter.
     pub(crate) image: Option<wasmtime::Module>,
     pub(crate) build: Build,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Ready {
 pub(crate) struct CodeStore {
     engine: Engine,
     cache: Option<CodeCache>,
-    /// The engines of loaded modules, by their hash.
+    /// The interpreters of loaded modules, by their hash.
     engines: Mutex<HashMap<String, Weak<Code>>>,
     /// Compiles one module at a time: each compilation uses all threads, and gigabytes of memory.
     compiler: Mutex<Compiler>,
@@ -64,11 +64,19 @@ impl CodeStore {
 
     /// Whether the module loads without the compiler.
     pub(crate) fn has(&self, bytes: &[u8], sha256: &str) -> bool {
-        let is_cached = |sha256: &str| self.cache.as_ref().is_some_and(|cache| cache.has(sha256));
-        let engine = || Separated::of(bytes).map(|separated| sha256_of(&separated.engine()));
-        is_cached(sha256)
-            || engine()
-                .is_some_and(|engine| self.in_memory(&engine).is_some() || is_cached(&engine))
+        if self.is_cached(sha256) {
+            return true;
+        }
+        let Some(separated) = Separated::of(bytes) else {
+            return false;
+        };
+
+        let interpreter_sha256 = sha256_of(&separated.engine());
+        self.in_memory(&interpreter_sha256).is_some() || self.is_cached(&interpreter_sha256)
+    }
+
+    fn is_cached(&self, sha256: &str) -> bool {
+        self.cache.as_ref().is_some_and(|cache| cache.has(sha256))
     }
 
     /// Removes old code from the cache.
@@ -86,24 +94,29 @@ impl CodeStore {
         role: Role,
         sha256: &str,
     ) -> Result<Ready, LoadError> {
-        let is_cached_whole = self.cache.as_ref().is_some_and(|cache| cache.has(sha256));
-        if let Some(separated) = Separated::of(bytes).filter(|_| !is_cached_whole) {
-            let begun = clock::monotonic();
-            match self.of_separated(&separated) {
-                // The whole module may compile, or gives an error with the offsets of its file.
-                Err(LoadError::Compile(_))
-                    if clock::monotonic().duration_since(begun) < self.compile_time_max => {}
-                ready => return ready,
+        if !self.is_cached(sha256)
+            && let Some(separated) = Separated::of(bytes)
+        {
+            let started_at = clock::monotonic();
+            let result = self.of_separated(&separated);
+
+            // The whole module may compile, or gives an error with the offsets of its file.
+            let should_try_whole = matches!(result, Err(LoadError::Compile(_)))
+                && clock::monotonic().duration_since(started_at) < self.compile_time_max;
+            if !should_try_whole {
+                return result;
             }
         }
-        let fits = |code: &Code| self.build(code.resources_required());
+
+        let check_fit = |code: &Code| self.build(code.resources_required());
         let (code, compile_ms) =
-            self.compiled(bytes, sha256, || Source::of(bytes, info, role), fits)?;
+            self.compiled(bytes, sha256, || Source::of(bytes, info, role), check_fit)?;
         let build = Build {
             compile_ms,
-            ..fits(&code)?
+            ..check_fit(&code)?
         };
         code.prepare_memory().map_err(no_memory)?;
+
         Ok(Ready {
             code,
             image: None,
@@ -111,32 +124,38 @@ impl CodeStore {
         })
     }
 
-    /// The code of its engine, with its image.
+    /// The code of a component's interpreter, with the image of its memory.
     pub(crate) fn of_separated(&self, separated: &Separated<'_>) -> Result<Ready, LoadError> {
-        let engine = separated.engine();
+        let interpreter = separated.engine();
         let build = self.build(Some(ResourcesRequired {
             num_memories: 1,
             max_initial_memory_size: None,
             num_tables: separated.tables.len() as u32,
             max_initial_table_size: separated.tables.iter().copied().max(),
         }))?;
-        let sha256 = sha256_of(&engine);
+
+        let sha256 = sha256_of(&interpreter);
         let (code, compile_ms) = match self.in_memory(&sha256) {
             Some(code) => {
-                self.cache.iter().for_each(|cache| cache.touch(&sha256));
+                if let Some(cache) = &self.cache {
+                    cache.touch(&sha256);
+                }
                 (code, None)
             }
             None => self.compiled(
-                &engine,
+                &interpreter,
                 &sha256,
-                || Source::engine(&engine),
+                || Source::engine(&interpreter),
                 |_| Ok(build.clone()),
             )?,
         };
-        let mut engines = self.engines.lock();
-        engines.retain(|_, code| code.strong_count() > 0);
-        engines.insert(sha256, Arc::downgrade(&code));
-        drop((engines, engine));
+
+        let mut interpreters = self.engines.lock();
+        interpreters.retain(|_, code| code.strong_count() > 0);
+        interpreters.insert(sha256, Arc::downgrade(&code));
+        drop(interpreters);
+        drop(interpreter);
+
         // This needs no compile process: the only code of an image is our own.
         let image = wasmtime::Module::new(&self.engine, separated.image()).map_err(no_memory)?;
         image.initialize_copy_on_write_image().map_err(no_memory)?;
@@ -150,8 +169,8 @@ impl CodeStore {
         })
     }
 
-    fn in_memory(&self, engine_sha256: &str) -> Option<Arc<Code>> {
-        self.engines.lock().get(engine_sha256)?.upgrade()
+    fn in_memory(&self, interpreter_sha256: &str) -> Option<Arc<Code>> {
+        self.engines.lock().get(interpreter_sha256)?.upgrade()
     }
 
     /// The code from the cache, or compiled now; and the time of the compilation, in milliseconds.
@@ -160,7 +179,7 @@ impl CodeStore {
         bytes: &[u8],
         sha256: &str,
         source: impl FnOnce() -> Result<Source, LoadError>,
-        fits: impl Fn(&Code) -> Result<Build, LoadError>,
+        check_fit: impl Fn(&Code) -> Result<Build, LoadError>,
     ) -> Result<(Arc<Code>, Option<u64>), LoadError> {
         let cached = || {
             self.cache
@@ -171,18 +190,24 @@ impl CodeStore {
         if let Some(code) = cached() {
             return Ok((code, None));
         }
+
         let compiler = self.compiler.lock();
         // Another thread may have compiled it in the meantime.
         if let Some(code) = cached() {
             return Ok((code, None));
         }
-        let begun = clock::monotonic();
-        let Compiled { code, kept_form } = compiler.compile(bytes, source)?;
-        let compile_ms = clock::monotonic().duration_since(begun).as_millis() as u64;
+
+        let started_at = clock::monotonic();
+        let Compiled {
+            code,
+            kept_form: cache_file,
+        } = compiler.compile(bytes, source)?;
+        let compile_ms = clock::monotonic().duration_since(started_at).as_millis() as u64;
+
         // Code that does not fit the pool is not worth a place in the cache.
-        fits(&code)?;
+        check_fit(&code)?;
         if let Some(cache) = &self.cache {
-            cache.put(sha256, &kept_form);
+            cache.put(sha256, &cache_file);
         }
         Ok((Arc::new(code), Some(compile_ms)))
     }
@@ -194,17 +219,19 @@ impl CodeStore {
                 "the component imports core modules, which the sandbox does not offer".to_owned(),
             ));
         };
+
         let elements = required.max_initial_table_size.unwrap_or(0);
-        if required.num_memories > MEMORIES_MAX
+        let is_too_large = required.num_memories > MEMORIES_MAX
             || required.num_tables > TABLES_MAX
-            || (self.pooled && elements > TABLE_ELEMENTS_MAX as u64)
-        {
+            || (self.pooled && elements > TABLE_ELEMENTS_MAX as u64);
+        if is_too_large {
             return Err(LoadError::Refused(format!(
                 "it needs {} memories, {} tables and {elements} table elements; expected at most \
                  {MEMORIES_MAX}, {TABLES_MAX} and {TABLE_ELEMENTS_MAX}",
                 required.num_memories, required.num_tables
             )));
         }
+
         Ok(Build {
             compile_ms: None,
             memories: required.num_memories,

@@ -13,10 +13,12 @@ use std::io::{self, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Arc, OnceLock, mpsc};
+use std::thread::{Scope, ScopedJoinHandle};
 use std::time::Duration;
 
+use hourhand_core::clock;
 use hourhand_util::memory;
 use hourhand_util::units::exact_size;
 use parking_lot::Mutex;
@@ -44,6 +46,10 @@ const NOT_STARTED: i32 = 127;
 const LEFT_FREE_BYTES: u64 = 32 << 20;
 /// The fastest that a compile process is taken to fill memory, in bytes a millisecond.
 const FILLS_BYTES_MAX: u64 = 2 << 20;
+/// The shortest interval between two checks of the container's memory, in milliseconds.
+const MEMORY_POLL_MS_MIN: u64 = 5;
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const THREADS_MAX: usize = 4;
 
 /// The binary of the compile process.
 static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
@@ -77,11 +83,11 @@ pub(crate) struct Compiler {
 }
 
 impl Compiler {
-    pub(crate) fn new(engine: &Engine, settings: CodeSettings, bounds: Bounds) -> Self {
+    pub(crate) fn new(engine: &Engine, settings: CodeSettings, limits: Bounds) -> Self {
         Self {
             engine: engine.clone(),
             settings,
-            bounds,
+            bounds: limits,
             threads: Mutex::new(None),
         }
     }
@@ -96,6 +102,7 @@ impl Compiler {
             let child = self.start_child(program)?;
             return self.in_child(child, module);
         }
+
         let code = self.in_threads(source()?)?;
         Ok(Compiled {
             code: self.fitted(&code)?,
@@ -105,20 +112,18 @@ impl Compiler {
 
     /// Starts a compile process, with retries: a missing resource (a process, a file descriptor) may be free again in a moment.
     fn start_child(&self, program: &Path) -> Result<Child, LoadError> {
-        let begun = hourhand_core::clock::monotonic();
+        let started_at = clock::monotonic();
         loop {
-            match self.try_start_child(program) {
+            let error = match self.try_start_child(program) {
                 Ok(child) => return Ok(child),
-                Err(error)
-                    if hourhand_core::clock::monotonic().duration_since(begun) >= START_TRIES =>
-                {
-                    return Err(LoadError::NotNow(format!(
-                        "cannot start {} ({error})",
-                        program.display()
-                    )));
-                }
-                Err(_) => std::thread::sleep(START_EVERY),
+                Err(error) => error,
+            };
+
+            if clock::monotonic().duration_since(started_at) >= START_TRIES {
+                let message = format!("cannot start {} ({error})", program.display());
+                return Err(LoadError::NotNow(message));
             }
+            std::thread::sleep(START_EVERY);
         }
     }
 
@@ -130,6 +135,7 @@ impl Compiler {
             time_max: self.bounds.time_max,
             parent: std::process::id(),
         };
+
         Command::new(program)
             .arg0("hourhand")
             .arg(COMMAND)
@@ -144,85 +150,76 @@ impl Compiler {
             .spawn()
     }
 
+    /// Sends the module to a compile process, and loads the code that it returns.
     fn in_child(&self, mut child: Child, module: &[u8]) -> Result<Compiled, LoadError> {
-        let (stdin, stdout, stderr) =
-            (child.stdin.take(), child.stdout.take(), child.stderr.take());
-        let (done, answered) = mpsc::channel();
-        let (answer, status, said) = std::thread::scope(|scope| {
-            let thread = || std::thread::Builder::new().name("compile-pipe".to_owned());
-            let said = (|| {
-                thread().spawn_scoped(scope, move || {
-                    // The process may exit before it has read everything. Its exit status gives the reason.
-                    let _ = stdin.map(|mut stdin| stdin.write_all(module));
-                })?;
-                thread().spawn_scoped(scope, move || {
-                    // The receiver is gone after a timeout.
-                    let _ = done.send(read_all(stdout, CODE_BYTES_MAX + 1));
-                })?;
-                thread().spawn_scoped(scope, move || read_all(stderr, SAID_BYTES_MAX))
-            })();
-            let said = said.map_err(|error| {
+        let (stdout_sender, stdout_receiver) = mpsc::channel();
+        let output = std::thread::scope(|scope| {
+            let spawned = spawn_pipe_threads(scope, &mut child, module, stdout_sender);
+            let stderr_reader = spawned.map_err(|error| {
                 // Killing the process also ends the pipe threads that did start.
                 let _ = ended(&mut child, None);
                 LoadError::NotNow(format!(
                     "no thread for the pipes of the compile process ({error})"
                 ))
             })?;
-            let answer = self.answer(&answered);
-            let patience = answer.is_ok().then_some(LAST_WORDS);
-            let status = ended(&mut child, patience);
-            Ok((answer, status, said.join().unwrap_or_default()))
+
+            // The process must end before an error is returned, or the scope would wait for it.
+            let stdout = self.answer(&stdout_receiver);
+            let exit_timeout = stdout.is_ok().then_some(LAST_WORDS);
+            let status = ended(&mut child, exit_timeout);
+            let stderr = stderr_reader.join().unwrap_or_default();
+
+            let stdout = stdout?;
+            let status = status.map_err(|error| {
+                LoadError::NotNow(format!("the compile process is lost: {error}"))
+            })?;
+            Ok(Output {
+                status,
+                stdout,
+                stderr,
+            })
         })?;
-        let answer = answer?;
-        match status {
-            Ok(status) if status.success() => self.taken(answer),
-            Ok(status) => Err(self.failed(status, &answer, &String::from_utf8_lossy(&said))),
-            Err(error) => Err(LoadError::NotNow(format!(
-                "the compile process is lost: {error}"
-            ))),
+
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(self.failed(output.status, &output.stdout, &stderr));
         }
+        self.taken(output.stdout)
     }
 
     /// Waits for the output of a compile process, while there is time and its container has memory.
     ///
-    /// A lower limit of the process wouldn't do: that counts memory which is never touched, and not that of jobs which start meanwhile.
-    fn answer(&self, answered: &mpsc::Receiver<Vec<u8>>) -> Result<Vec<u8>, LoadError> {
-        let begun = hourhand_core::clock::monotonic();
+    /// A lower memory limit for the process would not work: it counts memory that is never touched,
+    /// and not the memory of jobs that start meanwhile.
+    fn answer(&self, stdout: &mpsc::Receiver<Vec<u8>>) -> Result<Vec<u8>, LoadError> {
+        let started_at = clock::monotonic();
         loop {
-            let spare = match memory::tightest_limit() {
-                Some(limit) => limit.free_bytes.checked_sub(LEFT_FREE_BYTES).ok_or_else(|| {
-                    LoadError::NotNow(format!(
-                        "the compiler was stopped just below the memory limit of {}: raise the limit of this container or \
-                         service",
-                        exact_size(limit.bytes >> 20 << 20)
-                    ))
-                })?,
-                None => u64::MAX,
-            };
-            let next_look = Duration::from_millis((spare / FILLS_BYTES_MAX).max(5));
-            let left = self
-                .bounds
-                .time_max
-                .saturating_sub(hourhand_core::clock::monotonic().duration_since(begun));
-            match answered.recv_timeout(next_look.min(left)) {
-                Err(mpsc::RecvTimeoutError::Timeout) if next_look < left => {}
-                answer => return answer.map_err(|_| self.too_slow()),
+            let ms_until_full = spare_memory_bytes()? / FILLS_BYTES_MAX;
+            let poll_interval = Duration::from_millis(ms_until_full.max(MEMORY_POLL_MS_MIN));
+            let elapsed = clock::monotonic().duration_since(started_at);
+            let time_left = self.bounds.time_max.saturating_sub(elapsed);
+
+            match stdout.recv_timeout(poll_interval.min(time_left)) {
+                Ok(bytes) => return Ok(bytes),
+                Err(mpsc::RecvTimeoutError::Timeout) if poll_interval < time_left => {}
+                Err(_) => return Err(self.too_slow()),
             }
         }
     }
 
-    fn taken(&self, answer: Vec<u8>) -> Result<Compiled, LoadError> {
-        if answer.len() as u64 > CODE_BYTES_MAX {
-            let most = exact_size(CODE_BYTES_MAX);
+    fn taken(&self, stdout: Vec<u8>) -> Result<Compiled, LoadError> {
+        if stdout.len() as u64 > CODE_BYTES_MAX {
+            let max = exact_size(CODE_BYTES_MAX);
             return Err(LoadError::Compile(format!(
-                "its compiled code is larger than {most}"
+                "its compiled code is larger than {max}"
             )));
         }
+
         let damaged = || LoadError::NotNow("its compiled code arrived incomplete".to_owned());
-        let code = cache::checked(&answer).ok_or_else(damaged)?;
+        let code = cache::checked(&stdout).ok_or_else(damaged)?;
         Ok(Compiled {
             code: self.fitted(code)?,
-            kept_form: answer,
+            kept_form: stdout,
         })
     }
 
@@ -236,63 +233,65 @@ impl Compiler {
     }
 
     fn too_slow(&self) -> LoadError {
-        let most = self.bounds.time_max.as_secs_f64();
+        let max = self.bounds.time_max.as_secs_f64();
         LoadError::Compile(format!(
-            "it takes more than {most} s and was stopped: make its functions smaller"
+            "it takes more than {max} s and was stopped: make its functions smaller"
         ))
     }
 
-    fn failed(&self, status: ExitStatus, answer: &[u8], said: &str) -> LoadError {
-        if let Some(error) = super::compile_process::refusal(status, answer) {
+    fn failed(&self, status: ExitStatus, stdout: &[u8], stderr: &str) -> LoadError {
+        if let Some(error) = super::compile_process::refusal(status, stdout) {
             return error;
         }
-        let line = said
+
+        let last_line = stderr
             .lines()
-            .rfind(|line| !line.trim().is_empty())
+            .rfind(|last_line| !last_line.trim().is_empty())
             .unwrap_or("it wrote no message");
         let text = match status.signal() {
-            Some(libc::SIGABRT) if said.contains("memory allocation") => self.too_large(),
+            Some(libc::SIGABRT) if stderr.contains("memory allocation") => self.too_large(),
             Some(libc::SIGKILL | libc::SIGTERM | libc::SIGINT | libc::SIGHUP) => {
-                let why = "the compile process was killed, most likely because the machine had no memory left";
-                return LoadError::NotNow(why.to_owned());
+                let reason = "the compile process was killed, most likely because the machine had no memory left";
+                return LoadError::NotNow(reason.to_owned());
             }
             Some(libc::SIGXCPU) => return self.too_slow(),
-            Some(signal) => format!("the compiler crashed (signal {signal}: {line})"),
+            Some(signal) => format!("the compiler crashed (signal {signal}: {last_line})"),
             None if status.code() == Some(NOT_STARTED) => {
                 return LoadError::NotNow(format!(
-                    "the compile process did not start ({line}). Under an emulator, set HOURHAND_LAUNCHER to a script \
+                    "the compile process did not start ({last_line}). Under an emulator, set HOURHAND_LAUNCHER to a script \
                      that starts this binary"
                 ));
             }
-            None => format!("the compiler ended with {status}: {line}"),
+            None => format!("the compiler ended with {status}: {last_line}"),
         };
         LoadError::Compile(text)
     }
 
     fn too_large(&self) -> String {
-        let most = exact_size(self.bounds.memory_bytes_max);
-        format!("compiling it takes more than {most} of memory: make its functions smaller")
+        let max = exact_size(self.bounds.memory_bytes_max);
+        format!("compiling it takes more than {max} of memory: make its functions smaller")
     }
 
     /// Compiles in this process, and stops waiting at the timeout. The compiler then goes on at low priority, and other
     /// modules get new threads.
     fn in_threads(&self, source: Source) -> Result<Vec<u8>, LoadError> {
         let threads = self.threads()?;
-        let (done, compiled) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let engine = self.engine.clone();
         threads.spawn(move || {
             let compiled = catch_unwind(AssertUnwindSafe(|| source.compile(&engine)));
             // The receiver is gone after a timeout.
-            let _ = done.send(compiled);
+            let _ = sender.send(compiled);
         });
-        match compiled.recv_timeout(self.bounds.time_max) {
+
+        match receiver.recv_timeout(self.bounds.time_max) {
             Ok(Ok(compiled)) => compiled.map_err(|error| LoadError::Compile(format!("{error:#}"))),
             Ok(Err(_)) => Err(LoadError::Compile("the compiler panicked".to_owned())),
             Err(_) => {
                 *self.threads.lock() = None;
-                let most = self.bounds.time_max.as_secs_f64();
+                let max = self.bounds.time_max.as_secs_f64();
                 Err(LoadError::Compile(format!(
-                    "it takes more than {most} s: make its functions smaller"
+                    "it takes more than {max} s: make its functions smaller"
                 )))
             }
         }
@@ -303,7 +302,8 @@ impl Compiler {
         if let Some(threads) = &*threads {
             return Ok(Arc::clone(threads));
         }
-        let fresh = rayon::ThreadPoolBuilder::new()
+
+        let pool = rayon::ThreadPoolBuilder::new()
             .num_threads(thread_count())
             .thread_name(|n| format!("compile-{n}"))
             .start_handler(|_| give_way())
@@ -311,12 +311,54 @@ impl Compiler {
             .map_err(|error| {
                 LoadError::NotNow(format!("cannot start the compile threads: {error}"))
             })?;
-        Ok(Arc::clone(threads.insert(Arc::new(fresh))))
+        Ok(Arc::clone(threads.insert(Arc::new(pool))))
     }
 }
 
+/// Starts threads that write `module` to the child's stdin, send its stdout to `stdout_sender`, and
+/// read its stderr. Returns the last of these.
+fn spawn_pipe_threads<'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    child: &mut Child,
+    module: &'scope [u8],
+    stdout_sender: mpsc::Sender<Vec<u8>>,
+) -> io::Result<ScopedJoinHandle<'scope, Vec<u8>>> {
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
+    let thread = || std::thread::Builder::new().name("compile-pipe".to_owned());
+
+    thread().spawn_scoped(scope, move || {
+        if let Some(mut stdin) = stdin {
+            // The process may exit before it has read everything. Its exit status gives the reason.
+            let _ = stdin.write_all(module);
+        }
+    })?;
+    thread().spawn_scoped(scope, move || {
+        // The receiver is gone after a timeout.
+        let _ = stdout_sender.send(read_all(stdout, CODE_BYTES_MAX + 1));
+    })?;
+    thread().spawn_scoped(scope, move || read_all(stderr, SAID_BYTES_MAX))
+}
+
+/// The container's free memory beyond [`LEFT_FREE_BYTES`]. Fails if less than that is free.
+fn spare_memory_bytes() -> Result<u64, LoadError> {
+    let Some(limit) = memory::tightest_limit() else {
+        return Ok(u64::MAX);
+    };
+    if limit.free_bytes >= LEFT_FREE_BYTES {
+        return Ok(limit.free_bytes - LEFT_FREE_BYTES);
+    }
+
+    let whole_mib = exact_size(limit.bytes >> 20 << 20);
+    Err(LoadError::NotNow(format!(
+        "the compiler was stopped just below the memory limit of {whole_mib}: raise the limit of this container or \
+         service"
+    )))
+}
+
 pub(crate) fn thread_count() -> usize {
-    std::thread::available_parallelism().map_or(1, |n| n.get().min(4))
+    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX))
 }
 
 /// Gives this thread, and those that it starts, a low priority: a large module must not delay jobs.
@@ -327,27 +369,27 @@ pub(crate) fn give_way() {
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
 }
 
-/// Reads at most `most` bytes. A broken pipe ends the read; the exit status of the process gives the reason.
-fn read_all(pipe: Option<impl Read>, most: u64) -> Vec<u8> {
+/// Reads at most `max` bytes. A broken pipe ends the read; the exit status gives the reason.
+fn read_all(pipe: Option<impl Read>, max: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
-        let _ = pipe.take(most).read_to_end(&mut bytes);
+        let _ = pipe.take(max).read_to_end(&mut bytes);
     }
     bytes
 }
 
-/// Waits for the process to exit. Kills it after `patience`, or at once if that is `None`.
-fn ended(child: &mut Child, patience: Option<Duration>) -> io::Result<ExitStatus> {
-    const LOOK_EVERY: Duration = Duration::from_millis(5);
-    let asked = hourhand_core::clock::monotonic();
-    while patience
-        .is_some_and(|patience| hourhand_core::clock::monotonic().duration_since(asked) < patience)
+/// Waits for the process to exit. Kills it after `timeout`, or at once if that is `None`.
+fn ended(child: &mut Child, timeout: Option<Duration>) -> io::Result<ExitStatus> {
+    let started_at = clock::monotonic();
+    while let Some(timeout) = timeout
+        && clock::monotonic().duration_since(started_at) < timeout
     {
         if let Some(status) = child.try_wait()? {
             return Ok(status);
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(EXIT_POLL_INTERVAL);
     }
+
     child.kill()?;
     child.wait()
 }
@@ -361,21 +403,22 @@ mod tests {
     #[test]
     fn a_child_that_cannot_be_started_is_no_fault_of_the_module() {
         let (engine, settings) = engine::build_unpooled(&SandboxConfig::default()).unwrap();
-        let bounds = Bounds {
+        let limits = Bounds {
             time_max: Duration::from_secs(100),
             memory_bytes_max: 1 << 30,
         };
-        let compiler = Compiler::new(&engine, settings, bounds);
+        let compiler = Compiler::new(&engine, settings, limits);
+
         let error = compiler
             .start_child(Path::new("/nowhere/hourhand"))
             .unwrap_err();
         assert!(matches!(&error, LoadError::NotNow(_)), "{error}");
-        let said = error.to_string();
+        let message = error.to_string();
         assert!(
-            said.starts_with(
+            message.starts_with(
                 "it could not be compiled now, and is retried: cannot start /nowhere/"
             ),
-            "{said}"
+            "{message}"
         );
     }
 
@@ -383,11 +426,12 @@ mod tests {
     fn a_compilation_that_takes_too_long_is_left_behind_and_the_next_one_is_not_in_its_way() {
         let empty = || Source::Component(b"\0asm\x0d\0\x01\0".to_vec());
         let (engine, settings) = engine::build_unpooled(&SandboxConfig::default()).unwrap();
-        let bounds = Bounds {
+        let limits = Bounds {
             time_max: Duration::from_secs(100),
             memory_bytes_max: 1 << 30,
         };
-        let mut compiler = Compiler::new(&engine, settings, bounds);
+        let mut compiler = Compiler::new(&engine, settings, limits);
+
         // Occupy all threads of the compiler.
         let (release, busy) = mpsc::channel::<()>();
         let busy = Arc::new(Mutex::new(busy));
@@ -398,9 +442,11 @@ mod tests {
                 let _ = busy.lock().recv();
             });
         }
+
         compiler.bounds.time_max = Duration::from_millis(50);
         let error = compiler.in_threads(empty()).map(drop).unwrap_err();
         assert!(error.to_string().contains("takes more than"), "{error}");
+
         compiler.bounds.time_max = Duration::from_secs(100);
         assert!(compiler.in_threads(empty()).is_ok());
         drop(release);

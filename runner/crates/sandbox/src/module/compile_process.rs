@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::code::Source;
 use super::{cache, check, compile, module_info};
 use crate::LoadError;
-use crate::limits::engine::{self, Allocation, CodeSettings};
+use crate::limits::engine::{self, CodeSettings, InstanceAllocation};
 
 /// The first argument of a compile process.
 pub const COMMAND: &str = "__compile";
@@ -64,9 +64,10 @@ impl CompileTask {
         else {
             return None;
         };
+
         Some(Self {
             settings: CodeSettings {
-                allocation: Allocation::from_name(allocation)?,
+                allocation: InstanceAllocation::from_name(allocation)?,
                 memory_bytes_max: handler_bytes.parse().ok()?,
             },
             compatibility: compatibility.parse().ok()?,
@@ -87,35 +88,41 @@ pub fn compile_child(args: &[OsString]) -> ExitCode {
         );
         return ExitCode::from(WRONG_USE);
     };
-    let compiled = bounded(&task)
-        .map_err(|error| LoadError::NotNow(format!("its compilation cannot be limited: {error}")))
-        .and_then(|()| {
-            catch_unwind(AssertUnwindSafe(|| compiled(&task)))
-                .unwrap_or_else(|_| Err(LoadError::Compile("the compiler panicked".to_owned())))
-        });
-    let mut stdout = io::stdout().lock();
-    let (written, code) = match &compiled {
-        Ok(code) => (stdout.write_all(&cache::framed(code)), ExitCode::SUCCESS),
-        Err(error) => (stdout.write_all(&answer_of(error)), ExitCode::from(REFUSED)),
+
+    let result = match bounded(&task) {
+        Ok(()) => catch_unwind(AssertUnwindSafe(|| compiled(&task)))
+            .unwrap_or_else(|_| Err(LoadError::Compile("the compiler panicked".to_owned()))),
+        Err(error) => Err(LoadError::NotNow(format!(
+            "its compilation cannot be limited: {error}"
+        ))),
     };
-    // The write fails if the runner that started this process is gone.
-    written
-        .and_then(|()| stdout.flush())
-        .map_or(ExitCode::FAILURE, |()| code)
+    let (output, exit_code) = match &result {
+        Ok(code) => (cache::framed(code), ExitCode::SUCCESS),
+        Err(error) => (answer_of(error), ExitCode::from(REFUSED)),
+    };
+
+    let mut stdout = io::stdout().lock();
+    match stdout.write_all(&output).and_then(|()| stdout.flush()) {
+        Ok(()) => exit_code,
+        // The runner that started this process is gone.
+        Err(_) => ExitCode::FAILURE,
+    }
 }
 
 fn compiled(task: &CompileTask) -> Result<Vec<u8>, LoadError> {
-    let failed = |error: String| LoadError::Compile(error);
     // Build rayon's global pool before the module is parsed.
     rayon::ThreadPoolBuilder::new()
         .num_threads(compile::thread_count())
         .build_global()
         .map_err(|error| LoadError::NotNow(format!("no threads to compile it ({error})")))?;
-    let engine = engine::build_for(task.settings).map_err(|error| failed(error.to_string()))?;
+
+    let engine =
+        engine::build_for(task.settings).map_err(|error| LoadError::Compile(error.to_string()))?;
     if cache::engine_compatibility(&engine) != task.compatibility {
-        let why = "the compile process has another version than this runner: restart the runner";
-        return Err(LoadError::NotNow(why.to_owned()));
+        let reason = "the compile process has another version than this runner: restart the runner";
+        return Err(LoadError::NotNow(reason.to_owned()));
     }
+
     let mut module = Vec::new();
     io::stdin()
         .lock()
@@ -125,11 +132,13 @@ fn compiled(task: &CompileTask) -> Result<Vec<u8>, LoadError> {
     let role = check::role(&info)?;
     let source = Source::of(&module, &info, role)?;
     drop(module);
+
     source
         .compile(&engine)
-        .map_err(|error| failed(format!("{error:#}")))
+        .map_err(|error| LoadError::Compile(format!("{error:#}")))
 }
 
+/// Lowers the priority of this process, lets it die with the runner, and limits its resources.
 fn bounded(task: &CompileTask) -> io::Result<()> {
     compile::give_way();
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
@@ -137,6 +146,7 @@ fn bounded(task: &CompileTask) -> io::Result<()> {
         // the runner decides when this one ends.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
+
     // SAFETY: prctl with these arguments reads and writes no memory.
     if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) } != 0 {
         return Err(io::Error::last_os_error());
@@ -145,33 +155,33 @@ fn bounded(task: &CompileTask) -> io::Result<()> {
         // The runner was killed before this process set its parent-death signal.
         return Err(io::Error::other("the runner that started it is gone"));
     }
-    let cpu = (task.time_max * compile::thread_count() as u32 + CPU_BEYOND).as_secs();
+
+    let cpu_time = task.time_max * compile::thread_count() as u32 + CPU_BEYOND;
+    let address_space_bytes = task.memory_bytes_max.saturating_add(ADDRESSES_BEYOND);
     limit(libc::RLIMIT_DATA, task.memory_bytes_max)?;
-    limit(
-        libc::RLIMIT_AS,
-        task.memory_bytes_max.saturating_add(ADDRESSES_BEYOND),
-    )?;
-    limit(libc::RLIMIT_CPU, cpu)?;
+    limit(libc::RLIMIT_AS, address_space_bytes)?;
+    limit(libc::RLIMIT_CPU, cpu_time.as_secs())?;
     limit(libc::RLIMIT_CORE, 0)
 }
 
 /// Sets a limit, unless a lower one is set already.
-fn limit(what: libc::__rlimit_resource_t, most: u64) -> io::Result<()> {
+fn limit(resource: libc::__rlimit_resource_t, max: u64) -> io::Result<()> {
     let mut limits = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
     };
     // SAFETY: the pointer is to an rlimit of ours, which the call fills.
-    if unsafe { libc::getrlimit(what, &raw mut limits) } != 0 {
+    if unsafe { libc::getrlimit(resource, &raw mut limits) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    let lower = most.min(limits.rlim_max);
+
+    let hard_limit = max.min(limits.rlim_max);
     let limits = libc::rlimit {
-        rlim_cur: lower.min(limits.rlim_cur),
-        rlim_max: lower,
+        rlim_cur: hard_limit.min(limits.rlim_cur),
+        rlim_max: hard_limit,
     };
     // SAFETY: the pointer is to an rlimit of ours, which the call reads.
-    if unsafe { libc::setrlimit(what, &raw const limits) } != 0 {
+    if unsafe { libc::setrlimit(resource, &raw const limits) } != 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(())
@@ -184,10 +194,12 @@ fn answer_of(error: &LoadError) -> Vec<u8> {
 }
 
 /// The refusal that a compile process wrote, if it wrote one.
-pub(crate) fn refusal(status: ExitStatus, answer: &[u8]) -> Option<LoadError> {
-    let (letter, text) = answer
-        .split_first()
-        .filter(|_| status.code() == Some(i32::from(REFUSED)))?;
+pub(crate) fn refusal(status: ExitStatus, stdout: &[u8]) -> Option<LoadError> {
+    if status.code() != Some(i32::from(REFUSED)) {
+        return None;
+    }
+
+    let (letter, text) = stdout.split_first()?;
     LoadError::from_parts(*letter, String::from_utf8_lossy(text).into_owned())
 }
 
@@ -200,9 +212,9 @@ mod tests {
     #[test]
     fn a_task_is_read_as_it_was_written() {
         for allocation in [
-            Allocation::Pool,
-            Allocation::TightPool,
-            Allocation::OnDemand,
+            InstanceAllocation::Pool,
+            InstanceAllocation::TightPool,
+            InstanceAllocation::OnDemand,
         ] {
             let task = CompileTask {
                 settings: CodeSettings {

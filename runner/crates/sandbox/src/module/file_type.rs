@@ -6,6 +6,13 @@ use super::check::HOW_TO_BUILD;
 use crate::LoadError;
 
 pub(super) const MAGIC: &[u8] = b"\0asm";
+/// The magic word and the version.
+pub(super) const HEADER_BYTES: usize = 8;
+/// The first bytes of executables for Windows and macOS.
+const EXECUTABLE_MAGICS: [&[u8]; 3] = [b"MZ", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe"];
+/// The first bytes of gzip, zip, zstd and bzip2.
+const ARCHIVE_MAGICS: [&[u8]; 4] = [b"\x1f\x8b", b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"BZh"];
+const ELF_OS_OFFSET: usize = 7;
 /// The OS ABI byte that wasmtime writes into its ELF files.
 const ELF_OS_WASMTIME: u8 = 200;
 /// The bytes that are examined to tell text from binary.
@@ -16,7 +23,9 @@ pub(crate) fn looks_like_wasm(bytes: &[u8]) -> Result<(), LoadError> {
     if bytes.is_empty() {
         return Err(LoadError::Incomplete("the file is empty".to_owned()));
     }
-    if bytes.len() < 8 && MAGIC.starts_with(&bytes[..bytes.len().min(4)]) {
+
+    let start = &bytes[..bytes.len().min(MAGIC.len())];
+    if bytes.len() < HEADER_BYTES && MAGIC.starts_with(start) {
         return Err(LoadError::Incomplete(format!(
             "the file has only {} bytes",
             bytes.len()
@@ -25,13 +34,15 @@ pub(crate) fn looks_like_wasm(bytes: &[u8]) -> Result<(), LoadError> {
     if bytes.starts_with(MAGIC) {
         return version(bytes);
     }
-    let (what, fix) = told(bytes);
-    Err(LoadError::Refused(format!("{what}; {fix}")))
+
+    let (description, fix) = told(bytes);
+    Err(LoadError::Refused(format!("{description}; {fix}")))
 }
 
 /// Checks the four bytes after the magic word.
 fn version(bytes: &[u8]) -> Result<(), LoadError> {
-    match &bytes[4..8] {
+    match &bytes[MAGIC.len()..HEADER_BYTES] {
+        // A core module, or a component.
         [1, 0, 0, 0] | [0x0d, 0, 1, 0] => Ok(()),
         // A file that was extended first and is still being filled contains zeros.
         [0, 0, 0, 0] => Err(LoadError::Incomplete(
@@ -49,9 +60,10 @@ fn version(bytes: &[u8]) -> Result<(), LoadError> {
 fn told(bytes: &[u8]) -> (String, &'static str) {
     const PORTABLE: &str = "give the runner the .wasm that it was made from: it loads portable modules only, and compiles them \
          itself";
-    let begins = |with: &[u8]| bytes.starts_with(with);
+
+    let begins = |prefix: &[u8]| bytes.starts_with(prefix);
     if begins(b"\x7fELF") {
-        return match bytes.get(7) {
+        return match bytes.get(ELF_OS_OFFSET) {
             Some(&ELF_OS_WASMTIME) => (
                 "compiled WebAssembly (.cwasm, native code)".to_owned(),
                 PORTABLE,
@@ -59,7 +71,7 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
             _ => ("native code (ELF)".to_owned(), HOW_TO_BUILD),
         };
     }
-    if begins(b"MZ") || begins(b"\xcf\xfa\xed\xfe") || begins(b"\xca\xfe\xba\xbe") {
+    if EXECUTABLE_MAGICS.into_iter().any(begins) {
         return ("native code".to_owned(), HOW_TO_BUILD);
     }
     if begins(b"!<arch>\n") {
@@ -71,8 +83,7 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
             "run `git lfs pull`",
         );
     }
-    if begins(b"\x1f\x8b") || begins(b"PK\x03\x04") || begins(b"\x28\xb5\x2f\xfd") || begins(b"BZh")
-    {
+    if ARCHIVE_MAGICS.into_iter().any(begins) {
         return (
             format!(
                 "an archive or compressed file (it begins with {})",
@@ -81,14 +92,15 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
             "unpack it, and give the runner the .wasm in it",
         );
     }
-    let first = bytes.iter().find(|b| !b.is_ascii_whitespace());
-    if first == Some(&b'(') || begins(b";;") || begins(b"(;") {
+
+    let first_non_blank = bytes.iter().find(|b| !b.is_ascii_whitespace());
+    if first_non_blank == Some(&b'(') || begins(b";;") || begins(b"(;") {
         return (
             "WebAssembly text".to_owned(),
             "convert it with `wasm-tools parse FILE -o OUT.wasm` or `wat2wasm`",
         );
     }
-    if first == Some(&b'<') {
+    if first_non_blank == Some(&b'<') {
         return (
             "a web page, not a module".to_owned(),
             "download the file itself: a link to it led elsewhere",
@@ -100,6 +112,7 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
             "for Rust cargo build --release --target wasm32-wasip1; other languages: docs/handlers/wasi.md",
         );
     }
+
     (
         format!(
             "not WebAssembly: it begins with {}, not 0061736d",
@@ -110,7 +123,7 @@ fn told(bytes: &[u8]) -> (String, &'static str) {
 }
 
 fn first_bytes(bytes: &[u8]) -> String {
-    hex::encode(&bytes[..bytes.len().min(4)])
+    hex::encode(&bytes[..bytes.len().min(MAGIC.len())])
 }
 
 fn is_text(bytes: &[u8]) -> bool {
@@ -123,8 +136,7 @@ fn is_text(bytes: &[u8]) -> bool {
         }
         Err(_) => return false,
     };
-    !text.is_empty()
-        && !text
-            .chars()
-            .any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t'))
+
+    let is_binary = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
+    !text.is_empty() && !text.contains(is_binary)
 }

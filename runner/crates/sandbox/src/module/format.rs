@@ -35,7 +35,11 @@ impl Format {
     /// webhook depends on its contents.
     pub fn of_file(path: &Path) -> Option<Self> {
         let is_hidden = path.file_name()?.as_encoded_bytes().starts_with(b".");
-        let extension = path.extension().filter(|_| !is_hidden)?;
+        if is_hidden {
+            return None;
+        }
+
+        let extension = path.extension()?;
         [Self::Wasm, Self::Sql, Self::Webhook]
             .into_iter()
             .find(|format| extension == format.extension())
@@ -43,10 +47,12 @@ impl Format {
 
     /// The format of a version that is stored by its hash, without the name of its file.
     pub fn of_stored(bytes: &[u8]) -> Self {
-        match bytes {
-            _ if bytes.starts_with(super::file_type::MAGIC) => Self::Wasm,
-            _ if has_webhook(bytes) => Self::Webhook,
-            _ => Self::Sql,
+        if bytes.starts_with(super::file_type::MAGIC) {
+            Self::Wasm
+        } else if has_webhook(bytes) {
+            Self::Webhook
+        } else {
+            Self::Sql
         }
     }
 }
@@ -55,12 +61,15 @@ impl Format {
 /// reported.
 fn has_webhook(bytes: &[u8]) -> bool {
     let text = text::decoded(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
+    if !text.contains("webhook") {
+        return false;
+    }
+
     let is_header = |line: &str| line.split('#').next().unwrap_or(line).trim() == "[webhook]";
-    text.contains("webhook")
-        && match Document::table(&text, "") {
-            Ok(all) => all
-                .iter()
-                .any(|(key, value)| key.get_ref() == "webhook" && value.get_ref().is_table()),
-            Err(_) => text.lines().any(is_header),
-        }
+    match Document::table(&text, "") {
+        Ok(table) => table
+            .iter()
+            .any(|(key, value)| key.get_ref() == "webhook" && value.get_ref().is_table()),
+        Err(_) => text.lines().any(is_header),
+    }
 }

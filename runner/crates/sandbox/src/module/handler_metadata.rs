@@ -116,15 +116,15 @@ struct BackoffLine {
 /// As [`parse`], and when there are too many handlers in all.
 pub(crate) fn extend(declared: &mut Vec<HandlerMetadata>, content: &[u8]) -> Result<(), LoadError> {
     declared.extend(parse(content)?);
-    match declared.len() {
-        0..=HANDLERS_MAX => Ok(()),
-        _ => Err(too_many_handlers()),
+    if declared.len() > HANDLERS_MAX {
+        return Err(too_many_handlers());
     }
+    Ok(())
 }
 
-fn refused(what: impl std::fmt::Display) -> LoadError {
+fn refused(reason: impl std::fmt::Display) -> LoadError {
     LoadError::Refused(format!(
-        "its section hourhand.handlers is not valid: {what}"
+        "its section hourhand.handlers is not valid: {reason}"
     ))
 }
 
@@ -145,11 +145,13 @@ pub(crate) fn parse(content: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
             content.len()
         )));
     }
+
     let text = std::str::from_utf8(content).map_err(|_| refused("not UTF-8"))?;
     let lines = || text.lines().filter(|line| !line.trim().is_empty());
     if lines().nth(HANDLERS_MAX).is_some() {
         return Err(too_many_handlers());
     }
+
     lines()
         .map(|line| {
             let line: Line = serde_json::from_str(line).map_err(refused)?;
@@ -161,13 +163,13 @@ pub(crate) fn parse(content: &[u8]) -> Result<Vec<HandlerMetadata>, LoadError> {
 /// Refuses a module that declares a kind more than once.
 pub(crate) fn no_kind_twice(declared: &[HandlerMetadata]) -> Result<(), LoadError> {
     let mut seen = BTreeSet::new();
-    match declared.iter().find(|d| !seen.insert(&d.kind)) {
-        Some(twice) => Err(LoadError::Refused(format!(
-            "it declares kind {} more than once",
-            twice.kind
-        ))),
-        None => Ok(()),
+    for HandlerMetadata { kind, .. } in declared {
+        if !seen.insert(kind) {
+            let message = format!("it declares kind {kind} more than once");
+            return Err(LoadError::Refused(message));
+        }
     }
+    Ok(())
 }
 
 fn checked(line: Line) -> Result<HandlerMetadata, String> {
@@ -186,12 +188,14 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
             "max_attempts of {kind}: expected 1 to {MAX_ATTEMPTS_MAX}, got {attempts}"
         ));
     }
+
     let backoff = line
         .backoff
         .as_ref()
-        .map(|b| backoff(&kind, b))
+        .map(|raw| backoff(&kind, raw))
         .transpose()?;
-    let asks = asks(&kind, &line)?;
+    let requested = asks(&kind, &line)?;
+
     Ok(HandlerMetadata {
         cron: line.cron.map(|cron| (cron, line.tz)),
         kind,
@@ -200,7 +204,7 @@ fn checked(line: Line) -> Result<HandlerMetadata, String> {
         backoff,
         keep_results: line.keep_results,
         steps: line.steps,
-        asks,
+        asks: requested,
         early_env: line.early_env,
     })
 }
@@ -209,11 +213,13 @@ fn asks(kind: &Name, line: &Line) -> Result<Asks, String> {
     if let Some(bytes) = line.memory_bytes
         && !MEMORY_BYTES.contains(&bytes)
     {
-        let (least, most) = (MEMORY_BYTES.start(), MEMORY_BYTES.end());
+        let min = MEMORY_BYTES.start();
+        let max = MEMORY_BYTES.end();
         return Err(format!(
-            "memory_bytes of {kind}: expected {least} to {most}, got {bytes}"
+            "memory_bytes of {kind}: expected {min} to {max}, got {bytes}"
         ));
     }
+
     let lists = [
         ("http", &line.http),
         ("env", &line.env),
@@ -228,30 +234,32 @@ fn asks(kind: &Name, line: &Line) -> Result<Asks, String> {
             ));
         }
     }
-    let each =
-        |key: &str, list: &Option<Vec<String>>, check: fn(&str) -> Result<String, String>| {
-            let list = list.as_ref().map(|list| {
-                list.iter()
-                    .map(|text| check(text))
-                    .collect::<Result<Vec<_>, _>>()
-            });
-            list.transpose()
-                .map_err(|error| format!("{key} of {kind}: {error}"))
-        };
-    let http = line
-        .http
-        .as_ref()
-        .map(|list| list.iter().map(|text| Origin::parse(text)).collect());
+
     Ok(Asks {
         memory_bytes: line.memory_bytes,
-        http: http
-            .transpose()
-            .map_err(|error: String| format!("http of {kind}: {error}"))?,
-        env: each("env", &line.env, plain_name)?,
-        secrets: each("secrets", &line.secrets, plain_name)?,
+        http: parse_list(kind, "http", line.http.as_deref(), Origin::parse)?,
+        env: parse_list(kind, "env", line.env.as_deref(), plain_name)?,
+        secrets: parse_list(kind, "secrets", line.secrets.as_deref(), plain_name)?,
         state: line.state,
-        enqueue: each("enqueue", &line.enqueue, kind_pattern)?,
+        enqueue: parse_list(kind, "enqueue", line.enqueue.as_deref(), kind_pattern)?,
     })
+}
+
+/// Parses each entry of an optional list. An error names the list's key and the handler's kind.
+fn parse_list<T>(
+    kind: &Name,
+    key: &str,
+    list: Option<&[String]>,
+    parse_entry: fn(&str) -> Result<T, String>,
+) -> Result<Option<Vec<T>>, String> {
+    let Some(list) = list else {
+        return Ok(None);
+    };
+
+    match list.iter().map(|text| parse_entry(text)).collect() {
+        Ok(entries) => Ok(Some(entries)),
+        Err(error) => Err(format!("{key} of {kind}: {error}")),
+    }
 }
 
 /// Validates the name of a variable or a secret, which is later compared and printed.
@@ -268,6 +276,7 @@ fn backoff(kind: &Name, line: &BackoffLine) -> Result<Backoff, String> {
         max_ms: line.max_ms.unwrap_or(default.max_ms),
         jitter: line.jitter.unwrap_or(default.jitter),
     };
+
     if !(0.0..=1.0).contains(&backoff.jitter) {
         return Err(format!(
             "backoff.jitter of {kind}: expected 0.0 to 1.0, got {}",
@@ -334,11 +343,19 @@ mod tests {
         assert!(more.contains("at most 256 handlers"), "{more}");
         let at_once = parse(lines(0..257).as_bytes()).unwrap_err().to_string();
         assert!(at_once.contains("at most 256 handlers"), "{at_once}");
+    }
+
+    #[test]
+    fn the_size_of_a_section_is_limited() {
         let long = parse(" ".repeat(SECTION_BYTES_MAX + 1).as_bytes())
             .unwrap_err()
             .to_string();
         assert!(long.contains("at most 262144 bytes, got 262145"), "{long}");
         assert_eq!(parse(" ".repeat(SECTION_BYTES_MAX).as_bytes()).unwrap(), []);
+    }
+
+    #[test]
+    fn the_entries_of_each_list_are_limited() {
         for key in ["http", "env", "secrets", "enqueue"] {
             let list = |entries: usize| {
                 format!(

@@ -5,6 +5,11 @@
 //! code imports a core module, the *image*, which defines the memory with its contents: see `link`.
 //!
 //! Only components of a plain shape are separated: see [`Separated::of`]. All others are compiled whole.
+//!
+//! That shape is the one that wit-component gives the interpreters. After an upgrade of either,
+//! building a handler fails with "it is no engine" or "cannot be linked" if the shape has changed.
+//! Then find the new section with `wasm-tools objdump`, accept it here and in `link`, and raise
+//! [`RULE`].
 
 mod binary;
 mod fold;
@@ -17,9 +22,10 @@ use std::borrow::Cow;
 use wasm_encoder::reencode::{Reencode, RoundtripReencoder};
 use wasm_encoder::{self as encoder, RawSection, Section};
 
-use self::binary::{HEADER_BYTES, ITEMS_MAX, data_section, id, items, raw, reader, sections};
+use self::binary::{ITEMS_MAX, data_section, id, items, raw, reader, sections};
 use self::graph::Item;
 pub(crate) use self::link::linked;
+use super::file_type::HEADER_BYTES;
 use super::module_info::{self, Form};
 use crate::limits::engine::{CORE_INSTANCES_MAX, TABLES_OF_MODULE_MAX};
 
@@ -47,6 +53,8 @@ const INITIAL: encoder::GlobalType = encoder::GlobalType {
     shared: false,
 };
 const PAGE_BYTES: usize = 64 << 10;
+/// The shortest run of zeros that is left out between two data segments, in bytes.
+const GAP_BYTES_MIN: usize = 256;
 
 /// A component whose memory can be taken out.
 pub(crate) struct Separated<'a> {
@@ -54,7 +62,7 @@ pub(crate) struct Separated<'a> {
     sections: Vec<RawSection<'a>>,
     /// The sections of each core module.
     modules: Vec<Vec<RawSection<'a>>>,
-    /// The index of the one that defines the memory.
+    /// The index of the module that defines the memory.
     owner: usize,
     memory: encoder::MemoryType,
     /// The most pages that an import of the memory asks for.
@@ -72,93 +80,41 @@ impl<'a> Separated<'a> {
         if bytes.len() < CODE_BYTES_MIN || module_info::form_of(bytes)? != Form::Component {
             return None;
         }
+
         let sections = sections(bytes)?;
-        let (mut modules, mut instances) = (Vec::new(), Vec::new());
-        for section in &sections {
-            match section.id {
-                id::MODULE if modules.len() < CORE_INSTANCES_MAX as usize => {
-                    (module_info::form_of(section.data)? == Form::Core).then_some(())?;
-                    modules.push(binary::sections(section.data)?);
-                }
-                id::CORE_INSTANCES => {
-                    for instance in reader(section.data)? {
-                        if let wasmparser::Instance::Instantiate { module_index, .. } =
-                            instance.ok()?
-                        {
-                            instances.push(module_index);
-                        }
-                    }
-                }
-                // Toolchains use these to give names to the types of an export.
-                id::COMPONENT => {
-                    let harmless = [id::CUSTOM, id::TYPES, id::COMPONENT_IMPORTS, id::EXPORTS];
-                    binary::sections(section.data)?
-                        .iter()
-                        .all(|s| harmless.contains(&s.id))
-                        .then_some(())?;
-                }
-                id::CUSTOM
-                | id::INSTANCES..=id::FUNCTIONS
-                | id::COMPONENT_IMPORTS
-                | id::EXPORTS => {}
-                _ => return None,
-            }
+        let modules = core_modules(&sections)?;
+        let mut totals = CoreInstanceTotals::default();
+        for index in instantiated_modules(&sections)? {
+            totals.add(index, modules.get(index)?)?;
         }
-        instances.sort_unstable();
-        if instances.len() >= CORE_INSTANCES_MAX as usize || !instances.is_sorted_by(|a, b| a < b) {
-            return None;
-        }
-        let (mut code_bytes, mut tables, mut memories) = (0, Vec::new(), Vec::new());
-        let mut pages_imported = 0;
-        for index in instances {
-            for section in modules.get(index as usize)? {
-                match section.id {
-                    id::CODE => code_bytes += section.data.len(),
-                    id::IMPORTS => {
-                        pages_imported =
-                            pages_imported.max(imported_pages(section.data)?.unwrap_or(0))
-                    }
-                    id::TABLES => {
-                        tables.extend(
-                            items::<wasmparser::Table<'_>>(section.data)?
-                                .iter()
-                                .map(|t| t.ty.initial),
-                        );
-                    }
-                    id::MEMORIES => memories.push((index, memory_of(section.data)?)),
-                    _ => {}
-                }
-                (tables.len() + memories.len() < ITEMS_MAX).then_some(())?;
-            }
-        }
-        let [(index, memory)] = memories[..] else {
+
+        let [(owner, memory)] = totals.memories[..] else {
             return None;
         };
-        let owner = index as usize;
         let data = data_of(&modules[owner])?;
         let data_bytes: usize = data.iter().map(|(_, bytes)| bytes.len()).sum();
-        let end = data
-            .iter()
-            .map(|(offset, bytes)| offset + bytes.len())
-            .max()?;
-        let fits = end as u64 <= memory.minimum.saturating_mul(PAGE_BYTES as u64)
-            && end <= IMAGE_BYTES_FREE + IMAGE_PER_DATA_MAX * data_bytes
-            && pages_imported <= memory.minimum;
-        let is_plain = !memory.memory64 && !memory.shared && memory.page_size_log2.is_none();
-        (code_bytes >= CODE_BYTES_MIN
-            && fits
-            && is_plain
-            && tables.len() <= TABLES_OF_MODULE_MAX as usize)
-            .then_some(Self {
-                bytes,
-                sections,
-                modules,
-                owner,
-                memory,
-                pages_imported,
-                data,
-                tables,
-            })
+        let image_bytes = end_of_data(&data)?;
+
+        let fits_memory = image_bytes as u64 <= memory.minimum.saturating_mul(PAGE_BYTES as u64)
+            && totals.pages_imported <= memory.minimum;
+        let is_dense = image_bytes <= IMAGE_BYTES_FREE + IMAGE_PER_DATA_MAX * data_bytes;
+        let is_plain_memory = !memory.memory64 && !memory.shared && memory.page_size_log2.is_none();
+        let has_much_code = totals.code_bytes >= CODE_BYTES_MIN;
+        let fits_one_module = totals.table_sizes.len() <= TABLES_OF_MODULE_MAX as usize;
+        if !(fits_memory && is_dense && is_plain_memory && has_much_code && fits_one_module) {
+            return None;
+        }
+
+        Some(Self {
+            bytes,
+            sections,
+            modules,
+            owner,
+            memory,
+            pages_imported: totals.pages_imported,
+            data,
+            tables: totals.table_sizes,
+        })
     }
 
     /// The component without its data and its custom sections.
@@ -171,49 +127,27 @@ impl<'a> Separated<'a> {
 
     /// The core module with the memory. It has none of the component's code.
     pub(crate) fn image(&self) -> Vec<u8> {
-        let end = self
-            .data
-            .iter()
-            .map(|(offset, bytes)| offset + bytes.len())
-            .max()
-            .unwrap_or(0);
-        let mut contents = vec![0; end];
+        let mut contents = vec![0; end_of_data(&self.data).unwrap_or(0)];
         for (offset, bytes) in &self.data {
             contents[*offset..][..bytes.len()].copy_from_slice(bytes);
         }
-        // Returns the address of the pair (0, size of the memory), which it puts into a new page.
-        let mut read = encoder::Function::new([(1, encoder::ValType::I32)]);
-        let mut code = read.instructions();
-        code.i32_const(1)
-            .memory_grow(0)
-            .i32_const(PAGE_BYTES as i32)
-            .i32_mul()
-            .local_tee(0)
-            .local_get(0);
-        code.i32_store(encoder::MemArg {
-            offset: 4,
-            align: 2,
-            memory_index: 0,
-        })
-        .local_get(0)
-        .end();
+
         let mut types = encoder::TypeSection::new();
         types.ty().function([], [encoder::ValType::I32]);
         let mut exports = encoder::ExportSection::new();
         exports
             .export("memory", encoder::ExportKind::Memory, 0)
             .export("read", encoder::ExportKind::Func, 0);
+
         let mut globals = encoder::GlobalSection::new();
-        for (number, module) in self.modules.iter().enumerate() {
+        for (module_index, module) in self.modules.iter().enumerate() {
             for (position, value) in variables(module) {
-                exports.export(
-                    &merge::name(Item::Initial(number, position)),
-                    encoder::ExportKind::Global,
-                    globals.len(),
-                );
+                let name = merge::name(Item::Initial(module_index, position));
+                exports.export(&name, encoder::ExportKind::Global, globals.len());
                 globals.global(INITIAL, &encoder::ConstExpr::i32_const(value));
             }
         }
+
         let mut module = encoder::Module::new();
         module
             .section(&types)
@@ -221,79 +155,206 @@ impl<'a> Separated<'a> {
             .section(encoder::MemorySection::new().memory(self.memory))
             .section(&globals)
             .section(&exports)
-            .section(encoder::CodeSection::new().function(&read))
+            .section(encoder::CodeSection::new().function(&read_memory_function()))
             .section(&data_section([(0, &contents[..])]));
         module.finish()
     }
 
     /// The whole component again, with other contents of its memory, and one more custom section.
     pub(crate) fn with_memory(&self, contents: &[u8], name: &str, custom: &[u8]) -> Vec<u8> {
-        let mut whole = self.rebuilt((contents.len() / PAGE_BYTES) as u64, Some(contents));
-        encoder::CustomSection {
+        let pages = (contents.len() / PAGE_BYTES) as u64;
+        let mut component = self.rebuilt(pages, Some(contents));
+
+        let section = encoder::CustomSection {
             name: Cow::from(name),
             data: Cow::from(custom),
-        }
-        .append_to(&mut whole);
-        whole
+        };
+        section.append_to(&mut component);
+        component
     }
 
-    /// Without `contents`, it has no custom sections either, and its variables are 0.
+    /// Encodes the component with a memory of `pages` that holds `contents`. Without `contents`, it
+    /// has no custom sections either, and its variables are 0.
     fn rebuilt(&self, pages: u64, contents: Option<&[u8]>) -> Vec<u8> {
+        let mut component = self.bytes[..HEADER_BYTES].to_vec();
+        let mut module_index = 0;
+
+        for section in &self.sections {
+            match section.id {
+                id::CUSTOM if contents.is_none() => {}
+                id::MODULE => {
+                    let module = self.rebuild_module(module_index, pages, contents);
+                    raw(id::MODULE, module.as_slice()).append_to(&mut component);
+                    module_index += 1;
+                }
+                _ => section.append_to(&mut component),
+            }
+        }
+        component
+    }
+
+    /// Encodes one core module for [`Self::rebuilt`].
+    fn rebuild_module(&self, index: usize, pages: u64, contents: Option<&[u8]>) -> encoder::Module {
         let memory = encoder::MemoryType {
             minimum: pages,
             ..self.memory
         };
-        let mut modules = self.modules.iter().enumerate().map(|(number, sections)| {
-            let mut module = encoder::Module::new();
-            for section in sections {
-                match (section.id, contents) {
-                    (id::GLOBALS, None) if let Some(globals) = without_values(section.data) => {
-                        module.section(&globals)
-                    }
-                    _ if number != self.owner => module.section(section),
-                    (id::MEMORIES, _) => {
-                        module.section(encoder::MemorySection::new().memory(memory))
-                    }
-                    (id::DATA, Some(contents)) => module.section(&data_section(segments(contents))),
-                    (id::DATA | id::DATA_COUNT, _) => &mut module,
-                    _ => module.section(section),
-                };
-            }
-            module
-        });
-        let mut whole = self.bytes[..HEADER_BYTES].to_vec();
-        for section in self
-            .sections
-            .iter()
-            .filter(|section| section.id != id::CUSTOM || contents.is_some())
-        {
-            let module = if section.id == id::MODULE {
-                modules.next()
-            } else {
-                None
+
+        let mut module = encoder::Module::new();
+        for section in &self.modules[index] {
+            match (section.id, contents) {
+                (id::GLOBALS, None) if let Some(globals) = without_values(section.data) => {
+                    module.section(&globals)
+                }
+                _ if index != self.owner => module.section(section),
+                (id::MEMORIES, _) => module.section(encoder::MemorySection::new().memory(memory)),
+                (id::DATA, Some(contents)) => module.section(&data_section(segments(contents))),
+                (id::DATA | id::DATA_COUNT, _) => continue,
+                _ => module.section(section),
             };
-            raw(
-                section.id,
-                module
-                    .as_ref()
-                    .map_or(section.data, encoder::Module::as_slice),
-            )
-            .append_to(&mut whole);
         }
-        whole
+        module
     }
+}
+
+/// The sections of each core module of a component. `None` if there are too many modules, or the
+/// component has a section that cannot be linked.
+fn core_modules<'a>(component: &[RawSection<'a>]) -> Option<Vec<Vec<RawSection<'a>>>> {
+    let mut modules = Vec::new();
+
+    for section in component {
+        match section.id {
+            id::MODULE if modules.len() < CORE_INSTANCES_MAX as usize => {
+                if module_info::form_of(section.data)? != Form::Core {
+                    return None;
+                }
+                modules.push(sections(section.data)?);
+            }
+            // Toolchains use nested components to give names to the types of an export.
+            id::COMPONENT => {
+                let harmless = [id::CUSTOM, id::TYPES, id::COMPONENT_IMPORTS, id::EXPORTS];
+                let nested = sections(section.data)?;
+                if !nested.iter().all(|section| harmless.contains(&section.id)) {
+                    return None;
+                }
+            }
+            id::CUSTOM
+            | id::CORE_INSTANCES
+            | id::INSTANCES..=id::FUNCTIONS
+            | id::COMPONENT_IMPORTS
+            | id::EXPORTS => {}
+            _ => return None,
+        }
+    }
+    Some(modules)
+}
+
+/// The sorted indexes of the core modules that a component instantiates. `None` if there are too
+/// many, or one is instantiated twice.
+fn instantiated_modules(component: &[RawSection<'_>]) -> Option<Vec<usize>> {
+    let mut indexes = Vec::new();
+    for section in component {
+        if section.id != id::CORE_INSTANCES {
+            continue;
+        }
+        for instance in reader(section.data)? {
+            if let wasmparser::Instance::Instantiate { module_index, .. } = instance.ok()? {
+                indexes.push(module_index as usize);
+            }
+            if indexes.len() >= CORE_INSTANCES_MAX as usize {
+                return None;
+            }
+        }
+    }
+
+    indexes.sort_unstable();
+    let are_unique = indexes.is_sorted_by(|a, b| a < b);
+    are_unique.then_some(indexes)
+}
+
+/// The code, tables and memories of all core instances of a component.
+#[derive(Default)]
+struct CoreInstanceTotals {
+    code_bytes: usize,
+    /// The most pages that an import of a memory asks for.
+    pages_imported: u64,
+    table_sizes: Vec<u64>,
+    /// Each memory, with the index of the module that defines it.
+    memories: Vec<(usize, encoder::MemoryType)>,
+}
+
+impl CoreInstanceTotals {
+    /// Adds an instance of a module. `None` if a section is invalid, or there are too many items.
+    fn add(&mut self, module_index: usize, module: &[RawSection<'_>]) -> Option<()> {
+        for section in module {
+            match section.id {
+                id::CODE => self.code_bytes += section.data.len(),
+                id::IMPORTS => {
+                    let pages = imported_pages(section.data)?.unwrap_or(0);
+                    self.pages_imported = self.pages_imported.max(pages);
+                }
+                id::TABLES => {
+                    for table in items::<wasmparser::Table<'_>>(section.data)? {
+                        self.table_sizes.push(table.ty.initial);
+                    }
+                }
+                id::MEMORIES => self.memories.push((module_index, memory_of(section.data)?)),
+                _ => {}
+            }
+
+            if self.table_sizes.len() + self.memories.len() >= ITEMS_MAX {
+                return None;
+            }
+        }
+        Some(())
+    }
+}
+
+/// The address after the highest data segment; `None` without segments.
+fn end_of_data(data: &[(usize, &[u8])]) -> Option<usize> {
+    data.iter()
+        .map(|(offset, bytes)| offset + bytes.len())
+        .max()
+}
+
+/// A core function that returns the whole memory as a `list<u8>`: it puts the pair (0, size of the
+/// memory) into a new page, and returns the address of that pair.
+fn read_memory_function() -> encoder::Function {
+    let length_field = encoder::MemArg {
+        offset: 4,
+        align: 2,
+        memory_index: 0,
+    };
+    let mut function = encoder::Function::new([(1, encoder::ValType::I32)]);
+    let mut code = function.instructions();
+
+    // The old size of the memory is also the address of the new page.
+    code.i32_const(1).memory_grow(0);
+    code.i32_const(PAGE_BYTES as i32).i32_mul().local_tee(0);
+    code.local_get(0).i32_store(length_field);
+    code.local_get(0).end();
+
+    function
 }
 
 /// The globals of a section with at most [`VARIABLES_MAX`], each with its initial value if it is a variable.
 fn few_globals(section: &[u8]) -> Option<Vec<(wasmparser::Global<'_>, Option<i32>)>> {
-    let globals = reader::<wasmparser::Global<'_>>(section)
-        .filter(|all| all.count() as usize <= VARIABLES_MAX)?;
-    let with_value = |global: wasmparser::Result<_>| {
-        let global: wasmparser::Global<'_> = global.ok()?;
-        let value = number(&global.init_expr).filter(|_| global.ty.mutable);
-        Some((global, value))
-    };
-    globals.into_iter().map(with_value).collect()
+    let globals = reader::<wasmparser::Global<'_>>(section)?;
+    if globals.count() as usize > VARIABLES_MAX {
+        return None;
+    }
+
+    let mut with_values = Vec::new();
+    for global in globals {
+        let global = global.ok()?;
+        let value = if global.ty.mutable {
+            number(&global.init_expr)
+        } else {
+            None
+        };
+        with_values.push((global, value));
+    }
+    Some(with_values)
 }
 
 /// The variables of a module: the position of each among the globals that it defines, and its initial value.
@@ -308,12 +369,17 @@ fn variables(module: &[RawSection<'_>]) -> Vec<(u32, i32)> {
         .collect()
 }
 
+/// The section of globals, with 0 as the initial value of each variable.
 fn without_values(section: &[u8]) -> Option<encoder::GlobalSection> {
     let mut globals = encoder::GlobalSection::new();
     for (global, value) in few_globals(section)? {
-        let own = RoundtripReencoder.const_expr(global.init_expr).ok()?;
+        let original = RoundtripReencoder.const_expr(global.init_expr).ok()?;
         let ty = RoundtripReencoder.global_type(global.ty).ok()?;
-        globals.global(ty, &value.map_or(own, |_| encoder::ConstExpr::i32_const(0)));
+        let initial = match value {
+            Some(_) => encoder::ConstExpr::i32_const(0),
+            None => original,
+        };
+        globals.global(ty, &initial);
     }
     Some(globals)
 }
@@ -342,17 +408,19 @@ fn memory_of(section: &[u8]) -> Option<encoder::MemoryType> {
 
 /// The data segments of the module that defines the memory. It must have imports, but none of a memory.
 fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
-    let only = |id: u8| {
+    let single_section = |id: u8| {
         let mut found = owner.iter().filter(|section| section.id == id);
-        found
-            .next()
-            .filter(|_| found.next().is_none())
-            .map(|section| section.data)
+        match (found.next(), found.next()) {
+            (Some(section), None) => Some(section.data),
+            _ => None,
+        }
     };
-    imported_pages(only(id::IMPORTS)?)?
-        .is_none()
-        .then_some(())?;
-    let placed = |segment: wasmparser::Data<'a>| {
+    let imports_memory = imported_pages(single_section(id::IMPORTS)?)?.is_some();
+    if imports_memory {
+        return None;
+    }
+
+    let with_offset = |segment: wasmparser::Data<'a>| {
         let wasmparser::DataKind::Active {
             memory_index: 0,
             offset_expr,
@@ -362,10 +430,14 @@ fn data_of<'a>(owner: &[RawSection<'a>]) -> Option<Vec<(usize, &'a [u8])>> {
         };
         Some((number(&offset_expr)?.cast_unsigned() as usize, segment.data))
     };
-    items(only(id::DATA)?)?.into_iter().map(placed).collect()
+    items(single_section(id::DATA)?)?
+        .into_iter()
+        .map(with_offset)
+        .collect()
 }
 
-/// The largest minimum of the memories in a section of imports, if it has any.
+/// The largest minimum of the memories in a section of imports: `Some(None)` if it has no memory,
+/// and `None` if it is invalid.
 fn imported_pages(imports: &[u8]) -> Option<Option<u64>> {
     let mut pages = None;
     for import in reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
@@ -379,16 +451,21 @@ fn imported_pages(imports: &[u8]) -> Option<Option<u64>> {
 /// The parts of a memory that are not zero.
 fn segments(contents: &[u8]) -> Vec<(usize, &[u8])> {
     // The larger the memory, the larger the gaps: a module has a limited number of segments.
-    let zeros = vec![0; (contents.len() / ITEMS_MAX + 1).max(256)];
+    let gap_bytes = (contents.len() / ITEMS_MAX + 1).max(GAP_BYTES_MIN);
+    let zeros = vec![0; gap_bytes];
+
     let mut ranges: Vec<std::ops::Range<usize>> = Vec::new();
-    for (number, piece) in contents.chunks(zeros.len()).enumerate() {
-        let start = number * zeros.len();
+    for (index, piece) in contents.chunks(gap_bytes).enumerate() {
+        if zeros.starts_with(piece) {
+            continue;
+        }
+        let start = index * gap_bytes;
         match ranges.last_mut() {
-            _ if zeros.starts_with(piece) => {}
             Some(last) if last.end == start => last.end += piece.len(),
             _ => ranges.push(start..start + piece.len()),
         }
     }
+
     ranges
         .into_iter()
         .map(|range| (range.start, &contents[range]))

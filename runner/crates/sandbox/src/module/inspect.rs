@@ -64,6 +64,7 @@ pub fn check_sections(bytes: &[u8]) -> Result<(), LoadError> {
         let info = module_info::read(bytes)?;
         let role = check::role(&info)?;
         size_limits::check(bytes)?;
+
         if info.form == Form::Core {
             sections::prepared(bytes, role)?;
         }
@@ -96,33 +97,33 @@ pub fn inspect(
         build: None,
         refusal: None,
     };
+
     match format {
         Format::Wasm => {}
         Format::Sql => {
-            return Inspection {
-                refusal: check_script(bytes).err(),
-                ..inspection
-            };
+            inspection.refusal = check_script(bytes).err();
+            return inspection;
         }
         Format::Webhook => return inspection,
     }
+
     let info = match file_type::looks_like_wasm(bytes).and_then(|()| module_info::read(bytes)) {
         Ok(info) => info,
         Err(refusal) => {
-            return Inspection {
-                refusal: Some(refusal.tidied()),
-                ..inspection
-            };
+            inspection.refusal = Some(refusal.tidied());
+            return inspection;
         }
     };
+
     inspection.interface = check::handler_version(&info);
     inspection.role = check::role(&info).ok();
-    // The refusal names what is wrong with it.
+    // Loading the module, below, reports invalid metadata.
     inspection.declared = info.declared.unwrap_or_default();
     inspection.imports = info.imports;
     inspection.exports = info.exports;
     inspection.memory_bytes_initial = Some(info.memory_bytes_initial);
     inspection.producers = info.producers;
+
     match try_load(name, bytes, memory_bytes_max, cache_dir) {
         Ok(module) => inspection.build = Some(module.build().clone()),
         Err(refusal) => inspection.refusal = Some(refusal),
@@ -144,10 +145,14 @@ fn try_load(
     };
     let (engine, settings) =
         engine::build(&config).map_err(|error| LoadError::Compile(error.to_string()))?;
-    // Other modules are compiled each time, to show how long a runner needs for a new version.
-    let of_engines = cache_dir.filter(|dir| dir.is_dir() && Separated::of(bytes).is_some());
-    let cache = of_engines.and_then(|dir| CodeCache::open(dir.to_owned(), &engine).ok());
+
+    // Only interpreters are cached. Other modules are compiled each time, to show how long a runner
+    // needs for a new version.
+    let cache_dir = cache_dir.filter(|dir| dir.is_dir() && Separated::of(bytes).is_some());
+    let cache = cache_dir.and_then(|dir| CodeCache::open(dir.to_owned(), &engine).ok());
+
+    let is_pooled = true;
     let loader =
-        Loader::new(&engine, settings, cache, &config, true).map_err(LoadError::Compile)?;
+        Loader::new(&engine, settings, cache, &config, is_pooled).map_err(LoadError::Compile)?;
     loader.load(name, bytes)
 }

@@ -96,7 +96,7 @@ pub struct Module(Arc<Loaded>);
 
 struct Loaded {
     entry: Entry,
-    /// Keeps an engine in memory, for other versions and handlers.
+    /// Keeps an interpreter's code in memory, for other versions and handlers.
     _code: Option<Arc<Code>>,
     name: String,
     declared: Vec<HandlerMetadata>,
@@ -268,23 +268,25 @@ impl Loader {
     fn load_checked(&self, name: &str, bytes: &[u8]) -> Result<Module, LoadError> {
         let (info, role) = self.checked(bytes)?;
         let declared = info.declared.clone()?;
+
         let sha256 = sha256_of(bytes);
         let ready = self.code.of(bytes, &info, role, &sha256)?;
         let entry = self.link(&ready, role)?;
-        let (name, memory_needed) = (name.to_owned(), info.memory_bytes_initial.into());
+
+        let imports_http = info
+            .imports
+            .iter()
+            .any(|import| import.starts_with("wasi:http/"));
         Ok(Module(Arc::new(Loaded {
             entry,
             _code: Some(ready.code),
-            name,
+            name: name.to_owned(),
             declared,
             sha256,
             build: ready.build,
-            memory_needed,
+            memory_needed: info.memory_bytes_initial.into(),
             files_needed: AtomicU64::new(0),
-            imports_http: info
-                .imports
-                .iter()
-                .any(|import| import.starts_with("wasi:http/")),
+            imports_http,
         })))
     }
 
@@ -292,15 +294,19 @@ impl Loader {
     pub(crate) fn checked(&self, bytes: &[u8]) -> Result<(ModuleInfo, Role), LoadError> {
         file_type::looks_like_wasm(bytes)?;
         let info = module_info::read(bytes)?;
-        info.declared.as_ref().map_err(Clone::clone)?;
+        if let Err(error) = &info.declared {
+            return Err(error.clone());
+        }
+
         let role = check::role(&info)?;
         self.check_memory(&info)?;
         size_limits::check(bytes)?;
         Ok((info, role))
     }
 
-    fn link(&self, ready: &Ready, role: Role) -> Result<Entry, LoadError> {
-        let component = match &*ready.code {
+    /// Resolves the imports of compiled code, and finds the function that runs a job.
+    fn link(&self, linkable: &Ready, role: Role) -> Result<Entry, LoadError> {
+        let component = match &*linkable.code {
             Code::Component(component) => component,
             Code::Core(module) if role == Role::Handler => {
                 return DirectHandler::link(&self.linkers.direct, module).map(Entry::Direct);
@@ -309,7 +315,8 @@ impl Loader {
                 return preview1::link(&self.programs, module).map(Entry::Program);
             }
         };
-        let pre = match &ready.image {
+
+        let linked = match &linkable.image {
             None => self.linkers.component.instantiate_pre(component),
             Some(image) => {
                 let mut linker = self.linkers.component.clone();
@@ -319,20 +326,22 @@ impl Loader {
                     .and_then(|()| linker.instantiate_pre(component))
             }
         };
-        let pre = pre.map_err(|error| {
+        let linked = linked.map_err(|error| {
             LoadError::Refused(format!(
                 "{error:#}; the sandbox offers WASI 0.2 with wasi:http and hourhand:job, nothing else"
             ))
         })?;
+
         if role == Role::Command {
-            let command = CommandPre::new(pre).map(Entry::Command);
+            let command = CommandPre::new(linked).map(Entry::Command);
             return command.map_err(|error| {
                 LoadError::Refused(format!(
                     "its wasi:cli/run differs from that of WASI 0.2 ({error:#})"
                 ))
             });
         }
-        InterpreterPre::new(pre).map(Entry::Handler).map_err(|error| {
+
+        InterpreterPre::new(linked).map(Entry::Handler).map_err(|error| {
             LoadError::Refused(format!(
                 "its handler has another signature than hourhand:job asks for ({error:#}); build it with the \
                  hourhand-sdk of this runner's version"
@@ -341,12 +350,13 @@ impl Loader {
     }
 
     fn check_memory(&self, info: &ModuleInfo) -> Result<(), LoadError> {
-        let starts = exact_size(info.memory_bytes_initial);
-        let refused = |rest: String| {
+        let initial_size = exact_size(info.memory_bytes_initial);
+        let refused = |limit: String| {
             Err(LoadError::TooLarge(format!(
-                "it starts with {starts} of memory, and {rest}"
+                "it starts with {initial_size} of memory, and {limit}"
             )))
         };
+
         if info.memory_bytes_initial > self.memory_bytes_max {
             return refused(format!(
                 "handlers may have {}",

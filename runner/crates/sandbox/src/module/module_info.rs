@@ -16,6 +16,8 @@ const DEPTH_MAX: usize = 1_000;
 /// The maximum number of producers (tools) kept for messages, and the maximum length of one, in bytes.
 const PRODUCERS_MAX: usize = 32;
 const PRODUCER_BYTES_MAX: usize = 256;
+/// The default and largest size of a memory's page: 64 KiB.
+const PAGE_SIZE_LOG2: u32 = 16;
 
 /// Core module or component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +52,7 @@ pub(crate) struct ModuleInfo {
     pub(crate) object_file: bool,
     /// The initial size of its largest memory, in bytes.
     pub(crate) memory_bytes_initial: u64,
-    /// The metadata of its handlers, or what is wrong with it. Such a file is still a module.
+    /// The metadata of its handlers, or why that is invalid. Such a file is still a module.
     pub(crate) declared: Result<Vec<HandlerMetadata>, LoadError>,
     /// Language and tools with their versions, for messages.
     pub(crate) producers: Vec<String>,
@@ -89,6 +91,7 @@ pub(crate) fn form_of(bytes: &[u8]) -> Option<Form> {
 pub(crate) fn read(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
     let mut info = ModuleInfo::new();
     let mut depth = 0_usize;
+
     for payload in Parser::new(0).parse_all(bytes) {
         let payload = payload.map_err(|error| malformed(&error, bytes.len()))?;
         let outermost = depth == 0;
@@ -107,11 +110,17 @@ pub(crate) fn read(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
             }
             Payload::Version { .. } => depth += 1,
             Payload::End(_) => depth = depth.saturating_sub(1),
-            other => read_section(&mut info, other, depth == 1, bytes.len())?,
+            section => {
+                let is_top_level = depth == 1;
+                read_section(&mut info, section, is_top_level, bytes.len())?;
+            }
         }
     }
-    if let Ok(declared) = &info.declared {
-        info.declared = handler_metadata::no_kind_twice(declared).map(|()| declared.clone());
+
+    if let Ok(declared) = &info.declared
+        && let Err(error) = handler_metadata::no_kind_twice(declared)
+    {
+        info.declared = Err(error);
     }
     Ok(info)
 }
@@ -119,10 +128,11 @@ pub(crate) fn read(bytes: &[u8]) -> Result<ModuleInfo, LoadError> {
 fn read_section(
     info: &mut ModuleInfo,
     payload: Payload<'_>,
-    top: bool,
-    size: usize,
+    is_top_level: bool,
+    file_bytes: usize,
 ) -> Result<(), LoadError> {
-    let malformed = |error| malformed(&error, size);
+    let malformed = |error| malformed(&error, file_bytes);
+
     match payload {
         Payload::ImportSection(imports) => {
             for import in imports.into_imports() {
@@ -130,7 +140,7 @@ fn read_section(
                 if let TypeRef::Memory(memory) = import.ty {
                     note_memory(info, memory);
                 }
-                if top {
+                if is_top_level {
                     note_name(info, import.module.len() + import.name.len() + 1)?;
                     info.imports
                         .push(format!("{}.{}", import.module, import.name));
@@ -142,21 +152,21 @@ fn read_section(
                 note_memory(info, memory.map_err(malformed)?);
             }
         }
-        Payload::ExportSection(exports) if top => {
+        Payload::ExportSection(exports) if is_top_level => {
             for export in exports {
                 let name = export.map_err(malformed)?.name;
                 note_name(info, name.len())?;
                 info.exports.push(name.to_owned());
             }
         }
-        Payload::ComponentImportSection(imports) if top => {
+        Payload::ComponentImportSection(imports) if is_top_level => {
             for import in imports {
                 let name = import.map_err(malformed)?.name.name;
                 note_name(info, name.len())?;
                 info.imports.push(name.to_owned());
             }
         }
-        Payload::ComponentExportSection(exports) if top => {
+        Payload::ComponentExportSection(exports) if is_top_level => {
             for export in exports {
                 let name = export.map_err(malformed)?.name.name;
                 note_name(info, name.len())?;
@@ -164,7 +174,7 @@ fn read_section(
             }
         }
         Payload::CustomSection(section) => {
-            info.object_file |= top && section.name() == "linking";
+            info.object_file |= is_top_level && section.name() == "linking";
             if section.name() == HANDLERS_SECTION {
                 if let Ok(declared) = &mut info.declared
                     && let Err(refusal) = handler_metadata::extend(declared, section.data())
@@ -183,10 +193,11 @@ fn read_section(
 fn note_memory(info: &mut ModuleInfo, memory: wasmparser::MemoryType) {
     info.memory64 |= memory.memory64;
     info.shared_memory |= memory.shared;
-    let page = 1 << memory.page_size_log2.unwrap_or(16).min(16);
-    info.memory_bytes_initial = info
-        .memory_bytes_initial
-        .max(memory.initial.saturating_mul(page));
+
+    let page_size_log2 = memory.page_size_log2.unwrap_or(PAGE_SIZE_LOG2);
+    let page_bytes = 1 << page_size_log2.min(PAGE_SIZE_LOG2);
+    let initial_bytes = memory.initial.saturating_mul(page_bytes);
+    info.memory_bytes_initial = info.memory_bytes_initial.max(initial_bytes);
 }
 
 /// Counts an import or export whose name has `bytes` bytes. Enforces the limits, because this parsing runs in the runner's own process.
@@ -198,9 +209,9 @@ fn note_name(info: &mut ModuleInfo, bytes: usize) -> Result<(), LoadError> {
         )));
     }
     if info.name_bytes > NAME_BYTES_MAX {
-        let most = exact_size(NAME_BYTES_MAX as u64);
+        let max = exact_size(NAME_BYTES_MAX as u64);
         return Err(LoadError::Refused(format!(
-            "the names of its imports and exports take more than {most}"
+            "the names of its imports and exports take more than {max}"
         )));
     }
     Ok(())
@@ -216,22 +227,27 @@ fn note_producers(info: &mut ModuleInfo, producers: wasmparser::ProducersSection
             if value.name.len() + value.version.len() >= PRODUCER_BYTES_MAX {
                 continue;
             }
-            let known = format!("{} {}", value.name, value.version)
+
+            let producer = format!("{} {}", value.name, value.version)
                 .trim()
                 .to_owned();
-            if !info.producers.contains(&known) {
-                info.producers.push(known);
+            if !info.producers.contains(&producer) {
+                info.producers.push(producer);
             }
         }
     }
 }
 
-fn malformed(error: &wasmparser::BinaryReaderError, size: usize) -> LoadError {
+fn malformed(error: &wasmparser::BinaryReaderError, file_bytes: usize) -> LoadError {
+    // wasmparser marks a truncated file only in its message. A test below checks the wording.
     let text = error.message();
-    if text.contains("unexpected end") || text.contains("unexpected eof") || error.offset() >= size
-    {
+    let is_truncated = text.contains("unexpected end")
+        || text.contains("unexpected eof")
+        || error.offset() >= file_bytes;
+
+    if is_truncated {
         LoadError::Incomplete(format!(
-            "the file ends too early, at {size} bytes: is it still being copied?"
+            "the file ends too early, at {file_bytes} bytes: is it still being copied?"
         ))
     } else {
         LoadError::Refused(format!("not valid WebAssembly: {error}"))
@@ -288,6 +304,13 @@ mod tests {
             content.extend([text(&value), text("1")].concat());
         }
         section(0, &content)
+    }
+
+    #[test]
+    fn a_file_that_ends_inside_a_section_is_incomplete() {
+        let whole = module(&[section(0, &text("a custom section"))]);
+        let error = read(&whole[..whole.len() - 1]).unwrap_err();
+        assert!(matches!(error, LoadError::Incomplete(_)), "{error}");
     }
 
     #[test]

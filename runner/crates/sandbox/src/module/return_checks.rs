@@ -9,6 +9,9 @@
 //!
 //! Function indexes and names stay the same. The sandbox reads nothing that refers to offsets, such as DWARF or branch
 //! hints. The engine refuses exceptions and GC, whose instructions would be further exits.
+//!
+//! After an upgrade of wasmtime, add any newly enabled instruction that calls or leaves a function
+//! to [`exits_to_check`], and raise [`RULE`].
 
 use wasmparser::{FunctionBody, Operator, Parser, Payload};
 
@@ -27,21 +30,28 @@ pub(crate) fn compiled(
     bytes: &[u8],
     compile: impl Fn(&[u8]) -> wasmtime::Result<Vec<u8>>,
 ) -> wasmtime::Result<Vec<u8>> {
-    let Some(checked) = inserted(bytes).transpose() else {
-        return compile(bytes);
+    let result = match inserted(bytes) {
+        Ok(None) => return compile(bytes),
+        Ok(Some(with_checks)) => compile(&with_checks),
+        Err(error) => Err(error),
     };
-    // The error of an invalid module must have the offsets of the original. Code without checks is never returned.
-    checked
-        .and_then(|checked| compile(&checked))
-        .or_else(|error| compile(bytes).and(Err(error)))
+
+    if result.is_err() {
+        // The error of an invalid module must have the offsets of the original. Code without checks
+        // is never returned.
+        compile(bytes)?;
+    }
+    result
 }
 
 /// The module or component with its checks; `None` if it needs none.
 pub(crate) fn inserted(bytes: &[u8]) -> wasmtime::Result<Option<Vec<u8>>> {
     let mut out = Vec::with_capacity(bytes.len());
     // Where the contents of the open nested modules and components, and of the last code section, begin in `out`.
-    let (mut nested, mut code) = (Vec::new(), 0);
+    let mut nested_starts = Vec::new();
+    let mut code_start = 0;
     let mut is_changed = false;
+
     for payload in Parser::new(0).parse_all(bytes) {
         let payload = payload?;
         if let Some((id, range)) = payload.as_section() {
@@ -52,26 +62,27 @@ pub(crate) fn inserted(bytes: &[u8]) -> wasmtime::Result<Option<Vec<u8>>> {
             let start = begin_sized(&mut out);
             match payload {
                 Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => {
-                    nested.push(start)
+                    nested_starts.push(start)
                 }
                 Payload::CodeSectionStart { count, .. } => {
-                    code = start;
+                    code_start = start;
                     out.extend(padded(count as usize));
                 }
                 _ => out.extend_from_slice(content),
             }
             update_size(&mut out, start);
         }
+
         match payload {
             Payload::Version { range, .. } => out.extend_from_slice(&bytes[range]),
             Payload::CodeSectionEntry(body) => {
                 let exits = exits_to_check(&body)?;
                 is_changed |= !exits.is_empty();
                 push_body(&mut out, body.as_bytes(), &exits);
-                update_size(&mut out, code);
+                update_size(&mut out, code_start);
             }
             Payload::End(_) => {
-                if let Some(start) = nested.pop() {
+                if let Some(start) = nested_starts.pop() {
                     update_size(&mut out, start);
                 }
             }
@@ -87,11 +98,13 @@ fn exits_to_check(body: &FunctionBody<'_>) -> wasmparser::Result<Vec<usize>> {
     if body.range().len() <= UNCHECKED_BYTES_MAX {
         return Ok(exits);
     }
+
     let mut operators = body.get_operators_reader()?;
     // The number of open blocks. A branch of this depth leaves the function.
     let mut depth = 0_u32;
     // From a call, an earlier exit can only be reached through a loop header, which is a check.
     let mut follows_call = false;
+
     while !operators.eof() {
         let (operator, offset) = operators.read_with_offset()?;
         let is_exit = match operator {
@@ -123,6 +136,7 @@ fn exits_to_check(body: &FunctionBody<'_>) -> wasmparser::Result<Vec<usize>> {
             }
             _ => false,
         };
+
         if is_exit && follows_call {
             exits.push(offset - body.range().start);
         }
@@ -132,13 +146,13 @@ fn exits_to_check(body: &FunctionBody<'_>) -> wasmparser::Result<Vec<usize>> {
 
 fn push_body(out: &mut Vec<u8>, body: &[u8], exits: &[usize]) {
     let start = begin_sized(out);
-    let mut done = 0;
+    let mut copied = 0;
     for &exit in exits {
-        out.extend_from_slice(&body[done..exit]);
+        out.extend_from_slice(&body[copied..exit]);
         out.extend(CHECK);
-        done = exit;
+        copied = exit;
     }
-    out.extend_from_slice(&body[done..]);
+    out.extend_from_slice(&body[copied..]);
     update_size(out, start);
 }
 
@@ -155,8 +169,10 @@ fn update_size(out: &mut [u8], start: usize) {
 }
 
 fn padded(number: usize) -> [u8; SIZE_BYTES] {
-    std::array::from_fn(|n| {
-        ((number >> (7 * n)) as u8 & 0x7f) | if n + 1 < SIZE_BYTES { 0x80 } else { 0 }
+    std::array::from_fn(|index| {
+        let bits = (number >> (7 * index)) as u8 & 0x7f;
+        let is_last = index + 1 == SIZE_BYTES;
+        if is_last { bits } else { bits | 0x80 }
     })
 }
 

@@ -4,7 +4,6 @@ mod split;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::ops::Range;
 use std::sync::OnceLock;
 
@@ -21,7 +20,7 @@ const STATEMENTS_MAX: usize = 100;
 const NAMES_MAX: usize = 1_000;
 /// The most keys in one name, such as the two of `:order.id`.
 const KEYS_MAX: usize = 8;
-/// The prefix of the names that stand for facts of the job.
+/// The prefix of the names that stand for fields of the job.
 const FACT_PREFIX: &str = "hourhand.";
 /// The statements of PostgreSQL that take parameters, besides `CREATE TABLE … AS`.
 const WITH_PARAMETERS: &str =
@@ -29,10 +28,44 @@ const WITH_PARAMETERS: &str =
 
 /// A `.sql` handler, as each dialect reads it. Only its manifest shows which one counts.
 #[derive(Debug)]
-pub struct Script([(Dialect, Steps); 3]);
+pub struct Script([ScriptInDialect; 3]);
 
-/// An error comes with its offset.
-type Steps = Result<Vec<Step>, (usize, LoadError)>;
+/// The result of parsing a file in one dialect.
+#[derive(Debug)]
+struct ScriptInDialect {
+    dialect: Dialect,
+    parsed: Result<Vec<Step>, ScriptParseError>,
+}
+
+#[derive(Debug)]
+struct ScriptParseError {
+    /// How far the dialect has read the file, in bytes.
+    offset: usize,
+    error: LoadError,
+}
+
+impl ScriptParseError {
+    fn new(fault: Fault, text: &str) -> Self {
+        let message = format!("line {}: {}", line(text, fault.at), fault.message);
+        let error = if fault.is_cut {
+            LoadError::Incomplete(message)
+        } else {
+            LoadError::Refused(message)
+        };
+        Self {
+            offset: fault.at,
+            error: error.tidied(),
+        }
+    }
+
+    /// The error of the dialect that has read furthest. In a tie, the earlier one wins.
+    fn furthest<'a>(earlier: Option<&'a Self>, next: &'a Self) -> &'a Self {
+        match earlier {
+            Some(earlier) if earlier.offset >= next.offset => earlier,
+            _ => next,
+        }
+    }
+}
 
 /// One statement.
 #[derive(Debug)]
@@ -51,7 +84,7 @@ pub(crate) struct Step {
     copy_warning: Option<String>,
     /// Whether it has `RETURNING`.
     pub(crate) returns_changes: bool,
-    /// For each access, why it cannot run with that. Each job asks.
+    /// For each access, why the statement cannot run with it. Cached, because each job needs it.
     refusals: [OnceLock<Option<String>>; Access::ALL.len()],
 }
 
@@ -72,7 +105,7 @@ pub(crate) enum Source {
     Fact(Fact),
 }
 
-/// A fact of the job.
+/// A field of the job that a statement can use as `:hourhand.NAME`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fact {
     JobId,
@@ -138,16 +171,20 @@ pub fn check_script(bytes: &[u8]) -> Result<(), LoadError> {
 }
 
 impl Script {
-    /// Reads a file. The error is that of the dialect that reads furthest, if it is no handler in any.
+    /// Reads a file. If no dialect accepts it, the error is from the one that reads furthest.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, LoadError> {
         let script = Self::read(bytes)?;
-        let faults: Option<Vec<_>> = script
-            .0
-            .iter()
-            .map(|(_, steps)| steps.as_ref().err())
-            .collect();
-        match faults.and_then(|faults| faults.into_iter().rev().max_by_key(|(at, _)| *at)) {
-            Some((_, error)) => Err(error.clone()),
+
+        let mut furthest = None;
+        for candidate in &script.0 {
+            match &candidate.parsed {
+                Ok(_) => return Ok(script),
+                Err(error) => furthest = Some(ScriptParseError::furthest(furthest, error)),
+            }
+        }
+
+        match furthest {
+            Some(furthest) => Err(furthest.error.clone()),
             None => Ok(script),
         }
     }
@@ -158,62 +195,38 @@ impl Script {
     /// When it is no text.
     pub fn read(bytes: &[u8]) -> Result<Self, LoadError> {
         let text = text_of(bytes).map_err(LoadError::tidied)?;
-        let error = |Fault {
-                         at,
-                         message,
-                         is_cut,
-                     }| {
-            let message = format!("line {}: {message}", line(&text, at));
-            (
-                at,
-                if is_cut {
-                    LoadError::Incomplete(message)
-                } else {
-                    LoadError::Refused(message)
-                }
-                .tidied(),
-            )
+        let parse_in = |dialect| ScriptInDialect {
+            dialect,
+            parsed: steps(dialect, &text).map_err(|fault| ScriptParseError::new(fault, &text)),
         };
-        Ok(Self(Dialect::ALL.map(|dialect| {
-            (dialect, steps(dialect, &text).map_err(error))
-        })))
+        Ok(Self(Dialect::ALL.map(parse_in)))
     }
 
-    /// Its statements for a database. If the dialect is unknown, the first one counts that runs the file.
-    pub(crate) fn steps<'a>(
-        &'a self,
+    /// Its statements for a database. If the dialect is unknown, the first that can run them counts.
+    pub(crate) fn steps(
+        &self,
         dialect: Option<Dialect>,
         access: Access,
-    ) -> Result<(Dialect, &'a [Step]), String> {
-        let checked = |(dialect, steps): &'a (Dialect, Steps)| {
-            let steps = steps
-                .as_deref()
-                .map_err(|(at, error)| (Some(Reverse(*at)), error.to_string()))?;
-            for step in steps {
-                let refusal = || check(step, steps, *dialect, access).err();
-                if let Some(why) = step.refusals[access as usize].get_or_init(refusal) {
-                    return Err((None, format!("line {}: {why}", step.line)));
-                }
+    ) -> Result<(Dialect, &[Step]), String> {
+        let mut access_refusal = None;
+        let mut parse_error = None;
+
+        for candidate in &self.0 {
+            if dialect.is_some_and(|known| known != candidate.dialect) {
+                continue;
             }
-            Ok((*dialect, steps))
-        };
-        let mut refusals = Vec::new();
-        for candidate in self
-            .0
-            .iter()
-            .filter(|(own, _)| dialect.is_none_or(|it| it == *own))
-        {
-            match checked(candidate) {
-                Ok(found) => return Ok(found),
-                Err(refusal) => refusals.push(refusal),
+            match &candidate.parsed {
+                Ok(steps) => match first_access_refusal(steps, candidate.dialect, access) {
+                    None => return Ok((candidate.dialect, steps)),
+                    refusal => access_refusal = access_refusal.or(refusal),
+                },
+                Err(error) => parse_error = Some(ScriptParseError::furthest(parse_error, error)),
             }
         }
-        // That of the dialect that reads furthest.
-        Err(refusals
-            .into_iter()
-            .min_by_key(|(place, _)| *place)
-            .unwrap_or_default()
-            .1)
+
+        // A dialect that refuses the access has read the whole file, so its message comes first.
+        let message = access_refusal.or_else(|| Some(parse_error?.error.to_string()));
+        Err(message.unwrap_or_default())
     }
 
     /// The warning for a deploy, if it can lose rows in the database of this grant. Blocking, like [`Self::review`].
@@ -230,13 +243,23 @@ impl Script {
     /// Why its jobs would fail before their first statement.
     pub fn review(&self, grant: &Grant) -> Result<Vec<String>, String> {
         let dialect = dialect_of(grant);
-        Ok(warnings(
-            self.steps(dialect, grant.access)?.1,
-            dialect,
-            grant,
-            true,
-        ))
+        let (_, steps) = self.steps(dialect, grant.access)?;
+
+        // The schedule is unknown here, so it may have an offset from UTC.
+        let has_offset = true;
+        Ok(warnings(steps, dialect, grant, has_offset))
     }
+}
+
+/// The line and reason of the first statement that cannot run with this access.
+fn first_access_refusal(steps: &[Step], dialect: Dialect, access: Access) -> Option<String> {
+    for step in steps {
+        let cached = &step.refusals[access as usize];
+        if let Some(reason) = cached.get_or_init(|| check(step, steps, dialect, access).err()) {
+            return Some(format!("line {}: {reason}", step.line));
+        }
+    }
+    None
 }
 
 /// Checks that a statement of this file can run with this access.
@@ -277,11 +300,8 @@ fn copy_warning(steps: &[Step], dialect: Option<Dialect>, access: Access) -> Opt
     }
 
     steps.iter().find_map(|step| {
-        Some(format!(
-            "line {}: {}",
-            step.line,
-            step.copy_warning.as_ref()?
-        ))
+        let warning = step.copy_warning.as_ref()?;
+        Some(format!("line {}: {warning}", step.line))
     })
 }
 
@@ -296,8 +316,9 @@ fn time_warnings(
         .settings
         .as_ref()
         .and_then(|settings| settings.time_zone.as_ref());
+
     let warning = |(line, moment): (usize, Moment)| {
-        let trap = match dialect {
+        let pitfall = match dialect {
             Some(Dialect::Sqlite) => {
                 "in an expression SQLite compares it as text, so that it is later than every time of the same day"
             }
@@ -310,12 +331,14 @@ fn time_warnings(
             None => "it selects the wrong rows in SQLite, and with PostgreSQL's timestamp",
             Some(_) => return None,
         };
+
         let [raw, utc, ms] = [Form::Rfc3339, Form::Utc, Form::Milliseconds]
             .map(|form| Fact::Time(moment, form).name());
         Some(format!(
-            "line {line}: {raw} is text in RFC 3339, and {trap}: use {utc}, or {ms} for milliseconds"
+            "line {line}: {raw} is text in RFC 3339, and {pitfall}: use {utc}, or {ms} for milliseconds"
         ))
     };
+
     steps
         .iter()
         .flat_map(|step| step.raw_times.iter().map(|moment| (step.line, *moment)))
@@ -337,6 +360,7 @@ fn text_of(bytes: &[u8]) -> Result<String, LoadError> {
             "expected SQL, got WebAssembly: give the file the extension .wasm".to_owned(),
         );
     }
+
     let text = text::decoded(bytes).map_err(LoadError::Refused)?;
     if text.contains('\0') {
         // A file that was extended first and is still being filled contains zeros.
@@ -347,13 +371,16 @@ fn text_of(bytes: &[u8]) -> Result<String, LoadError> {
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-fn line(text: &str, at: usize) -> usize {
-    text[..at].matches('\n').count() + 1
+fn line(text: &str, offset: usize) -> usize {
+    text[..offset].matches('\n').count() + 1
 }
 
 fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
-    let (mut splitter, mut steps, mut names) = (Splitter::new(dialect, text), Vec::new(), 0);
-    while let Some((whole, tokens)) = splitter.next()? {
+    let mut splitter = Splitter::new(dialect, text);
+    let mut steps = Vec::new();
+    let mut name_count = 0;
+
+    while let Some((sql, tokens)) = splitter.next()? {
         let first = &tokens[0];
         if steps.len() == STATEMENTS_MAX {
             let remedy = "split it into several handlers";
@@ -362,20 +389,23 @@ fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
                 format!("expected at most {STATEMENTS_MAX} statements in one file: {remedy}"),
             );
         }
-        names += tokens.iter().filter(|token| is_name(token)).count();
-        if names > NAMES_MAX {
+
+        name_count += tokens.iter().filter(|token| is_name(token)).count();
+        if name_count > NAMES_MAX {
             let remedy = "pass a list as one JSON array";
             return refused(
                 first,
                 format!("expected at most {NAMES_MAX} :names in one file: {remedy}"),
             );
         }
-        check_start(dialect, whole, first)?;
+
+        check_start(dialect, sql, first)?;
         if dialect == Dialect::Postgres {
             check_places_of_names(&tokens)?;
         }
-        steps.push(step(line(text, first.at), whole, &tokens)?);
+        steps.push(step(line(text, first.at), sql, &tokens)?);
     }
+
     if steps.is_empty() {
         return Err(Fault {
             at: 0,
@@ -383,17 +413,21 @@ fn steps(dialect: Dialect, text: &str) -> Result<Vec<Step>, Fault> {
             is_cut: true,
         });
     }
+
     if let Some((index, warning)) = unlocked_copy(&statements(&steps)) {
         steps[index].copy_warning = Some(warning);
     }
     Ok(steps)
 }
 
-fn check_start(dialect: Dialect, whole: &str, first: &Token<'_>) -> Result<(), Fault> {
+/// Refuses transaction control, commands of a database's client, and text that is no statement.
+fn check_start(dialect: Dialect, sql: &str, first: &Token<'_>) -> Result<(), Fault> {
     const RULE: &str = "the runner begins and ends transactions. With the grant \"write\" the file is one transaction, \
                         and with \"autocommit\" each statement is one";
-    let statement = Statement::of(whole);
+
+    let statement = Statement::of(sql);
     let is_set = dialect == Dialect::Mysql && statement.starts_with(dialect, "set");
+
     let message = match first.text {
         _ if dialect == Dialect::Mysql && first.is("end") => {
             "END has no block: put DELIMITER // before a statement with semicolons in it, and // after it"
@@ -419,23 +453,26 @@ fn check_start(dialect: Dialect, whole: &str, first: &Token<'_>) -> Result<(), F
 
 /// Refuses a `:name` where PostgreSQL takes no parameter.
 fn check_places_of_names(tokens: &[Token<'_>]) -> Result<(), Fault> {
-    let (first, has) = (&tokens[0], |words| {
-        tokens.iter().any(|token| token.is(words))
-    });
+    let first = &tokens[0];
+    let has = |words| tokens.iter().any(|token| token.is(words));
     let is_plpgsql = first.is("do") && (has("plpgsql") || !has("language"));
-    let in_block = tokens
-        .iter()
-        .filter(|_| is_plpgsql)
-        .find_map(|token| Some((token, name_in(token.body()?)?)));
-    let takes_parameters =
-        first.is(WITH_PARAMETERS) || first.is("create") && has("table") && has("as");
-    let outside = tokens
-        .iter()
-        .find(|token| is_name(token) && !takes_parameters)
-        .map(|token| (token, token.text));
-    let Some((token, name)) = in_block.or(outside) else {
+    let is_create_table_as = first.is("create") && has("table") && has("as");
+    let takes_parameters = first.is(WITH_PARAMETERS) || is_create_table_as;
+
+    let mut misplaced = None;
+    if is_plpgsql {
+        misplaced = tokens
+            .iter()
+            .find_map(|token| Some((token, name_in(token.body()?)?)));
+    }
+    if misplaced.is_none() && !takes_parameters {
+        let token = tokens.iter().find(|token| is_name(token));
+        misplaced = token.map(|token| (token, token.text));
+    }
+    let Some((token, name)) = misplaced else {
         return Ok(());
     };
+
     let message = format!(
         "{} takes no parameter such as {name}: put select set_config('job.value', {name}::text, false) before it, and \
          read current_setting('job.value') in a DO block",
@@ -455,25 +492,35 @@ fn step(line: usize, text: &str, tokens: &[Token<'_>]) -> Result<Step, Fault> {
         returns_changes: tokens.iter().any(|token| token.is("returning")),
         refusals: Default::default(),
     };
-    for (index, name) in tokens
-        .iter()
-        .enumerate()
-        .filter(|(_, token)| is_name(token))
-    {
-        let (start, source) = (name.at - tokens[0].at, source(name)?);
-        let is = |index: usize, words| tokens.get(index).is_some_and(|token| token.is(words));
-        let is_converted = is(index + 1, "::") && is(index + 2, "timestamptz text")
-            || is(index.wrapping_sub(2), "datetime julianday unixepoch") && is(index - 1, "(");
+
+    for (index, name) in tokens.iter().enumerate() {
+        if !is_name(name) {
+            continue;
+        }
+
+        let source = source(name)?;
         if let Source::Fact(Fact::Time(moment, Form::Rfc3339)) = source
-            && !is_converted
+            && !is_converted_time(tokens, index)
             && !step.raw_times.contains(&moment)
         {
             step.raw_times.push(moment);
         }
+
+        let start = name.at - tokens[0].at;
         step.names.push(start..start + name.text.len());
         step.sources.push(source);
     }
     Ok(step)
+}
+
+/// Whether the `:name` at `index` has a cast, or is the argument of a date function of SQLite.
+fn is_converted_time(tokens: &[Token<'_>], index: usize) -> bool {
+    let is_at = |index: usize, words| tokens.get(index).is_some_and(|token| token.is(words));
+
+    let has_cast = is_at(index + 1, "::") && is_at(index + 2, "timestamptz text");
+    let is_argument =
+        index >= 2 && is_at(index - 2, "datetime julianday unixepoch") && is_at(index - 1, "(");
+    has_cast || is_argument
 }
 
 fn source(name: &Token<'_>) -> Result<Source, Fault> {
@@ -487,6 +534,7 @@ fn source(name: &Token<'_>) -> Result<Source, Fault> {
             ),
         );
     }
+
     let Some(fact) = keys.strip_prefix(FACT_PREFIX) else {
         return Ok(Source::Payload(keys.to_owned()));
     };

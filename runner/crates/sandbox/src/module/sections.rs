@@ -4,16 +4,22 @@
 //! - Imports of WASI 0.2 get the patch version of our world: they mean the same.
 //! - The import of `proc_exit` is renamed to `exit-with-code` of `wasi:cli/exit`, which has the same signature. The
 //!   adapter would map it to `exit`, which loses the exit code.
+//!
+//! After an upgrade of the adapter, set the version in [`EXIT_WITH_CODE`] and in `world` to the one
+//! that it imports. The test `exit_zero_completes_and_any_other_code_is_shown` fails if the exit
+//! code gets lost.
 
 use wasmparser::{ImportSectionReader, Parser, Payload};
 
+use super::file_type::HEADER_BYTES;
 use super::world;
 use super::world::Needs;
 use crate::{LoadError, Role};
 
+// The module and the name of an import, each after its length.
 const PROC_EXIT: &[u8] = b"\x16wasi_snapshot_preview1\x09proc_exit";
 const EXIT_WITH_CODE: &[u8] = b"\x14wasi:cli/exit@0.2.12\x0eexit-with-code";
-const HEADER_BYTES: usize = 8;
+const IMPORT_SECTION: u8 = 2;
 const WASI: &str = "wasi:";
 const WASI_VERSION: &str = "@0.2.";
 
@@ -22,6 +28,7 @@ pub(crate) fn prepared(bytes: &[u8], role: Role) -> Result<Vec<u8>, LoadError> {
     let mut prepared = bytes[..HEADER_BYTES].to_vec();
     let mut worlds = Vec::new();
     let mut needs = Needs::default();
+
     for payload in Parser::new(0).parse_all(bytes) {
         let payload = payload.map_err(invalid)?;
         match &payload {
@@ -34,7 +41,7 @@ pub(crate) fn prepared(bytes: &[u8], role: Role) -> Result<Vec<u8>, LoadError> {
             }
             Payload::ImportSection(imports) => {
                 let renamed = renamed(bytes, imports, &mut needs)?;
-                push_section(&mut prepared, 2, &renamed);
+                push_section(&mut prepared, IMPORT_SECTION, &renamed);
                 continue;
             }
             _ => {}
@@ -43,6 +50,7 @@ pub(crate) fn prepared(bytes: &[u8], role: Role) -> Result<Vec<u8>, LoadError> {
             push_section(&mut prepared, id, &bytes[content]);
         }
     }
+
     if role == Role::Handler {
         world::check(&worlds)?;
     }
@@ -58,27 +66,30 @@ fn renamed(
 ) -> Result<Vec<u8>, LoadError> {
     let range = imports.range();
     let mut renamed = Vec::with_capacity(range.len());
-    let mut done = range.start;
+    let mut copied_until = range.start;
+
     for import in imports.clone().into_imports_with_offsets() {
-        let (at, import) = import.map_err(invalid)?;
+        let (offset, import) = import.map_err(invalid)?;
         let mut replace = |old: &[u8], new: &[u8]| {
-            renamed.extend_from_slice(&bytes[done..at]);
+            renamed.extend_from_slice(&bytes[copied_until..offset]);
             renamed.extend_from_slice(new);
-            done = at + old.len();
+            copied_until = offset + old.len();
         };
+
         let is_exit = import.module == "wasi_snapshot_preview1" && import.name == "proc_exit";
-        if is_exit && bytes[at..range.end].starts_with(PROC_EXIT) {
+        if is_exit && bytes[offset..range.end].starts_with(PROC_EXIT) {
             needs.exit = true;
             replace(PROC_EXIT, EXIT_WITH_CODE);
         } else if let Some(ours) = our_version(import.module) {
             needs.wasi = true;
             let old = name(import.module);
-            if bytes[at..range.end].starts_with(&old) {
+            if bytes[offset..range.end].starts_with(&old) {
                 replace(&old, &name(&ours));
             }
         }
     }
-    renamed.extend_from_slice(&bytes[done..range.end]);
+
+    renamed.extend_from_slice(&bytes[copied_until..range.end]);
     Ok(renamed)
 }
 
@@ -86,10 +97,8 @@ fn renamed(
 fn our_version(module: &str) -> Option<String> {
     let (interface, patch) = module.strip_prefix(WASI)?.split_once(WASI_VERSION)?;
     let ours = world::WASI_PATCH;
-    patch
-        .bytes()
-        .all(|b| b.is_ascii_digit())
-        .then(|| format!("{WASI}{interface}{WASI_VERSION}{ours}"))
+    let is_release = patch.bytes().all(|byte| byte.is_ascii_digit());
+    is_release.then(|| format!("{WASI}{interface}{WASI_VERSION}{ours}"))
 }
 
 /// A name in the format of sections: its length, then its bytes.
@@ -135,6 +144,16 @@ mod tests {
         ] {
             assert_eq!(our_version(module).as_deref(), ours, "{module}");
         }
+    }
+
+    #[test]
+    fn the_exit_import_has_the_version_of_our_world() {
+        let interface = format!("wasi:cli/exit@0.2.{}", world::WASI_PATCH);
+        assert!(EXIT_WITH_CODE.starts_with(&name(&interface)));
+    }
+
+    #[test]
+    fn the_length_of_a_long_name_takes_two_bytes() {
         assert_eq!(name(&"x".repeat(200))[..3], [0xc8, 1, b'x']);
     }
 }

@@ -19,27 +19,30 @@ pub(crate) fn check(bytes: &[u8]) -> Result<(), LoadError> {
 }
 
 fn check_with(bytes: &[u8], function_bytes_max: u64, functions_max: u64) -> Result<(), LoadError> {
-    let mut functions = 0;
-    let mut longest = 0;
+    let mut function_count = 0;
+    let mut longest_bytes = 0;
     for payload in Parser::new(0).parse_all(bytes) {
         match payload {
-            Ok(Payload::CodeSectionStart { count, .. }) => functions += u64::from(count),
-            Ok(Payload::CodeSectionEntry(body)) => longest = longest.max(body.range().len() as u64),
+            Ok(Payload::CodeSectionStart { count, .. }) => function_count += u64::from(count),
+            Ok(Payload::CodeSectionEntry(body)) => {
+                longest_bytes = longest_bytes.max(body.range().len() as u64)
+            }
             Ok(_) => {}
             // Other checks report malformed modules.
             Err(_) => break,
         }
     }
-    if longest > function_bytes_max {
+
+    if longest_bytes > function_bytes_max {
         return Err(LoadError::Refused(format!(
             "it has a function of {}, and at most {} are compiled: split it, or generate data in its place",
-            exact_size(longest),
+            exact_size(longest_bytes),
             exact_size(function_bytes_max)
         )));
     }
-    if functions > functions_max {
+    if function_count > functions_max {
         return Err(LoadError::Refused(format!(
-            "it has {functions} functions, and at most {functions_max} are compiled: split it into several handlers"
+            "it has {function_count} functions, and at most {functions_max} are compiled: split it into several handlers"
         )));
     }
     Ok(())
@@ -52,12 +55,11 @@ mod tests {
     use super::*;
 
     fn module(functions: u32, nops: usize) -> Vec<u8> {
-        let (mut types, mut section, mut code) = (
-            TypeSection::new(),
-            FunctionSection::new(),
-            CodeSection::new(),
-        );
+        let mut types = TypeSection::new();
+        let mut section = FunctionSection::new();
+        let mut code = CodeSection::new();
         types.ty().function([], []);
+
         for _ in 0..functions {
             section.function(0);
             let mut function = Function::new([]);
@@ -67,6 +69,7 @@ mod tests {
             function.instruction(&Instruction::End);
             code.function(&function);
         }
+
         let mut module = Module::new();
         module.section(&types).section(&section).section(&code);
         module.finish()

@@ -1,8 +1,10 @@
-//! Makes a handler from an engine and a program: the engine loads the program, and its memory is kept as it is then.
+//! Makes a handler from an interpreter (an *engine*) and a program: the engine loads the program,
+//! and a snapshot of its memory is kept.
 //!
-//! An engine is a handler with one more export, `prepare: func(program: list<u8>) -> result<list<u8>, string>`. Only its
-//! memory is kept, so it must leave its globals and tables as it found them. A start function runs again in each job. It can't hold a handle of the host: no
-//! import that returns one is answered.
+//! An engine is a handler with one more export,
+//! `prepare: func(program: list<u8>) -> result<list<u8>, string>`. Only its memory is kept, so it
+//! must leave its globals and tables as it found them. A start function runs again in each job. The
+//! engine can't hold a handle of the host, because each import that returns one fails.
 
 use std::time::Duration;
 
@@ -44,6 +46,7 @@ pub struct Prepared<'a> {
     memory_bytes_max: u64,
 }
 
+/// Instantiates the interpreter in `bytes`, and calls its export `prepare` with the program.
 pub(crate) fn prepare<'a>(
     sandbox: &Sandbox,
     bytes: &'a [u8],
@@ -51,13 +54,17 @@ pub(crate) fn prepare<'a>(
     time_max: Duration,
     log: fn(&str),
 ) -> Result<Prepared<'a>, SnapshotError> {
-    let no_engine = |why: String| LoadError::Refused(format!("it is no engine: {why}")).tidied();
-    let shape =
+    let no_engine =
+        |reason: String| LoadError::Refused(format!("it is no engine: {reason}")).tidied();
+    let wrong_shape =
         || no_engine("expected the component of an interpreter, with one memory".to_owned());
-    if !sandbox.loader.checked(bytes)?.0.declared?.is_empty() {
+
+    let (info, _) = sandbox.loader.checked(bytes)?;
+    if !info.declared?.is_empty() {
         return Err(no_engine("it has handlers already".to_owned()).into());
     }
-    let engine = Separated::of(bytes).ok_or_else(shape)?;
+
+    let engine = Separated::of(bytes).ok_or_else(wrong_shape)?;
     let ready = sandbox.loader.code.of_separated(&engine)?;
     sandbox.trim_cache();
     let Ready {
@@ -66,45 +73,29 @@ pub(crate) fn prepare<'a>(
         ..
     } = ready
     else {
-        return Err(shape().into());
+        return Err(wrong_shape().into());
     };
     let Code::Component(component) = &*code else {
-        return Err(shape().into());
+        return Err(wrong_shape().into());
     };
 
     let _ticking = sandbox.shared.ticker.guest();
     let memory_bytes_max = sandbox.memory_bytes_max;
-    let limits = StoreLimitsBuilder::new()
-        .memory_size(memory_bytes_max as usize)
-        .table_elements(TABLE_ELEMENTS_MAX);
-    let mut store = Store::new(component.engine(), limits.build());
-    store.limiter(|limits| limits);
-    let begun = clock::monotonic();
-    store.set_hostcall_fuel(usize::MAX);
-    store.set_epoch_deadline(1);
-    store.epoch_deadline_callback(move |_| {
-        match clock::monotonic().duration_since(begun) < time_max {
-            true => Ok(UpdateDeadline::Continue(1)),
-            false => {
-                bail!(
-                    "the code outside of handlers ran for {} s: look for an endless loop",
-                    time_max.as_secs()
-                )
-            }
-        }
-    });
+    let mut store = limited_store(component.engine(), memory_bytes_max, time_max);
     let instance = linker(component, &image, log)
         .and_then(|linker| linker.instantiate(&mut store, component))
         .map_err(|error| no_engine(format!("{error:#}")))?;
+
     let prepare = instance
         .get_typed_func::<(&[u8],), (Result<Vec<u8>, String>,)>(&mut store, "prepare")
         .map_err(|error| no_engine(format!("prepare: {error:#}")))?;
-    let (answer,) = prepare
+    let (output,) = prepare
         .call(&mut store, (program,))
         .map_err(|error| stopped(&error, memory_bytes_max))?;
-    let answer = answer.map_err(SnapshotError::Program)?;
+    let output = output.map_err(SnapshotError::Program)?;
+
     Ok(Prepared {
-        answer,
+        answer: output,
         engine,
         store,
         instance,
@@ -112,25 +103,53 @@ pub(crate) fn prepare<'a>(
     })
 }
 
+/// A store whose guest traps after `time_max`.
+fn limited_store(
+    engine: &wasmtime::Engine,
+    memory_bytes_max: u64,
+    time_max: Duration,
+) -> Store<StoreLimits> {
+    let limits = StoreLimitsBuilder::new()
+        .memory_size(memory_bytes_max as usize)
+        .table_elements(TABLE_ELEMENTS_MAX);
+    let mut store = Store::new(engine, limits.build());
+    store.limiter(|limits| limits);
+    store.set_hostcall_fuel(usize::MAX);
+
+    let started_at = clock::monotonic();
+    store.set_epoch_deadline(1);
+    store.epoch_deadline_callback(move |_| {
+        if clock::monotonic().duration_since(started_at) >= time_max {
+            bail!(
+                "the code outside of handlers ran for {} s: look for an endless loop",
+                time_max.as_secs()
+            );
+        }
+        Ok(UpdateDeadline::Continue(1))
+    });
+    store
+}
+
 impl Prepared<'_> {
-    /// The module of the handlers that the answer declares.
+    /// Takes the snapshot, as a module with the handlers that the output declares.
     ///
     /// # Errors
-    /// When the answer is not valid as the section `hourhand.handlers`.
+    /// When the output is not valid as the section `hourhand.handlers`.
     pub fn into_module(mut self) -> Result<Vec<u8>, SnapshotError> {
         handler_metadata::parse(&self.answer)
             .and_then(|declared| handler_metadata::no_kind_twice(&declared))
             .map_err(|error| SnapshotError::Program(error.to_string()))?;
+
         let (memory,) = self
             .instance
             .get_typed_func::<(), (WasmList<u8>,)>(&mut self.store, READ_MEMORY)
             .and_then(|read| read.call(&mut self.store, ()))
             .map_err(|error| stopped(&error, self.memory_bytes_max))?;
-        Ok(self.engine.with_memory(
-            memory.as_le_slice(&self.store),
-            HANDLERS_SECTION,
-            &self.answer,
-        ))
+        let contents = memory.as_le_slice(&self.store);
+
+        Ok(self
+            .engine
+            .with_memory(contents, HANDLERS_SECTION, &self.answer))
     }
 }
 
@@ -145,6 +164,7 @@ fn stopped(error: &wasmtime::Error, memory_bytes_max: u64) -> SnapshotError {
     })
 }
 
+/// A linker with the image, which sends every function that the component imports to [`answer`].
 fn linker(
     component: &Component,
     image: &wasmtime::Module,
@@ -153,6 +173,7 @@ fn linker(
     let engine = component.engine();
     let mut linker = Linker::new(engine);
     linker.root().module(IMAGE, image)?;
+
     for (interface, import) in component.component_type().imports(engine) {
         let ComponentItem::ComponentInstance(instance) = import.ty else {
             continue;
@@ -163,7 +184,8 @@ fn linker(
             if let ComponentItem::ComponentFunc(_) = export.ty {
                 let name = format!("{interface}.{function}");
                 functions.func_new(function, move |_, _, args, results| {
-                    if let (Some(value), [result]) = (answer(&name, args, log)?, results) {
+                    let returned = answer(&name, args, log)?;
+                    if let (Some(value), [result]) = (returned, results) {
                         *result = value;
                     }
                     Ok(())
@@ -171,25 +193,26 @@ fn linker(
             }
         }
     }
-    // The types of resources are left.
+
+    // Only the types of resources are still undefined.
     linker.define_unknown_imports_as_traps(component)?;
     Ok(linker)
 }
 
-/// The host while there is no job.
+/// Implements the imports that work without a job: the log, clocks, random numbers and an empty
+/// environment. Any other fails with its name: add it here if an upgraded interpreter needs it.
 fn answer(function: &str, args: &[Val], log: fn(&str)) -> wasmtime::Result<Option<Val>> {
     let time = |time: Duration| {
         let seconds = ("seconds".to_owned(), Val::U64(time.as_secs()));
-        Val::Record(vec![
-            seconds,
-            ("nanoseconds".to_owned(), Val::U32(time.subsec_nanos())),
-        ])
+        let nanoseconds = ("nanoseconds".to_owned(), Val::U32(time.subsec_nanos()));
+        Val::Record(vec![seconds, nanoseconds])
     };
     let random = || {
         getrandom::u64()
             .map(Val::U64)
             .map_err(|error| wasmtime::format_err!("{error}"))
     };
+
     Ok(Some(match (function, args) {
         ("hourhand:job/host.log", [_, Val::String(line)]) => {
             log(line);

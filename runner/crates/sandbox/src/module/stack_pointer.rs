@@ -1,6 +1,7 @@
 //! Exports the stack pointer of a core module, so that the runner can recognise a stack overflow after a trap.
 //!
-//! wasm-ld makes `__stack_pointer` the first global. The test `a_frame_beyond_the_stack_…` fails if that ever changes.
+//! wasm-ld makes `__stack_pointer` the first global. The test `a_frame_beyond_the_stack_…` fails if
+//! that ever changes. Then find the global's new index with `wasm-tools print`, and export that.
 
 use wasm_encoder::{ExportKind, ExportSection, Module, RawSection};
 use wasmparser::{Parser, Payload, ValType};

@@ -76,16 +76,16 @@ fn parsed(wit: &str, world: &str) -> Result<World, String> {
 /// Parses `files` and selects the world from the last one. Each file may use only those before it.
 fn parsed_all(files: &[(&str, &str)], world: &str) -> Result<World, String> {
     let mut resolve = Resolve::default();
-    let mut last = None;
+    let mut last_package = None;
     for (name, wit) in files {
-        last = Some(
-            resolve
-                .push_str(name, wit)
-                .map_err(|error| format!("{error:#}"))?,
-        );
+        let package = resolve
+            .push_str(name, wit)
+            .map_err(|error| format!("{error:#}"))?;
+        last_package = Some(package);
     }
+
     let id = resolve
-        .select_world(last.as_slice(), Some(world))
+        .select_world(last_package.as_slice(), Some(world))
         .map_err(|error| format!("{error:#}"))?;
     Ok(World { resolve, id })
 }
@@ -113,9 +113,10 @@ fn imports(world: &World) -> impl Iterator<Item = (String, &Interface)> {
 pub(crate) fn core_signature(interface: &str, name: &str) -> Option<WasmSignature> {
     let job = JOB.as_ref().ok()?;
     let (_, interface) = imports(job).find(|(full_name, _)| full_name == interface)?;
+    let function = interface.functions.get(name)?;
     Some(
         job.resolve
-            .wasm_signature(AbiVariant::GuestImport, interface.functions.get(name)?),
+            .wasm_signature(AbiVariant::GuestImport, function),
     )
 }
 
@@ -132,11 +133,14 @@ pub(crate) fn embed(module: &mut Vec<u8>, role: Role, needs: Needs) -> Result<()
     } else {
         None
     };
-    let wasi = match needs {
-        Needs { wasi: true, .. } => Some(trusted(&WASI)?),
-        Needs { exit: true, .. } => Some(trusted(&EXIT)?),
-        Needs { .. } => None,
+    let wasi = if needs.wasi {
+        Some(trusted(&WASI)?)
+    } else if needs.exit {
+        Some(trusted(&EXIT)?)
+    } else {
+        None
     };
+
     for world in [job, wasi].into_iter().flatten() {
         embed_component_metadata(module, &world.resolve, world.id, StringEncoding::UTF8)
             .map_err(|error| LoadError::Compile(format!("{error:#}")))?;
@@ -153,18 +157,9 @@ pub(crate) fn check(sections: &[&[u8]]) -> Result<(), LoadError> {
              Keep `component-type` (strip = true in Cargo's release profile does)",
         );
     }
+
     for section in sections {
-        if section.len() > SECTION_BYTES_MAX {
-            return refused("its WIT world is too large");
-        }
-        let theirs = catch_unwind(AssertUnwindSafe(|| {
-            wit_parser::decoding::decode_world(section)
-        }));
-        let theirs = match theirs {
-            Ok(Ok((resolve, id))) => World { resolve, id },
-            Ok(Err(error)) => return refused(&format!("its WIT world does not decode: {error:#}")),
-            Err(_) => return refused("its WIT world does not decode"),
-        };
+        let theirs = decode_untrusted(section)?;
         if let Some(handler) = interface(&theirs, HANDLER, Side::Export) {
             is_utf8(section)?;
             return same(&theirs, handler, ours);
@@ -173,15 +168,34 @@ pub(crate) fn check(sections: &[&[u8]]) -> Result<(), LoadError> {
     refused("its WIT world does not export hourhand:job/handler")
 }
 
-fn refused<T>(what: &str) -> Result<T, LoadError> {
+/// Decodes the world in a module's section. wit-parser may panic on a damaged one.
+fn decode_untrusted(section: &[u8]) -> Result<World, LoadError> {
+    if section.len() > SECTION_BYTES_MAX {
+        return refused("its WIT world is too large");
+    }
+
+    let decode = || wit_parser::decoding::decode_world(section);
+    match catch_unwind(AssertUnwindSafe(decode)) {
+        Ok(Ok((resolve, id))) => Ok(World { resolve, id }),
+        Ok(Err(error)) => refused(&format!("its WIT world does not decode: {error:#}")),
+        Err(_) => refused("its WIT world does not decode"),
+    }
+}
+
+fn refused<T>(cause: &str) -> Result<T, LoadError> {
     Err(LoadError::Refused(format!(
-        "{what}; build it with the hourhand-sdk of this runner's version"
+        "{cause}; build it with the hourhand-sdk of this runner's version"
     )))
 }
 
 /// Checks that strings are passed as UTF-8, the default of all languages.
+///
+/// This reads a private section of wit-component: a version byte, then the encoding. If the tests
+/// below fail after an upgrade, follow its `metadata.rs`.
 fn is_utf8(section: &[u8]) -> Result<(), LoadError> {
     const ENCODING_SECTION: &str = "wit-component-encoding";
+    const UTF8: u8 = 0;
+
     let encodings = Parser::new(0)
         .parse_all(section)
         .filter_map(|payload| match payload {
@@ -191,7 +205,7 @@ fn is_utf8(section: &[u8]) -> Result<(), LoadError> {
             _ => None,
         });
     match encodings.last() {
-        Some(0) => Ok(()),
+        Some(UTF8) => Ok(()),
         _ => refused("its strings are not UTF-8"),
     }
 }
@@ -208,6 +222,7 @@ fn interface<'a>(world: &'a World, name: &str, side: Side) -> Option<&'a Interfa
         Side::Import => &world.resolve.worlds[world.id].imports,
         Side::Export => &world.resolve.worlds[world.id].exports,
     };
+
     items.values().find_map(|item| {
         let WorldItem::Interface { id, .. } = item else {
             return None;
@@ -231,16 +246,18 @@ fn same(theirs: &World, handler: &Interface, ours: &World) -> Result<(), LoadErr
             "wit/job.wit exports no handler".to_owned(),
         ));
     };
-    let types = (&theirs.resolve, &ours.resolve);
-    for (name, function) in &our_handler.functions {
-        if !handler
-            .functions
-            .get(name)
-            .is_some_and(|theirs| same_function(types, theirs, function))
-        {
+    let types = WitTypeTables {
+        theirs: &theirs.resolve,
+        ours: &ours.resolve,
+    };
+
+    for (name, our_function) in &our_handler.functions {
+        let their_function = handler.functions.get(name);
+        if !their_function.is_some_and(|function| same_function(types, function, our_function)) {
             return refused("its handler has another signature than hourhand:job asks for");
         }
     }
+
     for (_, our_side) in imports(ours) {
         let offered = format!(
             "hourhand:job/{}",
@@ -269,51 +286,58 @@ fn same(theirs: &World, handler: &Interface, ours: &World) -> Result<(), LoadErr
 }
 
 /// The types of two worlds: the module's and ours. The depth of our types bounds the recursion of the comparison.
-type Pair<'a> = (&'a Resolve, &'a Resolve);
-
-fn same_function(pair: Pair<'_>, a: &Function, b: &Function) -> bool {
-    a.params.len() == b.params.len()
-        && a.params
-            .iter()
-            .zip(&b.params)
-            .all(|(a, b)| a.name == b.name && same_type(pair, &a.ty, &b.ty))
-        && same_optional(pair, a.result.as_ref(), b.result.as_ref())
+#[derive(Clone, Copy)]
+struct WitTypeTables<'a> {
+    theirs: &'a Resolve,
+    ours: &'a Resolve,
 }
 
-fn same_optional(pair: Pair<'_>, a: Option<&Type>, b: Option<&Type>) -> bool {
-    match (a, b) {
+fn same_function(types: WitTypeTables<'_>, theirs: &Function, ours: &Function) -> bool {
+    let same_params = same_items(&theirs.params, &ours.params, |a, b| {
+        a.name == b.name && same_type(types, &a.ty, &b.ty)
+    });
+    same_params && same_optional(types, theirs.result.as_ref(), ours.result.as_ref())
+}
+
+fn same_optional(types: WitTypeTables<'_>, theirs: Option<&Type>, ours: Option<&Type>) -> bool {
+    match (theirs, ours) {
         (None, None) => true,
-        (Some(a), Some(b)) => same_type(pair, a, b),
+        (Some(a), Some(b)) => same_type(types, a, b),
         _ => false,
     }
 }
 
-fn same_type(pair: Pair<'_>, a: &Type, b: &Type) -> bool {
-    let (Type::Id(a), Type::Id(b)) = (unaliased(pair.0, a), unaliased(pair.1, b)) else {
-        return unaliased(pair.0, a) == unaliased(pair.1, b);
+fn same_type(types: WitTypeTables<'_>, theirs: &Type, ours: &Type) -> bool {
+    let theirs = unaliased(types.theirs, theirs);
+    let ours = unaliased(types.ours, ours);
+    let (Type::Id(their_id), Type::Id(our_id)) = (theirs, ours) else {
+        return theirs == ours;
     };
-    match (&pair.0.types[a].kind, &pair.1.types[b].kind) {
+
+    let their_kind = &types.theirs.types[their_id].kind;
+    let our_kind = &types.ours.types[our_id].kind;
+    match (their_kind, our_kind) {
         (TypeDefKind::Record(a), TypeDefKind::Record(b)) => {
             same_items(&a.fields, &b.fields, |a, b| {
-                a.name == b.name && same_type(pair, &a.ty, &b.ty)
+                a.name == b.name && same_type(types, &a.ty, &b.ty)
             })
         }
         (TypeDefKind::Variant(a), TypeDefKind::Variant(b)) => {
             same_items(&a.cases, &b.cases, |a, b| {
-                a.name == b.name && same_optional(pair, a.ty.as_ref(), b.ty.as_ref())
+                a.name == b.name && same_optional(types, a.ty.as_ref(), b.ty.as_ref())
             })
         }
         (TypeDefKind::Enum(a), TypeDefKind::Enum(b)) => {
             same_items(&a.cases, &b.cases, |a, b| a.name == b.name)
         }
         (TypeDefKind::Tuple(a), TypeDefKind::Tuple(b)) => {
-            same_items(&a.types, &b.types, |a, b| same_type(pair, a, b))
+            same_items(&a.types, &b.types, |a, b| same_type(types, a, b))
         }
         (TypeDefKind::Option(a), TypeDefKind::Option(b))
-        | (TypeDefKind::List(a), TypeDefKind::List(b)) => same_type(pair, a, b),
+        | (TypeDefKind::List(a), TypeDefKind::List(b)) => same_type(types, a, b),
         (TypeDefKind::Result(a), TypeDefKind::Result(b)) => {
-            same_optional(pair, a.ok.as_ref(), b.ok.as_ref())
-                && same_optional(pair, a.err.as_ref(), b.err.as_ref())
+            same_optional(types, a.ok.as_ref(), b.ok.as_ref())
+                && same_optional(types, a.err.as_ref(), b.err.as_ref())
         }
         // wit/job.wit has no others.
         _ => false,
@@ -329,13 +353,11 @@ fn unaliased(resolve: &Resolve, ty: &Type) -> Type {
     const ALIASES_MAX: usize = 100;
     let mut ty = *ty;
     for _ in 0..ALIASES_MAX {
-        match ty {
-            Type::Id(id) => match &resolve.types[id].kind {
-                TypeDefKind::Type(aliased) => ty = *aliased,
-                _ => return ty,
-            },
-            _ => return ty,
-        }
+        let Type::Id(id) = ty else { break };
+        let TypeDefKind::Type(aliased) = &resolve.types[id].kind else {
+            break;
+        };
+        ty = *aliased;
     }
     ty
 }
@@ -439,6 +461,10 @@ mod tests {
     fn strings_are_utf_8_and_a_world_of_something_else_is_none() {
         let utf16 = section(JOB_WIT, "job-handler", StringEncoding::UTF16);
         assert!(check(&[&utf16]).unwrap_err().to_string().contains("UTF-8"));
+    }
+
+    #[test]
+    fn one_section_must_decode_and_export_the_handler() {
         let other = section(
             "package a:b; world w { export f: func(); }",
             "w",

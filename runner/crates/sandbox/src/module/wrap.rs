@@ -25,6 +25,7 @@ pub(crate) fn core_module(
         Role::Handler => WASI_SNAPSHOT_PREVIEW1_REACTOR_ADAPTER,
         Role::Command => WASI_SNAPSHOT_PREVIEW1_COMMAND_ADAPTER,
     };
+
     ComponentEncoder::default()
         .validate(true)
         .module(&prepared)
@@ -33,14 +34,16 @@ pub(crate) fn core_module(
         .map_err(|error| explained(&format!("{error:#}"), info, role))
 }
 
+/// Chooses a fix by words in wit-component's message. If those change, the fix is only less exact.
 fn explained(error: &str, info: &ModuleInfo, role: Role) -> LoadError {
     let first_line = error.lines().next().unwrap_or_default();
+    let is_type_error = error.contains("type mismatch")
+        || error.contains("has type")
+        || error.contains("expected type");
+
     let fix = if role == Role::Command {
         "rebuild it for wasm32-wasip1 or wasm32-wasip2"
-    } else if error.contains("type mismatch")
-        || error.contains("has type")
-        || error.contains("expected type")
-    {
+    } else if is_type_error {
         "its handler has another signature than hourhand:job asks for: build it with the hourhand-sdk of this \
          runner's version"
     } else if error.contains("import") {
@@ -48,10 +51,32 @@ fn explained(error: &str, info: &ModuleInfo, role: Role) -> LoadError {
     } else {
         "rebuild it with the hourhand-sdk of this runner's version"
     };
+
     let tools = if info.producers.is_empty() {
         String::new()
     } else {
         format!(" (made by {})", info.producers.join(", "))
     };
     LoadError::Refused(format!("cannot be wrapped: {first_line}{tools}; {fix}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise the cache would keep serving code with the old adapter in it.
+    #[test]
+    fn the_cache_key_names_the_locked_versions() {
+        let lock_file = include_str!("../../../../../Cargo.lock");
+
+        for (label, package) in [
+            ("wit-component ", "wit-component"),
+            ("adapter ", "wasi-preview1-component-adapter-provider"),
+        ] {
+            let mut parts = WRAPPER.split(", ");
+            let version = parts.find_map(|part| part.strip_prefix(label)).unwrap();
+            let entry = format!("name = \"{package}\"\nversion = \"{version}");
+            assert!(lock_file.contains(&entry), "update {package} in WRAPPER");
+        }
+    }
 }

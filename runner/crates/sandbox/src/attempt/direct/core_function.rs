@@ -7,7 +7,7 @@ use wit_parser::abi::{WasmSignature, WasmType};
 
 use super::Heap;
 use super::types::{FromGuest, ToGuest};
-use super::values::Writer;
+use super::values::GuestValueWriter;
 use crate::attempt::guest::GuestState;
 use crate::module::world;
 
@@ -31,44 +31,44 @@ impl CoreFunction {
         } = world::core_signature(interface, name).ok_or_else(|| {
             Error::msg(format!("wit/job.wit has no function {name} in {interface}"))
         })?;
+
         let function = Self {
             arguments_in_memory: indirect_params,
             result: results.first().copied(),
         };
-        Ok((
-            function,
-            FuncType::new(
-                engine,
-                params.into_iter().map(core),
-                results.into_iter().map(core),
-            ),
-        ))
+        let ty = FuncType::new(
+            engine,
+            params.into_iter().map(core),
+            results.into_iter().map(core),
+        );
+        Ok((function, ty))
     }
 
     pub(crate) fn arguments<A: FromGuest>(
         self,
         caller: &Caller<'_, GuestState>,
-        core: &[Val],
+        core_arguments: &[Val],
     ) -> Result<A> {
         let reader = heap(caller)?.reader(caller.as_context());
         if self.arguments_in_memory {
-            reader.value_at(address(core.first())?)
+            reader.read_at(address(core_arguments.first())?)
         } else {
-            reader.value_in(core)
+            reader.read_from_arguments(core_arguments)
         }
     }
 
-    /// Returns results of any size.
+    /// Passes results of any size to the guest.
     pub(crate) async fn reply<R: ToGuest + Sync>(
         self,
         mut caller: Caller<'_, GuestState>,
         arguments: &[Val],
-        core: &mut [Val],
+        core_results: &mut [Val],
         results: &R,
     ) -> Result<()> {
         if R::LAYOUT.flat <= 1 {
-            return self.reply_flat(core, results);
+            return self.reply_flat(core_results, results);
         }
+
         let heap = Arc::clone(heap(&caller)?);
         // The allocator runs on a second stack. If it could call the host, each level would take another one.
         caller.data_mut().heap = None;
@@ -78,22 +78,27 @@ impl CoreFunction {
         Ok(())
     }
 
-    /// Returns nothing, or one number.
-    pub(crate) fn reply_flat<R: ToGuest>(self, core: &mut [Val], results: &R) -> Result<()> {
-        let (Some(ty), [result]) = (self.result, core) else {
+    /// Passes results to the guest that need no memory: nothing, or one number.
+    pub(crate) fn reply_flat<R: ToGuest>(
+        self,
+        core_results: &mut [Val],
+        results: &R,
+    ) -> Result<()> {
+        let (Some(ty), [result]) = (self.result, core_results) else {
             return if R::LAYOUT.flat == 0 {
                 Ok(())
             } else {
                 Err(Error::msg("the results need memory"))
             };
         };
-        let (block, _) = Writer::blocks(results);
+
+        let (block, _) = GuestValueWriter::lay_out(results);
         let bits = block
             .bytes
             .iter()
             .rev()
             .fold(0, |bits, byte| bits << 8 | u64::from(*byte));
-        *result = match self::core(ty) {
+        *result = match core(ty) {
             ValType::I64 => Val::I64(bits.cast_signed()),
             ValType::F64 => Val::F64(bits),
             _ => Val::I32(bits as i32),

@@ -4,32 +4,33 @@ use wasmtime::Val;
 use wit_parser::{Resolve, SizeAlign, Type, TypeDefKind};
 
 use super::types::{FromGuest, ToGuest};
-use super::values::{Reader, TooMuchAtOnce, Writer};
+use super::values::{GuestValueReader, GuestValueWriter, TooMuchAtOnce};
 use crate::module::world;
 
 /// Panics unless the type of `wit/job.wit` with this name has these fields or cases, in this order.
 pub(crate) fn assert_order(name: &str, parts: &[&str]) {
-    let plain = |name: &str| name.replace(['-', '_'], "").to_lowercase();
+    let normalise = |name: &str| name.replace(['-', '_'], "").to_lowercase();
     let [job, _] = world::all();
     let types = job
         .types
         .iter()
-        .filter(|(_, ty)| ty.name.as_deref().map(plain) == Some(plain(name)));
+        .filter(|(_, ty)| ty.name.as_deref().map(normalise) == Some(normalise(name)));
     let mut orders = types.filter_map(|(_, ty)| -> Option<Vec<String>> {
         match &ty.kind {
             TypeDefKind::Record(record) => {
-                Some(record.fields.iter().map(|it| plain(&it.name)).collect())
+                Some(record.fields.iter().map(|it| normalise(&it.name)).collect())
             }
             TypeDefKind::Variant(variant) => {
-                Some(variant.cases.iter().map(|it| plain(&it.name)).collect())
+                Some(variant.cases.iter().map(|it| normalise(&it.name)).collect())
             }
             TypeDefKind::Enum(cases) => {
-                Some(cases.cases.iter().map(|it| plain(&it.name)).collect())
+                Some(cases.cases.iter().map(|it| normalise(&it.name)).collect())
             }
             _ => None,
         }
     });
-    let parts: Vec<String> = parts.iter().copied().map(plain).collect();
+
+    let parts: Vec<String> = parts.iter().copied().map(normalise).collect();
     assert!(
         orders.any(|order| order == parts),
         "wit/job.wit has no {name} with {parts:?}, in this order"
@@ -41,15 +42,17 @@ type Table = (bool, Vec<(u8, Vec<Cell>, i64)>, Option<Vec<u8>>);
 
 /// A memory with the value at address 0, and its lists behind it.
 fn memory_with(value: &impl ToGuest) -> Vec<u8> {
-    let (value, lists) = Writer::blocks(value);
-    let (mut memory, mut addresses) = (value.bytes.into_owned(), vec![0]);
+    let (value, lists) = GuestValueWriter::lay_out(value);
+    let mut memory = value.bytes.into_owned();
+    let mut addresses = vec![0];
+
     for list in lists {
-        let at = memory.len().next_multiple_of(list.align);
-        memory.resize(at, 0);
+        let address = memory.len().next_multiple_of(list.align);
+        memory.resize(address, 0);
         memory.extend_from_slice(&list.bytes);
-        let pointer = addresses[list.pointer.0] + list.pointer.1;
-        memory[pointer..pointer + 4].copy_from_slice(&(at as u32).to_le_bytes());
-        addresses.push(at);
+        let pointer = addresses[list.parent_block] + list.pointer_offset;
+        memory[pointer..pointer + 4].copy_from_slice(&(address as u32).to_le_bytes());
+        addresses.push(address);
     }
     memory
 }
@@ -69,6 +72,7 @@ fn layouts_are_those_of_the_canonical_abi() {
             .iter()
             .find(|(_, ty)| ty.name.is_some())
             .unwrap();
+
         let mut sizes = SizeAlign::default();
         sizes.fill(&resolve);
         let expected = (
@@ -97,19 +101,22 @@ fn nested_lists_and_variants_are_read_as_they_were_written() {
         Some(vec![0, 255]),
     );
     let memory = memory_with(&table);
+
     assert_eq!(
-        Reader::new(&memory, 1_000).value_at::<Table>(0).unwrap(),
+        GuestValueReader::new(&memory, 1_000)
+            .read_at::<Table>(0)
+            .unwrap(),
         table
     );
     assert!(
-        Reader::new(&memory, 100)
-            .value_at::<Table>(0)
+        GuestValueReader::new(&memory, 100)
+            .read_at::<Table>(0)
             .unwrap_err()
             .is::<TooMuchAtOnce>()
     );
     assert!(
-        Reader::new(&memory[..memory.len() - 1], 1_000)
-            .value_at::<Table>(0)
+        GuestValueReader::new(&memory[..memory.len() - 1], 1_000)
+            .read_at::<Table>(0)
             .is_err()
     );
 }
@@ -117,7 +124,9 @@ fn nested_lists_and_variants_are_read_as_they_were_written() {
 #[test]
 fn the_cases_of_a_variant_share_core_arguments() {
     fn read<T: FromGuest>(arguments: &[Val]) -> T {
-        Reader::new(b"text", 100).value_in(arguments).unwrap()
+        GuestValueReader::new(b"text", 100)
+            .read_from_arguments(arguments)
+            .unwrap()
     }
     type Arguments = (Result<f64, String>, u32);
     let real = [
@@ -127,6 +136,7 @@ fn the_cases_of_a_variant_share_core_arguments() {
         Val::I32(9),
     ];
     assert_eq!(read::<Arguments>(&real), (Ok(1.5), 9));
+
     let text = [Val::I32(1), Val::I64(1), Val::I32(3), Val::I32(9)];
     assert_eq!(read::<Arguments>(&text), (Err("ext".to_owned()), 9));
 }

@@ -1,7 +1,11 @@
 //! Lists a directory as it was when the program began to read it.
 //!
-//! The library reads the directory again at each call and skips as many entries as it has returned. A program that
-//! deletes the files that it finds would see only every second one.
+//! wasmtime-wasi reads the directory again at each call and skips as many entries as it has
+//! returned. A program that deletes the files that it finds would see only every second one.
+//!
+//! This relies on two internals of wasmtime-wasi: it keeps open directories in the resource table,
+//! and it hashes inode numbers. If the test below fails after an upgrade, follow its `path_open`
+//! and its `MetadataHashValue`.
 
 use std::fs::{self, File, FileType};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,17 +15,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirEntryExt, FileTypeExt, MetadataExt};
 use std::sync::Arc;
 
-use wasmtime::{Caller, Trap};
+use wasmtime::Caller;
 use wasmtime_wasi::WasiView;
 use wasmtime_wasi::filesystem::Descriptor;
 use wasmtime_wasi::p1::{WasiP1Ctx, wasi_snapshot_preview1 as wasi};
 use wiggle::GuestMemory;
 
-use super::memory_of;
+use super::{AlignedScratchMemory, SUCCESS, guest_slice, memory_of, read_u32, write_u32};
 use crate::attempt::guest::GuestState;
 
 // Error codes of preview 1.
-const SUCCESS: i32 = 0;
 const BAD_DESCRIPTOR: i32 = 8;
 const IO: i32 = 29;
 
@@ -35,14 +38,15 @@ pub(crate) struct Listing {
 
 impl Listing {
     fn of(dir: &File) -> io::Result<Self> {
-        let own = dir.metadata()?;
+        let stat = dir.metadata()?;
         let mut listing = Self::default();
-        listing.push(own.dev(), own.ino(), Some(own.file_type()), b".");
-        listing.push(own.dev(), own.ino(), Some(own.file_type()), b"..");
+        listing.push(stat.dev(), stat.ino(), Some(stat.file_type()), b".");
+        listing.push(stat.dev(), stat.ino(), Some(stat.file_type()), b"..");
+
         for entry in fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))? {
             let entry = entry?;
             listing.push(
-                own.dev(),
+                stat.dev(),
                 entry.ino(),
                 entry.file_type().ok(),
                 entry.file_name().as_bytes(),
@@ -51,13 +55,18 @@ impl Listing {
         Ok(listing)
     }
 
+    /// Appends a `dirent` and its name.
     fn push(&mut self, device: u64, inode: u64, kind: Option<FileType>, name: &[u8]) {
         self.starts.push(self.bytes.len());
+        let next_cookie = self.starts.len() as u64;
+
         // The same inode number that wasmtime-wasi returns for `stat`.
-        let mut number = DefaultHasher::new();
-        (device, inode).hash(&mut number);
-        self.bytes.extend((self.starts.len() as u64).to_le_bytes());
-        self.bytes.extend(number.finish().to_le_bytes());
+        let mut hasher = DefaultHasher::new();
+        (device, inode).hash(&mut hasher);
+        let guest_inode = hasher.finish();
+
+        self.bytes.extend(next_cookie.to_le_bytes());
+        self.bytes.extend(guest_inode.to_le_bytes());
         self.bytes.extend((name.len() as u32).to_le_bytes());
         self.bytes.extend([kind.map_or(0, code_of), 0, 0, 0]);
         self.bytes.extend(name);
@@ -88,23 +97,27 @@ fn code_of(kind: FileType) -> u8 {
     }
 }
 
+/// Fills the guest's buffer with the entries after the first `cookie`, and writes the number of
+/// bytes to `used_address`. Returns an error code.
 pub(super) async fn read(
     mut caller: Caller<'_, GuestState>,
-    (fd, at, length, cookie, used_at): (i32, u32, u32, u64, u32),
+    fd: i32,
+    buffer_address: u32,
+    length: u32,
+    cookie: u64,
+    used_address: u32,
 ) -> wasmtime::Result<i32> {
     let memory = memory_of(&mut caller)?;
     let (bytes, state) = memory.data_and_store_mut(&mut caller);
+
     if cookie == 0 || !state.listings.contains_key(&fd) {
-        let Some(threads) = state
-            .opened
-            .as_ref()
-            .map(|opened| Arc::clone(opened.threads()))
-        else {
+        let Some(open_files) = &state.opened else {
             return Ok(BAD_DESCRIPTOR);
         };
+        let threads = Arc::clone(open_files.threads());
         let dir = match dir_of(&mut state.wasi, fd).await? {
-            Ok(dir) => dir,
-            Err(code) => return Ok(code),
+            DirectoryLookup::Found(dir) => dir,
+            DirectoryLookup::Failed { errno } => return Ok(errno),
         };
         let Some(Ok(listing)) = threads.call(move || Listing::of(&dir)).await else {
             return Ok(IO);
@@ -112,22 +125,16 @@ pub(super) async fn read(
         state.listings.insert(fd, listing);
         state.usage.count_soon();
     }
+
     let rest = state
         .listings
         .get(&fd)
         .map(|listing| listing.after(cookie))
         .unwrap_or_default();
     let used = rest.len().min(length as usize);
-    let place = bytes
-        .get_mut(at as usize..)
-        .and_then(|from| from.get_mut(..used));
-    place
-        .ok_or(Trap::MemoryOutOfBounds)?
-        .copy_from_slice(&rest[..used]);
-    let place = bytes
-        .get_mut(used_at as usize..)
-        .and_then(|from| from.first_chunk_mut());
-    *place.ok_or(Trap::MemoryOutOfBounds)? = (used as u32).to_le_bytes();
+    guest_slice(bytes, buffer_address as usize, used)?.copy_from_slice(&rest[..used]);
+    write_u32(bytes, used_address, used as u32)?;
+
     if used < length as usize {
         // The program has read all entries. If it reads again, the directory is listed again.
         state.listings.remove(&fd);
@@ -135,50 +142,91 @@ pub(super) async fn read(
     Ok(SUCCESS)
 }
 
-/// The directory behind a descriptor, or an error code. wasmtime-wasi doesn't expose it, so this opens `.` in the
-/// directory and finds the new handle in the resource table.
-async fn dir_of(to: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<Result<Arc<File>, i32>> {
-    const MUST_BE_A_DIRECTORY: i32 = 2;
-    const READ: i64 = 1 << 1 | 1 << 14;
-    const ANSWER: usize = 4;
-    let known: Vec<usize> = dirs(to).map(|dir| Arc::as_ptr(&dir).addr()).collect();
-    let mut place = *b".\0\0\0\0\0\0\0";
-    let mut memory = GuestMemory::Unshared(&mut place);
-    super::allow_copies(to);
-    let code = wasi::path_open(
-        to,
-        &mut memory,
-        fd,
-        0,
-        0,
-        1,
-        MUST_BE_A_DIRECTORY,
-        READ,
-        0,
-        0,
-        ANSWER as i32,
-    )
-    .await?;
-    if code != SUCCESS {
-        return Ok(Err(code));
-    }
-    let opened = dirs(to).find(|dir| !known.contains(&Arc::as_ptr(dir).addr()));
-    let number = i32::from_le_bytes([
-        place[ANSWER],
-        place[ANSWER + 1],
-        place[ANSWER + 2],
-        place[ANSWER + 3],
-    ]);
-    wasi::fd_close(to, &mut GuestMemory::Unshared(&mut place), number).await?;
-    Ok(opened.ok_or(BAD_DESCRIPTOR))
+enum DirectoryLookup {
+    Found(Arc<File>),
+    Failed { errno: i32 },
 }
 
-fn dirs(to: &mut WasiP1Ctx) -> impl Iterator<Item = Arc<File>> {
-    to.ctx()
-        .table
-        .iter_mut()
-        .filter_map(|object| match object.downcast_ref::<Descriptor>()? {
+/// The directory behind a descriptor, or an error code. wasmtime-wasi doesn't expose it, so this opens `.` in the
+/// directory and finds the new handle in the resource table.
+async fn dir_of(context: &mut WasiP1Ctx, fd: i32) -> wasmtime::Result<DirectoryLookup> {
+    const MUST_BE_A_DIRECTORY: i32 = 2;
+    const RIGHTS_READ_AND_READDIR: i64 = 1 << 1 | 1 << 14;
+    const PATH_ADDRESS: i32 = 0;
+    const PATH_LENGTH: i32 = 1;
+    const NEW_FD_ADDRESS: u32 = 4;
+
+    let open_before: Vec<usize> = dirs(context).map(|dir| Arc::as_ptr(&dir).addr()).collect();
+
+    let AlignedScratchMemory(scratch) = &mut AlignedScratchMemory(*b".\0\0\0\0\0\0\0");
+    super::allow_copies(context);
+    let errno = wasi::path_open(
+        context,
+        &mut GuestMemory::Unshared(scratch),
+        fd,
+        0, // lookup flags
+        PATH_ADDRESS,
+        PATH_LENGTH,
+        MUST_BE_A_DIRECTORY,
+        RIGHTS_READ_AND_READDIR,
+        0, // inherited rights
+        0, // descriptor flags
+        NEW_FD_ADDRESS as i32,
+    )
+    .await?;
+    if errno != SUCCESS {
+        return Ok(DirectoryLookup::Failed { errno });
+    }
+
+    let new_dir = dirs(context).find(|dir| !open_before.contains(&Arc::as_ptr(dir).addr()));
+    let new_fd = read_u32(scratch, NEW_FD_ADDRESS)?.cast_signed();
+    wasi::fd_close(context, &mut GuestMemory::Unshared(scratch), new_fd).await?;
+
+    Ok(match new_dir {
+        Some(dir) => DirectoryLookup::Found(dir),
+        None => DirectoryLookup::Failed {
+            errno: BAD_DESCRIPTOR,
+        },
+    })
+}
+
+fn dirs(context: &mut WasiP1Ctx) -> impl Iterator<Item = Arc<File>> {
+    context.ctx().table.iter_mut().filter_map(|object| {
+        match object.downcast_ref::<Descriptor>()? {
             Descriptor::Dir(dir) => Some(Arc::clone(&dir.dir)),
             Descriptor::File(_) => None,
-        })
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use wasmtime_wasi::{FsPerms, WasiCtxBuilder};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_listing_has_the_inode_numbers_of_wasmtime_wasi() {
+        const PREOPENED_FD: i32 = 3;
+        /// Both in a `dirent` and in a `filestat`.
+        const INODE: std::ops::Range<usize> = 8..16;
+
+        let temp = tempfile::tempdir().unwrap();
+        let mut builder = WasiCtxBuilder::new();
+        builder
+            .preopened_dir(temp.path(), "/", FsPerms::ReadOnly)
+            .unwrap();
+        let mut context = builder.build_p1();
+
+        let DirectoryLookup::Found(dir) = dir_of(&mut context, PREOPENED_FD).await.unwrap() else {
+            panic!("the directory is not in the resource table");
+        };
+        let listing = Listing::of(&dir).unwrap();
+
+        let AlignedScratchMemory(stat) = &mut AlignedScratchMemory([0; 64]);
+        let mut memory = GuestMemory::Unshared(stat);
+        let errno = wasi::fd_filestat_get(&mut context, &mut memory, PREOPENED_FD, 0).await;
+        assert_eq!(errno.unwrap(), SUCCESS);
+        assert_eq!(listing.after(0)[INODE], stat[INODE]);
+    }
 }

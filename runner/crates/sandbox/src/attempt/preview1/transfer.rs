@@ -1,19 +1,25 @@
 //! Reads and writes large buffers in pieces.
 //!
-//! wasmtime-wasi copies a whole buffer into host memory and keeps the copy until the call ends. A call to an unresponsive file never ends.
+//! wasmtime-wasi copies a whole buffer into host memory and keeps the copy until the call ends. A
+//! call to an unresponsive file never ends.
+//!
+//! wasmtime-wasi uses only the first non-empty buffer of a call, so only that one is split. If the
+//! test below fails after an upgrade, limit the sum of all buffers instead.
 
 use wasmtime::{Caller, Trap};
 use wasmtime_wasi::p1::wasi_snapshot_preview1 as wasi;
 use wiggle::GuestMemory;
 
-use super::{COPY_BYTES_MAX, memory_of};
+use super::{COPY_BYTES_MAX, SUCCESS, memory_of, read_u32, write_u32};
 use crate::attempt::guest::GuestState;
 
-/// The most that one call of the library copies, in bytes.
+/// The most that one call of wasmtime-wasi copies, in bytes.
 const PIECE_BYTES: u32 = 1 << 20;
-const SUCCESS: i32 = 0;
+/// An iovec is a buffer's address followed by its length.
+const IOVEC_BYTES: u32 = 8;
+const IOVEC_LENGTH_OFFSET: u32 = 4;
 
-/// The function of preview 1.
+/// `fd_read`, `fd_pread`, `fd_write` or `fd_pwrite`, with the file offset if it takes one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transfer {
     Read,
@@ -27,42 +33,59 @@ pub(super) enum Transfer {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Buffers {
     pub(super) fd: i32,
-    pub(super) list: i32,
+    pub(super) iovecs: i32,
     pub(super) count: i32,
-    pub(super) done_at: i32,
+    pub(super) result_address: i32,
+}
+
+/// An entry of the guest's list of buffers.
+struct GuestIovec {
+    /// The address of the entry itself.
+    address: u32,
+    start: u32,
+    length: u32,
+}
+
+impl GuestIovec {
+    /// Overwrites the entry in the guest's memory, so that it covers this part of its buffer.
+    fn point_at(&self, memory: &mut [u8], offset: u32, length: u32) -> wasmtime::Result<()> {
+        write_u32(memory, self.address, self.start + offset)?;
+        write_u32(memory, self.address + IOVEC_LENGTH_OFFSET, length)
+    }
 }
 
 impl Transfer {
+    /// Reads or writes in pieces of at most [`PIECE_BYTES`]. Returns an error code.
     pub(super) async fn run(
         self,
         mut caller: Caller<'_, GuestState>,
-        buffers: Buffers,
+        args: Buffers,
     ) -> wasmtime::Result<i32> {
         let memory = memory_of(&mut caller)?;
         let (bytes, state) = memory.data_and_store_mut(&mut caller);
-        let Some((entry, start, length)) =
-            first_buffer(bytes, buffers)?.filter(|(.., length)| *length > PIECE_BYTES)
-        else {
-            return self.call(bytes, state, buffers).await;
+        let iovec = match first_buffer(bytes, args)? {
+            Some(iovec) if iovec.length > PIECE_BYTES => iovec,
+            _ => return self.call(bytes, state, args).await,
         };
-        let one = Buffers {
-            list: entry as i32,
+
+        let piece_args = Buffers {
+            iovecs: iovec.address as i32,
             count: 1,
-            ..buffers
+            ..args
         };
         let mut done = 0;
-        let mut code = SUCCESS;
-        while code == SUCCESS && done < length {
-            let piece = PIECE_BYTES.min(length - done);
-            put(bytes, entry, start + done)?;
-            put(bytes, entry + 4, piece)?;
-            code = self.further(done).call(bytes, state, one).await?;
-            let moved = if code == SUCCESS {
-                get(bytes, buffers.done_at as u32)?
+        let mut errno = SUCCESS;
+        while errno == SUCCESS && done < iovec.length {
+            let piece = PIECE_BYTES.min(iovec.length - done);
+            iovec.point_at(bytes, done, piece)?;
+            errno = self.further(done).call(bytes, state, piece_args).await?;
+            let moved = if errno == SUCCESS {
+                read_u32(bytes, args.result_address as u32)?
             } else {
                 0
             };
             done += moved;
+
             // A read may be short, so it ends after one piece.
             if moved < piece || matches!(self, Self::Read | Self::ReadAt(_)) {
                 break;
@@ -70,12 +93,13 @@ impl Transfer {
             // Writes to the log never block. Without this yield, other jobs and a stop signal would never get the thread.
             tokio::task::yield_now().await;
         }
-        put(bytes, entry, start)?;
-        put(bytes, entry + 4, length)?;
+
+        // Restore the guest's entry.
+        iovec.point_at(bytes, 0, iovec.length)?;
         if done == 0 {
-            return Ok(code);
+            return Ok(errno);
         }
-        put(bytes, buffers.done_at as u32, done)?;
+        write_u32(bytes, args.result_address as u32, done)?;
         Ok(SUCCESS)
     }
 
@@ -92,54 +116,78 @@ impl Transfer {
         self,
         bytes: &mut [u8],
         state: &mut GuestState,
-        buffers: Buffers,
+        args: Buffers,
     ) -> wasmtime::Result<i32> {
         let Buffers {
             fd,
-            list,
+            iovecs,
             count,
-            done_at,
-        } = buffers;
-        let (memory, to) = (&mut GuestMemory::Unshared(bytes), &mut state.wasi);
-        super::allow_copies(to);
+            result_address,
+        } = args;
+        let memory = &mut GuestMemory::Unshared(bytes);
+        let ctx = &mut state.wasi;
+
+        super::allow_copies(ctx);
         match self {
-            Self::Read => wasi::fd_read(to, memory, fd, list, count, done_at).await,
+            Self::Read => wasi::fd_read(ctx, memory, fd, iovecs, count, result_address).await,
             Self::ReadAt(offset) => {
-                wasi::fd_pread(to, memory, fd, list, count, offset as i64, done_at).await
+                let offset = offset.cast_signed();
+                wasi::fd_pread(ctx, memory, fd, iovecs, count, offset, result_address).await
             }
-            Self::Write => wasi::fd_write(to, memory, fd, list, count, done_at).await,
+            Self::Write => wasi::fd_write(ctx, memory, fd, iovecs, count, result_address).await,
             Self::WriteAt(offset) => {
-                wasi::fd_pwrite(to, memory, fd, list, count, offset as i64, done_at).await
+                let offset = offset.cast_signed();
+                wasi::fd_pwrite(ctx, memory, fd, iovecs, count, offset, result_address).await
             }
         }
     }
 }
 
-/// The first non-empty buffer, the only one that wasmtime-wasi uses. Returns the address of its iovec entry, its start and its length.
-fn first_buffer(bytes: &[u8], buffers: Buffers) -> wasmtime::Result<Option<(u32, u32, u32)>> {
+/// The first non-empty buffer, the only one that wasmtime-wasi uses.
+fn first_buffer(memory: &[u8], args: Buffers) -> wasmtime::Result<Option<GuestIovec>> {
+    let add =
+        |address: u32, offset: u32| address.checked_add(offset).ok_or(Trap::MemoryOutOfBounds);
     // wasmtime-wasi refuses a longer list, and the search must not hold the thread.
-    for index in 0..(buffers.count as u32).min(COPY_BYTES_MAX as u32 / 8) {
-        let entry = index
-            .checked_mul(8)
-            .and_then(|offset| offset.checked_add(buffers.list as u32));
-        let entry = entry.ok_or(Trap::MemoryOutOfBounds)?;
-        let length = get(bytes, entry.checked_add(4).ok_or(Trap::MemoryOutOfBounds)?)?;
+    let count = (args.count as u32).min(COPY_BYTES_MAX as u32 / IOVEC_BYTES);
+
+    for index in 0..count {
+        let address = add(args.iovecs as u32, index * IOVEC_BYTES)?;
+        let length = read_u32(memory, add(address, IOVEC_LENGTH_OFFSET)?)?;
         if length > 0 {
-            return Ok(Some((entry, get(bytes, entry)?, length)));
+            let start = read_u32(memory, address)?;
+            return Ok(Some(GuestIovec {
+                address,
+                start,
+                length,
+            }));
         }
     }
     Ok(None)
 }
 
-fn get(bytes: &[u8], at: u32) -> wasmtime::Result<u32> {
-    let found = bytes.get(at as usize..).and_then(|rest| rest.first_chunk());
-    Ok(u32::from_le_bytes(*found.ok_or(Trap::MemoryOutOfBounds)?))
-}
+#[cfg(test)]
+mod tests {
+    use wasmtime_wasi::WasiCtxBuilder;
 
-fn put(bytes: &mut [u8], at: u32, value: u32) -> wasmtime::Result<()> {
-    let place = bytes
-        .get_mut(at as usize..)
-        .and_then(|rest| rest.first_chunk_mut());
-    *place.ok_or(Trap::MemoryOutOfBounds)? = value.to_le_bytes();
-    Ok(())
+    use super::super::{AlignedScratchMemory, allow_copies};
+    use super::*;
+
+    #[tokio::test]
+    async fn wasmtime_wasi_writes_only_the_first_non_empty_buffer() {
+        const STDOUT: i32 = 1;
+        const RESULT_ADDRESS: i32 = 24;
+
+        let AlignedScratchMemory(bytes) = &mut AlignedScratchMemory([0; 32]);
+        for (index, length) in (0..).zip([0, 2, 5]) {
+            write_u32(bytes, index * IOVEC_BYTES + IOVEC_LENGTH_OFFSET, length).unwrap();
+        }
+
+        let mut ctx = WasiCtxBuilder::new().build_p1();
+        allow_copies(&mut ctx);
+        let mut memory = GuestMemory::Unshared(bytes);
+        let errno = wasi::fd_write(&mut ctx, &mut memory, STDOUT, 0, 3, RESULT_ADDRESS).await;
+
+        assert_eq!(errno.unwrap(), SUCCESS);
+        assert_eq!(read_u32(bytes, RESULT_ADDRESS as u32).unwrap(), 2);
+    }
 }

@@ -35,37 +35,38 @@ pub(super) fn parameters(
         bytes: &job.payload,
         objects: BTreeMap::new(),
     };
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     let mut value_of = |source| {
         let value = match source {
             &Source::Fact(fact) => of_job(fact, job)?,
             Source::Payload(keys) => payload
                 .value(keys)
-                .map_err(|got| format!("for :{keys}, {got}"))?,
+                .map_err(|reason| format!("for :{keys}, {reason}"))?,
         };
-        bytes += value.bytes();
-        if bytes > BYTES_MAX {
+        total_bytes += value.bytes();
+        if total_bytes > BYTES_MAX {
             return Err(format!(
                 "the values of all :names may have {BYTES_MAX} bytes, and these have more"
             ));
         }
         Ok(value)
     };
-    let mut all = Vec::new();
+
+    let mut per_statement = Vec::new();
     for step in steps {
         let parameters = step
             .sources
             .iter()
             .map(&mut value_of)
             .collect::<Result<Vec<_>, _>>()?;
-        Statement {
+        let statement = Statement {
             parameters: &parameters,
             ..step.statement()
-        }
-        .check_lists(dialect)?;
-        all.push(parameters);
+        };
+        statement.check_lists(dialect)?;
+        per_statement.push(parameters);
     }
-    Ok(all)
+    Ok(per_statement)
 }
 
 fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
@@ -73,20 +74,20 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
         Fact::JobId => return Ok(Value::Text(job.id.clone())),
         Fact::Attempt => return Ok(Value::Integer(job.attempt.into())),
         Fact::Time(Moment::Enqueued, form) => (Some(rfc3339(job.enqueued_ms)), form),
-        Fact::Time(Moment::Scheduled, form) => (
-            Facts::of(&job.meta).scheduled_for().map(str::to_owned),
-            form,
-        ),
+        Fact::Time(Moment::Scheduled, form) => {
+            let scheduled_for = Facts::of(&job.meta).scheduled_for().map(str::to_owned);
+            (scheduled_for, form)
+        }
     };
     if form == Form::Rfc3339 {
         return Ok(text.map_or(Value::Null, Value::Text));
     }
+
     // With NULL, the statement would match no row, and the job would complete.
     let parsed = text.and_then(|text| {
-        Some((
-            text.parse::<Timestamp>().ok()?,
-            Pieces::parse(&text).ok()?.date(),
-        ))
+        let time = text.parse::<Timestamp>().ok()?;
+        let local_day = Pieces::parse(&text).ok()?.date();
+        Some((time, local_day))
     });
     let Some((time, day)) = parsed else {
         return Err(format!(
@@ -94,72 +95,76 @@ fn of_job(fact: Fact, job: &GuestJob) -> Result<Value, String> {
             fact.name()
         ));
     };
+
     Ok(match form {
         Form::Milliseconds => Value::Milliseconds(time.as_millisecond()),
         Form::Day => Value::Time(day.to_string()),
         // As Django and Rails write it, so that equal times are equal texts in SQLite.
-        _ => Value::Time(
-            time.strftime("%F %T%.6f")
-                .to_string()
-                .trim_end_matches(".000000")
-                .to_owned(),
-        ),
+        Form::Utc | Form::Rfc3339 => {
+            let text = time.strftime("%F %T%.6f").to_string();
+            Value::Time(text.trim_end_matches(".000000").to_owned())
+        }
     })
 }
 
 struct Payload<'a> {
     bytes: &'a [u8],
-    /// The objects that are parsed so far, by their keys. The payload itself has none.
+    /// The objects that are parsed so far, by their dotted paths. That of the payload is empty.
     objects: BTreeMap<&'a str, Object<'a>>,
 }
 
 impl<'a> Payload<'a> {
-    fn value(&mut self, keys: &'a str) -> Result<Value, String> {
-        let json = self.json(keys)?;
+    fn value(&mut self, path: &'a str) -> Result<Value, String> {
+        let json = self.json(path)?;
         Value::from_json(json)
             .ok_or_else(|| "expected text, got half of a surrogate pair".to_owned())
     }
 
-    /// The text of the value at these keys.
-    fn json(&mut self, keys: &'a str) -> Result<&'a str, String> {
-        let (outer, key) = keys.rsplit_once('.').unwrap_or(("", keys));
-        let place = || {
-            if outer.is_empty() {
+    /// The JSON text at a dotted path such as `order.id`.
+    fn json(&mut self, path: &'a str) -> Result<&'a str, String> {
+        let (parent_path, key) = path.rsplit_once('.').unwrap_or(("", path));
+        let parent_name = || {
+            if parent_path.is_empty() {
                 "the payload".to_owned()
             } else {
-                format!("the payload's {outer}")
+                format!("the payload's {parent_path}")
             }
         };
-        let bytes = if outer.is_empty() {
+
+        let bytes = if parent_path.is_empty() {
             self.bytes
         } else {
-            self.json(outer)?.as_bytes()
+            self.json(parent_path)?.as_bytes()
         };
-        let object = match self.objects.entry(outer) {
-            Entry::Occupied(known) => known.into_mut(),
+        let object = match self.objects.entry(parent_path) {
+            Entry::Occupied(parsed) => parsed.into_mut(),
             Entry::Vacant(new) => new.insert(serde_json::from_slice(bytes).map_err(|_| {
                 format!(
                     "expected {} to be a JSON object with the key {key:?}, got {}",
-                    place(),
+                    parent_name(),
                     what(bytes)
                 )
             })?),
         };
-        let missing = || {
-            format!(
+
+        match object.get(key) {
+            Some(json) => Ok(json.get()),
+            None => Err(format!(
                 "expected the key {key:?} in {}, got {}",
-                place(),
+                parent_name(),
                 keys_of(object)
-            )
-        };
-        object.get(key).map(|json| json.get()).ok_or_else(missing)
+            )),
+        }
     }
 }
 
 /// Names the type of a value that is no object.
 fn what(bytes: &[u8]) -> &'static str {
+    if bytes.is_empty() {
+        return "nothing";
+    }
+
     match serde_json::from_slice::<&RawValue>(bytes).map(|json| json.get().as_bytes()) {
-        _ if bytes.is_empty() => "nothing",
         Ok([b'[', ..]) => "an array",
         Ok([b'"', ..]) => "a string",
         Ok(b"null") => "null",
@@ -170,17 +175,17 @@ fn what(bytes: &[u8]) -> &'static str {
 }
 
 fn keys_of(object: &Object<'_>) -> String {
-    let shown = |key: &String| format!("{:?}", capped(key.clone(), KEY_BYTES_SHOWN));
+    let quote = |key: &String| format!("{:?}", capped(key.clone(), KEY_BYTES_SHOWN));
     let keys = object
         .keys()
         .take(KEYS_SHOWN)
-        .map(shown)
+        .map(quote)
         .collect::<Vec<_>>()
         .join(", ");
     match object.len() {
         0 => "no keys".to_owned(),
         1..=KEYS_SHOWN => format!("only {keys}"),
-        all => format!("{keys} and {} more", all - KEYS_SHOWN),
+        count => format!("{keys} and {} more", count - KEYS_SHOWN),
     }
 }
 
@@ -228,11 +233,15 @@ mod tests {
                 Ok(vec![expected; 2])
             );
         }
+    }
+
+    #[test]
+    fn job_fields_need_no_json_payload() {
         let facts = bound(
             "select :hourhand.job_id, :hourhand.scheduled_for",
             "no JSON",
         );
-        assert_eq!(facts, Ok(vec![text("j"), Value::Null]));
+        assert_eq!(facts, Ok(vec![Value::Text("j".to_owned()), Value::Null]));
     }
 
     #[test]
@@ -293,6 +302,10 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn the_total_size_of_parameters_is_limited() {
         let large = format!(r#"{{"a": "{}"}}"#, "x".repeat(1 << 20));
         assert!(
             bound(&"select :a;".repeat(16), &large)

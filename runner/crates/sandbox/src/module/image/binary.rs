@@ -3,9 +3,10 @@
 use wasm_encoder::{self as encoder, Encode, RawSection, Section};
 use wasmparser::{BinaryReader, FromReader, SectionLimited};
 
+use crate::module::file_type::HEADER_BYTES;
+
 /// The maximum number of sections, and of the items that are read from one.
 pub(super) const ITEMS_MAX: usize = 100_000;
-pub(super) const HEADER_BYTES: usize = 8;
 
 /// The ids of sections.
 pub(super) mod id {
@@ -69,18 +70,22 @@ pub(super) fn raw(id: u8, data: &[u8]) -> RawSection<'_> {
 
 /// The sections of a module or a component.
 pub(super) fn sections(bytes: &[u8]) -> Option<Vec<RawSection<'_>>> {
-    let (mut reader, mut sections) = (BinaryReader::new(bytes.get(HEADER_BYTES..)?, 0), Vec::new());
+    let mut reader = BinaryReader::new(bytes.get(HEADER_BYTES..)?, 0);
+    let mut sections = Vec::new();
+
     while !reader.eof() && sections.len() < ITEMS_MAX {
-        let (id, length) = (reader.read_u8().ok()?, reader.read_var_u32().ok()?);
-        sections.push(raw(id, reader.read_bytes(length as usize).ok()?));
+        let id = reader.read_u8().ok()?;
+        let length = reader.read_var_u32().ok()?;
+        let data = reader.read_bytes(length as usize).ok()?;
+        sections.push(raw(id, data));
     }
     reader.eof().then_some(sections)
 }
 
+/// A reader for the items of a section. `None` if the section is invalid or has too many.
 pub(super) fn reader<T>(section: &[u8]) -> Option<SectionLimited<'_, T>> {
-    SectionLimited::new(BinaryReader::new(section, 0))
-        .ok()
-        .filter(|items| items.count() as usize <= ITEMS_MAX)
+    let reader = SectionLimited::new(BinaryReader::new(section, 0)).ok()?;
+    (reader.count() as usize <= ITEMS_MAX).then_some(reader)
 }
 
 pub(super) fn items<'a, T: FromReader<'a>>(section: &'a [u8]) -> Option<Vec<T>> {

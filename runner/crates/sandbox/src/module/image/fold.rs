@@ -36,30 +36,34 @@ struct Usage<'a> {
     dispatchers: Vec<(u32, u32)>,
 }
 
-/// `None` if the module does more with tables or references than indirect calls.
+/// Rewrites the module with constants and jump tables. `None` if it does more with tables or
+/// references than indirect calls.
 pub(super) fn folded(module: &[u8]) -> Option<encoder::Module> {
-    let (mut usage, mut roots) = (Usage::default(), Vec::new());
+    let mut folder = Usage::default();
+    let mut roots = Vec::new();
     for payload in Parser::new(0).parse_all(module) {
-        usage.read(payload.ok()?, &mut roots)?;
+        folder.read(payload.ok()?, &mut roots)?;
     }
-    usage.follow(roots)?;
-    let mut values = usage
+    folder.follow(roots)?;
+
+    let mut value_types = folder
         .types
         .iter()
         .flat_map(|ty| ty.params().iter().chain(ty.results()));
-    let jumps: usize = usage
+    let jumps: usize = folder
         .dispatchers
         .iter()
-        .map(|(table, _)| usage.tables[table].len())
+        .map(|(table, _)| folder.tables[table].len())
         .sum();
-    if jumps > JUMPS_MAX || values.any(parser::ValType::is_reference_type) {
+    if jumps > JUMPS_MAX || value_types.any(parser::ValType::is_reference_type) {
         return None;
     }
+
     let mut out = encoder::Module::new();
-    usage
+    folder
         .parse_core_module(&mut out, Parser::new(0), module)
-        .ok()
-        .map(|()| out)
+        .ok()?;
+    Some(out)
 }
 
 impl<'a> Usage<'a> {
@@ -87,16 +91,17 @@ impl<'a> Usage<'a> {
             Payload::TableSection(tables) => {
                 for (index, parser::Table { ty, init }) in (0..).zip(tables.into_iter().flatten()) {
                     let is_plain = !ty.table64 && matches!(init, parser::TableInit::RefNull);
-                    (is_plain && ty.initial <= JUMPS_MAX as u64).then_some(())?;
+                    if !is_plain || ty.initial > JUMPS_MAX as u64 {
+                        return None;
+                    }
                     self.tables.insert(index, vec![None; ty.initial as usize]);
                 }
             }
             Payload::GlobalSection(globals) => {
-                globals
-                    .into_iter()
-                    .flatten()
-                    .all(|it| !it.ty.content_type.is_reference_type())
-                    .then_some(())?;
+                let mut globals = globals.into_iter().flatten();
+                if globals.any(|global| global.ty.content_type.is_reference_type()) {
+                    return None;
+                }
             }
             Payload::ExportSection(exports) => {
                 for export in exports.into_iter().flatten() {
@@ -111,24 +116,7 @@ impl<'a> Usage<'a> {
             Payload::StartSection { func, .. } => roots.push(func),
             Payload::ElementSection(segments) => {
                 for segment in segments.into_iter().flatten() {
-                    let ElementKind::Active {
-                        table_index,
-                        offset_expr,
-                    } = segment.kind
-                    else {
-                        return None;
-                    };
-                    let ElementItems::Functions(functions) = segment.items else {
-                        return None;
-                    };
-                    let functions = Vec::from_iter(functions.into_iter().map(Result::ok));
-                    if let Some(table) = self.tables.get_mut(&table_index.unwrap_or(0)) {
-                        let start = number(&offset_expr)?.cast_unsigned() as usize;
-                        table
-                            .get_mut(start..start + functions.len())?
-                            .copy_from_slice(&functions);
-                    }
-                    roots.extend(functions.into_iter().flatten());
+                    self.read_element_segment(segment, roots)?;
                 }
             }
             Payload::CodeSectionEntry(body) => self.bodies.push(body),
@@ -137,19 +125,46 @@ impl<'a> Usage<'a> {
         Some(())
     }
 
-    /// Reads these functions, and all that they call.
-    fn follow(&mut self, mut open: Vec<u32>) -> Option<()> {
-        while let Some(function) = open.pop() {
+    /// Copies the functions of an active segment into its table, and adds them to `roots`.
+    fn read_element_segment(
+        &mut self,
+        segment: parser::Element<'_>,
+        roots: &mut Vec<u32>,
+    ) -> Option<()> {
+        let ElementKind::Active {
+            table_index,
+            offset_expr,
+        } = segment.kind
+        else {
+            return None;
+        };
+        let ElementItems::Functions(functions) = segment.items else {
+            return None;
+        };
+
+        let functions = Vec::from_iter(functions.into_iter().map(Result::ok));
+        if let Some(table) = self.tables.get_mut(&table_index.unwrap_or(0)) {
+            let start = number(&offset_expr)?.cast_unsigned() as usize;
+            let elements = table.get_mut(start..start + functions.len())?;
+            elements.copy_from_slice(&functions);
+        }
+        roots.extend(functions.into_iter().flatten());
+        Some(())
+    }
+
+    /// Visits these functions and all that they call, and records the globals that they set and
+    /// their indirect calls. `None` if one uses a table in another way.
+    fn follow(&mut self, mut pending: Vec<u32>) -> Option<()> {
+        while let Some(function) = pending.pop() {
             if function < self.imported_functions || !self.reachable.insert(function) {
                 continue;
             }
-            for operator in self.bodies[(function - self.imported_functions) as usize]
-                .get_operators_reader()
-                .ok()?
-            {
+
+            let body = &self.bodies[(function - self.imported_functions) as usize];
+            for operator in body.get_operators_reader().ok()? {
                 match operator.ok()? {
                     Op::Call { function_index } | Op::ReturnCall { function_index } => {
-                        open.push(function_index)
+                        pending.push(function_index)
                     }
                     Op::GlobalSet { global_index } => _ = self.variables.insert(global_index),
                     Op::CallIndirect {
@@ -160,15 +175,15 @@ impl<'a> Usage<'a> {
                     {
                         self.dispatchers.push((table, ty));
                     }
-                    Op::TableGet { .. } | Op::TableSet { .. } | Op::TableGrow { .. } => {
-                        return None;
-                    }
-                    Op::TableFill { .. } | Op::TableCopy { .. } | Op::TableInit { .. } => {
-                        return None;
-                    }
-                    Op::ElemDrop { .. } | Op::RefFunc { .. } | Op::ReturnCallIndirect { .. } => {
-                        return None;
-                    }
+                    Op::TableGet { .. }
+                    | Op::TableSet { .. }
+                    | Op::TableGrow { .. }
+                    | Op::TableFill { .. }
+                    | Op::TableCopy { .. }
+                    | Op::TableInit { .. }
+                    | Op::ElemDrop { .. }
+                    | Op::RefFunc { .. }
+                    | Op::ReturnCallIndirect { .. } => return None,
                     _ => {}
                 }
             }
@@ -181,44 +196,57 @@ impl<'a> Usage<'a> {
         self.types[one as usize] == self.types[other as usize]
     }
 
+    /// The index of the function that replaces indirect calls of this type through this table.
     fn dispatcher_of(&self, table: u32, ty: u32) -> Option<u32> {
-        let place = self
+        let position = self
             .dispatchers
             .iter()
-            .position(|it| it.0 == table && self.is_same_type(it.1, ty))?;
-        Some((self.functions.len() + place) as u32)
+            .position(|&(own_table, own_ty)| own_table == table && self.is_same_type(own_ty, ty))?;
+        Some((self.functions.len() + position) as u32)
     }
 
     /// A function that takes the operands of an indirect call. Its tail call leaves no frame on the stack.
     fn dispatcher(&self, table: u32, ty: u32) -> encoder::Function {
-        let (mut callees, mut jumps) = (Vec::new(), Vec::new());
+        let mut callees = Vec::new();
+        let mut jumps = Vec::new();
         for element in &self.tables[&table] {
-            let callee = element
-                .filter(|function| self.is_same_type(self.functions[*function as usize], ty));
-            jumps.push(callee.map(|_| callees.len() as u32));
-            callees.extend(callee);
+            match *element {
+                Some(callee) if self.is_same_type(self.functions[callee as usize], ty) => {
+                    jumps.push(Some(callees.len() as u32));
+                    callees.push(callee);
+                }
+                _ => jumps.push(None),
+            }
         }
-        let (arguments, invalid) = (
-            self.types[ty as usize].params().len() as u32,
-            callees.len() as u32,
-        );
+
+        // One block for each callee, and an outermost one for all other elements.
+        let trap_label = callees.len() as u32;
         let mut function = encoder::Function::new([]);
         let mut code = function.instructions();
-        for _ in 0..=invalid {
+        for _ in 0..=trap_label {
             code.block(BlockType::Empty);
         }
-        code.local_get(arguments)
-            .br_table(jumps.iter().map(|jump| jump.unwrap_or(invalid)), invalid);
+
+        // The index of the element follows the callee's arguments.
+        let argument_count = self.types[ty as usize].params().len() as u32;
+        let labels = jumps.iter().map(|jump| jump.unwrap_or(trap_label));
+        code.local_get(argument_count).br_table(labels, trap_label);
+
         for callee in callees {
-            (0..arguments)
-                .fold(code.end(), |code, local| code.local_get(local))
-                .return_call(callee);
+            code.end();
+            for local in 0..argument_count {
+                code.local_get(local);
+            }
+            code.return_call(callee);
         }
-        // The table is empty now, so this traps.
-        (0..=arguments)
-            .fold(code.end(), |code, local| code.local_get(local))
-            .call_indirect(table, ty)
-            .end();
+
+        // The table is empty now, so this call traps.
+        code.end();
+        for local in 0..=argument_count {
+            code.local_get(local);
+        }
+        code.call_indirect(table, ty).end();
+
         function
     }
 }
@@ -250,8 +278,8 @@ impl Reencode for Usage<'_> {
         types: parser::FunctionSectionReader<'_>,
     ) -> Written {
         utils::parse_function_section(self, out, types)?;
-        for place in 0..self.dispatchers.len() {
-            out.function((self.types.len() + place) as u32);
+        for position in 0..self.dispatchers.len() {
+            out.function((self.types.len() + position) as u32);
         }
         Ok(())
     }
@@ -261,9 +289,8 @@ impl Reencode for Usage<'_> {
         out: &mut encoder::GlobalSection,
         mut global: parser::Global<'_>,
     ) -> Written {
-        global.ty.mutable &= self
-            .variables
-            .contains(&(self.imported_globals + out.len()));
+        let index = self.imported_globals + out.len();
+        global.ty.mutable &= self.variables.contains(&index);
         utils::parse_global(self, out, global)
     }
 
@@ -272,14 +299,13 @@ impl Reencode for Usage<'_> {
         out: &mut encoder::ElementSection,
         segment: parser::Element<'_>,
     ) -> Written {
-        match segment.kind {
-            ElementKind::Active { table_index, .. }
-                if self.tables.contains_key(&table_index.unwrap_or(0)) =>
-            {
-                Ok(())
-            }
-            _ => utils::parse_element(self, out, segment),
+        if let ElementKind::Active { table_index, .. } = segment.kind
+            && self.tables.contains_key(&table_index.unwrap_or(0))
+        {
+            // Dispatchers replace this table, so it stays empty.
+            return Ok(());
         }
+        utils::parse_element(self, out, segment)
     }
 
     fn parse_code_section(
@@ -289,12 +315,15 @@ impl Reencode for Usage<'_> {
     ) -> Written {
         let mut unused = encoder::Function::new([]);
         unused.instructions().unreachable().end();
+
         for (function, body) in (self.imported_functions..).zip(bodies) {
-            match self.reachable.contains(&function) {
-                true => self.parse_function_body(out, body?)?,
-                false => _ = out.function(&unused),
+            if self.reachable.contains(&function) {
+                self.parse_function_body(out, body?)?;
+            } else {
+                out.function(&unused);
             }
         }
+
         for (table, ty) in &self.dispatchers {
             out.function(&self.dispatcher(*table, *ty));
         }

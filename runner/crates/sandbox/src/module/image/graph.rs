@@ -18,6 +18,9 @@ pub(super) enum Space {
 }
 
 /// A definition, whichever imports and exports lead to it.
+///
+/// Its `Debug` text is the name of an import in cached code. After a change to the variants here or
+/// in [`Space`], raise [`super::RULE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
     Memory,
@@ -58,8 +61,10 @@ pub(super) struct Graph<'a> {
 impl<'a> Graph<'a> {
     /// Reads the sections of a valid component. `None` if it uses a feature that is not linked.
     pub(super) fn of(component: &[RawSection<'a>]) -> Option<Self> {
-        let (mut graph, mut modules) = (Self::default(), Vec::new());
-        for (place, section) in component.iter().enumerate() {
+        let mut graph = Self::default();
+        let mut modules = Vec::new();
+
+        for (section_index, section) in component.iter().enumerate() {
             match section.id {
                 id::MODULE => modules.push(section.data),
                 id::CORE_INSTANCES => {
@@ -67,23 +72,11 @@ impl<'a> Graph<'a> {
                         let exports = match instance {
                             wasmparser::Instance::Instantiate { module_index, args } => {
                                 let module = module_index as usize;
-                                graph.instantiate(
-                                    module,
-                                    sections(modules.get(module)?)?,
-                                    &args,
-                                    place,
-                                )?
+                                let sections = sections(modules.get(module)?)?;
+                                graph.instantiate(module, sections, &args, section_index)?
                             }
                             wasmparser::Instance::FromExports(exports) => {
-                                let item =
-                                    |export: &wasmparser::Export<'a>| match space(export.kind)? {
-                                        Some(space) => Some((
-                                            export.name,
-                                            graph.spaces[space as usize][export.index as usize],
-                                        )),
-                                        None => Some((export.name, Item::Memory)),
-                                    };
-                                exports.iter().map(item).collect::<Option<_>>()?
+                                graph.resolve_listed_exports(&exports)?
                             }
                         };
                         graph.exports.push(exports);
@@ -98,18 +91,36 @@ impl<'a> Graph<'a> {
                         } = alias
                             && let Some(space) = space(kind)?
                         {
-                            graph.spaces[space as usize]
-                                .push(graph.exports[instance_index as usize][name]);
+                            let item = graph.exports[instance_index as usize][name];
+                            graph.spaces[space as usize].push(item);
                         }
                     }
                 }
-                id::FUNCTIONS => items(section.data)?
-                    .into_iter()
-                    .try_for_each(|function| graph.define(function))?,
+                id::FUNCTIONS => {
+                    for function in items(section.data)? {
+                        graph.define(function)?;
+                    }
+                }
                 _ => {}
             }
         }
         Some(graph)
+    }
+
+    /// The exports of an instance that has no module, and only lists items of the component.
+    fn resolve_listed_exports(
+        &self,
+        exports: &[wasmparser::Export<'a>],
+    ) -> Option<HashMap<&'a str, Item>> {
+        let mut resolved = HashMap::new();
+        for export in exports {
+            let item = match space(export.kind)? {
+                Some(space) => self.spaces[space as usize][export.index as usize],
+                None => Item::Memory,
+            };
+            resolved.insert(export.name, item);
+        }
+        Some(resolved)
     }
 
     /// Returns the exports of the new instance.
@@ -118,7 +129,7 @@ impl<'a> Graph<'a> {
         module: usize,
         sections: Vec<RawSection<'a>>,
         args: &[wasmparser::InstantiationArg<'_>],
-        place: usize,
+        section_index: usize,
     ) -> Option<HashMap<&'a str, Item>> {
         let initials = variables(&sections)
             .iter()
@@ -128,9 +139,10 @@ impl<'a> Graph<'a> {
             sections,
             initials,
             imports: Default::default(),
-            place,
+            place: section_index,
             is_main: false,
         };
+
         if let Some(imports) = instance.section(id::IMPORTS) {
             for import in reader::<wasmparser::Imports<'_>>(imports)?.into_imports() {
                 let import = import.ok()?;
@@ -142,81 +154,96 @@ impl<'a> Graph<'a> {
                     _ => return None,
                 };
                 let arg = args.iter().find(|arg| arg.name == import.module)?;
-                instance.imports[space as usize]
-                    .push((self.exports[arg.index as usize][import.name], import.ty));
+                let item = self.exports[arg.index as usize][import.name];
+                instance.imports[space as usize].push((item, import.ty));
             }
         }
-        // A start function keeps its place in the order, and so must all that follows it.
-        let has_started = self
-            .instances
-            .iter()
-            .chain([&instance])
-            .any(|one| one.section(id::START).is_some());
-        // So must two instances that fill the same table.
-        let fills_after = |other: &Instance<'_>| {
-            instance
-                .filled_tables()
-                .any(|a| other.filled_tables().any(|b| a == b))
-        };
-        instance.is_main = !has_started
-            && !self
-                .instances
-                .iter()
-                .any(|other| !other.is_main && fills_after(other))
-            && instance
-                .imports
-                .iter()
-                .flatten()
-                .all(|(item, _)| match *item {
-                    Item::Memory | Item::Initial(..) => true,
-                    Item::Canonical(number) => !self.needs_instance[number],
-                    Item::Defined(number, ..) => self.instances[number].is_main,
-                });
-        let mut exports = HashMap::new();
-        for export in instance
-            .section(id::CORE_EXPORTS)
-            .map_or(Some(Vec::new()), items::<wasmparser::Export<'a>>)?
-        {
-            let item = space(export.kind)?.map_or(Item::Memory, |space| {
-                let imported = instance.imports[space as usize].get(export.index as usize);
-                imported.map_or(
-                    Item::Defined(self.instances.len(), space, export.index),
-                    |(item, _)| *item,
-                )
-            });
-            exports.insert(export.name, item);
-        }
+        instance.is_main = self.can_join_main(&instance);
+
+        let exports = instance.resolve_exports(self.instances.len())?;
         self.instances.push(instance);
         Some(exports)
     }
 
+    /// Whether the next instance can be merged into the main module.
+    fn can_join_main(&self, instance: &Instance<'_>) -> bool {
+        // A start function keeps its place in the order, and so must all that follows it.
+        let has_start = |instance: &Instance<'_>| instance.section(id::START).is_some();
+        if has_start(instance) || self.instances.iter().any(has_start) {
+            return false;
+        }
+
+        // So must two instances that fill the same table.
+        let mut separate = self.instances.iter().filter(|other| !other.is_main);
+        if separate.any(|other| instance.fills_same_table_as(other)) {
+            return false;
+        }
+
+        let mut imports = instance.imports.iter().flatten();
+        imports.all(|(item, _)| match *item {
+            Item::Memory | Item::Initial(..) => true,
+            Item::Canonical(number) => !self.needs_instance[number],
+            Item::Defined(number, ..) => self.instances[number].is_main,
+        })
+    }
+
+    /// Records the core functions that a canonical definition refers to, and the one that it makes.
     fn define(&mut self, function: CanonicalFunction) -> Option<()> {
-        let (is_core, before) = (
-            !matches!(function, CanonicalFunction::Lift { .. }),
-            self.operands.len(),
-        );
-        let mut note = Operands(|index| {
-            self.operands
-                .push(self.spaces[Space::Functions as usize][index as usize]);
+        let makes_core_function = !matches!(function, CanonicalFunction::Lift { .. });
+        let operands_before = self.operands.len();
+        let functions = &mut self.spaces[Space::Functions as usize];
+
+        // The encoder only serves to visit the operands. Its output is discarded.
+        let mut visitor = Operands(|index| {
+            self.operands.push(functions[index as usize]);
             Some(index)
         });
-        note.parse_component_canonical(&mut Default::default(), function)
+        visitor
+            .parse_component_canonical(&mut Default::default(), function)
             .ok()?;
-        if is_core {
-            self.spaces[Space::Functions as usize].push(Item::Canonical(self.needs_instance.len()));
-            self.needs_instance.push(self.operands.len() > before);
+
+        if makes_core_function {
+            functions.push(Item::Canonical(self.needs_instance.len()));
+            let has_operands = self.operands.len() > operands_before;
+            self.needs_instance.push(has_operands);
         }
         Some(())
     }
 }
 
 impl<'a> Instance<'a> {
+    /// The definition behind each export of this instance, which has the number `own_number`.
+    fn resolve_exports(&self, own_number: usize) -> Option<HashMap<&'a str, Item>> {
+        let mut resolved = HashMap::new();
+        let Some(section) = self.section(id::CORE_EXPORTS) else {
+            return Some(resolved);
+        };
+
+        for export in items::<wasmparser::Export<'a>>(section)? {
+            let item = match space(export.kind)? {
+                Some(space) => match self.imports[space as usize].get(export.index as usize) {
+                    Some((imported, _)) => *imported,
+                    None => Item::Defined(own_number, space, export.index),
+                },
+                None => Item::Memory,
+            };
+            resolved.insert(export.name, item);
+        }
+        Some(resolved)
+    }
+
+    fn fills_same_table_as(&self, other: &Instance<'_>) -> bool {
+        self.filled_tables()
+            .any(|own| other.filled_tables().any(|table| table == own))
+    }
+
     /// The imported tables that its elements may go into.
     fn filled_tables(&self) -> impl Iterator<Item = Item> {
-        let tables = self
-            .section(id::ELEMENTS)
-            .map(|_| &self.imports[Space::Tables as usize]);
-        tables.into_iter().flatten().map(|(table, _)| *table)
+        let tables = match self.section(id::ELEMENTS) {
+            Some(_) => self.imports[Space::Tables as usize].as_slice(),
+            None => &[],
+        };
+        tables.iter().map(|(table, _)| *table)
     }
 
     pub(super) fn section(&self, id: u8) -> Option<&'a [u8]> {
@@ -248,7 +275,7 @@ impl<F: FnMut(u32) -> Option<u32>> Reencode for Operands<F> {
 
 impl<F: FnMut(u32) -> Option<u32>> ReencodeComponent for Operands<F> {}
 
-/// `Some(None)` for the memory.
+/// The index space of an export: `Some(None)` for the memory, `None` for a kind that is not linked.
 fn space(kind: ExternalKind) -> Option<Option<Space>> {
     match kind {
         ExternalKind::Func => Some(Some(Space::Functions)),

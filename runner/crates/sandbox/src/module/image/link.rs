@@ -29,11 +29,13 @@ pub(crate) fn linked(engine: &[u8]) -> Option<Vec<u8>> {
         .instances
         .iter()
         .find_map(|instance| memory_of(instance.section(id::MEMORIES)?))?;
+
     let mut linker = Linker::new(&graph, memory);
-    for (place, section) in sections.iter().enumerate() {
-        linker.add(place, section)?;
+    for (section_index, section) in sections.iter().enumerate() {
+        linker.add(section_index, section)?;
     }
     linker.main()?;
+
     linker.export_memory(
         types.as_ref().component_type_count(),
         types.as_ref().component_function_count(),
@@ -61,10 +63,11 @@ struct Linker<'a> {
 impl<'a> Linker<'a> {
     /// Begins with the image as core module 0 and core instance 0.
     fn new(graph: &'a Graph<'a>, memory: encoder::MemoryType) -> Self {
-        let apart = graph.instances.iter().filter(|instance| !instance.is_main);
-        let imports = apart
+        let separate = graph.instances.iter().filter(|instance| !instance.is_main);
+        let imports = separate
             .flat_map(|instance| instance.imports.iter().flatten())
             .map(|(item, _)| item);
+
         let mut image = encoder::ModuleType::new();
         image.ty().function([], [encoder::ValType::I32]);
         image
@@ -81,6 +84,7 @@ impl<'a> Linker<'a> {
         }
         let mut types = encoder::CoreTypeSection::new();
         types.ty().module(&image);
+
         let mut component = encoder::Component::new();
         component
             .section(&types)
@@ -93,6 +97,7 @@ impl<'a> Linker<'a> {
                     .instantiate(0, Vec::<(&str, encoder::ModuleArg)>::new()),
             )
             .section(&alias(0, ExportKind::Memory, "memory"));
+
         let mut linker = Self {
             graph,
             memory,
@@ -105,23 +110,23 @@ impl<'a> Linker<'a> {
             instances: BTreeMap::new(),
             indexes: BTreeMap::from([(Item::Memory, 0)]),
         };
+
         for item in initials() {
-            linker
-                .component
-                .section(&alias(0, ExportKind::Global, &name(*item)));
+            let section = alias(0, ExportKind::Global, &name(*item));
+            linker.component.section(&section);
             linker.note(*item, Space::Globals);
         }
         linker
     }
 
-    /// Takes over a section. Indexes of the component's own items stay the same.
-    fn add(&mut self, place: usize, section: &RawSection<'_>) -> Option<()> {
+    /// Translates a section of the old component. Indexes of items other than core items stay.
+    fn add(&mut self, section_index: usize, section: &RawSection<'_>) -> Option<()> {
         let graph = self.graph;
         match section.id {
             id::CUSTOM | id::MODULE => {}
             id::CORE_INSTANCES => {
                 for (number, instance) in graph.instances.iter().enumerate() {
-                    if instance.place == place && !instance.is_main {
+                    if instance.place == section_index && !instance.is_main {
                         self.main()?;
                         self.instantiate(&[number])?;
                     }
@@ -130,34 +135,45 @@ impl<'a> Linker<'a> {
             id::ALIASES => {
                 let mut aliases = encoder::ComponentAliasSection::new();
                 for alias in items(section.data)? {
-                    if !matches!(alias, ComponentAlias::CoreInstanceExport { .. }) {
-                        matches!(alias, ComponentAlias::InstanceExport { kind, .. } if kind != ComponentExternalKind::Module)
-                            .then_some(())?;
-                        aliases.alias(RoundtripReencoder.component_alias(alias).ok()?);
+                    match alias {
+                        // Core items get new aliases at their first use.
+                        ComponentAlias::CoreInstanceExport { .. } => {}
+                        ComponentAlias::InstanceExport { kind, .. }
+                            if kind != ComponentExternalKind::Module =>
+                        {
+                            aliases.alias(RoundtripReencoder.component_alias(alias).ok()?);
+                        }
+                        _ => return None,
                     }
                 }
                 self.component.section(&aliases);
             }
-            id::FUNCTIONS => items(section.data)?
-                .into_iter()
-                .try_for_each(|function| self.define(function))?,
+            id::FUNCTIONS => {
+                for function in items(section.data)? {
+                    self.define(function)?;
+                }
+            }
             _ => {
-                has_no_core_index(section)?.then_some(())?;
+                if !has_no_core_index(section)? {
+                    return None;
+                }
                 self.component.section(section);
             }
         }
         Some(())
     }
 
+    /// Copies a canonical definition, with the new indexes of the core functions that it refers to.
     fn define(&mut self, function: CanonicalFunction) -> Option<()> {
-        let is_core = !matches!(function, CanonicalFunction::Lift { .. });
+        let makes_core_function = !matches!(function, CanonicalFunction::Lift { .. });
         let functions = &self.graph.spaces[Space::Functions as usize];
         let mut section = encoder::CanonicalFunctionSection::new();
         Operands(|index| self.index(functions[index as usize]))
             .parse_component_canonical(&mut section, function)
             .ok()?;
         self.component.section(&section);
-        if is_core {
+
+        if makes_core_function {
             self.note(Item::Canonical(self.canonicals), Space::Functions);
             self.canonicals += 1;
         }
@@ -176,10 +192,12 @@ impl<'a> Linker<'a> {
         }
     }
 
+    /// Merges the old instances with these numbers into one core module, and instantiates it.
     fn instantiate(&mut self, members: &[usize]) -> Option<()> {
         let (module, imports) = merged(self.graph, members, &self.wanted, self.memory)?;
         let module = folded(module.as_slice()).unwrap_or(module);
-        let mut given = Vec::new();
+
+        let mut arguments = Vec::new();
         for item in imports {
             let kind = match item {
                 Item::Memory => ExportKind::Memory,
@@ -187,21 +205,23 @@ impl<'a> Linker<'a> {
                 Item::Initial(..) => ExportKind::Global,
                 Item::Defined(_, space, _) => kind(space),
             };
-            given.push((name(item), kind, self.index(item)?));
+            arguments.push((name(item), kind, self.index(item)?));
         }
+
+        // One instance lists the arguments, and the next one is that of the module.
+        let arguments_instance = encoder::ModuleArg::Instance(self.core_instances);
+        let module_instance = self.core_instances + 1;
         let mut instances = encoder::InstanceSection::new();
-        instances.export_items(given).instantiate(
-            self.modules,
-            [("", encoder::ModuleArg::Instance(self.core_instances))],
-        );
+        instances
+            .export_items(arguments)
+            .instantiate(self.modules, [("", arguments_instance)]);
         self.component
             .section(&encoder::ModuleSection(&module))
             .section(&instances);
-        self.instances.extend(
-            members
-                .iter()
-                .map(|number| (*number, self.core_instances + 1)),
-        );
+
+        for &number in members {
+            self.instances.insert(number, module_instance);
+        }
         self.modules += 1;
         self.core_instances += 2;
         Some(())
@@ -213,11 +233,9 @@ impl<'a> Linker<'a> {
             && !self.indexes.contains_key(&item)
         {
             self.main()?;
-            self.component.section(&alias(
-                *self.instances.get(&number)?,
-                kind(space),
-                &name(item),
-            ));
+            let instance = *self.instances.get(&number)?;
+            let section = alias(instance, kind(space), &name(item));
+            self.component.section(&section);
             self.note(item, space);
         }
         self.indexes.get(&item).copied()
@@ -228,30 +246,34 @@ impl<'a> Linker<'a> {
         self.core_items[space as usize] += 1;
     }
 
-    /// Adds the export [`READ_MEMORY`]. `types` and `functions` are the sizes of the component's index spaces.
-    fn export_memory(&mut self, types: u32, functions: u32) {
-        let mut list = encoder::ComponentTypeSection::new();
-        list.defined_type().list(encoder::PrimitiveValType::U8);
-        let result = encoder::ComponentValType::Type(types);
-        list.function()
+    /// Adds the export [`READ_MEMORY`]. The counts are the sizes of the component's index spaces.
+    fn export_memory(&mut self, type_count: u32, function_count: u32) {
+        let list_type = encoder::ComponentValType::Type(type_count);
+        let function_type = type_count + 1;
+        let mut types = encoder::ComponentTypeSection::new();
+        types.defined_type().list(encoder::PrimitiveValType::U8);
+        types
+            .function()
             .params(Vec::<(&str, encoder::ComponentValType)>::new())
-            .result(Some(result));
+            .result(Some(list_type));
+
         let mut lift = encoder::CanonicalFunctionSection::new();
         lift.lift(
             self.core_items[Space::Functions as usize],
-            types + 1,
+            function_type,
             [encoder::CanonicalOption::Memory(0)],
         );
         let mut export = encoder::ComponentExportSection::new();
         export.export(
             READ_MEMORY,
             encoder::ComponentExportKind::Func,
-            functions,
+            function_count,
             None,
         );
+
         self.component
             .section(&alias(0, ExportKind::Func, "read"))
-            .section(&list)
+            .section(&types)
             .section(&lift)
             .section(&export);
     }
@@ -276,13 +298,13 @@ fn has_no_core_index(section: &RawSection<'_>) -> Option<bool> {
             .any(|ty| matches!(ty, wasmparser::ComponentType::Resource { .. })),
         id::EXPORTS => !items::<wasmparser::ComponentExport<'_>>(section.data)?
             .iter()
-            .any(|e| is_module(e.kind)),
+            .any(|export| is_module(export.kind)),
         id::INSTANCES => !items(section.data)?.iter().any(|instance| match instance {
             wasmparser::ComponentInstance::Instantiate { args, .. } => {
                 args.iter().any(|arg| is_module(arg.kind))
             }
             wasmparser::ComponentInstance::FromExports(exports) => {
-                exports.iter().any(|e| is_module(e.kind))
+                exports.iter().any(|export| is_module(export.kind))
             }
         }),
         id::COMPONENT | id::COMPONENT_IMPORTS => true,

@@ -26,92 +26,106 @@ pub(super) fn merged(
     memory: encoder::MemoryType,
 ) -> Option<(encoder::Module, Vec<Item>)> {
     let mut out = Sections::default();
+    let mut indexes = MergedIndexAllocator::default();
+
+    // Imports come first in each index space.
+    out.import(Item::Memory, memory.into());
     let mut renumberings = Vec::new();
-    // The new index of each item, and the next one of each space. Imports come first.
-    let (mut indexes, mut next) = (BTreeMap::new(), [0; 3]);
-    let mut add = |item: Item, space: Space| {
-        let is_new = !indexes.contains_key(&item);
-        if is_new {
-            indexes.insert(item, next[space as usize]);
-            next[space as usize] += 1;
-        }
-        is_new
-    };
-    let (mut imported, mut types) = (vec![Item::Memory], 0);
-    out.imports.import("", &name(Item::Memory), memory);
-    for instance in members.iter().map(|number| &graph.instances[*number]) {
+    let mut next_type = 0;
+    for &number in members {
+        let instance = &graph.instances[number];
         let mut renumbering = Renumbering {
-            first_type: types,
+            first_type: next_type,
             ..Renumbering::default()
         };
-        if let Some(section) = instance.section(id::CORE_TYPES) {
-            types += items::<wasmparser::RecGroup>(section)?
-                .iter()
-                .map(|group| group.types().len() as u32)
-                .sum::<u32>();
-        }
-        for space in SPACES {
-            for (item, ty) in &instance.imports[space as usize] {
-                if !matches!(item, Item::Defined(number, ..) if members.contains(number))
-                    && add(*item, space)
-                {
-                    out.imports
-                        .import("", &name(*item), renumbering.entity_type(*ty).ok()?);
-                    imported.push(*item);
-                }
-            }
-        }
-        for item in &instance.initials {
-            add(*item, Space::Globals);
-            out.imports.import("", &name(*item), INITIAL);
-            imported.push(*item);
-        }
+        next_type += type_count(instance)?;
+        out.add_imports(instance, members, &mut renumbering, &mut indexes)?;
         renumberings.push(renumbering);
     }
-    let mut spaces = Vec::new();
-    for number in members {
-        let instance = &graph.instances[*number];
-        for (space, id) in SPACES
-            .into_iter()
-            .zip([id::CORE_FUNCTIONS, id::TABLES, id::GLOBALS])
-        {
-            let defined = instance
-                .section(id)
-                .map_or(Some(0), |section| BinaryReader::new(section, 0).read().ok())?;
-            let mut all: Vec<Item> = instance.imports[space as usize]
-                .iter()
-                .map(|(item, _)| *item)
-                .collect();
-            for index in all.len() as u32..all.len() as u32 + defined {
-                all.push(Item::Defined(*number, space, index));
-                add(Item::Defined(*number, space, index), space);
-            }
-            spaces.push(all);
+
+    // An instance imports only from earlier ones, whose definitions have their indexes by then.
+    for (&number, renumbering) in members.iter().zip(&mut renumberings) {
+        for space in SPACES {
+            let new_indexes = indexes.add_definitions(&graph.instances[number], number, space)?;
+            renumbering.indexes.push(new_indexes);
         }
     }
+
     let mut constants = BTreeMap::new();
-    for ((number, mut renumbering), spaces) in members
-        .iter()
-        .zip(renumberings)
-        .zip(spaces.chunks(SPACES.len()))
-    {
-        renumbering.indexes = spaces
-            .iter()
-            .map(|all| all.iter().map(|item| indexes[item]).collect())
-            .collect();
-        (renumbering.first_element, renumbering.constants) = (out.elements.len(), constants);
-        out.add(&graph.instances[*number], &mut renumbering, &indexes)?;
+    for (&number, mut renumbering) in members.iter().zip(renumberings) {
+        renumbering.first_element = out.elements.len();
+        renumbering.constants = constants;
+        out.add(&graph.instances[number], &mut renumbering, &indexes.by_item)?;
         constants = renumbering.constants;
     }
+
     for item in wanted {
         if let Item::Defined(number, space, _) = item
             && members.contains(number)
         {
             out.exports
-                .export(&name(*item), kind(*space), indexes[item]);
+                .export(&name(*item), kind(*space), indexes.by_item[item]);
         }
     }
-    Some((out.finish(), imported))
+    Some((out.finish(), out.imported_items))
+}
+
+fn type_count(instance: &Instance<'_>) -> Option<u32> {
+    let Some(section) = instance.section(id::CORE_TYPES) else {
+        return Some(0);
+    };
+    let groups = items::<wasmparser::RecGroup>(section)?;
+    Some(groups.iter().map(|group| group.types().len() as u32).sum())
+}
+
+/// Gives each function, table and global its index in the merged module.
+#[derive(Default)]
+struct MergedIndexAllocator {
+    by_item: BTreeMap<Item, u32>,
+    /// The next free index of each space.
+    next: [u32; 3],
+}
+
+impl MergedIndexAllocator {
+    /// Gives the item the next index, unless it has one. Returns whether the item is new.
+    fn insert(&mut self, item: Item, space: Space) -> bool {
+        let is_new = !self.by_item.contains_key(&item);
+        if is_new {
+            self.by_item.insert(item, self.next[space as usize]);
+            self.next[space as usize] += 1;
+        }
+        is_new
+    }
+
+    /// Gives indexes to the items that an instance defines in one space. Returns the new index for
+    /// each of its old ones, including those of its imports.
+    fn add_definitions(
+        &mut self,
+        instance: &Instance<'_>,
+        instance_number: usize,
+        space: Space,
+    ) -> Option<Vec<u32>> {
+        let section_id = match space {
+            Space::Functions => id::CORE_FUNCTIONS,
+            Space::Tables => id::TABLES,
+            Space::Globals => id::GLOBALS,
+        };
+        let defined_count: u32 = match instance.section(section_id) {
+            Some(section) => BinaryReader::new(section, 0).read().ok()?,
+            None => 0,
+        };
+
+        let imports = &instance.imports[space as usize];
+        let mut new_indexes = Vec::from_iter(imports.iter().map(|(item, _)| self.by_item[item]));
+
+        let first_defined = imports.len() as u32;
+        for old_index in first_defined..first_defined + defined_count {
+            let item = Item::Defined(instance_number, space, old_index);
+            self.insert(item, space);
+            new_indexes.push(self.by_item[&item]);
+        }
+        Some(new_indexes)
+    }
 }
 
 pub(super) fn kind(space: Space) -> encoder::ExportKind {
@@ -126,6 +140,8 @@ pub(super) fn kind(space: Space) -> encoder::ExportKind {
 struct Sections {
     types: encoder::TypeSection,
     imports: encoder::ImportSection,
+    /// The item behind each of `imports`.
+    imported_items: Vec<Item>,
     functions: encoder::FunctionSection,
     tables: encoder::TableSection,
     globals: encoder::GlobalSection,
@@ -139,50 +155,68 @@ struct Sections {
 }
 
 impl Sections {
+    fn import(&mut self, item: Item, ty: encoder::EntityType) {
+        self.imports.import("", &name(item), ty);
+        self.imported_items.push(item);
+    }
+
+    /// Imports each item that the instance needs and none of `members` defines, once.
+    fn add_imports(
+        &mut self,
+        instance: &Instance<'_>,
+        members: &[usize],
+        renumbering: &mut Renumbering,
+        indexes: &mut MergedIndexAllocator,
+    ) -> Option<()> {
+        for space in SPACES {
+            for &(item, ty) in &instance.imports[space as usize] {
+                let is_internal =
+                    matches!(item, Item::Defined(number, ..) if members.contains(&number));
+                if !is_internal && indexes.insert(item, space) {
+                    self.import(item, renumbering.entity_type(ty).ok()?);
+                }
+            }
+        }
+
+        for &item in &instance.initials {
+            indexes.insert(item, Space::Globals);
+            self.import(item, INITIAL.into());
+        }
+        Some(())
+    }
+
+    /// Appends the definitions of an instance. `None` if it has a section that cannot be merged.
     fn add(
         &mut self,
         instance: &Instance<'_>,
-        to: &mut Renumbering,
+        renumbering: &mut Renumbering,
         indexes: &BTreeMap<Item, u32>,
     ) -> Option<()> {
         for section in &instance.sections {
             let data = section.data;
             match section.id {
-                id::CORE_TYPES => to.parse_type_section(&mut self.types, reader(data)?).ok()?,
-                id::CORE_FUNCTIONS => to
+                id::CORE_TYPES => renumbering
+                    .parse_type_section(&mut self.types, reader(data)?)
+                    .ok()?,
+                id::CORE_FUNCTIONS => renumbering
                     .parse_function_section(&mut self.functions, reader(data)?)
                     .ok()?,
-                id::TABLES => to
+                id::TABLES => renumbering
                     .parse_table_section(&mut self.tables, reader(data)?)
                     .ok()?,
-                id::GLOBALS => {
-                    let first = instance.imports[Space::Globals as usize].len() as u32;
-                    for (index, global) in (first..).zip(items::<wasmparser::Global<'_>>(data)?) {
-                        let mut value = to.constant(&global.init_expr).ok()?;
-                        let is_own = |item: &&Item| matches!(item, Item::Initial(_, at) if first + at == index);
-                        if let Some(initial) = instance.initials.iter().find(is_own) {
-                            value.clear();
-                            Instruction::GlobalGet(indexes[initial]).encode(&mut value);
-                        }
-                        self.globals.global(
-                            to.global_type(global.ty).ok()?,
-                            &ConstExpr::raw(value.clone()),
-                        );
-                        let index = to.global_index(index).ok()?;
-                        to.constants.insert(index, value);
-                    }
-                }
+                id::GLOBALS => self.add_globals(data, instance, renumbering, indexes)?,
                 id::START => {
-                    let function_index = to
-                        .function_index(BinaryReader::new(data, 0).read().ok()?)
-                        .ok()?;
+                    let old_index = BinaryReader::new(data, 0).read().ok()?;
+                    let function_index = renumbering.function_index(old_index).ok()?;
                     self.start = Some(encoder::StartSection { function_index });
                 }
-                id::ELEMENTS => to
+                id::ELEMENTS => renumbering
                     .parse_element_section(&mut self.elements, reader(data)?)
                     .ok()?,
-                id::CODE => to.parse_code_section(&mut self.code, reader(data)?).ok()?,
-                id::CUSTOM => self.add_names(data, &to.indexes[Space::Functions as usize]),
+                id::CODE => renumbering
+                    .parse_code_section(&mut self.code, reader(data)?)
+                    .ok()?,
+                id::CUSTOM => self.add_names(data, &renumbering.indexes[Space::Functions as usize]),
                 id::IMPORTS | id::MEMORIES | id::CORE_EXPORTS => {}
                 _ => return None,
             }
@@ -190,7 +224,36 @@ impl Sections {
         Some(())
     }
 
-    /// An invalid name is left out, as no custom section makes a module invalid.
+    /// Appends the globals of an instance. Its variables take their initial values from the image.
+    fn add_globals(
+        &mut self,
+        section: &[u8],
+        instance: &Instance<'_>,
+        renumbering: &mut Renumbering,
+        indexes: &BTreeMap<Item, u32>,
+    ) -> Option<()> {
+        let first_defined = instance.imports[Space::Globals as usize].len() as u32;
+
+        for (position, global) in (0..).zip(items::<wasmparser::Global<'_>>(section)?) {
+            let mut value = renumbering.constant(&global.init_expr).ok()?;
+            let is_own =
+                |item: &&Item| matches!(item, Item::Initial(_, other) if *other == position);
+            if let Some(initial) = instance.initials.iter().find(is_own) {
+                value.clear();
+                Instruction::GlobalGet(indexes[initial]).encode(&mut value);
+            }
+
+            let ty = renumbering.global_type(global.ty).ok()?;
+            self.globals.global(ty, &ConstExpr::raw(value.clone()));
+
+            let new_index = renumbering.global_index(first_defined + position).ok()?;
+            renumbering.constants.insert(new_index, value);
+        }
+        Some(())
+    }
+
+    /// Copies the function names of a name section. An invalid name is left out, as no custom
+    /// section makes a module invalid.
     fn add_names(&mut self, section: &[u8], indexes: &[u32]) {
         let Ok(section) = CustomSectionReader::new(BinaryReader::new(section, 0)) else {
             return;
@@ -198,6 +261,7 @@ impl Sections {
         let KnownCustom::Name(parts) = section.as_known() else {
             return;
         };
+
         for part in parts.map_while(Result::ok) {
             let Name::Function(names) = part else {
                 continue;
@@ -212,7 +276,7 @@ impl Sections {
         }
     }
 
-    fn finish(self) -> encoder::Module {
+    fn finish(&self) -> encoder::Module {
         let mut module = encoder::Module::new();
         module
             .section(&self.types)
@@ -223,11 +287,14 @@ impl Sections {
         if let Some(start) = &self.start {
             module.section(start);
         }
-        let (mut functions, mut names) = (encoder::NameMap::new(), encoder::NameSection::new());
-        self.function_names
-            .iter()
-            .for_each(|(index, name)| functions.append(*index, name));
+
+        let mut functions = encoder::NameMap::new();
+        for (index, name) in &self.function_names {
+            functions.append(*index, name);
+        }
+        let mut names = encoder::NameSection::new();
         names.functions(&functions);
+
         module
             .section(&self.elements)
             .section(&self.code)
@@ -285,7 +352,9 @@ impl Reencode for Renumbering {
 impl Renumbering {
     /// The instructions of an expression, with the values of globals put in, such as a library's offset in the table.
     fn constant(&mut self, expression: &wasmparser::ConstExpr<'_>) -> Renumbered<Vec<u8>> {
-        let (mut operators, mut bytes) = (expression.get_operators_reader(), Vec::new());
+        let mut operators = expression.get_operators_reader();
+        let mut bytes = Vec::new();
+
         while !operators.is_end_then_eof() {
             match self.parse_instruction(&mut operators)? {
                 Instruction::GlobalGet(index) if self.constants.contains_key(&index) => {

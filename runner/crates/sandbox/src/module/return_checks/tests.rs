@@ -18,10 +18,12 @@ const HERE: I = I::Nop;
 
 /// A module with two functions: an empty one, and one that is padded with `padding` bytes and then runs `code`.
 fn module(padding: usize, code: &[I<'_>]) -> Vec<u8> {
-    let (mut types, mut functions) = (TypeSection::new(), FunctionSection::new());
-    let (mut tables, mut bodies) = (TableSection::new(), CodeSection::new());
+    let mut types = TypeSection::new();
     types.ty().function([], []);
+    let mut functions = FunctionSection::new();
     functions.function(0).function(0);
+
+    let mut tables = TableSection::new();
     let element_type = RefType::FUNCREF;
     tables.table(TableType {
         element_type,
@@ -30,14 +32,17 @@ fn module(padding: usize, code: &[I<'_>]) -> Vec<u8> {
         maximum: None,
         shared: false,
     });
+
     let mut function = Function::new([(1, ValType::I32)]);
     function.raw(vec![0x01; padding]);
     for instruction in code {
         function.instruction(instruction);
     }
+    let mut bodies = CodeSection::new();
     bodies
         .function(Function::new([]).instruction(&I::End))
         .function(function.instruction(&I::End));
+
     let mut module = Module::new();
     module
         .section(&types)
@@ -54,11 +59,11 @@ fn module(padding: usize, code: &[I<'_>]) -> Vec<u8> {
 /// A large function with `code`: without its checks, and with them.
 fn without_and_with(code: &[I<'static>]) -> [Vec<u8>; 2] {
     [&[][..], &[I::Loop(BlockType::Empty), I::End]].map(|check| {
-        let code = code.iter().flat_map(|one| {
-            if matches!(one, I::Nop) {
+        let code = code.iter().flat_map(|instruction| {
+            if matches!(instruction, I::Nop) {
                 check
             } else {
-                std::slice::from_ref(one)
+                std::slice::from_ref(instruction)
             }
         });
         module(UNCHECKED_BYTES_MAX, &code.cloned().collect::<Vec<_>>())
@@ -83,9 +88,11 @@ fn contents(bytes: &[u8]) -> Vec<&[u8]> {
 
 #[test]
 fn each_exit_after_a_call_gets_a_check_and_no_other_branch_does() {
-    let (null, condition) = (I::RefNull(HeapType::FUNC), I::If(BlockType::Empty));
+    let null = I::RefNull(HeapType::FUNC);
+    let condition = I::If(BlockType::Empty);
     let typed_null = I::RefNull(HeapType::Concrete(0));
     let table = |target: u32, default| I::BrTable(vec![target].into(), default);
+
     for code in [
         vec![CALL, HERE],
         vec![

@@ -24,10 +24,10 @@ pub(super) fn refused<T>(token: &Token<'_>, message: impl Into<String>) -> Resul
     })
 }
 
-fn cut<T>(token: &Token<'_>, sign: &str) -> Result<T, Fault> {
+fn cut<T>(token: &Token<'_>, symptom: &str) -> Result<T, Fault> {
     Err(Fault {
         at: token.at,
-        message: format!("the file ends too early: {sign}"),
+        message: format!("the file ends too early: {symptom}"),
         is_cut: true,
     })
 }
@@ -59,52 +59,69 @@ impl<'a> Splitter<'a> {
 
     /// The text and the tokens of the next statement. A `:name` is one token.
     pub(super) fn next(&mut self) -> Result<Option<(&'a str, Vec<Token<'a>>)>, Fault> {
-        let (mut all, mut nesting) = (Vec::<Token<'a>>::new(), Nesting::default());
+        let mut statement: Vec<Token<'a>> = Vec::new();
+        let mut nesting = Nesting::default();
+
         while let Some(mut token) = Token::next(self.dialect, self.text, self.at) {
-            if all.is_empty() && self.takes_line_of_client(&token)? {
+            if statement.is_empty() && self.takes_line_of_client(&token)? {
                 continue;
             }
-            let end = self
-                .delimiter_in(&token)
-                .filter(|_| !nesting.is_open(self.dialect, &all));
-            if end == Some(token.at) {
-                // All at once, because each `$$` of a long row would be the start of one long word.
-                self.at = self.text.len()
-                    - self.text[token.at..]
-                        .trim_start_matches(self.delimiter)
-                        .len();
-                let Some(first) = all.first() else { continue };
-                return Ok(Some((self.text[first.at..token.at].trim_end(), all)));
+
+            let delimiter_offset = if nesting.is_open(self.dialect, &statement) {
+                None
+            } else {
+                self.delimiter_in(&token)
+            };
+            if delimiter_offset == Some(token.at) {
+                // Skip repeated delimiters at once, because each `$$` of a long row would be the
+                // start of one long word.
+                let rest = self.text[token.at..].trim_start_matches(self.delimiter);
+                self.at = self.text.len() - rest.len();
+                let Some(first) = statement.first() else {
+                    continue;
+                };
+                return Ok(Some((self.text[first.at..token.at].trim_end(), statement)));
             }
-            token.text = &self.text[token.at..end.unwrap_or(token.end())];
-            token.text = &self.text[token.at..][..self.length(&token, all.last())?];
+
+            // A delimiter shortens the token, and a colon grows to its whole `:name`.
+            token.text = &self.text[token.at..delimiter_offset.unwrap_or(token.end())];
+            let length = self.length(&token, statement.last())?;
+            token.text = &self.text[token.at..][..length];
+
             self.at = token.end();
-            nesting.take(&token, &all);
-            all.push(token);
+            nesting.take(&token, &statement);
+            statement.push(token);
         }
-        let (Some(first), Some(last)) = (all.first(), all.last()) else {
+
+        let (Some(first), Some(last)) = (statement.first(), statement.last()) else {
             return Ok(None);
         };
-        match last {
-            _ if nesting.parentheses > 0 => cut(last, "a ( is not closed"),
-            _ if nesting.is_open(self.dialect, &all) => cut(last, "a BEGIN has no END"),
-            _ if last.is(UNFINISHED) => cut(last, &format!("it ends with {:?}", last.text)),
-            _ => Ok(Some((self.text[first.at..].trim_end(), all))),
+        if nesting.parentheses > 0 {
+            return cut(last, "a ( is not closed");
         }
+        if nesting.is_open(self.dialect, &statement) {
+            return cut(last, "a BEGIN has no END");
+        }
+        if last.is(UNFINISHED) {
+            return cut(last, &format!("it ends with {:?}", last.text));
+        }
+        Ok(Some((self.text[first.at..].trim_end(), statement)))
     }
 
-    /// Between statements, MySQL's client takes `DELIMITER`, and a comment without a space after its dashes.
+    /// Skips a line that MySQL's client handles itself between statements: `DELIMITER`, or a
+    /// comment without a space after its dashes. Returns whether `token` began such a line.
     fn takes_line_of_client(&mut self, token: &Token<'a>) -> Result<bool, Fault> {
         let rest = &self.text[token.at..];
         if self.dialect != Dialect::Mysql || !(token.is("delimiter") || rest.starts_with("--")) {
             return Ok(false);
         }
+
         let line = rest.lines().next().unwrap_or_default();
         if token.is("delimiter") {
             let delimiter = line[token.text.len()..]
                 .split_whitespace()
                 .next()
-                .filter(|it| !it.contains(['\'', '"', '`']));
+                .filter(|word| !word.contains(['\'', '"', '`']));
             let Some(delimiter) = delimiter else {
                 return refused(token, "expected a delimiter, as in DELIMITER //");
             };
@@ -116,102 +133,120 @@ impl<'a> Splitter<'a> {
 
     /// The offset of a delimiter that begins in the token, as in `END$$`.
     fn delimiter_in(&self, token: &Token<'_>) -> Option<usize> {
-        let is_word = token
-            .text
-            .starts_with(|c| is_in_word(c) || c == '$' || c == '@')
-            && self.dialect == Dialect::Mysql;
-        let mut starts = token
+        let is_mysql_word = self.dialect == Dialect::Mysql
+            && token
+                .text
+                .starts_with(|c| is_in_word(c) || c == '$' || c == '@');
+        let chars_searched = if is_mysql_word { usize::MAX } else { 1 };
+
+        token
             .text
             .char_indices()
-            .take(if is_word { usize::MAX } else { 1 });
-        starts
-            .find(|(at, _)| self.text[token.at + at..].starts_with(self.delimiter))
-            .map(|(at, _)| token.at + at)
+            .take(chars_searched)
+            .map(|(index, _)| token.at + index)
+            .find(|&offset| self.text[offset..].starts_with(self.delimiter))
     }
 
-    /// The length of a token that may be in a statement.
-    fn length(&self, token: &Token<'_>, last: Option<&Token<'_>>) -> Result<usize, Fault> {
-        let (after, is_postgres) = (&self.text[token.end()..], self.dialect == Dialect::Postgres);
+    /// The length of a token, or of the whole `:name` that it begins. Fails if the token cannot be
+    /// in a statement.
+    fn length(&self, token: &Token<'_>, previous: Option<&Token<'_>>) -> Result<usize, Fault> {
+        if token.is_open {
+            return cut(
+                token,
+                &format!("a {} is not closed", opening_mark(token.text)),
+            );
+        }
+
+        if token.text == ":" && begins_name(self.text, token) {
+            let after = &self.text[token.end()..];
+            if after.starts_with(begins_key) {
+                return Ok(name(&self.text[token.at..]));
+            }
+
+            // As in `a[1 :'2']` and `json_object('a' :'b')`.
+            let precedes_separator = |c: char| c.is_ascii_digit() || "['\"".contains(c);
+            let is_separator =
+                previous.is_some_and(|previous| previous.text.ends_with(precedes_separator));
+            if after.starts_with(['\'', '"']) && !is_separator {
+                return refused(
+                    token,
+                    "write :name without quotes: it is sent as a parameter, and cannot name a table",
+                );
+            }
+        }
+
+        self.refuse_foreign_syntax(token, previous)?;
+        Ok(token.text.len())
+    }
+
+    /// Refuses placeholders, the syntax of clients and other dialects, and pasted characters.
+    fn refuse_foreign_syntax(
+        &self,
+        token: &Token<'_>,
+        previous: Option<&Token<'_>>,
+    ) -> Result<(), Fault> {
+        let is_postgres = self.dialect == Dialect::Postgres;
+        let after_dollar = token.text.strip_prefix('$');
+        let expects_value = || previous.is_some_and(|previous| previous.is("= < > ( ,"));
         let placeholder = |got| {
             refused(
                 token,
                 format!("expected a key of the payload, such as :id, got {got}"),
             )
         };
+
         match token.text {
-            text if token.is_open => {
-                let length = text
-                    .strip_prefix('$')
-                    .and_then(|tag| tag.find('$'))
-                    .map_or(1, |tag| tag + 2);
-                cut(
-                    token,
-                    &format!(
-                        "a {} is not closed",
-                        if text.starts_with("/*") {
-                            "/*"
-                        } else {
-                            &text[..length]
-                        }
-                    ),
-                )
-            }
-            ":" if begins_name(self.text, token) && after.starts_with(begins_key) => {
-                Ok(name(&self.text[token.at..]))
-            }
-            ":" if begins_name(self.text, token)
-                && after.starts_with(['\'', '"'])
-                && last.is_none_or(|it| {
-                    !it.text
-                        .ends_with(|c: char| c.is_ascii_digit() || "['\"".contains(c))
-                }) =>
-            {
-                refused(
-                    token,
-                    "write :name without quotes: it is sent as a parameter, and cannot name a table",
-                )
-            }
             "\\" => refused(
                 token,
                 "expected SQL, got a backslash: remove the commands of psql or mysql",
             ),
-            "#" if !is_postgres || last.is_none() => {
+            "#" if !is_postgres || previous.is_none() => {
                 refused(token, "# begins a comment only in MySQL: write -- instead")
             }
             "‘" | "’" => refused(
                 token,
                 "write plain quotation marks (') instead of curly ones",
             ),
-            // Elsewhere, it is an operator of PostgreSQL.
-            text if text.starts_with('?')
-                && (!is_postgres || last.is_some_and(|it| it.is("= < > ( ,"))) =>
-            {
+            // Where no value is expected, `?` is an operator of PostgreSQL.
+            text if text.starts_with('?') && (!is_postgres || expects_value()) => {
                 placeholder("a placeholder like ?")
             }
-            text if text
-                .strip_prefix('$')
-                .is_some_and(|number| number.parse::<u32>().is_ok()) =>
-            {
+            _ if after_dollar.is_some_and(|number| number.parse::<u32>().is_ok()) => {
                 placeholder("a placeholder like $1")
             }
-            text if !is_postgres && text.strip_prefix('$').is_some_and(|tag| tag.contains('$')) => {
+            _ if !is_postgres && after_dollar.is_some_and(|tag| tag.contains('$')) => {
                 refused(token, "only PostgreSQL has dollar quotes")
             }
             text if self.dialect == Dialect::Sqlite && text.starts_with(['@', '$']) => {
                 placeholder(text)
             }
-            text => match (text.chars().next(), text::pasted(text)) {
-                (Some(first), hint)
-                    if !hint.is_empty() && text.len() == first.len_utf8() && !is_in_word(first) =>
-                {
-                    refused(
-                        token,
-                        format!("expected SQL, got U+{:04X}{hint}", u32::from(first)),
-                    )
-                }
-                _ => Ok(text.len()),
-            },
+            _ => refuse_pasted_character(token),
         }
+    }
+}
+
+/// Refuses a single character that comes from a word processor or a web page.
+fn refuse_pasted_character(token: &Token<'_>) -> Result<(), Fault> {
+    let Ok(character) = token.text.parse::<char>() else {
+        return Ok(());
+    };
+    let hint = text::pasted(token.text);
+    if hint.is_empty() || is_in_word(character) {
+        return Ok(());
+    }
+
+    let code_point = u32::from(character);
+    refused(token, format!("expected SQL, got U+{code_point:04X}{hint}"))
+}
+
+/// The `/*`, `$tag$` or quotation mark with which an unclosed token begins.
+fn opening_mark(text: &str) -> &str {
+    if text.starts_with("/*") {
+        return "/*";
+    }
+    match text.strip_prefix('$').and_then(|tag| tag.find('$')) {
+        Some(tag_length) => &text[..tag_length + 2],
+        None => &text[..1],
     }
 }
 
@@ -228,7 +263,9 @@ impl Nesting {
         match token.text {
             "(" => self.parentheses += 1,
             ")" => self.parentheses = self.parentheses.saturating_sub(1),
-            _ if token.is("atomic") && before.last().is_some_and(|it| it.is("begin")) => {
+            _ if token.is("atomic")
+                && before.last().is_some_and(|previous| previous.is("begin")) =>
+            {
                 self.blocks += 1
             }
             _ if self.blocks > 0 && token.is("case") => self.blocks += 1,
@@ -238,14 +275,14 @@ impl Nesting {
     }
 
     /// Whether a semicolon after these tokens belongs to their statement.
-    fn is_open(&self, dialect: Dialect, all: &[Token<'_>]) -> bool {
-        match (dialect, all) {
+    fn is_open(&self, dialect: Dialect, statement: &[Token<'_>]) -> bool {
+        match (dialect, statement) {
             (Dialect::Postgres, _) => self.parentheses + self.blocks > 0,
             (Dialect::Sqlite, [first, second, third, ..]) if first.is("create") => {
-                let has_ended =
-                    matches!(all, [.., semicolon, end] if semicolon.text == ";" && end.is("end"));
-                (second.is("trigger") || second.is("temp temporary") && third.is("trigger"))
-                    && !has_ended
+                let has_ended = matches!(statement, [.., semicolon, end] if semicolon.text == ";" && end.is("end"));
+                let is_trigger =
+                    second.is("trigger") || (second.is("temp temporary") && third.is("trigger"));
+                is_trigger && !has_ended
             }
             _ => false,
         }
@@ -258,12 +295,13 @@ pub(super) fn name_in(block: &str) -> Option<&str> {
         let is_slice = block[..token.at].ends_with('[') || !begins_name(block, token);
         token.text == ":" && block[token.end()..].starts_with(begins_key) && !is_slice
     };
-    tokens(Dialect::Postgres, block)
-        .find(is_name)
-        .map(|colon| &block[colon.at..][..name(&block[colon.at..])])
+
+    let colon = tokens(Dialect::Postgres, block).find(is_name)?;
+    let rest = &block[colon.at..];
+    Some(&rest[..name(rest)])
 }
 
-/// In `a[1:n]` and `json_object('a':b)`, the colon follows a value.
+/// False if the colon directly follows a value, as in `a[1:n]` and `json_object('a':b)`.
 fn begins_name(text: &str, colon: &Token<'_>) -> bool {
     !text[..colon.at].ends_with(|c| is_in_word(c) || ")]'\"".contains(c))
 }
@@ -279,9 +317,8 @@ fn begins_key(c: char) -> bool {
 /// The length of the name at the start of `text`, with its colon.
 fn name(text: &str) -> usize {
     let mut rest = text[1..].trim_start_matches(is_in_word);
-    while let Some(key) = rest
-        .strip_prefix('.')
-        .filter(|key| key.starts_with(begins_key))
+    while let Some(key) = rest.strip_prefix('.')
+        && key.starts_with(begins_key)
     {
         rest = key.trim_start_matches(is_in_word);
     }

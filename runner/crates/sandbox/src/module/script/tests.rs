@@ -3,14 +3,12 @@ use super::*;
 use Dialect::{Mysql, Postgres, Sqlite};
 
 fn parsed_as(dialect: Dialect, bytes: &[u8]) -> Vec<Step> {
-    let all = Script::parse(bytes)
-        .unwrap_or_else(|error| panic!("{}: {error}", bytes.escape_ascii()))
-        .0;
-    all.into_iter()
-        .find(|(own, _)| *own == dialect)
-        .unwrap()
-        .1
-        .unwrap()
+    let Script(candidates) =
+        Script::parse(bytes).unwrap_or_else(|error| panic!("{}: {error}", bytes.escape_ascii()));
+    let candidate = candidates
+        .into_iter()
+        .find(|candidate| candidate.dialect == dialect);
+    candidate.unwrap().parsed.unwrap()
 }
 
 fn parsed(text: &str) -> Vec<Step> {
@@ -112,6 +110,10 @@ fn names_are_found_only_outside_quotes_comments_casts_and_slices() {
             (text, expected)
         );
     }
+}
+
+#[test]
+fn only_names_with_the_prefix_are_fields_of_the_job() {
     let sources = [
         Source::Payload("job.id".to_owned()),
         Source::Fact(Fact::JobId),
@@ -127,6 +129,7 @@ fn statements_keep_their_text_and_line_however_the_file_is_saved() {
     let text =
         "-- Closes it.\n\nupdate t\n  set a = 'x;\ny' ;;\n/* b\n*/ delete from t where a = a--b\n";
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+
     for bytes in [
         text.as_bytes().to_vec(),
         format!("{text}; -- the end").into_bytes(),
@@ -158,6 +161,7 @@ fn a_refusal_has_the_line_and_the_remedy() {
         parsed(&"select 1;".repeat(STATEMENTS_MAX)).len(),
         STATEMENTS_MAX
     );
+
     for (text, expected) in [
         (
             "select\n\n$2",
@@ -188,10 +192,11 @@ fn a_refusal_has_the_line_and_the_remedy() {
     ] {
         let error = check_script(text.as_bytes());
         assert!(
-            matches!(&error, Err(LoadError::Refused(said)) if said.contains(expected)),
+            matches!(&error, Err(LoadError::Refused(message)) if message.contains(expected)),
             "{error:?}"
         );
     }
+
     let latin = check_script(b"select 1;\n-- f\xfcr")
         .unwrap_err()
         .to_string();

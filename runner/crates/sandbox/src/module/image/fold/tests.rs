@@ -21,15 +21,17 @@ fn module(before: &[I<'_>], more_exports: &[ExportKind]) -> Vec<u8> {
         (2, vec![I::LocalGet(0), I::LocalGet(1), I::I32Mul]),
         (0, vec![I::I32Const(10), I::GlobalSet(0), I::LocalGet(0)]),
     ];
-    let (mut functions, mut code) = (encoder::FunctionSection::new(), encoder::CodeSection::new());
+    let mut functions = encoder::FunctionSection::new();
+    let mut code = encoder::CodeSection::new();
     for (ty, body) in bodies {
         functions.function(ty);
-        code.function(
-            body.iter()
-                .fold(&mut encoder::Function::new([]), |f, it| f.instruction(it))
-                .instruction(&I::End),
-        );
+        let mut function = encoder::Function::new([]);
+        for instruction in &body {
+            function.instruction(instruction);
+        }
+        code.function(function.instruction(&I::End));
     }
+
     let mut types = encoder::TypeSection::new();
     for count in [1, 2, 2] {
         types.ty().function(vec![I32; count], [I32]);
@@ -47,14 +49,14 @@ fn module(before: &[I<'_>], more_exports: &[ExportKind]) -> Vec<u8> {
         mutable: true,
         shared: false,
     };
-    let (mut exports, mut elements) = (
-        encoder::ExportSection::new(),
-        encoder::ElementSection::new(),
-    );
+
+    let mut exports = encoder::ExportSection::new();
     exports.export("run", ExportKind::Func, 0);
-    more_exports
-        .iter()
-        .for_each(|kind| _ = exports.export(&format!("{kind:?}"), *kind, 0));
+    for kind in more_exports {
+        exports.export(&format!("{kind:?}"), *kind, 0);
+    }
+
+    let mut elements = encoder::ElementSection::new();
     // The later segment wins. Element 0 stays null, and element 3 has another type.
     for (at, list) in [(1, vec![1, 1, 0]), (2, vec![2])] {
         elements.active(
@@ -63,6 +65,7 @@ fn module(before: &[I<'_>], more_exports: &[ExportKind]) -> Vec<u8> {
             Elements::Functions(list.into()),
         );
     }
+
     let [seven, two] = [7, 2].map(ConstExpr::i32_const);
     let mut module = encoder::Module::new();
     module
@@ -96,12 +99,8 @@ fn results(module: &[u8]) -> [Option<i32>; 6] {
 fn left(module: &[u8]) -> (usize, u32) {
     let types = parser::validate(module).unwrap();
     let types = types.as_ref();
-    (
-        (0..2)
-            .filter(|index| types.global_at(*index).mutable)
-            .count(),
-        types.element_count(),
-    )
+    let mutable_globals = (0..2).filter(|index| types.global_at(*index).mutable);
+    (mutable_globals.count(), types.element_count())
 }
 
 #[test]
