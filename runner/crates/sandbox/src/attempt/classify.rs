@@ -28,8 +28,8 @@ const FRAMES_SHOWN: usize = 4;
 /// Lines of a printed panic that go into a message.
 const PANIC_LINES_SHOWN: usize = 6;
 
-// Messages of wasmtime. If an upgrade rewords one, copy the new text from the failing test:
-// `a_result_over_the_limit_reads_as_output` for the first, the test below for the others.
+// Messages of wasmtime. After an upgrade, compare the first with its `component/func/options.rs`.
+// The test below fails with the new text if one of the others changes.
 const HOSTCALL_FUEL_EXHAUSTED: &str = "too much data is being copied";
 const RESOURCE_TABLE_FULL: &str = "resource table has no free keys";
 const TRAP_PREFIX: &str = "wasm trap: ";

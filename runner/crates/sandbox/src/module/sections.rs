@@ -6,8 +6,7 @@
 //!   adapter would map it to `exit`, which loses the exit code.
 //!
 //! After an upgrade of the adapter, set the version in [`EXIT_WITH_CODE`] and in `world` to the one
-//! that it imports. The test `exit_zero_completes_and_any_other_code_is_shown` fails if the exit
-//! code gets lost.
+//! that it imports. A test below fails if the two differ.
 
 use wasmparser::{ImportSectionReader, Parser, Payload};
 
