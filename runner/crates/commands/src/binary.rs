@@ -11,7 +11,8 @@ pub fn this_binary() -> PathBuf {
 
 /// The user's script that starts this binary where the kernel alone can't, as under an emulator.
 pub fn launcher() -> Option<PathBuf> {
-    std::path::absolute(std::env::var_os("HOURHAND_LAUNCHER")?).ok()
+    let path = std::env::var_os("HOURHAND_LAUNCHER")?;
+    std::path::absolute(path).ok()
 }
 
 /// Makes the sandbox compile modules in child processes of this binary.

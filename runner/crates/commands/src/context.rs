@@ -35,12 +35,14 @@ impl Context {
     ) -> Result<Self, ActionError> {
         let layers = Layers::new(flags, std::env::vars_os())?.with_file(config, Path::new(""))?;
         hourhand_util::own_dir::set_private_volumes(hourhand_config::private_volumes(&layers)?);
+
         if let Some(error) = layers.cannot_look() {
             note(&format!(
                 "warning: a {FILE_DEFAULT} in the working directory would not count, because this user may not look into \
                  it: {error}"
             ));
         }
+
         Ok(Self {
             layers,
             out: Out::stdout(json),
@@ -61,6 +63,7 @@ impl Context {
                 file.display()
             ))));
         }
+
         Ok(setup::open_store(&settings)?)
     }
 
@@ -88,14 +91,15 @@ pub(super) fn open_or_create(settings: &StoreSettings) -> Result<Arc<dyn Store>,
 
 /// The flags with which other commands use the same store, from any working directory. A password is never shown.
 pub fn store_flags(store: &StoreSettings) -> String {
-    let url = match store
+    let absolute_file = store
         .url
         .file()
-        .and_then(|file| std::path::absolute(file).ok())
-    {
+        .and_then(|file| std::path::absolute(file).ok());
+    let url = match absolute_file {
         Some(file) => format!("sqlite://{}", file.display()),
         None => store.url.to_string(),
     };
+
     let url = for_shell(url);
     match store.namespace.as_str() {
         NAMESPACE_DEFAULT => format!("--store {url}"),
@@ -103,7 +107,7 @@ pub fn store_flags(store: &StoreSettings) -> String {
     }
 }
 
-/// A word that a shell takes as it is.
+/// Quotes a word if a shell would split or expand it.
 fn for_shell(word: String) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "/:._-+@,=%".contains(c);
     if word.chars().all(is_plain) {

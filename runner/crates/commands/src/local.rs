@@ -24,20 +24,21 @@ pub fn brief(text: &str, max: usize) -> String {
 
 /// A duration in units: `250ms`, `15s`, `1h30m`.
 pub fn span(ms: u64) -> String {
-    let mut rest = ms;
+    let mut remaining_ms = ms;
     let mut text = String::new();
-    for (unit, name) in [
+    for (unit_ms, name) in [
         (86_400_000, "d"),
         (3_600_000, "h"),
         (60_000, "m"),
         (1_000, "s"),
         (1, "ms"),
     ] {
-        if rest >= unit {
-            text.push_str(&format!("{}{name}", rest / unit));
-            rest %= unit;
+        if remaining_ms >= unit_ms {
+            text.push_str(&format!("{}{name}", remaining_ms / unit_ms));
+            remaining_ms %= unit_ms;
         }
     }
+
     if text.is_empty() {
         "0ms".to_owned()
     } else {

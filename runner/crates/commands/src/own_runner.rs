@@ -24,7 +24,7 @@ impl OwnRunner {
     /// # Errors
     /// When its thread cannot start.
     pub fn start(
-        what: &'static str,
+        purpose: &'static str,
         settings: RunSettings,
         kind: Option<&Name>,
         events: Option<Arc<dyn RunnerEvents>>,
@@ -34,10 +34,10 @@ impl OwnRunner {
             .without_warnings()
             .start();
         let runner = runner.map_err(|error| {
-            ActionError::failed(format!("cannot make a runner for {what}: {error:#}"))
+            ActionError::failed(format!("cannot make a runner for {purpose}: {error:#}"))
         })?;
         Ok(Self {
-            what,
+            what: purpose,
             kind: kind.cloned(),
             runner,
         })
@@ -48,17 +48,18 @@ impl OwnRunner {
     /// # Errors
     /// When the runner ends first, or its handler does not load.
     pub async fn ready(&mut self) -> Result<Registry, ActionError> {
-        let what = self.what;
+        let purpose = self.what;
         let Some(parts) = self.runner.ready().await else {
-            // `end` returns the reason why it ended.
+            // Shutting the runner down returns the reason why it ended.
             return Err(ActionError::failed(format!(
-                "the runner for {what} ended before it served"
+                "the runner for {purpose} ended before it served"
             )));
         };
+
         if let Some(kind) = &self.kind {
             let served = serves(&parts.registry, kind).await;
             served.map_err(|problem| {
-                ActionError::failed(format!("the handler of {what} does not load: {problem}"))
+                ActionError::failed(format!("the handler of {purpose} does not load: {problem}"))
             })?;
         }
         Ok(parts.registry)
@@ -70,15 +71,17 @@ impl OwnRunner {
     /// When the runner failed.
     pub async fn end(self) -> Result<(), ActionError> {
         let Self {
-            what, mut runner, ..
+            what: purpose,
+            mut runner,
+            ..
         } = self;
         runner.stop();
-        let ended = tokio::task::spawn_blocking(move || runner.wait()).await;
-        code_of(
-            ended
-                .map_err(|error| ActionError::failed(format!("the runner for {what}: {error}")))?,
-        )
-        .map(drop)
+
+        let end = tokio::task::spawn_blocking(move || runner.wait())
+            .await
+            .map_err(|error| ActionError::failed(format!("the runner for {purpose}: {error}")))?;
+        code_of(end)?;
+        Ok(())
     }
 }
 
@@ -90,6 +93,7 @@ async fn serves(registry: &Registry, kind: &Name) -> Result<(), String> {
         .files
         .iter()
         .find(|file| file.kind == kind.as_str());
+
     match file.map(|file| (file.status, &file.error)) {
         Some((Status::Active, _)) => Ok(()),
         Some((_, Some(error))) => Err(error.clone()),

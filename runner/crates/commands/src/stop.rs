@@ -16,16 +16,19 @@ impl Stop {
     /// # Errors
     /// When a signal handler cannot be installed.
     pub fn new() -> Result<Self, ActionError> {
-        let of = |kind| {
+        let listen = |kind| {
             signal(kind)
                 .map_err(|error| ActionError::failed(format!("cannot listen to signals: {error}")))
         };
-        let hang_up = (!ignores_hang_up())
-            .then(|| of(SignalKind::hangup()))
-            .transpose()?;
+        let hang_up = if ignores_hang_up() {
+            None
+        } else {
+            Some(listen(SignalKind::hangup())?)
+        };
+
         Ok(Self {
-            interrupt: of(SignalKind::interrupt())?,
-            terminate: of(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
             hang_up,
         })
     }

@@ -27,12 +27,13 @@ pub struct PageArgs {
 /// The time from `--since`.
 ///
 /// # Errors
-/// When the text has another form.
+/// When the text is not a valid timestamp or duration.
 pub(crate) fn since(text: Option<&str>) -> Result<Since, ActionError> {
     Since::read(text).map_err(|error| flag("--since", &error))
 }
 
-/// Parses a filter. An empty filter is an error and never matches everything: most likely a script's variable is not set.
+/// Parses a filter. An empty filter is an error and never matches everything: most likely a
+/// script's variable is not set.
 pub(crate) fn filter<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     if text.trim().is_empty() {
         return Err("an empty filter: name what is meant, or leave the option out".to_owned());
@@ -51,7 +52,7 @@ pub fn meta(text: &str) -> Result<(String, String), String> {
 /// The due time from `--delay` or `--at`; now without either.
 ///
 /// # Errors
-/// When the text has another form.
+/// When the text is not a valid timestamp or duration.
 pub(crate) fn due(delay: Option<&str>, at: Option<&str>) -> Result<Due, ActionError> {
     let now_ms = clock::wall_ms();
     match (delay, at) {

@@ -18,6 +18,7 @@ pub fn read(payload: Option<&OsStr>, file: Option<&Path>) -> Result<Bytes, Actio
     if let Some(path) = file {
         return from_file(path);
     }
+
     match payload.map(OsStrExt::as_bytes) {
         None => Ok(Bytes::new()),
         Some(b"-") => bounded(io::stdin().lock(), "stdin"),
@@ -29,41 +30,51 @@ pub fn read(payload: Option<&OsStr>, file: Option<&Path>) -> Result<Bytes, Actio
 }
 
 fn from_file(path: &Path) -> Result<Bytes, ActionError> {
-    let shown = path.display().to_string();
+    let source_name = path.display().to_string();
     let unreadable = |error: io::Error| {
-        ActionError::usage(format!("cannot read the payload from {shown}: {error}"))
+        ActionError::usage(format!(
+            "cannot read the payload from {source_name}: {error}"
+        ))
     };
+
     let file = File::open(path).map_err(unreadable)?;
-    let facts = file.metadata().map_err(unreadable)?;
-    if facts.is_dir() {
+    let metadata = file.metadata().map_err(unreadable)?;
+    if metadata.is_dir() {
         return Err(unreadable(io::ErrorKind::IsADirectory.into()));
     }
-    if facts.is_file() && facts.len() > PAYLOAD_BYTES_MAX as u64 {
-        return Err(too_large(&shown, &format!("{} bytes", facts.len())));
+    if metadata.is_file() && metadata.len() > PAYLOAD_BYTES_MAX as u64 {
+        return Err(too_large(
+            &source_name,
+            &format!("{} bytes", metadata.len()),
+        ));
     }
-    bounded(file, &shown)
+
+    bounded(file, &source_name)
 }
 
-fn bounded(source: impl Read, shown: &str) -> Result<Bytes, ActionError> {
+fn bounded(source: impl Read, source_name: &str) -> Result<Bytes, ActionError> {
     let mut bytes = Vec::new();
     source
         .take(PAYLOAD_BYTES_MAX as u64 + 1)
         .read_to_end(&mut bytes)
         .map_err(|error| {
-            ActionError::usage(format!("cannot read the payload from {shown}: {error}"))
+            ActionError::usage(format!(
+                "cannot read the payload from {source_name}: {error}"
+            ))
         })?;
+
     if bytes.len() > PAYLOAD_BYTES_MAX {
         return Err(too_large(
-            shown,
+            source_name,
             &format!("more than {PAYLOAD_BYTES_MAX} bytes"),
         ));
     }
     Ok(bytes.into())
 }
 
-fn too_large(shown: &str, got: &str) -> ActionError {
+fn too_large(source_name: &str, got: &str) -> ActionError {
     ActionError::usage(format!(
-        "payload from {shown}: expected at most {PAYLOAD_BYTES_MAX} bytes (1 MiB), got {got}"
+        "payload from {source_name}: expected at most {PAYLOAD_BYTES_MAX} bytes (1 MiB), got {got}"
     ))
 }
 

@@ -11,30 +11,37 @@ use super::listing;
 use crate::context::Context;
 use crate::print::output::note;
 
-/// Makes a change to the jobs with these ids, and prints an answer for each, in the same order. `frees_ids` is for deletes.
+/// What a change does to the ids that finished jobs still reserve.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReservedIdPolicy {
+    Keep,
+    /// Only for deletes.
+    Free,
+}
+
+/// Applies a change to the jobs with these ids, and prints an answer for each, in the same order.
 pub(crate) async fn run(
     context: &mut Context,
     change: Change,
     ids: &[JobId],
     queue: Option<&Name>,
-    frees_ids: bool,
+    id_policy: ReservedIdPolicy,
 ) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     check_spool(context, &*store, ids, queue).await?;
-    let (mut answers, mut ended) =
-        act(&*store, change, &context.machine.source(), ids, queue).await;
+
+    let source = context.machine.source();
+    let (mut answers, mut result) = act(&*store, change, &source, ids, queue).await;
     for (answer, id) in answers.iter_mut().zip(ids) {
-        if frees_ids && ended.is_ok() {
-            ended = answer.free_id(&*store, id).await;
+        if id_policy == ReservedIdPolicy::Free && result.is_ok() {
+            result = answer.free_id(&*store, id).await;
         }
     }
-    let worst = answers
-        .iter()
-        .map(|a| a.code)
-        .max()
-        .unwrap_or(ExitCode::Done);
+
+    let highest_code = answers.iter().map(|answer| answer.code).max();
     report(context, answers);
-    ended.map(|()| worst)
+    result?;
+    Ok(highest_code.unwrap_or(ExitCode::Done))
 }
 
 /// Fails if one of the jobs waits in this user's spool. The spool may be off: `enqueue --spool` fills it too.
@@ -44,10 +51,9 @@ pub(super) async fn check_spool(
     ids: &[JobId],
     queue: Option<&Name>,
 ) -> Result<(), ActionError> {
-    let spool = SpoolSettings::resolve(&context.layers, &context.machine)
-        .ok()
-        .as_ref()
-        .map(setup::spool);
+    let settings = SpoolSettings::resolve(&context.layers, &context.machine).ok();
+    let spool = settings.as_ref().map(setup::spool);
+
     let sent = check_sent(store, spool, (ids, queue), |_| true).await?;
     sent.map_err(|message| ActionError {
         code: ExitCode::Unavailable,
@@ -67,6 +73,7 @@ fn report(context: &mut Context, answers: Vec<Answer<'_>>) {
             note(&format!("warning: {warning}"));
         }
     }
+
     if context.out.json() {
         listing::whole(context, answers);
     }

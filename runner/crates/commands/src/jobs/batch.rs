@@ -41,6 +41,7 @@ pub enum BatchCommand {
 pub async fn run(context: &mut Context, command: &BatchCommand) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let batches = Reach::new(&*store, None);
+
     match command {
         BatchCommand::List { limit, cursor } => {
             list(context, &batches, *limit, cursor.clone()).await?
@@ -64,8 +65,9 @@ async fn list(
 ) -> Result<(), ActionError> {
     let mut all = Vec::new();
     loop {
+        let remaining = limit - all.len() as u64;
         let page = batches
-            .page((limit - all.len() as u64).min(PAGE_MAX) as usize, cursor)
+            .page(remaining.min(PAGE_MAX) as usize, cursor)
             .await?;
         all.extend(page.items);
         cursor = page.cursor;
@@ -74,6 +76,7 @@ async fn list(
         }
     }
     sort(&mut all);
+
     if context.out.json() {
         context.out.value(&List {
             items: all.iter().map(BatchOut::from).collect(),
@@ -81,6 +84,7 @@ async fn list(
         });
         return Ok(());
     }
+
     let mut table = Table::new(&[
         "name",
         "state",
@@ -93,23 +97,14 @@ async fn list(
     ]);
     for batch in &all {
         let out = BatchOut::from(batch);
-        let numbers = [
-            out.jobs,
-            batch.open,
-            batch.completed,
-            batch.dead,
-            batch.cancelled,
-        ];
-        let [jobs, open, completed, dead, cancelled] = numbers.map(|number| number.to_string());
-        let (name, state) = (batch.name.clone(), batch.state.as_str().to_owned());
         table.row([
-            name,
-            state,
-            jobs,
-            open,
-            completed,
-            dead,
-            cancelled,
+            batch.name.clone(),
+            batch.state.as_str().to_owned(),
+            out.jobs.to_string(),
+            batch.open.to_string(),
+            batch.completed.to_string(),
+            batch.dead.to_string(),
+            batch.cancelled.to_string(),
             out.changed_at.unwrap_or_default(),
         ]);
     }
@@ -124,25 +119,23 @@ async fn show(context: &mut Context, batches: &Reach<'_>, name: &str) -> Result<
         context.out.value(&out);
         return Ok(());
     }
+
     let mut fields = vec![
         ("name", plain(&batch.name)),
         ("state", batch.state.as_str().to_owned()),
+        ("jobs", out.jobs.to_string()),
+        ("open", batch.open.to_string()),
+        ("completed", batch.completed.to_string()),
+        ("dead", batch.dead.to_string()),
+        ("cancelled", batch.cancelled.to_string()),
     ];
-    let numbers = [
-        ("jobs", out.jobs),
-        ("open", batch.open),
-        ("completed", batch.completed),
-        ("dead", batch.dead),
-        ("cancelled", batch.cancelled),
-    ];
-    fields.extend(numbers.map(|(name, number)| (name, number.to_string())));
-    fields.extend(out.changed_at.map(|at| ("changed", at)));
-    fields.extend(
-        batch
-            .last_jobs
-            .iter()
-            .map(|job| ("last job", format!("{} in queue {}", job.id, job.queue))),
-    );
+    if let Some(changed_at) = out.changed_at {
+        fields.push(("changed", changed_at));
+    }
+    for job in &batch.last_jobs {
+        fields.push(("last job", format!("{} in queue {}", job.id, job.queue)));
+    }
+
     context.out.fields(11, fields);
     Ok(())
 }

@@ -2,7 +2,9 @@
 
 use clap::{Args, Subcommand};
 use hourhand_admin::json::job_out::EnqueuedOut;
-use hourhand_admin::json::schedule_out::{ScheduleDetails, ScheduleOut, SchedulesOut, slots};
+use hourhand_admin::json::schedule_out::{
+    ScheduleDetails, ScheduleOut, SchedulesOut, SlotOut, slots,
+};
 use hourhand_admin::operate::exit::{ActionError, ExitCode, flag};
 use hourhand_admin::operate::schedules::listed::Listed;
 use hourhand_admin::operate::schedules::{self, ScheduleAnswer};
@@ -20,8 +22,10 @@ use crate::print::table::Table;
 
 mod check;
 
-/// Most warnings of schedules whose jobs pile up.
+/// Maximum number of warnings about schedules whose jobs pile up.
 const PILES_SHOWN: usize = 10;
+/// How many upcoming times `cron add` prints.
+const PREVIEW_TIMES: usize = 3;
 
 /// Commands of `cron`.
 #[derive(Debug, Subcommand)]
@@ -160,11 +164,9 @@ pub async fn run(context: &mut Context, command: &CronCommand) -> Result<ExitCod
         CronCommand::Add(args) => add(context, args).await?,
         CronCommand::Next(args) => next(context, args).await?,
         CronCommand::Remove { name } => {
-            let (by, retention) = (
-                context.machine.source(),
-                hourhand_config::retention(&context.layers)?.finished,
-            );
-            schedules::remove(&*context.store()?, name, &by, retention, schedules::ANY).await?;
+            let source = context.machine.source();
+            let retention = hourhand_config::retention(&context.layers)?.finished;
+            schedules::remove(&*context.store()?, name, &source, retention, schedules::ANY).await?;
             say(context, name, "removed");
         }
         CronCommand::Pause { name } => {
@@ -212,6 +214,7 @@ async fn list(context: &mut Context) -> Result<(), ActionError> {
     let items = schedules
         .iter()
         .map(|(name, record)| ScheduleOut::new(name, record, now_ms));
+
     if context.out.json() {
         context.out.value(&SchedulesOut {
             items: items.collect(),
@@ -220,11 +223,15 @@ async fn list(context: &mut Context) -> Result<(), ActionError> {
         });
         return Ok(());
     }
+
     let mut table = Table::new(&[
         "name", "kind", "cron", "zone", "in words", "next", "last", "from",
     ]);
-    items.for_each(|item| table.row(item.cells()));
+    for item in items {
+        table.row(item.cells());
+    }
     table.print(&mut context.out, "no schedules");
+
     for broken in broken {
         context
             .out
@@ -238,6 +245,7 @@ async fn show(context: &mut Context, name: &Name) -> Result<(), ActionError> {
     let listed = Listed::named(&*store, name).await?;
     let mut details = ScheduleDetails::new(name, listed.record(name)?, listed.now_ms);
     details.broken = listed.broken;
+
     let lines: Vec<_> = details
         .lines()
         .iter()
@@ -259,9 +267,9 @@ pub(super) async fn warn_of_piles_in(store: &dyn Store, queue: &Name) {
 
 async fn warn_of_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
     let piling = piling_up(store, schedules).await.unwrap_or_default();
-    for (name, why) in piling.iter().take(PILES_SHOWN) {
+    for (name, reason) in piling.iter().take(PILES_SHOWN) {
         note(&format!(
-            "warning: {why}, but schedule {name} adds a job for every time, and all run later. To stop that, give it a \
+            "warning: {reason}, but schedule {name} adds a job for every time, and all run later. To stop that, give it a \
              deadline, or run: hourhand cron pause {name}"
         ));
     }
@@ -273,10 +281,8 @@ async fn warn_of_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
     }
 }
 
-async fn add(context: &mut Context, args: &AddArgs) -> Result<(), ActionError> {
-    if !args.refused.is_empty() {
-        return Err(ActionError::usage(Wanted::WHY_REFUSED));
-    }
+/// The schedule as the flags describe it, still without its payload.
+fn schedule_from_flags(args: &AddArgs) -> Wanted {
     let mut wanted = Wanted::of([
         ("cron", Some(args.cron.clone())),
         ("kind", args.kind.as_ref().map(Name::to_string)),
@@ -294,55 +300,65 @@ async fn add(context: &mut Context, args: &AddArgs) -> Result<(), ActionError> {
         ("limit_key", args.limit_key.clone()),
     ]);
     wanted.meta.clone_from(&args.meta);
-    let read = |wanted: &Wanted| {
-        wanted.read(&args.name).map_err(|wrong| match wrong.key {
-            "cron" => ActionError::usage(format!("EXPRESSION: {}", wrong.message)),
-            "payload" => ActionError::usage(format!("PAYLOAD: {}", wrong.message)),
-            key => flag(&format!("--{}", key.replace('_', "-")), &wrong.message),
-        })
-    };
-    let schedule = read(&wanted)?;
-    let (times, now_ms) = (times_of(&schedule)?, clock::wall_ms());
-    // Last, so that wrong flags are reported before stdin is read.
+    wanted
+}
+
+/// Parses a schedule. An error names the argument or flag that is wrong.
+fn parse_schedule(unparsed: &Wanted, name: &Name) -> Result<Schedule, ActionError> {
+    unparsed.read(name).map_err(|error| match error.key {
+        "cron" => ActionError::usage(format!("EXPRESSION: {}", error.message)),
+        "payload" => ActionError::usage(format!("PAYLOAD: {}", error.message)),
+        key => flag(&format!("--{}", key.replace('_', "-")), &error.message),
+    })
+}
+
+async fn add(context: &mut Context, args: &AddArgs) -> Result<(), ActionError> {
+    if !args.refused.is_empty() {
+        return Err(ActionError::usage(Wanted::WHY_REFUSED));
+    }
+
+    let mut unparsed = schedule_from_flags(args);
+    let times = times_of(&parse_schedule(&unparsed, &args.name)?)?;
+    let now_ms = clock::wall_ms();
+
+    // The payload comes last, so that wrong flags are reported before stdin is read.
     let payload = payload::read(args.payload.as_deref(), None)?;
     let text = String::from_utf8(payload.to_vec()).map_err(|_| {
         ActionError::usage("PAYLOAD: expected UTF-8 text: a schedule has no other payload")
     })?;
-    wanted.parts.insert("payload", text);
-    let schedule = read(&wanted)?;
+    unparsed.parts.insert("payload", text);
+    let schedule = parse_schedule(&unparsed, &args.name)?;
+
     let store = context.store_or_new()?;
-    let schedules::Added {
-        result,
-        is_paused,
-        yielded,
-        spent,
-    } = schedules::add(
-        &*store,
-        &args.name,
-        &schedule,
-        &context.machine.source(),
-        schedules::ANY,
-    )
-    .await?;
+    let source = context.machine.source();
+    let added = schedules::add(&*store, &args.name, &schedule, &source, schedules::ANY).await?;
+
     let mut warnings = schedule.warnings(now_ms);
-    warnings.extend(yielded);
-    for surprise in &warnings {
-        note(&format!("warning: {surprise}"));
+    warnings.extend(added.yielded);
+    for warning in &warnings {
+        note(&format!("warning: {warning}"));
     }
     note_translation(&args.cron, &times);
+
     let name = args.name.as_str();
-    context.out.answer(
-        &ScheduleAnswer {
-            name,
-            result,
-            warnings,
-        },
-        &format!("{name} {result}"),
-    );
-    if is_paused {
+    let result = added.result;
+    let answer = ScheduleAnswer {
+        name,
+        result,
+        warnings,
+    };
+    context.out.answer(&answer, &format!("{name} {result}"));
+
+    if added.is_paused {
         note_paused(&args.name);
     } else if !context.out.json() {
-        for slot in slots(&times, now_ms, 3, schedule.until_ms, &spent) {
+        for slot in slots(
+            &times,
+            now_ms,
+            PREVIEW_TIMES,
+            schedule.until_ms,
+            &added.spent,
+        ) {
             context.out.line(&format!("  {}", slot.local));
         }
     }
@@ -370,60 +386,91 @@ fn note_paused(name: &Name) {
     ));
 }
 
-async fn next(context: &mut Context, args: &NextArgs) -> Result<(), ActionError> {
-    #[derive(Serialize)]
-    struct Next<'a> {
-        cron: &'a str,
-        tz: &'a str,
-        words: String,
-        items: Vec<hourhand_admin::json::schedule_out::SlotOut>,
-        warnings: &'a [String],
+/// The JSON answer of `cron next`.
+#[derive(Serialize)]
+struct CronNextOut<'a> {
+    cron: &'a str,
+    tz: &'a str,
+    words: String,
+    items: Vec<SlotOut>,
+    warnings: &'a [String],
+}
+
+/// When a stored schedule, or a bare expression, fires.
+struct ScheduleTiming {
+    cron: String,
+    times: Times,
+    until_ms: Option<u64>,
+    spent: Spent,
+}
+
+impl ScheduleTiming {
+    async fn from_store(
+        context: &Context,
+        name: &Name,
+        args: &NextArgs,
+    ) -> Result<Self, ActionError> {
+        if args.tz.is_some() {
+            let message = format!("expected an expression beside it, got the name {name}");
+            return Err(flag("--tz", &message));
+        }
+
+        let (record, _) = schedules::find(&*context.store()?, name).await?;
+        if record.paused {
+            note_paused(name);
+        }
+
+        // All past times are spent, and `--from` may ask for them.
+        let spent = if args.from.is_none() {
+            record.spent
+        } else {
+            Spent::default()
+        };
+        Ok(Self {
+            cron: record.schedule.cron.clone(),
+            times: times_of(&record.schedule)?,
+            until_ms: record.schedule.until_ms,
+            spent,
+        })
     }
+
+    fn from_expression(expression: &str, zone: Option<&str>) -> Result<Self, ActionError> {
+        let times = Times::parse(expression, zone).map_err(|(key, error)| match key {
+            "tz" => flag("--tz", &error),
+            _ => ActionError::usage(error),
+        })?;
+        note_translation(expression, &times);
+
+        Ok(Self {
+            cron: expression.to_owned(),
+            times,
+            until_ms: None,
+            spent: Spent::default(),
+        })
+    }
+}
+
+async fn next(context: &mut Context, args: &NextArgs) -> Result<(), ActionError> {
     let from_ms = match &args.from {
         Some(text) => {
             hourhand_util::units::instant_ms(text).map_err(|error| flag("--from", &error))?
         }
         None => clock::wall_ms(),
     };
-    let (cron, times, until_ms, spent) = match Name::new(&args.what) {
-        Ok(name) if args.tz.is_some() => {
-            return Err(flag(
-                "--tz",
-                &format!("expected an expression beside it, got the name {name}"),
-            ));
-        }
-        Ok(name) => {
-            let (record, _) = schedules::find(&*context.store()?, &name).await?;
-            if record.paused {
-                note_paused(&name);
-            }
-            // All past times are spent, and `--from` may ask for them.
-            let spent = if args.from.is_none() {
-                record.spent
-            } else {
-                Spent::default()
-            };
-            (
-                record.schedule.cron.clone(),
-                times_of(&record.schedule)?,
-                record.schedule.until_ms,
-                spent,
-            )
-        }
-        _ => {
-            let times =
-                Times::parse(&args.what, args.tz.as_deref()).map_err(|(key, error)| match key {
-                    "tz" => flag("--tz", &error),
-                    _ => ActionError::usage(error),
-                })?;
-            note_translation(&args.what, &times);
-            (args.what.clone(), times, None, Spent::default())
-        }
+    let ScheduleTiming {
+        cron,
+        times,
+        until_ms,
+        spent,
+    } = match Name::new(&args.what) {
+        Ok(name) => ScheduleTiming::from_store(context, &name, args).await?,
+        Err(_) => ScheduleTiming::from_expression(&args.what, args.tz.as_deref())?,
     };
+
     let items = slots(&times, from_ms, args.count as usize, until_ms, &spent);
     let warnings = &times.surprises(from_ms, until_ms);
     if context.out.json() {
-        context.out.value(&Next {
+        context.out.value(&CronNextOut {
             cron: &cron,
             tz: times.zone(),
             words: times.in_words(),
@@ -433,12 +480,13 @@ async fn next(context: &mut Context, args: &NextArgs) -> Result<(), ActionError>
     } else if items.is_empty() {
         note("it fires no more");
     } else {
-        items
-            .iter()
-            .for_each(|slot| context.out.line(&format!("{}  {}", slot.at, slot.local)));
+        for slot in &items {
+            context.out.line(&format!("{}  {}", slot.at, slot.local));
+        }
     }
-    for surprise in warnings {
-        note(&format!("warning: {surprise}"));
+
+    for warning in warnings {
+        note(&format!("warning: {warning}"));
     }
     Ok(())
 }

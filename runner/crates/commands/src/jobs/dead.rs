@@ -16,7 +16,7 @@ use hourhand_store::{Change, ListQuery};
 use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
-use super::action;
+use super::action::{self, ReservedIdPolicy};
 use super::listing::{self, PAGE_MAX};
 use crate::context::Context;
 use crate::input::args::{PageArgs, filter, since};
@@ -95,7 +95,7 @@ pub struct DeadSelection {
     all: bool,
 }
 
-/// Most groups. Further dead letters are counted as one group.
+/// Maximum number of groups. Further dead letters are counted as one group.
 const GROUPS_MAX: usize = 10_000;
 
 /// Runs `dead`.
@@ -132,8 +132,9 @@ async fn list(
         query.cursor.clone_from(&page.cursor);
         return listing::jobs(context, &*store, query, &Wanted::default(), page.limit).await;
     };
+
     // People need the status codes. Programs rely on the groups without them.
-    let key = if matches!(by, By::Error) && !context.out.json() {
+    let grouping = if matches!(by, By::Error) && !context.out.json() {
         By::Message
     } else {
         by
@@ -142,13 +143,14 @@ async fn list(
     loop {
         let page = Wanted::default().list(&*store, &query, |_| true).await?;
         for view in &page.items {
-            groups.add(key_of(key, view), view.ended_us.unwrap_or_default() / 1_000);
+            groups.add(key_of(grouping, view), died_at_ms(view));
         }
         query.cursor = page.cursor;
         if query.cursor.is_none() {
             break;
         }
     }
+
     groups.print(context, by);
     Ok(ExitCode::Done)
 }
@@ -171,7 +173,7 @@ impl Groups {
 
     /// Prints the groups: days in order, others with the largest first.
     fn print(self, context: &mut Context, by: By) {
-        let name = match by {
+        let column = match by {
             By::Day => "day",
             By::Kind => "kind",
             By::Error => "error",
@@ -179,13 +181,16 @@ impl Groups {
         };
         let mut groups: Vec<(String, Group)> = self.0.into_iter().collect();
         if by != By::Day {
-            groups.sort_by(|a, b| b.1.count.cmp(&a.1.count).then_with(|| a.0.cmp(&b.0)));
+            groups.sort_by(|(a_key, a), (b_key, b)| {
+                b.count.cmp(&a.count).then_with(|| a_key.cmp(b_key))
+            });
         }
+
         if context.out.json() {
             let items: Vec<GroupOut> = groups
                 .into_iter()
                 .map(|(key, group)| GroupOut {
-                    key: BTreeMap::from([(name, key)]),
+                    key: BTreeMap::from([(column, key)]),
                     count: group.count,
                     first_at: rfc3339(group.first_ms),
                     last_at: rfc3339(group.last_ms),
@@ -194,7 +199,8 @@ impl Groups {
             listing::whole(context, items);
             return;
         }
-        let mut table = Table::new(&["count", name, "first", "last"]).uncut();
+
+        let mut table = Table::new(&["count", column, "first", "last"]).uncut();
         for (key, group) in groups {
             table.row([
                 group.count.to_string(),
@@ -217,9 +223,13 @@ struct GroupOut {
     last_at: String,
 }
 
+fn died_at_ms(view: &JobView) -> u64 {
+    view.ended_us.unwrap_or_default() / 1_000
+}
+
 fn key_of(by: By, view: &JobView) -> String {
     match by {
-        By::Day => rfc3339(view.ended_us.unwrap_or_default() / 1_000)[..10].to_owned(),
+        By::Day => rfc3339(died_at_ms(view))[.."YYYY-MM-DD".len()].to_owned(),
         By::Kind => view.job.kind.to_string(),
         By::Error => coarse_group(view),
         By::Message => error_group(view),
@@ -239,38 +249,40 @@ struct Changed {
     warning: Option<String>,
 }
 
-/// Retries or deletes the selected dead letters. `to` builds the change from a cutoff time: jobs that died later are skipped.
+/// Retries or deletes the selected dead letters. `change_until` builds the change from a cutoff
+/// time: jobs that died later are skipped.
 async fn change(
     context: &mut Context,
-    to: fn(u64) -> Change,
+    change_until: fn(u64) -> Change,
     selection: &DeadSelection,
 ) -> Result<ExitCode, ActionError> {
+    let filter = &selection.filter;
     if !selection.id.is_empty() {
+        let change = change_until(u64::MAX);
+        let queue = filter.queue.as_ref();
         return action::run(
             context,
-            to(u64::MAX),
+            change,
             &selection.id,
-            selection.filter.queue.as_ref(),
-            false,
+            queue,
+            ReservedIdPolicy::Keep,
         )
         .await;
     }
-    let filter = &selection.filter;
-    if !selection.all
-        && filter.kind.is_none()
-        && filter.error.is_none()
-        && selection.since.is_none()
-    {
+
+    let has_filter = filter.kind.is_some() || filter.error.is_some() || selection.since.is_some();
+    if !selection.all && !has_filter {
         return Err(ActionError::usage(
             "expected ids, --kind, --error, --since or --all: nothing selects the dead letters",
         ));
     }
+
     let from = since(selection.since.as_deref())?;
     let store = context.store()?;
     let query = query(filter, from.ms(&*store).await?);
     // Jobs that die later, maybe because of this retry, are not selected.
-    let change = to(cutoff_ms(&*store).await?);
-    let (counts, ended) = change_all(
+    let change = change_until(cutoff_ms(&*store).await?);
+    let (counts, result) = change_all(
         &*store,
         change,
         &context.machine.source(),
@@ -279,32 +291,35 @@ async fn change(
         |_| true,
     )
     .await;
+
+    print_change_counts(context, change, counts);
+    if result.is_err() {
+        note("run the same command again for the rest");
+    }
+    result.map(|()| ExitCode::Done)
+}
+
+fn print_change_counts(context: &mut Context, change: Change, counts: Counts) {
     let Counts {
         done,
         changed,
         later,
         ..
     } = counts;
-    let warning = counts.warning();
-    let requeued = matches!(change, Change::RequeueDead(_)).then_some(done);
-    let deleted = matches!(change, Change::DeleteDead(_)).then_some(done);
-    context.out.answer(
-        &Changed {
-            requeued,
-            deleted,
-            skipped: changed + later,
-            warning: warning.clone(),
-        },
-        &format!(
-            "{done} {}",
-            if requeued.is_some() {
-                "requeued"
-            } else {
-                "deleted"
-            }
-        ),
-    );
-    if let Some(warning) = warning {
+    let answer = Changed {
+        requeued: matches!(change, Change::RequeueDead(_)).then_some(done),
+        deleted: matches!(change, Change::DeleteDead(_)).then_some(done),
+        skipped: changed + later,
+        warning: counts.warning(),
+    };
+    let verb = if answer.requeued.is_some() {
+        "requeued"
+    } else {
+        "deleted"
+    };
+    context.out.answer(&answer, &format!("{done} {verb}"));
+
+    if let Some(warning) = answer.warning {
         note(&format!("warning: {warning}"));
     }
     if changed > 0 {
@@ -317,10 +332,6 @@ async fn change(
             "{later} skipped: they died after this command started, or while the store's clock was ahead. Name their ids to include them"
         ));
     }
-    if ended.is_err() {
-        note("run the same command again for the rest");
-    }
-    ended.map(|()| ExitCode::Done)
 }
 
 #[cfg(test)]

@@ -121,7 +121,7 @@ pub struct EnqueueArgs {
     from_line: Option<u64>,
 }
 
-/// The batch of the jobs (`--batch`), and the kind of its follow-up job (`--then`).
+/// The batch of the jobs (`--batch`), and the kind of its last job (`--then`).
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct InBatch<'a> {
     name: Option<&'a str>,
@@ -129,7 +129,7 @@ pub(super) struct InBatch<'a> {
 }
 
 impl InBatch<'_> {
-    /// The follow-up job of the batch. Its id is fixed, so repeating the command enqueues no second one.
+    /// The last job of the batch. Its id is fixed, so repeating the command enqueues no second one.
     fn follower(self, source: &str) -> Option<NewJob> {
         let (name, kind) = self.name.zip(self.then)?;
         let id = JobId::new(&format!("after {name}")).ok();
@@ -142,7 +142,7 @@ impl InBatch<'_> {
     }
 }
 
-/// An answer, with that for the job of `--then`.
+/// A JSON answer, extended by the answer for the batch's last job (`--then`).
 #[derive(Debug, Serialize)]
 struct WithLast<'a, T> {
     #[serde(flatten)]
@@ -175,47 +175,49 @@ const SINGLE: [&str; 18] = [
 
 /// Runs `enqueue`.
 pub async fn run(context: &mut Context, args: &EnqueueArgs) -> Result<ExitCode, ActionError> {
-    let of_batch = InBatch {
+    let batch_options = InBatch {
         name: args.batch.as_deref(),
         then: args.then.as_ref(),
     };
     if let Some(path) = &args.ndjson {
-        return ndjson::run(context, path, args.from_line.unwrap_or(1), of_batch).await;
+        return ndjson::run(context, path, args.from_line.unwrap_or(1), batch_options).await;
     }
+
     let job = new_job(args, context.machine.source())?;
-    submit(context, job, of_batch, args.wait).await
+    submit(context, job, batch_options, args.wait).await
 }
 
 /// Enqueues one job, and prints its id or its end.
 pub(super) async fn submit(
     context: &mut Context,
     mut job: NewJob,
-    of_batch: InBatch<'_>,
+    batch_options: InBatch<'_>,
     is_awaited: bool,
 ) -> Result<ExitCode, ActionError> {
     if is_awaited {
         make_awaited(&mut job)?;
     }
+
     let store = context.store_or_new()?;
     let client = client(context, &store)?;
-    let meta = job
-        .meta
-        .iter()
-        .filter(|(key, _)| key == TraceContext::NAME)
-        .cloned();
-    let last = of_batch.follower(&job.source).map(|mut last| {
-        last.meta.extend(meta);
-        last
-    });
-    let jobs: Vec<NewJob> = std::iter::once(job.clone()).chain(last).collect();
+
+    let mut jobs = vec![job.clone()];
+    if let Some(mut last_job) = batch_options.follower(&job.source) {
+        let trace_meta = job.meta.iter().filter(|(key, _)| key == TraceContext::NAME);
+        last_job.meta.extend(trace_meta.cloned());
+        jobs.push(last_job);
+    }
     let answers = client
         .enqueue_checked(&jobs)
         .await
         .map_err(|error| unsure(error, &job))?;
-    let then = answers
-        .get(1)
-        .inspect(|last| note(&last_job_text(last)))
-        .map(EnqueuedOut::from);
+
+    let last_job_answer = answers.get(1);
+    if let Some(answer) = last_job_answer {
+        note(&last_job_text(answer));
+    }
+    let then = last_job_answer.map(EnqueuedOut::from);
+
     let answer = match &answers[..] {
         [Accepted::Stored(answer), ..] => answer,
         [Accepted::Spooled(spooled), ..] => return say_spooled(context, spooled, then, is_awaited),
@@ -226,30 +228,31 @@ pub(super) async fn submit(
         }
     };
     check_conflicts(&*store, &jobs, &answers).await?;
-    let waits = is_awaited && context.out.json();
-    if !waits {
-        context.out.answer(
-            &WithLast {
-                answer: EnqueuedOut::from(answer),
-                then,
-            },
-            answer.id.as_str(),
-        );
+
+    // With `--wait --json`, the finished job is the only answer.
+    let answers_later = is_awaited && context.out.json();
+    if !answers_later {
+        let json = WithLast {
+            answer: EnqueuedOut::from(answer),
+            then,
+        };
+        context.out.answer(&json, answer.id.as_str());
         context.out.flush();
     }
+
     if answer.disposition == Disposition::Kept {
-        let text = match answer.state.is_finished() {
-            true => kept_text(&*store, &job.queue, answer).await,
-            false => {
-                let state = state_word(&*store, &job.queue, &answer.id, answer.state).await;
-                format!("{} exists and is {state}: nothing was enqueued", answer.id)
-            }
+        let text = if answer.state.is_finished() {
+            kept_text(&*store, &job.queue, answer).await
+        } else {
+            let state = state_word(&*store, &job.queue, &answer.id, answer.state).await;
+            format!("{} exists and is {state}: nothing was enqueued", answer.id)
         };
         note(&text);
     }
     if !answer.state.is_finished() {
         warn_unserved(&*store, [(&job.kind, Some(&job.queue))]).await;
     }
+
     if is_awaited {
         wait(context, &*store, &job, answer).await
     } else {
@@ -264,12 +267,8 @@ async fn check_conflicts(
     answers: &[Accepted],
 ) -> Result<(), ActionError> {
     for (job, answer) in jobs.iter().zip(answers) {
-        if let Accepted::Stored(
-            answer @ Enqueued {
-                disposition: Disposition::Conflict,
-                ..
-            },
-        ) = answer
+        if let Accepted::Stored(answer) = answer
+            && answer.disposition == Disposition::Conflict
         {
             return Err(conflict(store, job, answer).await);
         }
@@ -282,24 +281,27 @@ fn say_spooled(
     context: &mut Context,
     spooled: &Spooled,
     then: Option<EnqueuedOut<'_>>,
-    wait: bool,
+    is_awaited: bool,
 ) -> Result<ExitCode, ActionError> {
-    context.out.answer(
-        &WithLast {
-            answer: EnqueuedOut::from(spooled),
-            then,
-        },
-        spooled.id.as_str(),
-    );
+    let json = WithLast {
+        answer: EnqueuedOut::from(spooled),
+        then,
+    };
+    context.out.answer(&json, spooled.id.as_str());
     context.out.flush();
+
     let Spooled {
-        id, position, why, ..
+        id,
+        position,
+        why: reason,
+        ..
     } = spooled;
     note(&format!(
         "spooled: {}; {id} waits on this machine, at position {position}",
-        plain(why)
+        plain(reason)
     ));
-    if wait {
+
+    if is_awaited {
         return Err(ActionError {
             code: ExitCode::Unavailable,
             message: format!(
@@ -317,6 +319,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionError> {
         .clone()
         .ok_or_else(|| ActionError::usage("expected a KIND"))?;
     let timeout = args.timeout.as_deref().map(units::rounded_ms).transpose();
+
     let mut keys = HashSet::new();
     if let Some((key, _)) = args.meta.iter().find(|(key, _)| !keys.insert(key)) {
         return Err(flag(
@@ -326,6 +329,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionError> {
     }
     let mut meta = args.meta.clone();
     facts::accept_given(&mut meta, &[]).map_err(|e| flag("--meta", &e))?;
+
     let mut job = NewJob {
         id: args.id.clone(),
         queue: args.queue.clone().unwrap_or_else(|| kind.clone()),
@@ -338,18 +342,41 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionError> {
         on_conflict: args.on_conflict.unwrap_or_default(),
         ..NewJob::new(kind)
     };
+    job = with_time_limits(job, args)?;
+
+    let ordering = args.ordering_key.as_deref().map(Key::Ordering);
+    if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
+        job = job.with_only_key(key).map_err(ActionError::usage)?;
+    }
+    if let Some(batch) = &args.batch {
+        if let Some(warning) = other_batch(&job, batch) {
+            note(&warning);
+        }
+        job = job.in_batch(batch);
+    }
+
+    job.validate().map_err(ActionError::usage)?;
+    // The payload comes last, so that wrong flags are reported before stdin is read.
+    job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
+    event::from_meta(job).map_err(ActionError::usage)
+}
+
+/// Applies `--expires-in`, `--id-until`, `--at-latest` and `--deadline`.
+fn with_time_limits(mut job: NewJob, args: &EnqueueArgs) -> Result<NewJob, ActionError> {
     let now_ms = clock::wall_ms();
+
     if let Some(text) = &args.expires_in {
-        let ms = units::rounded_ms(text).map_err(|e| flag("--expires-in", &e))?;
+        let duration_ms = units::rounded_ms(text).map_err(|e| flag("--expires-in", &e))?;
         job = job
-            .expiring_in(ms, now_ms)
+            .expiring_in(duration_ms, now_ms)
             .map_err(|e| flag("--expires-in", &format!("{e}, got {text:?}")))?;
     }
     if let Some(until) = args.id_until {
         job = job.id_until(until);
     }
     if let Some(text) = &args.at_latest {
-        job = job.at_latest(units::rounded_ms(text).map_err(|e| flag("--at-latest", &e))?);
+        let max_delay_ms = units::rounded_ms(text).map_err(|e| flag("--at-latest", &e))?;
+        job = job.at_latest(max_delay_ms);
     }
     if let Some(text) = &args.deadline {
         let deadline = when(text, now_ms).map_err(|e| flag("--deadline", &e))?;
@@ -357,20 +384,7 @@ fn new_job(args: &EnqueueArgs, source: String) -> Result<NewJob, ActionError> {
             .with_deadline(deadline, now_ms)
             .map_err(|e| flag(&format!("--deadline {text}"), &e))?;
     }
-    let ordering = args.ordering_key.as_deref().map(Key::Ordering);
-    if let Some(key) = ordering.or(args.limit_key.as_deref().map(Key::Limit)) {
-        job = job.with_only_key(key).map_err(ActionError::usage)?;
-    }
-    if let Some(batch) = &args.batch {
-        other_batch(&job, batch)
-            .iter()
-            .for_each(|warning| note(warning));
-        job = job.in_batch(batch);
-    }
-    job.validate().map_err(ActionError::usage)?;
-    // Last, so that wrong flags are reported before stdin is read.
-    job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
-    event::from_meta(job).map_err(ActionError::usage)
+    Ok(job)
 }
 
 /// Waits until the job has finished, and prints its outcome.
@@ -385,12 +399,13 @@ async fn wait(
         // The caller needs the id even if the store has failed.
         context.out.value(&EnqueuedOut::from(answer));
     }
+
     let Some(view) = view? else {
         note(&format!(
             "the record of {} was removed by retention",
             answer.id
         ));
-        // While a chosen id is taken, the store knows how its job ended.
+        // While a chosen id is reserved, the store keeps the final state of its job.
         let state = removed_job(store, &job.queue, &answer.id)
             .await?
             .map_or(answer.state, |kept| kept.state);
@@ -403,6 +418,7 @@ async fn wait(
             .answer(&EnqueuedOut::from(&answer), state.as_str());
         return Ok(code_of(state));
     };
+
     if context.out.json() {
         context.out.value(&JobOut::from(&view));
     } else {
@@ -413,8 +429,12 @@ async fn wait(
                 "the result is not text: hourhand job show {} --json prints it",
                 view.job.id
             )),
-            // If the job's result was not kept, prints why.
-            None => completion_note(&view).into_iter().for_each(note),
+            None => {
+                // If the job's result was not kept, this note has the reason.
+                if let Some(text) = completion_note(&view) {
+                    note(text);
+                }
+            }
         }
     }
     Ok(code_of(view.state))
@@ -434,7 +454,9 @@ async fn finished(
     job: &NewJob,
     answer: &Enqueued,
 ) -> Result<Option<JobView>, ActionError> {
-    let (mut job, mut outage) = (Followed::enqueued(job, answer), Outage::default());
+    let mut job = Followed::enqueued(job, answer);
+    let mut outage = Outage::default();
+
     loop {
         if let Some(view) = outage.bridge(job.read(store).await)?
             && view.as_ref().is_none_or(|view| view.state.is_finished())

@@ -64,10 +64,11 @@ struct Export<'a> {
 
 impl Export<'_> {
     async fn print(&mut self, context: &mut Context, view: &JobView) -> Result<(), StoreError> {
-        let line = match JobLine::of(view, self.is_untouched(view).await?, self.now_ms) {
+        let is_untouched = self.is_untouched(view).await?;
+        let line = match JobLine::of(view, is_untouched, self.now_ms) {
             Ok(line) => line,
-            Err(why) => {
-                self.count(Difference::LeftOut(why), view);
+            Err(reason) => {
+                self.count(Difference::LeftOut(reason), view);
                 return Ok(());
             }
         };
@@ -125,8 +126,10 @@ impl Export<'_> {
         Ok(self.members.get(name).copied().unwrap_or(0) == all)
     }
 
+    /// Whether the job has an expiry, and has neither run nor been requeued.
     async fn is_untouched(&self, view: &JobView) -> Result<bool, StoreError> {
-        if view.job.expires_ms().is_none() || view.started_us.is_some() && view.attempt > 0 {
+        let has_started = view.started_us.is_some() && view.attempt > 0;
+        if view.job.expires_ms().is_none() || has_started {
             return Ok(false);
         }
 
@@ -139,8 +142,11 @@ impl Export<'_> {
     }
 
     fn count(&mut self, difference: Difference, view: &JobView) {
-        let first = || (0, view.job.id.to_string());
-        self.differences.entry(difference).or_insert_with(first).0 += 1;
+        let (count, _first_id) = self
+            .differences
+            .entry(difference)
+            .or_insert_with(|| (0, view.job.id.to_string()));
+        *count += 1;
     }
 
     /// Fails if a job is missing that would have run.

@@ -13,12 +13,12 @@ use hourhand_admin::operate::find::{RemovedOut, find, locate, removed_jobs, what
 use hourhand_admin::operate::search::Wanted;
 use hourhand_admin::operate::steps::{advice, steps_of};
 use hourhand_core::clock::wall_ms;
-use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
 use hourhand_input::job_in::when;
-use hourhand_store::{Amendment, Change, ListQuery, Store};
+use hourhand_store::{Amendment, Change, ListQuery};
 
-use super::{action, listing};
+use super::action::{self, ReservedIdPolicy};
+use super::listing;
 use crate::context::Context;
 use crate::input::args::{PageArgs, due, filter, since};
 use crate::input::payload;
@@ -176,56 +176,31 @@ impl FromStr for StateWord {
 pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode, ActionError> {
     match command {
         JobCommand::List(args) => list(context, args).await,
-        JobCommand::Show(job) => {
-            let store = context.store()?;
-            let view = match find(&*store, job.queue.as_ref(), &job.id).await {
-                Err(error) if error.code == ExitCode::NotFound && context.out.json() => {
-                    let gone = removed_jobs(&*store, job.queue.as_ref(), &job.id)
-                        .await?
-                        .into_iter()
-                        .next();
-                    gone.into_iter()
-                        .for_each(|kept| context.out.value(&RemovedOut::new(&job.id, kept)));
-                    return Err(error);
-                }
-                found => found?,
-            };
-            show(context, &*store, &view).await
-        }
+        JobCommand::Show(job) => show_job(context, job).await,
         JobCommand::Logs { job, follow } => {
             logs::run(context, job.queue.as_ref(), &job.id, *follow).await
         }
         JobCommand::Replay(args) => replay::run(context, args).await,
         JobCommand::Cancel(jobs) => {
             let retention = hourhand_config::retention(&context.layers)?.finished;
-            action::run(
+            change_selected(
                 context,
                 Change::Cancel(retention),
-                &jobs.id,
-                jobs.queue.as_ref(),
-                false,
+                jobs,
+                ReservedIdPolicy::Keep,
             )
             .await
         }
         JobCommand::Retry(jobs) => {
-            action::run(
-                context,
-                Change::Requeue,
-                &jobs.id,
-                jobs.queue.as_ref(),
-                false,
-            )
-            .await
+            change_selected(context, Change::Requeue, jobs, ReservedIdPolicy::Keep).await
         }
         JobCommand::Delete { jobs, free_id } => {
-            action::run(
-                context,
-                Change::Delete,
-                &jobs.id,
-                jobs.queue.as_ref(),
-                *free_id,
-            )
-            .await
+            let id_policy = if *free_id {
+                ReservedIdPolicy::Free
+            } else {
+                ReservedIdPolicy::Keep
+            };
+            change_selected(context, Change::Delete, jobs, id_policy).await
         }
         JobCommand::Wake(job) => wake(context, job).await,
         JobCommand::Edit(args) => edit(context, args).await,
@@ -235,20 +210,37 @@ pub async fn run(context: &mut Context, command: &JobCommand) -> Result<ExitCode
     }
 }
 
-/// Prints all details of a job, with what it waits for.
-async fn show(
+async fn change_selected(
     context: &mut Context,
-    store: &dyn Store,
-    view: &JobView,
+    change: Change,
+    jobs: &SomeJobs,
+    id_policy: ReservedIdPolicy,
 ) -> Result<ExitCode, ActionError> {
-    let (waits, now_ms) = what_waits(store, view).await?;
-    let steps = steps_of(store, view).await?;
+    action::run(context, change, &jobs.id, jobs.queue.as_ref(), id_policy).await
+}
+
+/// Prints all details of a job, with what it waits for.
+async fn show_job(context: &mut Context, job: &OneJob) -> Result<ExitCode, ActionError> {
+    let store = context.store()?;
+    let view = match find(&*store, job.queue.as_ref(), &job.id).await {
+        Err(error) if error.code == ExitCode::NotFound && context.out.json() => {
+            let removed = removed_jobs(&*store, job.queue.as_ref(), &job.id).await?;
+            if let Some(reserved_id) = removed.into_iter().next() {
+                context.out.value(&RemovedOut::new(&job.id, reserved_id));
+            }
+            return Err(error);
+        }
+        found => found?,
+    };
+
+    let (waits, now_ms) = what_waits(&*store, &view).await?;
+    let steps = steps_of(&*store, &view).await?;
+
     if context.out.json() {
-        context
-            .out
-            .value(&JobOut::from(view).waiting_for(&waits).with_steps(&steps));
+        let json = JobOut::from(&view).waiting_for(&waits).with_steps(&steps);
+        context.out.value(&json);
     } else {
-        show::job(&mut context.out, view, &waits, &steps, now_ms);
+        show::job(&mut context.out, &view, &waits, &steps, now_ms);
     }
     Ok(ExitCode::Done)
 }
@@ -256,6 +248,7 @@ async fn show(
 async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, ActionError> {
     let from = since(args.page.since.as_deref())?;
     let store = context.store()?;
+
     let query = ListQuery {
         queue: args.queue.clone(),
         kind: args.kind.clone(),
@@ -270,6 +263,7 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, Action
         retrying: args.retrying,
         ..Wanted::default()
     };
+
     if args.ndjson {
         return super::export::jobs(context, &*store, query, &wanted).await;
     }
@@ -277,16 +271,17 @@ async fn list(context: &mut Context, args: &ListArgs) -> Result<ExitCode, Action
 }
 
 async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, ActionError> {
-    let (text, file) = (args.payload.as_deref(), args.payload_file.as_deref());
-    let payload = (text.is_some() || file.is_some())
-        .then(|| payload::read(text, file))
-        .transpose()?;
+    let payload = match (args.payload.as_deref(), args.payload_file.as_deref()) {
+        (None, None) => None,
+        (text, file) => Some(payload::read(text, file)?),
+    };
     let deadline = args
         .deadline
         .as_deref()
         .map(|text| when(text, wall_ms()))
         .transpose();
     let deadline = deadline.map_err(|error| ActionError::usage(format!("--deadline: {error}")))?;
+
     let store = context.store()?;
     action::check_spool(
         context,
@@ -295,13 +290,15 @@ async fn edit(context: &mut Context, args: &EditArgs) -> Result<ExitCode, Action
         args.job.queue.as_ref(),
     )
     .await?;
-    let place = locate(&*store, args.job.queue.as_ref(), &args.job.id).await?;
+
+    let job_ref = locate(&*store, args.job.queue.as_ref(), &args.job.id).await?;
     let edit = Amendment {
         payload,
         meta: Vec::new(),
         requeue: args.retry,
     };
-    let answer = act::edit(&*store, &place, edit, deadline, &context.machine.source()).await?;
+    let answer = act::edit(&*store, &job_ref, edit, deadline, &context.machine.source()).await?;
+
     context.out.answer(&answer, &answer.message);
     if let Some(warning) = &answer.warning {
         note(&format!("warning: {warning}"));
@@ -342,15 +339,22 @@ async fn reschedule(
         job.queue.as_ref(),
     )
     .await?;
-    let place = locate(&*store, job.queue.as_ref(), &job.id).await?;
-    let Some(view) = act::reschedule(&*store, &place, due, &context.machine.source()).await? else {
+
+    let job_ref = locate(&*store, job.queue.as_ref(), &job.id).await?;
+    let Some(view) = act::reschedule(&*store, &job_ref, due, &context.machine.source()).await?
+    else {
         note(&format!(
             "{} was rescheduled, and has ended since: its record is gone",
             job.id
         ));
         return Ok(ExitCode::Done);
     };
-    advice(&steps_of(&*store, &view).await.unwrap_or_default()).inspect(|text| note(text));
+
+    let steps = steps_of(&*store, &view).await.unwrap_or_default();
+    if let Some(text) = advice(&steps) {
+        note(&text);
+    }
+
     if context.out.json() {
         context.out.value(&JobOut::from(&view));
     } else {

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::print::show::{job_row, job_table};
 
-/// Most items in one page of a store.
+/// Maximum number of items in one page of a store.
 pub(crate) const PAGE_MAX: u64 = 1_000;
 
 /// Lists at most `limit` jobs, from the cursor of `query` on.
@@ -37,24 +37,26 @@ async fn jobs_json(
     wanted: &Wanted,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
-    let mut left = limit;
+    let mut remaining = limit;
     let mut separator = "";
-    let mut ended = Ok(ExitCode::Done);
-    let mut open = false;
-    while left > 0 && !context.out.is_closed() {
-        query.limit = left.min(PAGE_MAX) as usize;
+    let mut result = Ok(ExitCode::Done);
+    let mut has_opened_list = false;
+
+    while remaining > 0 && !context.out.is_closed() {
+        query.limit = remaining.min(PAGE_MAX) as usize;
         let page = match wanted.list(store, &query, |_| true).await {
             Ok(page) => page,
             // Nothing was written yet that needs closing.
-            Err(error) if !open => return Err(error.into()),
+            Err(error) if !has_opened_list => return Err(error.into()),
             Err(error) => {
-                ended = Err(error.into());
+                result = Err(error.into());
                 break;
             }
         };
-        if !open {
+
+        if !has_opened_list {
             context.out.bytes(b"{\"items\":[");
-            open = true;
+            has_opened_list = true;
         }
         for view in &page.items {
             let text = serde_json::to_string(&JobOut::from(view))
@@ -62,19 +64,21 @@ async fn jobs_json(
             context.out.bytes(format!("{separator}\n{text}").as_bytes());
             separator = ",";
         }
-        left = left.saturating_sub(page.items.len() as u64);
+
+        remaining = remaining.saturating_sub(page.items.len() as u64);
         query.cursor = page.cursor;
         if query.cursor.is_none() {
             break;
         }
     }
+
     let cursor =
         serde_json::to_string(&query.cursor).map_err(|e| ActionError::failed(e.to_string()))?;
     let newline = if separator.is_empty() { "" } else { "\n" };
     context
         .out
         .line(&format!("{newline}],\"cursor\":{cursor}}}"));
-    ended
+    result
 }
 
 async fn jobs_table(
@@ -84,20 +88,22 @@ async fn jobs_table(
     wanted: &Wanted,
     limit: u64,
 ) -> Result<ExitCode, ActionError> {
-    let mut left = limit;
+    let mut remaining = limit;
     let mut table = job_table();
     loop {
-        query.limit = left.min(PAGE_MAX) as usize;
+        query.limit = remaining.min(PAGE_MAX) as usize;
         let page = wanted.list(store, &query, |_| true).await?;
         for view in &page.items {
             job_row(&mut table, view);
         }
-        left = left.saturating_sub(page.items.len() as u64);
+
+        remaining = remaining.saturating_sub(page.items.len() as u64);
         query.cursor = page.cursor;
-        if left == 0 || query.cursor.is_none() {
+        if remaining == 0 || query.cursor.is_none() {
             break;
         }
     }
+
     table.print_page(&mut context.out, "no jobs", query.cursor);
     Ok(ExitCode::Done)
 }

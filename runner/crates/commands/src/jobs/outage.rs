@@ -40,14 +40,14 @@ impl Outage {
         self.bridge_if(answer, StoreError::is_passing)
     }
 
-    /// The same for other errors, of which `is_passing` names the transient ones.
+    /// Like [`Self::bridge`], for any type of error.
     ///
     /// # Errors
-    /// As [`bridge`](Self::bridge).
+    /// When the error is not transient, or the outage lasts over a minute.
     pub fn bridge_if<T, E: Display>(
         &mut self,
         answer: Result<T, E>,
-        is_passing: impl Fn(&E) -> bool,
+        is_transient: impl Fn(&E) -> bool,
     ) -> Result<Option<T>, E> {
         let now = clock::monotonic();
         match answer {
@@ -55,7 +55,9 @@ impl Outage {
                 self.answered = now;
                 Ok(Some(answer))
             }
-            Err(error) if is_passing(&error) && now.duration_since(self.answered) < OUTAGE_MAX => {
+            Err(error)
+                if is_transient(&error) && now.duration_since(self.answered) < OUTAGE_MAX =>
+            {
                 if self.noted.admit(now).is_some() {
                     note(&format!("waiting: {}", plain(&error.to_string())));
                 }

@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::print::output::note;
 use crate::print::table::Table;
 
-/// The characters of a job in a list for people.
+/// How many characters of a job the table shows.
 const JOB_SHOWN: usize = 200;
 
 /// Commands of `outbox`.
@@ -77,14 +77,9 @@ pub struct Selection {
 impl Selection {
     /// The name of the database, if the first word is one, and the numbers of the rows.
     fn split(&self, context: &Context) -> (Option<&str>, &[String]) {
-        let is_known = |word| {
-            context
-                .layers
-                .operator()
-                .databases
-                .keys()
-                .any(|name| name.as_str() == word)
-        };
+        let databases = &context.layers.operator().databases;
+        let is_known = |word| databases.keys().any(|name| name.as_str() == word);
+
         match &self.words[..] {
             [first, rows @ ..] if first.parse::<i64>().is_err() || is_known(first) => {
                 (Some(first), rows)
@@ -123,6 +118,7 @@ impl<'a> From<&'a Row> for RowOut<'a> {
 /// Runs `outbox`.
 pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitCode, ActionError> {
     hourhand_config::all_problems(&context.layers, &context.machine).or(())?;
+
     let (database, words) = match command {
         OutboxCommand::List { database, .. } => (database.as_deref(), &[][..]),
         OutboxCommand::Retry(selection) | OutboxCommand::Delete(selection) => {
@@ -130,7 +126,8 @@ pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitC
         }
     };
     let table = table_of(context, database)?;
-    let done = match *command {
+
+    let result = match *command {
         OutboxCommand::List {
             state,
             limit,
@@ -138,20 +135,14 @@ pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitC
             ..
         } => list(context, &table, state, limit as usize, cursor).await,
         OutboxCommand::Retry(Selection { all, .. }) => {
-            change(
-                context,
-                &table,
-                (words, all),
-                "retried",
-                outbox::Table::retry,
-            )
-            .await
+            change(context, &table, words, all, "retried", outbox::Table::retry).await
         }
         OutboxCommand::Delete(Selection { all, .. }) => {
             change(
                 context,
                 &table,
-                (words, all),
+                words,
+                all,
                 "deleted",
                 outbox::Table::delete,
             )
@@ -159,46 +150,46 @@ pub async fn run(context: &mut Context, command: &OutboxCommand) -> Result<ExitC
         }
     };
     table.close().await;
-    done.map(|()| ExitCode::Done)
+    result.map(|()| ExitCode::Done)
 }
 
 /// The table of the database with this name, or else the only one.
 fn table_of(context: &Context, name: Option<&str>) -> Result<outbox::Table, ActionError> {
-    let all = || {
-        context
-            .layers
-            .operator()
-            .databases
+    let databases = &context.layers.operator().databases;
+    let with_outbox = || {
+        databases
             .values()
             .filter(|settings| settings.outbox.is_some())
     };
-    let named: Vec<_> = all()
+
+    let matching: Vec<_> = with_outbox()
         .filter(|settings| name.is_none_or(|name| name == settings.name.as_str()))
         .collect();
-    if let [settings] = named[..] {
+    if let [settings] = matching[..] {
         return Ok(outbox::Table::new(Arc::clone(settings)));
     }
-    if all().next().is_none() {
+
+    if with_outbox().next().is_none() {
         return Err(ActionError::usage(
             "expected a database with the setting `outbox`, and the settings have none: name the runners' settings file \
              with --config",
         ));
     }
+
     // An invalid name is not quoted: it may be a URL with its password.
-    let got = name.map_or("no name", |name| {
-        if Name::new(name).is_ok() {
-            name
-        } else {
-            "another text"
-        }
-    });
-    let known = listed(all().map(|settings| &settings.name));
+    let got = match name {
+        None => "no name",
+        Some(name) if Name::new(name).is_ok() => name,
+        Some(_) => "another text",
+    };
+    let known = listed(with_outbox().map(|settings| &settings.name));
     Err(ActionError::usage(format!(
         "expected the name of a database with an outbox ({known}), got {got}"
     )))
 }
 
-/// The error of a call. The table's check has the better message for a missing table, column or right.
+/// Maps a database error to the command's error. The table's check has the better message for a
+/// missing table, column or privilege.
 async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result<T, ActionError> {
     let (code, error) = match result {
         Ok(value) => return Ok(value),
@@ -216,11 +207,12 @@ async fn explained<T>(table: &outbox::Table, result: Result<T, Error>) -> Result
 async fn list(
     context: &mut Context,
     table: &outbox::Table,
-    listed: Listed,
+    filter: Listed,
     limit: usize,
     after: Option<i64>,
 ) -> Result<(), ActionError> {
-    let (rows, empty) = match listed {
+    // One extra row shows whether there is another page.
+    let (rows, empty_text) = match filter {
         Listed::Refused => (
             table.list(State::Refused, after, limit + 1).await,
             "no refused rows",
@@ -237,6 +229,7 @@ async fn list(
     let mut rows = explained(table, rows).await?;
     let cursor = (rows.len() > limit).then(|| rows[limit - 1].seq.to_string());
     rows.truncate(limit);
+
     if context.out.json() {
         context.out.value(&List {
             items: rows.iter().map(RowOut::from).collect(),
@@ -244,6 +237,7 @@ async fn list(
         });
         return Ok(());
     }
+
     let mut shown = Table::new(&["row", "age", "action", "error", "job"]);
     for row in &rows {
         let mut job = String::from_utf8_lossy(&row.job).into_owned();
@@ -259,19 +253,20 @@ async fn list(
             job,
         ]);
     }
-    shown.print_page(&mut context.out, empty, cursor);
+    shown.print_page(&mut context.out, empty_text, cursor);
     Ok(())
 }
 
-/// Retries or deletes rows, page by page and in the order of their numbers. `done` is the word for that.
+/// Retries or deletes rows, page by page and in the order of their numbers.
 async fn change(
     context: &mut Context,
     table: &outbox::Table,
-    selection: (&[String], bool),
-    done: &str,
+    row_numbers: &[String],
+    all: bool,
+    past_verb: &str,
     apply: impl AsyncFn(&outbox::Table, &[i64]) -> Result<u64, Error>,
 ) -> Result<(), ActionError> {
-    let rows = match selection {
+    let rows = match (row_numbers, all) {
         ([], false) => {
             return Err(ActionError::usage(
                 "expected numbers of rows or --all: nothing selects the rows",
@@ -283,28 +278,35 @@ async fn change(
             ));
         }
         ([], true) => explained(table, all_refused(table).await).await?,
-        (words, false) => named(table, words, done).await?,
+        (words, false) => named(table, words, past_verb).await?,
     };
+
     let mut changed = 0;
     for page in rows.chunks(PAGE_MAX as usize) {
-        let so_far = |error: ActionError| {
+        let with_progress = |error: ActionError| {
             error.and(&format!(
-                "at least {changed} of {} rows were {done}: `hourhand outbox list` shows the rest",
+                "at least {changed} of {} rows were {past_verb}: `hourhand outbox list` shows the rest",
                 rows.len()
             ))
         };
         let count = explained(table, apply(table, page).await)
             .await
-            .map_err(so_far)?;
+            .map_err(with_progress)?;
         actions::report_many(
             count,
-            format!("outbox rows of database {} {done}", table.settings().name),
+            format!(
+                "outbox rows of database {} {past_verb}",
+                table.settings().name
+            ),
         );
         changed += count;
     }
+
     let skipped = (rows.len() as u64).saturating_sub(changed);
-    let answer = json!({"database": table.settings().name, done: changed, "skipped": skipped});
-    context.out.answer(&answer, &format!("{changed} {done}"));
+    let answer = json!({"database": table.settings().name, past_verb: changed, "skipped": skipped});
+    context
+        .out
+        .answer(&answer, &format!("{changed} {past_verb}"));
     if skipped > 0 {
         note(&format!(
             "{skipped} skipped: another command has retried or deleted them"
@@ -327,37 +329,31 @@ async fn all_refused(table: &outbox::Table) -> Result<Vec<i64>, Error> {
     }
 }
 
-/// The rows with these numbers, in order, if all are refused.
+/// Parses and sorts row numbers. Fails unless each is the number of a refused row.
 async fn named(
     table: &outbox::Table,
     words: &[String],
-    done: &str,
+    past_verb: &str,
 ) -> Result<Vec<i64>, ActionError> {
-    let number = |(place, word): (usize, &String)| {
-        let wrong = |_| {
-            ActionError::usage(format!(
+    let mut rows = Vec::new();
+    for (index, word) in words.iter().enumerate() {
+        let Ok(seq) = word.parse::<i64>() else {
+            return Err(ActionError::usage(format!(
                 "expected numbers of rows, got another text in place {}",
-                place + 1
-            ))
+                index + 1
+            )));
         };
-        word.parse::<i64>().map_err(wrong)
-    };
-    let mut rows = words
-        .iter()
-        .enumerate()
-        .map(number)
-        .collect::<Result<Vec<_>, _>>()?;
+        rows.push(seq);
+    }
     rows.sort_unstable();
     rows.dedup();
+
     for &seq in &rows {
-        let found = explained(
-            table,
-            table.list(State::Refused, seq.checked_sub(1), 1).await,
-        )
-        .await?;
+        let result = table.list(State::Refused, seq.checked_sub(1), 1).await;
+        let found = explained(table, result).await?;
         if found.first().is_none_or(|row| row.seq != seq) {
             return Err(ActionError::not_found(format!(
-                "database {} has no refused row {seq}, so nothing was {done}: `hourhand outbox list` has the numbers",
+                "database {} has no refused row {seq}, so nothing was {past_verb}: `hourhand outbox list` has the numbers",
                 table.settings().name
             )));
         }

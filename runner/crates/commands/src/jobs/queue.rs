@@ -60,35 +60,13 @@ pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCo
     } else {
         context.store()?
     };
+
     match command {
-        QueueCommand::List => {
-            let (counts, Registered { sessions, reports }) = look(&*store, Counted::All).await?;
-            if context.out.json() {
-                let items = counts
-                    .queues
-                    .iter()
-                    .map(|q| details(q, &sessions, counts.now_ms))
-                    .collect();
-                listing::whole(context, items);
-            } else {
-                queue_table(
-                    &mut context.out,
-                    &StatsOut::new(&counts, &sessions, &reports),
-                );
-            }
-        }
-        QueueCommand::Show { queue } => {
-            let (counts, Registered { sessions, .. }) = look(&*store, Counted::One(queue)).await?;
-            let found = counts.queues.first().ok_or_else(|| unknown(queue))?;
-            let details = details(found, &sessions, counts.now_ms);
-            if context.out.json() {
-                context.out.value(&details);
-            } else {
-                show(&mut context.out, &details);
-            }
-        }
+        QueueCommand::List => list_queues(context, &*store).await?,
+        QueueCommand::Show { queue } => show_queue(context, &*store, queue).await?,
         QueueCommand::Pause { queue } => {
-            if !pause(&*store, queue).await? {
+            let has_jobs = pause(&*store, queue).await?;
+            if !has_jobs {
                 note(&format!(
                     "queue {queue} has no job yet: later jobs will wait"
                 ));
@@ -105,14 +83,47 @@ pub async fn run(context: &mut Context, command: &QueueCommand) -> Result<ExitCo
     Ok(ExitCode::Done)
 }
 
+async fn list_queues(context: &mut Context, store: &dyn Store) -> Result<(), ActionError> {
+    let (counts, Registered { sessions, reports }) = look(store, Counted::All).await?;
+
+    if context.out.json() {
+        let items = counts
+            .queues
+            .iter()
+            .map(|queue| details(queue, &sessions, counts.now_ms))
+            .collect();
+        listing::whole(context, items);
+    } else {
+        let stats = StatsOut::new(&counts, &sessions, &reports);
+        queue_table(&mut context.out, &stats);
+    }
+    Ok(())
+}
+
+async fn show_queue(
+    context: &mut Context,
+    store: &dyn Store,
+    queue: &Name,
+) -> Result<(), ActionError> {
+    let (counts, Registered { sessions, .. }) = look(store, Counted::One(queue)).await?;
+    let queue_counts = counts.queues.first().ok_or_else(|| unknown(queue))?;
+    let details = details(queue_counts, &sessions, counts.now_ms);
+
+    if context.out.json() {
+        context.out.value(&details);
+    } else {
+        show(&mut context.out, &details);
+    }
+    Ok(())
+}
+
 fn say_paused(context: &mut Context, queue: &Name, paused: bool) {
-    context.out.answer(
-        &PausedOut {
-            queue: queue.as_str(),
-            paused,
-        },
-        &format!("{queue} {}", if paused { "paused" } else { "resumed" }),
-    );
+    let answer = PausedOut {
+        queue: queue.as_str(),
+        paused,
+    };
+    let verb = if paused { "paused" } else { "resumed" };
+    context.out.answer(&answer, &format!("{queue} {verb}"));
 }
 
 /// Deletes the waiting jobs of a queue. Asks first unless `yes`. Jobs that arrive meanwhile stay.
@@ -127,7 +138,8 @@ async fn purge(
         queue: &'a str,
         deleted: u64,
     }
-    let waiting = async || {
+
+    let count_waiting = async || {
         let counts = store.counts_of(Counted::One(queue)).await?;
         counts
             .queues
@@ -135,18 +147,21 @@ async fn purge(
             .map(|q| q.scheduled + q.ready + q.blocked)
             .ok_or_else(|| unknown(queue))
     };
+
     let mark = store.purge_mark(queue).await?;
     if yes {
-        waiting().await?;
+        // This fails if the queue is unknown.
+        count_waiting().await?;
     } else {
         confirm("queue purge", async || {
-            let waiting = waiting().await?;
+            let waiting = count_waiting().await?;
             Ok(format!(
                 "delete the {waiting} scheduled and ready jobs of {queue}? [y/N] "
             ))
         })
         .await?;
     }
+
     let next_jobs = next_jobs(store, queue).await?;
     let mut deleted = 0;
     loop {
@@ -162,19 +177,19 @@ async fn purge(
             break;
         }
     }
+
     let schedules = renew(store, &next_jobs).await?;
     if schedules > 0 {
         note(&format!(
             "the next jobs of {schedules} schedules were enqueued again: hourhand cron pause stops them"
         ));
     }
-    context.out.answer(
-        &Purged {
-            queue: queue.as_str(),
-            deleted,
-        },
-        &format!("{deleted} deleted"),
-    );
+
+    let answer = Purged {
+        queue: queue.as_str(),
+        deleted,
+    };
+    context.out.answer(&answer, &format!("{deleted} deleted"));
     Ok(())
 }
 
@@ -201,14 +216,13 @@ pub(crate) fn queue_table(out: &mut Out, stats: &StatsOut<'_>) {
             notes(queue),
         ]);
     }
-    table.print(
-        out,
-        if stats.more_queues {
-            "no queue has jobs to run"
-        } else {
-            "no queues yet"
-        },
-    );
+
+    let empty_text = if stats.more_queues {
+        "no queue has jobs to run"
+    } else {
+        "no queues yet"
+    };
+    table.print(out, empty_text);
 }
 
 /// The notes on a queue: paused, not served, and the number of blocked jobs.
@@ -229,6 +243,8 @@ fn notes(queue: &QueueOut<'_>) -> String {
 fn show(out: &mut Out, details: &QueueDetails<'_>) {
     let queue = &details.counts;
     let kinds: Vec<&str> = details.kinds.iter().map(Name::as_str).collect();
+    let first_due = queue.oldest_due_at.as_deref().unwrap_or("-");
+
     let fields = [
         ("queue", queue.queue.to_owned()),
         ("kinds", kinds.join(", ")),
@@ -239,13 +255,7 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
         ("dead", queue.dead.to_string()),
         ("completed", queue.completed.to_string()),
         ("cancelled", details.cancelled.to_string()),
-        (
-            "first due",
-            queue
-                .oldest_due_at
-                .clone()
-                .unwrap_or_else(|| "-".to_owned()),
-        ),
+        ("first due", first_due.to_owned()),
         (
             "total",
             format!(
@@ -258,6 +268,7 @@ fn show(out: &mut Out, details: &QueueDetails<'_>) {
         ),
         ("notes", notes(queue)),
     ];
+
     out.fields(11, fields);
 }
 

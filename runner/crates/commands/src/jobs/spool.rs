@@ -118,25 +118,34 @@ fn list(
             ))
         })?,
     };
+
     let entries = spool.list(after, limit)?;
-    let full = entries.len() as u64 == limit;
-    let cursor = entries
-        .last()
-        .filter(|_| full)
-        .map(|last| last.place.to_string());
+    let is_page_full = entries.len() as u64 == limit;
+    let cursor = match entries.last() {
+        Some(last) if is_page_full => Some(last.place.to_string()),
+        _ => None,
+    };
+
     let items: Vec<EntryOut<'_>> = entries.iter().map(EntryOut::from).collect();
     if context.out.json() {
         context.out.value(&List { items, cursor });
         return Ok(ExitCode::Done);
     }
+
     let mut table = Table::new(&[
         "id", "queue", "kind", "state", "accepted", "due", "store", "reason",
     ]);
     for item in items {
         let reason = item.reason.unwrap_or_default();
-        let (accepted, due) = (&item.accepted_at, &item.due_at);
         table.row([
-            item.id, item.queue, item.kind, item.state, accepted, due, item.store, reason,
+            item.id,
+            item.queue,
+            item.kind,
+            item.state,
+            &item.accepted_at,
+            &item.due_at,
+            item.store,
+            reason,
         ]);
     }
     table.print_page(&mut context.out, "the spool is empty", cursor);
@@ -145,10 +154,8 @@ fn list(
 
 /// Parses a cursor into a position in the spool. The file stores positions as `i64`, so larger values are invalid.
 fn place_in(cursor: &str) -> Option<u64> {
-    cursor
-        .parse()
-        .ok()
-        .filter(|place| i64::try_from(*place).is_ok())
+    let position: u64 = cursor.parse().ok()?;
+    i64::try_from(position).is_ok().then_some(position)
 }
 
 /// The error for a drain that a store error has interrupted, with the counts so far.
@@ -161,68 +168,72 @@ fn cut_short(error: StoreError, sent: u64, waiting: u64) -> ActionError {
     error
 }
 
+/// The JSON answer of `spool drain`.
+#[derive(Serialize)]
+struct SpoolDrainedOut {
+    drained: u64,
+    set_aside: u64,
+    left: u64,
+    for_other_stores: u64,
+}
+
+fn jobs_for_other_stores(counts: &SpoolRest) -> u64 {
+    counts.others.iter().map(|(_, jobs)| jobs).sum()
+}
+
 async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCode, ActionError> {
-    #[derive(Serialize)]
-    struct DrainedOut {
-        drained: u64,
-        set_aside: u64,
-        left: u64,
-        for_other_stores: u64,
-    }
     let settings = StoreSettings::resolve(&context.layers)?;
     let missing = settings.missing_file();
     let store = setup::open_store(&settings)?;
     let before = spool.rest(&store.address())?;
-    let to_do = before.waiting > 0 || all && !before.others.is_empty();
-    if let Some(file) = missing.filter(|_| to_do) {
+    let has_jobs_to_send = before.waiting > 0 || (all && !before.others.is_empty());
+    if has_jobs_to_send && let Some(file) = missing {
         note(&format!("creating the store {}", file.display()));
     }
+
     let client = Client::new(Arc::clone(&store));
     client.set_spool(Some(spool.clone()));
-    let ended = loop {
+    let result = loop {
         match client.drain_with_refusal(None, all).await {
             Err(DrainError::Busy) => tokio::time::sleep(LOOK_EVERY).await,
-            ended => break ended,
+            result => break result,
         }
     };
+
     let rest = spool.rest(&store.address())?;
-    let waits = |rest: &SpoolRest| {
-        rest.waiting
-            + if all {
-                rest.others.iter().map(|(_, jobs)| jobs).sum()
-            } else {
-                0
-            }
+    let unsent = |counts: &SpoolRest| {
+        let others = if all {
+            jobs_for_other_stores(counts)
+        } else {
+            0
+        };
+        counts.waiting + others
     };
-    let (
-        Drained {
-            sent, set_aside, ..
-        },
-        held,
-    ) = match ended {
-        Ok(drained) => drained,
+    let drained = match result {
+        Ok((drained, None)) => drained,
+        Ok((drained, Some(refusal))) => {
+            return Err(cut_short(refusal, drained.sent, unsent(&rest)));
+        }
         Err(DrainError::Spool(error)) => return Err(error.into()),
-        Err(DrainError::Busy) => (Drained::default(), None),
+        Err(DrainError::Busy) => Drained::default(),
         Err(DrainError::Store(error)) => {
-            // The jobs that were sent are those that no longer wait, minus the refused ones.
-            let left = waits(&before).saturating_sub(waits(&rest));
-            let sent = left.saturating_sub(rest.aside.saturating_sub(before.aside));
-            return Err(cut_short(error, sent, waits(&rest)));
+            let no_longer_waiting = unsent(&before).saturating_sub(unsent(&rest));
+            let refused = rest.aside.saturating_sub(before.aside);
+            let sent = no_longer_waiting.saturating_sub(refused);
+            return Err(cut_short(error, sent, unsent(&rest)));
         }
     };
-    if let Some(error) = held {
-        return Err(cut_short(error, sent, waits(&rest)));
-    }
-    let others = rest.others.iter().map(|(_, jobs)| jobs).sum();
-    context.out.answer(
-        &DrainedOut {
-            drained: sent,
-            set_aside,
-            left: rest.waiting,
-            for_other_stores: others,
-        },
-        &format!("{sent} drained"),
-    );
+
+    let answer = SpoolDrainedOut {
+        drained: drained.sent,
+        set_aside: drained.set_aside,
+        left: rest.waiting,
+        for_other_stores: jobs_for_other_stores(&rest),
+    };
+    context
+        .out
+        .answer(&answer, &format!("{} drained", drained.sent));
+
     for (other, jobs) in &rest.others {
         note(&format!(
             "{jobs} wait for {}: name that store with --store, or use --all if it is this store at an old address",
@@ -234,12 +245,9 @@ async fn drain(context: &mut Context, spool: Spool, all: bool) -> Result<ExitCod
             "the store refused {}: hourhand spool list shows why",
             rest.aside
         ));
+        return Ok(ExitCode::Failed);
     }
-    Ok(if rest.aside > 0 {
-        ExitCode::Failed
-    } else {
-        ExitCode::Done
-    })
+    Ok(ExitCode::Done)
 }
 
 fn delete(
@@ -247,45 +255,47 @@ fn delete(
     spool: &Spool,
     ids: &[JobId],
     queue: Option<&Name>,
-    waiting: bool,
+    include_waiting: bool,
 ) -> Result<ExitCode, ActionError> {
     let mut answers = Vec::with_capacity(ids.len());
-    let mut worst = ExitCode::Done;
+    let mut highest_code = ExitCode::Done;
     for id in ids {
-        let (result, code, message) =
-            match spool.delete(queue.map(Name::as_str), id.as_str(), waiting)? {
-                SpoolDeleted::Deleted(_) => ("deleted", ExitCode::Done, format!("{id} deleted")),
-                SpoolDeleted::NotFound => (
-                    "not_found",
-                    ExitCode::NotFound,
-                    format!("there is no job {id} in the spool"),
+        let outcome = spool.delete(queue.map(Name::as_str), id.as_str(), include_waiting)?;
+        let (result, code, message) = match outcome {
+            SpoolDeleted::Deleted(_) => ("deleted", ExitCode::Done, format!("{id} deleted")),
+            SpoolDeleted::NotFound => (
+                "not_found",
+                ExitCode::NotFound,
+                format!("there is no job {id} in the spool"),
+            ),
+            SpoolDeleted::Waiting => (
+                "conflict",
+                ExitCode::Conflict,
+                format!("{id} still waits for the store: --waiting deletes it too"),
+            ),
+            SpoolDeleted::Ambiguous(queues) => (
+                "ambiguous",
+                ExitCode::Conflict,
+                format!(
+                    "{id} is in several queues: name the queue, one of {}",
+                    queues.join(", ")
                 ),
-                SpoolDeleted::Waiting => (
-                    "conflict",
-                    ExitCode::Conflict,
-                    format!("{id} still waits for the store: --waiting deletes it too"),
-                ),
-                SpoolDeleted::Ambiguous(queues) => (
-                    "ambiguous",
-                    ExitCode::Conflict,
-                    format!(
-                        "{id} is in several queues: name the queue, one of {}",
-                        queues.join(", ")
-                    ),
-                ),
-            };
-        worst = worst.max(code);
+            ),
+        };
+
+        highest_code = highest_code.max(code);
         answers.push(json!({ "id": id.as_str(), "result": result }));
-        match (context.out.json(), code) {
-            (false, ExitCode::Done) => context.out.line(&message),
-            (_, ExitCode::Done) => {}
-            _ => note(&format!("error: {message}")),
+        if code != ExitCode::Done {
+            note(&format!("error: {message}"));
+        } else if !context.out.json() {
+            context.out.line(&message);
         }
     }
+
     if context.out.json() {
         context.out.value(&answers);
     }
-    Ok(worst)
+    Ok(highest_code)
 }
 
 #[cfg(test)]

@@ -95,26 +95,31 @@ impl<'a> EntryOut<'a> {
     }
 }
 
-/// Runs `state`.
-pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, ActionError> {
+/// Rejects a command on one of Hourhand's own buckets, and a write to any reserved name.
+fn check_bucket_access(command: &StateCommand) -> Result<(), ActionError> {
+    let (bucket, is_write) = match command {
+        StateCommand::List { bucket: None } => return Ok(()),
+        StateCommand::List {
+            bucket: Some(bucket),
+        }
+        | StateCommand::Get { bucket, .. } => (bucket, false),
+        StateCommand::Set { bucket, .. } | StateCommand::Delete { bucket, .. } => (bucket, true),
+    };
+
     // A handler of 0.3 may have filled a bucket with a reserved name. That one can still be read.
-    let writes = matches!(
-        command,
-        StateCommand::Set { .. } | StateCommand::Delete { .. }
-    );
-    if let StateCommand::List {
-        bucket: Some(bucket),
-    }
-    | StateCommand::Get { bucket, .. }
-    | StateCommand::Set { bucket, .. }
-    | StateCommand::Delete { bucket, .. } = command
-        && (Bucket::named(bucket).is_some() || writes && is_reserved(bucket))
-    {
+    if Bucket::named(bucket).is_some() || (is_write && is_reserved(bucket)) {
         let purpose = Bucket::named(bucket).map_or("Hourhand's own records", Bucket::purpose);
         return Err(ActionError::usage(format!(
             "expected a bucket of handlers, got {bucket}, which is reserved for {purpose}: only Hourhand uses buckets that begin with `{RESERVED_PREFIX}`"
         )));
     }
+    Ok(())
+}
+
+/// Runs `state`.
+pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCode, ActionError> {
+    check_bucket_access(command)?;
+
     // Setting an entry may be the first write, so it creates a missing store.
     let sets = matches!(command, StateCommand::Set { .. });
     let store = if sets {
@@ -122,6 +127,7 @@ pub async fn run(context: &mut Context, command: &StateCommand) -> Result<ExitCo
     } else {
         context.store()?
     };
+
     match command {
         StateCommand::List { bucket: None } => list_buckets(context, &*store).await?,
         StateCommand::List {
@@ -176,27 +182,26 @@ async fn list_buckets(context: &mut Context, store: &dyn HandlerState) -> Result
         entries: u64,
         bytes: u64,
     }
+
     let mut buckets = Page::all(|cursor| store.buckets(cursor)).await?;
-    buckets.retain(|seen| Bucket::named(&seen.bucket).is_none());
+    buckets.retain(|summary| Bucket::named(&summary.bucket).is_none());
+
     if context.out.json() {
-        let out = |BucketSeen {
-                       bucket,
-                       entries,
-                       bytes,
-                   }| BucketOut {
-            bucket,
-            entries,
-            bytes,
+        let to_json = |summary: BucketSeen| BucketOut {
+            bucket: summary.bucket,
+            entries: summary.entries,
+            bytes: summary.bytes,
         };
-        listing::whole(context, buckets.into_iter().map(out).collect());
+        listing::whole(context, buckets.into_iter().map(to_json).collect());
         return Ok(());
     }
+
     let mut table = Table::new(&["bucket", "entries", "bytes"]);
-    for seen in buckets {
+    for summary in buckets {
         table.row([
-            seen.bucket.to_string(),
-            seen.entries.to_string(),
-            seen.bytes.to_string(),
+            summary.bucket.to_string(),
+            summary.entries.to_string(),
+            summary.bytes.to_string(),
         ]);
     }
     table.print(&mut context.out, "no state yet");
@@ -217,6 +222,7 @@ async fn list_entries(
     if entries.is_empty() {
         return Err(no_bucket(bucket));
     }
+
     if context.out.json() {
         let items = entries
             .iter()
@@ -225,6 +231,7 @@ async fn list_entries(
         listing::whole(context, items);
         return Ok(());
     }
+
     let mut table = Table::new(&["key", "version", "value"]);
     for (key, found) in &entries {
         table.row([
@@ -252,6 +259,7 @@ async fn get(
     let Some(found) = found.values.pop().flatten() else {
         return Err(missing(bucket, key));
     };
+
     if context.out.json() {
         context.out.value(&EntryOut::new(bucket, key, &found));
     } else if context.out.columns().is_some() {
@@ -269,26 +277,28 @@ async fn empty(
     bucket: &Name,
     yes: bool,
 ) -> Result<(), ActionError> {
-    let held = store.read_state(bucket, &[]).await?;
-    if held.entries == 0 {
+    let before = store.read_state(bucket, &[]).await?;
+    if before.entries == 0 {
         return Err(no_bucket(bucket));
     }
+
     if !yes {
         let question = format!(
             "delete the {} entries in bucket {bucket}? [y/N] ",
-            held.entries
+            before.entries
         );
         confirm("state delete", async || Ok(question)).await?;
         let entries = store.read_state(bucket, &[]).await?.entries;
-        if entries > held.entries {
+        if entries > before.entries {
             return Err(ActionError::conflict(format!(
                 "bucket {bucket} has {entries} entries now: nothing was deleted. Run the command again"
             )));
         }
     }
+
     let mut deleted = 0;
     loop {
-        let (count, more) = store.empty_bucket(bucket).await.map_err(|error| {
+        let (count, has_more) = store.empty_bucket(bucket).await.map_err(|error| {
             if deleted > 0 {
                 note(&format!(
                     "entries deleted before the store failed: {deleted}"
@@ -298,10 +308,11 @@ async fn empty(
         })?;
         deleted += count;
         actions::report_many(count, format!("state in bucket {bucket} deleted"));
-        if !more {
+        if !has_more {
             break;
         }
     }
+
     say_deleted(context, bucket, deleted);
     Ok(())
 }

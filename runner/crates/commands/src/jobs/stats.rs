@@ -22,13 +22,12 @@ struct Answer<'a> {
 
 /// Runs `stats`.
 pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
-    let (verdict, seen) = Verdicts::once(context.store()?).await?;
-    let mut counts = seen.counts.clone();
-    by_attention(&mut counts, &seen.sessions);
-    let (stats, problems) = (
-        StatsOut::new(&counts, &seen.sessions, &seen.reports),
-        ProblemsOut::new(&verdict),
-    );
+    let (verdict, snapshot) = Verdicts::once(context.store()?).await?;
+    let mut counts = snapshot.counts.clone();
+    by_attention(&mut counts, &snapshot.sessions);
+    let stats = StatsOut::new(&counts, &snapshot.sessions, &snapshot.reports);
+    let problems = ProblemsOut::new(&verdict);
+
     if context.out.json() {
         context.out.value(&Answer {
             stats: &stats,
@@ -41,10 +40,12 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
                 "some queues without waiting, running or dead jobs are left out: hourhand queue list shows all",
             );
         }
+
         if !stats.runners.is_empty() {
             context.out.line("");
         }
         runner_table(&mut context.out, &stats.runners, &stats.differences);
+
         context.out.line("");
         if verdict.problems.iter().all(Problem::is_calm) {
             context.out.line(&problems.retrying.on_time());
@@ -53,6 +54,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         }
         problems.print(&mut context.out);
     }
+
     if stats.quarantined > 0 {
         note(&format!(
             "warning: {} index entries name no job and are in quarantine: hourhand doctor lists them with their queues",

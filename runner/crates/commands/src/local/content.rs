@@ -64,19 +64,21 @@ pub fn from_base64(text: &str) -> Result<Bytes, String> {
 /// # Errors
 /// When it cannot be read, is too large, or is in another encoding than UTF-8 and UTF-16.
 pub fn read_text(file: &Path) -> Result<String, String> {
-    text::decoded(
-        &hourhand_util::file::read(file, FIXTURE_BYTES_MAX).map_err(|error| error.to_string())?,
-    )
+    let bytes =
+        hourhand_util::file::read(file, FIXTURE_BYTES_MAX).map_err(|error| error.to_string())?;
+    text::decoded(&bytes)
 }
 
 /// Adds bytes to an answer: as text under `key`, or in base64 under `key_base64`. `None` becomes `null`.
 pub fn put(object: &mut Map<String, Value>, key: &str, bytes: Option<&[u8]>) {
-    match bytes.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
-        None => object.insert(key.to_owned(), Value::Null),
-        Some((_, Ok(text))) => object.insert(key.to_owned(), text.into()),
-        Some((bytes, Err(_))) => {
-            object.insert(format!("{key}_base64"), STANDARD.encode(bytes).into())
-        }
+    let Some(bytes) = bytes else {
+        object.insert(key.to_owned(), Value::Null);
+        return;
+    };
+
+    match std::str::from_utf8(bytes) {
+        Ok(text) => object.insert(key.to_owned(), text.into()),
+        Err(_) => object.insert(format!("{key}_base64"), STANDARD.encode(bytes).into()),
     };
 }
 

@@ -1,4 +1,4 @@
-//! What answers the statements of a trial: real databases that are rolled back, or the answers of a case.
+//! Runs the SQL statements of a trial: on real databases that are rolled back, or against mocks.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,9 +26,9 @@ use crate::print::output::note;
 const FLAG: &str = "--database";
 /// The variable with the values of the flag, one on each line.
 pub const DATABASES_VARIABLE: &str = "HOURHAND_TRIAL_DATABASES";
-/// The most bytes that are kept of a statement.
+/// Maximum number of bytes that are kept of a statement.
 const STATEMENT_BYTES_MAX: usize = 64 << 10;
-/// The most characters of a statement in an error.
+/// Maximum number of characters of a statement in an error.
 const STATEMENT_SHOWN_MAX: usize = 200;
 
 /// The flag that names real databases.
@@ -55,17 +55,19 @@ impl DatabaseArgs {
         if !self.database.is_empty() && path.to_string_lossy().contains("://") {
             return Err(flag(FLAG, "expected NAME=URL, got a space before the URL"));
         }
+
         let mut all = BTreeMap::new();
         for text in self.database.iter().filter(|text| !text.is_empty()) {
-            let settings = settings(text, &context.layers.operator().databases)
-                .map_err(|why| flag(FLAG, &why))?;
-            if let Some(twice) = all.insert(settings.name.clone(), Arc::new(settings)) {
+            let settings = parse_database_flag(text, &context.layers.operator().databases)
+                .map_err(|reason| flag(FLAG, &reason))?;
+            if let Some(duplicate) = all.insert(settings.name.clone(), Arc::new(settings)) {
                 return Err(flag(
                     FLAG,
-                    &format!("expected each database once, got {} twice", twice.name),
+                    &format!("expected each database once, got {} twice", duplicate.name),
                 ));
             }
         }
+
         Ok(RealDatabases {
             settings: all,
             pools: Arc::default(),
@@ -73,20 +75,24 @@ impl DatabaseArgs {
     }
 }
 
-fn settings(text: &str, of_operator: &BTreeMap<Name, Arc<Settings>>) -> Result<Settings, String> {
-    let (name, url) = text
-        .split_once('=')
-        .map_or((text, None), |(name, url)| (name, Some(url)));
+/// Parses `NAME` or `NAME=URL` into settings without receipts. The URL overrides a configured one.
+fn parse_database_flag(
+    text: &str,
+    configured: &BTreeMap<Name, Arc<Settings>>,
+) -> Result<Settings, String> {
+    let (name, url) = match text.split_once('=') {
+        Some((name, url)) => (name, Some(url)),
+        None => (text, None),
+    };
     let name =
         Name::new(name).map_err(|_| "expected NAME or NAME=URL, such as shop=sqlite:shop.db")?;
     let url = url
         .map(Address::parse)
         .transpose()
-        .map_err(|why| format!("{name}: {why}"))?;
-    let settings = match (
-        url.map(|url| UrlSource::Given(Box::new(url))),
-        of_operator.get(&name),
-    ) {
+        .map_err(|reason| format!("{name}: {reason}"))?;
+    let url = url.map(|url| UrlSource::Given(Box::new(url)));
+
+    let settings = match (url, configured.get(&name)) {
         (Some(url), None) => Settings::new(name, url),
         (Some(url), Some(known)) => Settings {
             url,
@@ -109,15 +115,15 @@ impl RealDatabases {
     /// Checks that a handler may use each database, and that it answers.
     ///
     /// # Errors
-    /// When one of them does not.
+    /// When a database is not granted, or is unavailable.
     pub async fn check(&self, loaded: &LoadedHandlers) -> Result<(), ActionError> {
         for (name, settings) in &self.settings {
             let grants = loaded.handlers().flat_map(|handler| &handler.grants.sql);
-            let Some(access) = grants
+            let max_access = grants
                 .filter(|grant| grant.name == *name)
                 .map(|grant| grant.access)
-                .max()
-            else {
+                .max();
+            let Some(access) = max_access else {
                 return Err(flag(
                     FLAG,
                     &format!(
@@ -125,21 +131,22 @@ impl RealDatabases {
                     ),
                 ));
             };
+
             let unavailable =
-                |why| ActionError::failed(format!("database {name} is unavailable: {why}"));
+                |reason| ActionError::failed(format!("database {name} is unavailable: {reason}"));
             self.pools
                 .get(settings)
                 .check(access)
                 .await
                 .map_err(|trouble| unavailable(trouble.message))?;
+
             note(&format!(
                 "using the database {name} at {}, and rolling back",
                 settings.address().map_err(unavailable)?
             ));
-            let caveat = self.pools.get(settings).caveat();
-            caveat
-                .into_iter()
-                .for_each(|caveat| note(&format!("warning: database {name}: {caveat}")));
+            if let Some(caveat) = self.pools.get(settings).caveat() {
+                note(&format!("warning: database {name}: {caveat}"));
+            }
         }
         Ok(())
     }
@@ -159,7 +166,7 @@ struct State {
     answers: Option<Vec<SqlAnswer>>,
     statements: Vec<String>,
     count: u32,
-    /// The error of an answer that has spoiled the transaction, and its database.
+    /// The mocked error that has aborted the transaction, and its database.
     spoiled_by: Option<(String, Name)>,
     is_ended: bool,
 }
@@ -187,28 +194,26 @@ impl TrialDatabases {
         std::mem::take(&mut self.state.lock().statements)
     }
 
-    /// The end of an attempt: a failure if it could not have committed.
+    /// Resets the state of the attempt. Returns `end`, or a failure if the attempt could not have
+    /// committed.
     pub(super) async fn end(&self, end: RunEnd) -> RunEnd {
-        let why = self.rehearsal.try_commit().await;
+        let commit_error = self.rehearsal.try_commit().await;
+
         let state = &mut *self.state.lock();
-        let State {
-            answers,
-            statements,
-            spoiled_by,
-            is_ended,
-            ..
-        } = std::mem::take(state);
-        (state.answers, state.statements) = (answers, statements);
-        let why = why
-            .or(spoiled_by
-                .map(|(error, name)| format!("database {name}: {}", ignored_failure(&error))));
-        match why.filter(|_| is_ended || matches!(end, RunEnd::Completed(_))) {
-            Some(why) => RunEnd::Failed {
+        state.count = 0;
+        let aborted_by = state.spoiled_by.take();
+        let was_ended = std::mem::take(&mut state.is_ended);
+
+        let mock_error =
+            aborted_by.map(|(error, name)| format!("database {name}: {}", ignored_failure(&error)));
+        let error_decides = was_ended || matches!(end, RunEnd::Completed(_));
+        match commit_error.or(mock_error) {
+            Some(error) if error_decides => RunEnd::Failed {
                 reason: Reason::Error,
-                message: self.log.scrub().marked(&why),
+                message: self.log.scrub().marked(&error),
                 after_ms: None,
             },
-            None => end,
+            _ => end,
         }
     }
 
@@ -222,6 +227,7 @@ impl TrialDatabases {
         if state.count > STATEMENTS_MAX {
             return Err(CallError::Limit(too_many_statements()));
         }
+
         // The dialects differ only in rare forms of comments.
         statement
             .check_lists(Dialect::Sqlite)
@@ -229,29 +235,36 @@ impl TrialDatabases {
         let control = statement
             .control(Dialect::Postgres, grant.access)
             .map_err(CallError::Invalid)?;
+
         let is_write = grant.access == Access::Write;
-        if let Some((error, _)) = state
-            .spoiled_by
-            .as_ref()
-            .filter(|_| is_write && control != Control::RollbackToSavepoint)
+        if let Some((error, _)) = &state.spoiled_by
+            && is_write
+            && control != Control::RollbackToSavepoint
         {
             return Err(CallError::Invalid(after_failure(error)));
         }
-        let answer = match &mut state.answers {
+
+        let mock = match &mut state.answers {
             Some(answers) => sql_answers::take(answers, grant, statement),
             None => Err(format!("add {FLAG} {}=URL", grant.name)),
         };
-        let rows = answer.unwrap_or_else(|why| {
-            let text = brief(
-                &self.log.scrub().marked(&one_line(statement.text)),
-                STATEMENT_SHOWN_MAX,
-            );
-            let message = format!("nothing answers the statement \"{text}\": {why}");
-            self.log.note(&message);
-            Err(CallError::Invalid(message))
-        })?;
-        state.spoiled_by.take_if(|_| is_write);
+        let mock = mock.map_err(|reason| self.log_unmocked(statement, &reason))?;
+        let rows = mock.reply.clone().map_err(CallError::Failed)?;
+
+        if is_write {
+            state.spoiled_by = None;
+        }
         Ok(rows)
+    }
+
+    /// Notes in the job's log that no mock matches a statement. Returns the error for the handler.
+    fn log_unmocked(&self, statement: Statement<'_>, reason: &str) -> CallError {
+        let scrubbed = self.log.scrub().marked(&one_line(statement.text));
+        let text = brief(&scrubbed, STATEMENT_SHOWN_MAX);
+        let message = format!("nothing answers the statement \"{text}\": {reason}");
+
+        self.log.note(&message);
+        CallError::Invalid(message)
     }
 }
 
@@ -278,6 +291,7 @@ impl Peer for TrialDatabases {
                     .statements
                     .push(capped(statement.text.to_owned(), STATEMENT_BYTES_MAX));
             }
+
             let Some(settings) = self.real.get(&grant.name) else {
                 let answer = self.answer(grant, statement, state);
                 if let (Err(error), Access::Write) = (&answer, grant.access) {
@@ -289,17 +303,12 @@ impl Peer for TrialDatabases {
             };
             Some(Arc::clone(settings))
         };
-        let answer = self
-            .rehearsal
-            .run(
-                &Grant {
-                    settings,
-                    ..grant.clone()
-                },
-                statement,
-                bounds,
-            )
-            .await;
+
+        let real_grant = Grant {
+            settings,
+            ..grant.clone()
+        };
+        let answer = self.rehearsal.run(&real_grant, statement, bounds).await;
         self.state.lock().is_ended = answer == Err(CallError::Ends);
         answer
     }

@@ -13,21 +13,21 @@ use serde_json::Value;
 
 use super::{brief, content};
 
-/// Most requests that are recorded.
+/// Maximum number of requests that are recorded.
 const REQUESTS_MAX: usize = 1_000;
-/// Most characters of a body in an error.
+/// Maximum number of characters of a body in an error.
 const BODY_SHOWN_MAX: usize = 200;
 
 /// A fixture with answers.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "struct AnswersFile")]
 struct AnswersFile {
     http: Vec<AnswerTable>,
 }
 
 /// An answer as written in the fixture.
 #[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "struct AnswerTable")]
 pub struct AnswerTable {
     request: RequestTable,
     response: Option<ResponseTable>,
@@ -38,7 +38,7 @@ pub struct AnswerTable {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "struct RequestTable")]
 struct RequestTable {
     /// Any method if not given.
     method: Option<String>,
@@ -54,7 +54,7 @@ struct RequestTable {
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "struct ResponseTable")]
 struct ResponseTable {
     /// 200 if not given.
     status: Option<u16>,
@@ -66,7 +66,7 @@ struct ResponseTable {
     body_base64: Option<String>,
 }
 
-/// A checked answer.
+/// A validated mock: the requests that it matches, and its reply.
 #[derive(Debug, Clone)]
 struct Answer {
     method: Option<Method>,
@@ -92,19 +92,21 @@ pub struct Answers {
 /// # Errors
 /// When the file cannot be read or is wrong.
 pub fn read(file: &Path) -> Result<Vec<AnswerTable>, String> {
-    let wrong = |message: String| format!("{}: {}", file.display(), message.trim_end());
-    let text = content::read_text(file).map_err(wrong)?;
+    let in_file = |message: String| format!("{}: {}", file.display(), message.trim_end());
+    let text = content::read_text(file).map_err(in_file)?;
+
     let is_json = file
         .extension()
         .is_some_and(|extension| extension == "json");
-    let said: Result<AnswersFile, String> = if is_json {
+    let specs: Result<AnswersFile, String> = if is_json {
         serde_json::from_str(&text).map_err(|error| error.to_string())
     } else {
         toml::from_str(&text).map_err(|error| error.to_string())
     };
-    let said = said.map_err(wrong)?.http;
-    Answers::new(&said).map_err(wrong)?;
-    Ok(said)
+
+    let specs = specs.map_err(in_file)?.http;
+    Answers::new(&specs).map_err(in_file)?;
+    Ok(specs)
 }
 
 impl Answers {
@@ -112,12 +114,15 @@ impl Answers {
     ///
     /// # Errors
     /// When an answer is wrong.
-    pub fn new(said: &[AnswerTable]) -> Result<Self, String> {
-        let answers = said.iter().enumerate().map(|(at, said)| {
-            Answer::new(said)
-                .map_err(|error| format!("http answer {} ({}): {error}", at + 1, said.request.url))
-        });
-        let answers = answers.collect::<Result<Vec<_>, _>>()?;
+    pub fn new(specs: &[AnswerTable]) -> Result<Self, String> {
+        let mut answers = Vec::new();
+        for (index, spec) in specs.iter().enumerate() {
+            let answer = Answer::new(spec).map_err(|error| {
+                format!("http answer {} ({}): {error}", index + 1, spec.request.url)
+            })?;
+            answers.push(answer);
+        }
+
         Ok(Self {
             answers: Mutex::new(answers),
             requests: Mutex::default(),
@@ -136,14 +141,16 @@ impl Answers {
         if requests.len() < REQUESTS_MAX {
             requests.push(line.clone());
         }
+
         let mut answers = self.answers.lock();
-        let fits = answers
+        let matching = answers
             .iter_mut()
             .find(|answer| answer.left != Some(0) && answer.is_for(request, &url));
-        let Some(answer) = fits else {
+        let Some(answer) = matching else {
             let body = brief(&String::from_utf8_lossy(request.body()), BODY_SHOWN_MAX);
             return Err(format!("no fixture answers {line} with the body {body:?}"));
         };
+
         answer.left = answer.left.map(|left| left - 1);
         answer.reply.clone()
     }
@@ -157,32 +164,35 @@ impl HttpAnswers for Answers {
 }
 
 impl Answer {
-    fn new(said: &AnswerTable) -> Result<Self, String> {
-        let request = &said.request;
+    fn new(spec: &AnswerTable) -> Result<Self, String> {
+        let request = &spec.request;
         let method = request.method.as_ref().map(|method| {
             Method::from_bytes(method.trim().to_ascii_uppercase().as_bytes())
                 .map_err(|_| format!("method: expected one such as GET, got {method:?}"))
         });
+
         let (url, is_prefix) = match request.url.strip_suffix('*') {
             Some(start) => (start, true),
             None => (request.url.as_str(), false),
         };
-        let absolute = url.starts_with("http://") || url.starts_with("https://");
-        if !absolute {
+        let is_absolute = url.starts_with("http://") || url.starts_with("https://");
+        if !is_absolute {
             return Err(format!(
                 "url: expected one such as https://api.example.com/pay, got {:?}",
                 request.url
             ));
         }
+
         let headers = request
             .headers
             .iter()
             .map(|(name, value)| Ok((header_name(name)?, value.clone())));
-        let reply = match (&said.response, &said.failure) {
-            (Some(response), None) => Ok(reply(response)?),
+        let reply = match (&spec.response, &spec.failure) {
+            (Some(response), None) => Ok(build_response(response)?),
             (None, Some(failure)) => Err(failure.clone()),
             _ => return Err("expected either response or failure".to_owned()),
         };
+
         Ok(Self {
             method: method.transpose()?,
             url: normal(url),
@@ -191,38 +201,44 @@ impl Answer {
             body: request.body.clone(),
             body_contains: request.body_contains.clone(),
             reply,
-            left: said.times,
+            left: spec.times,
         })
     }
 
     fn is_for(&self, request: &Request<Bytes>, url: &str) -> bool {
-        let named = if self.is_prefix {
+        let url_matches = if self.is_prefix {
             url.starts_with(&self.url)
         } else {
             url == self.url
         };
-        let text = || String::from_utf8_lossy(request.body());
-        let header = |(name, value): &(HeaderName, String)| {
-            request
-                .headers()
-                .get_all(name)
+        let method_matches = self
+            .method
+            .as_ref()
+            .is_none_or(|method| method == request.method());
+        let has_header = |(name, expected): &(HeaderName, String)| {
+            let values = request.headers().get_all(name);
+            values
                 .iter()
-                .any(|got| got.as_bytes() == value.as_bytes())
+                .any(|got| got.as_bytes() == expected.as_bytes())
         };
-        named
-            && self
-                .method
-                .as_ref()
-                .is_none_or(|method| method == request.method())
-            && self.headers.iter().all(header)
-            && self
-                .body_contains
-                .as_ref()
-                .is_none_or(|part| text().contains(part))
-            && self.body.as_ref().is_none_or(|body| {
-                serde_json::from_slice(request.body())
-                    .is_ok_and(|got: Value| content::same(body, &got))
-            })
+
+        url_matches
+            && method_matches
+            && self.headers.iter().all(has_header)
+            && self.matches_body(request.body())
+    }
+
+    fn matches_body(&self, body: &[u8]) -> bool {
+        if let Some(part) = &self.body_contains
+            && !String::from_utf8_lossy(body).contains(part)
+        {
+            return false;
+        }
+
+        let Some(expected) = &self.body else {
+            return true;
+        };
+        serde_json::from_slice(body).is_ok_and(|got: Value| content::same(expected, &got))
     }
 }
 
@@ -231,34 +247,29 @@ fn header_name(name: &str) -> Result<HeaderName, String> {
         .map_err(|_| format!("headers: {name:?} is not a header name"))
 }
 
-fn reply(said: &ResponseTable) -> Result<Response<Bytes>, String> {
-    let bodies = [
-        said.body.is_some(),
-        said.body_text.is_some(),
-        said.body_base64.is_some(),
-    ];
-    if bodies.iter().filter(|given| **given).count() > 1 {
-        return Err("expected one of body, body_text and body_base64, got several".to_owned());
-    }
-    let body = match (&said.body, &said.body_text, &said.body_base64) {
-        (Some(value), _, _) => Bytes::from(value.to_string()),
-        (_, Some(text), _) => Bytes::from(text.clone()),
-        (_, _, Some(text)) => {
+fn build_response(spec: &ResponseTable) -> Result<Response<Bytes>, String> {
+    let body = match (&spec.body, &spec.body_text, &spec.body_base64) {
+        (None, None, None) => Bytes::new(),
+        (Some(value), None, None) => Bytes::from(value.to_string()),
+        (None, Some(text), None) => Bytes::from(text.clone()),
+        (None, None, Some(text)) => {
             content::from_base64(text).map_err(|error| format!("body_base64: {error}"))?
         }
-        (None, None, None) => Bytes::new(),
+        _ => return Err("expected one of body, body_text and body_base64, got several".to_owned()),
     };
+
     let mut response = Response::new(body);
-    let status = said.status.unwrap_or(200);
+    let status = spec.status.unwrap_or(200);
     *response.status_mut() = StatusCode::from_u16(status)
         .map_err(|_| format!("status: expected 100 to 999, got {status}"))?;
-    if said.body.is_some() {
+
+    if spec.body.is_some() {
         let json = HeaderValue::from_static("application/json");
         response
             .headers_mut()
             .insert(http::header::CONTENT_TYPE, json);
     }
-    for (name, value) in &said.headers {
+    for (name, value) in &spec.headers {
         let value = HeaderValue::from_bytes(value.as_bytes())
             .map_err(|_| format!("headers: {value:?} is not a header value"))?;
         response.headers_mut().insert(header_name(name)?, value);
@@ -274,12 +285,12 @@ fn normal(url: &str) -> String {
     let (Some(scheme), Some(host)) = (uri.scheme_str(), uri.host()) else {
         return url.to_owned();
     };
-    let usual = if scheme == "https" { 443 } else { 80 };
-    let port = uri
-        .port_u16()
-        .filter(|port| *port != usual)
-        .map(|port| format!(":{port}"))
-        .unwrap_or_default();
+
+    let default_port = if scheme == "https" { 443 } else { 80 };
+    let port = match uri.port_u16() {
+        Some(port) if port != default_port => format!(":{port}"),
+        _ => String::new(),
+    };
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     format!(
         "{}://{}{port}{path}",
@@ -405,7 +416,7 @@ mod tests {
         ] {
             let text = format!("[[http]]\n{answer}");
             let message = match said(&text) {
-                Ok(said) => Answers::new(&said).expect_err(answer),
+                Ok(specs) => Answers::new(&specs).expect_err(answer),
                 Err(message) => message,
             };
             assert!(message.contains(part), "{answer}: {message}");

@@ -29,15 +29,16 @@ pub struct Artifact {
 }
 
 impl Artifact {
-    /// A module with the manifest of the same name in `folder`, if there is one. A candidate may use the stable version's.
-    pub fn with_manifest_in(module: PathBuf, folder: &Path) -> Self {
+    /// A module with the manifest of the same name in `dir`, if there is one. A candidate may use
+    /// the stable version's.
+    pub fn with_manifest_in(module: PathBuf, dir: &Path) -> Self {
         let stem = module.file_stem().unwrap_or_default().to_string_lossy();
-        let manifests = [&stem, served_stem(&stem)].map(|stem| folder.join(format!("{stem}.toml")));
+        let manifests = [&stem, served_stem(&stem)].map(|stem| dir.join(format!("{stem}.toml")));
         // A dangling symlink is an error, not a missing manifest.
-        let is_there = |file: &PathBuf| file.symlink_metadata().is_ok_and(|file| !file.is_dir());
+        let exists = |file: &PathBuf| file.symlink_metadata().is_ok_and(|file| !file.is_dir());
         Self {
             module,
-            manifest: manifests.into_iter().find(is_there),
+            manifest: manifests.into_iter().find(exists),
         }
     }
 
@@ -68,7 +69,10 @@ impl LoadedHandlers {
     pub async fn load(context: &Context, artifacts: &[Artifact]) -> Result<Self, ActionError> {
         let operator = setup::operator_for_tests(context.layers.operator())?;
         let loaded = Self::load_with(context, operator, artifacts).await?;
-        for text in BTreeSet::from_iter(loaded.snapshot.files.iter().flat_map(|file| &file.notes)) {
+
+        let warnings =
+            BTreeSet::from_iter(loaded.snapshot.files.iter().flat_map(|file| &file.notes));
+        for text in warnings {
             note(&plain(&format!("warning: {text}")));
         }
         Ok(loaded)
@@ -97,6 +101,7 @@ impl LoadedHandlers {
         let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
         let dir = tempfile::tempdir()
             .map_err(|e| ActionError::failed(format!("cannot create a directory: {e}")))?;
+
         let mut sources = BTreeMap::new();
         for artifact in artifacts {
             // A candidate that is named alone takes the place of its stable version.
@@ -106,8 +111,10 @@ impl LoadedHandlers {
             } else {
                 &stem
             };
-            sources.insert(place(artifact, stem, dir.path())?, &artifact.module);
+            let copy = place(artifact, stem, dir.path())?;
+            sources.insert(copy, &artifact.module);
         }
+
         let settings = context.layers.operator();
         // A replay sends nothing, and may lack the file with the proxy's password as it lacks other secrets.
         let proxy = if operator.stands_in {
@@ -120,33 +127,17 @@ impl LoadedHandlers {
             ..RegistryConfig::new(dir.path().to_owned())
         };
         let (registry, sandbox) = load(config, cache_dir, settings, proxy).await?;
+
         let snapshot = registry.snapshot();
-        let broken = snapshot
-            .files
-            .iter()
-            .filter(|file| file.status == Status::Broken);
-        let problems: Vec<String> = broken
-            .map(|file| {
-                let shown = sources
-                    .get(&file.file)
-                    .unwrap_or(&&file.file)
-                    .display()
-                    .to_string();
-                let error = file.error.as_deref().unwrap_or("it does not load");
-                match error.strip_prefix(&format!(
-                    "{}:",
-                    file.file.file_name().unwrap_or_default().display()
-                )) {
-                    Some(rest) => format!("{shown}:{rest}"),
-                    None => format!("{shown}: {error}"),
-                }
-            })
-            .collect();
-        if !problems.is_empty() {
-            // Removes the path of the temporary directory from the messages: it means nothing to the user.
-            let place = format!("{}/", dir.path().display());
-            return Err(ActionError::usage(problems.join("\n").replace(&place, "")));
+        let errors = load_errors(&snapshot, &sources);
+        if !errors.is_empty() {
+            // The path of the temporary directory means nothing to the user.
+            let temp_prefix = format!("{}/", dir.path().display());
+            return Err(ActionError::usage(
+                errors.join("\n").replace(&temp_prefix, ""),
+            ));
         }
+
         Ok(Self {
             sandbox,
             snapshot,
@@ -166,31 +157,60 @@ impl LoadedHandlers {
     /// When there is no handler for the kind, or several without a kind.
     pub fn handler(&self, kind: Option<&Name>) -> Result<Arc<Handler>, String> {
         let handlers = &self.snapshot.kinds;
-        let all = || {
+        let served_kinds = || {
             handlers
                 .keys()
                 .map(Name::as_str)
                 .collect::<Vec<_>>()
                 .join(", ")
         };
-        match kind {
-            Some(kind) => self
-                .snapshot
-                .handler(kind)
-                .or_else(|| self.snapshot.by_pattern(kind))
-                .map(|handler| {
-                    Arc::new(Handler {
-                        kind: kind.clone(),
-                        ..Handler::clone(handler)
-                    })
-                })
-                .ok_or_else(|| format!("no handler serves {kind}: served kinds are {}", all())),
-            None if handlers.len() == 1 => {
-                Ok(self.handlers().next().cloned().expect("there is one"))
+
+        let Some(kind) = kind else {
+            if handlers.len() != 1 {
+                return Err(format!(
+                    "expected a kind, as there are several: {}",
+                    served_kinds()
+                ));
             }
-            None => Err(format!("expected a kind, as there are several: {}", all())),
-        }
+            return Ok(self.handlers().next().cloned().expect("there is one"));
+        };
+
+        let handler = self
+            .snapshot
+            .handler(kind)
+            .or_else(|| self.snapshot.by_pattern(kind))
+            .ok_or_else(|| {
+                format!(
+                    "no handler serves {kind}: served kinds are {}",
+                    served_kinds()
+                )
+            })?;
+        Ok(Arc::new(Handler {
+            kind: kind.clone(),
+            ..Handler::clone(handler)
+        }))
     }
+}
+
+/// A message for each module that does not load. `sources` maps each temporary copy to the user's
+/// file, which the message names.
+fn load_errors(snapshot: &Snapshot, sources: &BTreeMap<PathBuf, &PathBuf>) -> Vec<String> {
+    let mut errors = Vec::new();
+    for file in &snapshot.files {
+        if file.status != Status::Broken {
+            continue;
+        }
+
+        let copy = &file.file;
+        let source = sources.get(copy).copied().unwrap_or(copy).display();
+        let copy_prefix = format!("{}:", copy.file_name().unwrap_or_default().display());
+        let error = file.error.as_deref().unwrap_or("it does not load");
+        errors.push(match error.strip_prefix(&copy_prefix) {
+            Some(rest) => format!("{source}:{rest}"),
+            None => format!("{source}: {error}"),
+        });
+    }
+    errors
 }
 
 /// Loads a handlers directory like a runner, and waits until all modules are loaded.
@@ -224,6 +244,7 @@ pub fn sandbox(
     let memory_bytes_total = SandboxConfig::default()
         .memory_bytes_total
         .max(BACKGROUND_MEMORY_PART * memory_bytes_max);
+
     let sandbox = SandboxConfig {
         concurrency: 1,
         memory_bytes_max,
@@ -263,16 +284,18 @@ fn place(artifact: &Artifact, stem: &str, dir: &Path) -> Result<PathBuf, ActionE
 /// When it is not a file, or has another name than a module.
 pub fn check_module(file: &Path) -> Result<Format, ActionError> {
     let shown = file.display();
-    let facts = fs::metadata(file)
+    let metadata = fs::metadata(file)
         .map_err(|error| ActionError::usage(format!("cannot read {shown}: {error}")))?;
-    if !facts.is_file() {
+    if !metadata.is_file() {
         return Err(ActionError::usage(format!(
             "cannot read {shown}: not a file"
         )));
     }
-    Format::of_file(file).filter(|format| *format != Format::Webhook || is_webhook(file)).ok_or_else(|| {
-        ActionError::usage(format!(
+
+    match Format::of_file(file) {
+        Some(format) if format != Format::Webhook || is_webhook(file) => Ok(format),
+        _ => Err(ActionError::usage(format!(
             "{shown}: runners load only *.wasm, *.sql and *.toml with [webhook], and no file whose name starts with a dot"
-        ))
-    })
+        ))),
+    }
 }

@@ -101,7 +101,7 @@ impl Project {
         self.tool == Tool::Copy
             && native_handlers_in(&self.dir)
                 .iter()
-                .all(|it| it.module.extension() == Some("toml".as_ref()))
+                .all(|artifact| artifact.module.extension() == Some("toml".as_ref()))
     }
 
     /// Its name in messages.
@@ -167,6 +167,7 @@ impl Project {
         command
             .arg("--message-format=json-render-diagnostics")
             .stdout(Stdio::piped());
+
         let mut found = BTreeSet::new();
         let dir = self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone());
         self.wait(stop, &mut command, |child| {
@@ -187,12 +188,13 @@ impl Project {
         // stdout is for the answer of this command.
         command.stdout(std::io::stderr());
         command.envs(BINARY.iter().map(|binary| ("HOURHAND_BIN", binary)));
+
         let lacks_packages = self.tool == Tool::Npm && !self.dir.join("node_modules").exists();
         match self.wait(stop, command, |_| {}) {
             Err(BuildError::Failed { .. }) if lacks_packages => {
                 Err(BuildError::NotInstalled(self.name()))
             }
-            ended => ended.map(|()| self.modules_beside()),
+            result => result.map(|()| self.modules_beside()),
         }
     }
 
@@ -200,27 +202,28 @@ impl Project {
         &self,
         stop: &BuildStop,
         command: &mut Command,
-        meanwhile: impl FnOnce(&mut Child),
+        while_running: impl FnOnce(&mut Child),
     ) -> Result<(), BuildError> {
         let tool = command.get_program().to_string_lossy().into_owned();
-        command.current_dir(&self.dir).stdin(Stdio::null());
-        let child = stop.spawn(command).map_err(|error| BuildError::NoTool {
+        let cannot_run = |error| BuildError::NoTool {
             tool: tool.clone(),
             error,
-        })?;
-        let Some(mut child) = child else {
+        };
+
+        command.current_dir(&self.dir).stdin(Stdio::null());
+        let Some(mut child) = stop.spawn(command).map_err(cannot_run)? else {
             return Err(BuildError::Stopped);
         };
-        meanwhile(&mut child);
-        let status = wait_and_reap(&mut child, stop).map_err(|error| BuildError::NoTool {
-            tool: tool.clone(),
-            error,
-        })?;
-        match status {
-            _ if stop.is_stopped() => Err(BuildError::Stopped),
-            status if status.success() => Ok(()),
-            status => Err(BuildError::Failed { tool, status }),
+        while_running(&mut child);
+        let status = wait_and_reap(&mut child, stop).map_err(cannot_run)?;
+
+        if stop.is_stopped() {
+            return Err(BuildError::Stopped);
         }
+        if !status.success() {
+            return Err(BuildError::Failed { tool, status });
+        }
+        Ok(())
     }
 
     fn modules_beside(&self) -> Vec<Artifact> {
@@ -247,16 +250,18 @@ fn modules_of(message: &Value, dir: &Path) -> Vec<Artifact> {
             .filter_map(|v| v.as_str().map(str::to_owned))
             .collect()
     };
+
     let kinds = strings(&message["target"]["kind"]);
     let is_handler = kinds.iter().any(|kind| kind == "cdylib" || kind == "bin");
     let manifest = Path::new(message["manifest_path"].as_str().unwrap_or_default());
     let manifest_dir = manifest.parent().unwrap_or(dir);
-    let ours = manifest_dir
+    let is_in_project = manifest_dir
         .canonicalize()
         .is_ok_and(|found| found.starts_with(dir));
-    if message["reason"] != "compiler-artifact" || !is_handler || !ours {
+    if message["reason"] != "compiler-artifact" || !is_handler || !is_in_project {
         return Vec::new();
     }
+
     let files = strings(&message["filenames"])
         .into_iter()
         .map(PathBuf::from);
@@ -273,26 +278,24 @@ fn modules_of(message: &Value, dir: &Path) -> Vec<Artifact> {
 fn native_handlers_in(dir: &Path) -> Vec<Artifact> {
     let scripts = modules_in(Format::Sql, dir, dir)
         .into_iter()
-        .filter(|it| it.manifest.is_some());
-    scripts
-        .chain(
-            modules_in(Format::Webhook, dir, dir)
-                .into_iter()
-                .filter(|it| is_webhook(&it.module)),
-        )
-        .collect()
+        .filter(|artifact| artifact.manifest.is_some());
+    let webhooks = modules_in(Format::Webhook, dir, dir)
+        .into_iter()
+        .filter(|artifact| is_webhook(&artifact.module));
+    scripts.chain(webhooks).collect()
 }
 
-/// The modules in `folder`, with their manifests in `manifests`.
-fn modules_in(format: Format, folder: &Path, manifests: &Path) -> Vec<Artifact> {
-    let Ok(entries) = std::fs::read_dir(folder) else {
+/// The modules in `dir`, with their manifests in `manifest_dir`.
+fn modules_in(format: Format, dir: &Path, manifest_dir: &Path) -> Vec<Artifact> {
+    let Ok(entries) = std::fs::read_dir(dir) else {
         return Vec::new();
     };
+
     let files = entries.filter_map(|entry| Some(entry.ok()?.path()));
     let is_module = |file: &PathBuf| Format::of_file(file) == Some(format) && file.is_file();
     let mut modules: Vec<Artifact> = files
         .filter(is_module)
-        .map(|module| Artifact::with_manifest_in(module, manifests))
+        .map(|module| Artifact::with_manifest_in(module, manifest_dir))
         .collect();
     modules.sort();
     modules

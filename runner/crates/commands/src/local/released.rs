@@ -30,21 +30,18 @@ fn failed(release: &Release, error: FetchError) -> ActionError {
     }
 }
 
-/// The places of a release's modules: first the stable ones, then the candidates.
+/// The name and location of each module of a release: first the stable ones, then the candidates.
 fn places(release: &Release, modules: impl Iterator<Item = String>) -> Vec<(String, Place)> {
     let stable = modules.map(|name| (name.clone(), release.place(&name)));
-    stable
-        .chain(
-            release
-                .candidates
-                .iter()
-                .map(|(name, it)| (name.clone(), it.place.clone())),
-        )
-        .collect()
+    let candidates = release
+        .candidates
+        .iter()
+        .map(|(name, candidate)| (name.clone(), candidate.place.clone()));
+    stable.chain(candidates).collect()
 }
 
-/// Makes a registry of releases serve this one, or nothing. Modules that don't load are listed as broken.
-/// Returns whether all its files were read.
+/// Makes the registry serve `release`, or nothing. Modules that don't load are listed as broken.
+/// Returns whether all files of the release were read.
 ///
 /// # Errors
 /// When its set cannot be read or has a wrong signature, and no other module serves.
@@ -54,13 +51,18 @@ pub async fn serve(
     settings: &DeploySettings,
     release: Option<&Release>,
 ) -> Result<bool, ActionError> {
-    let (mut contents, mut unread, mut is_read) = (Contents::default(), Vec::new(), true);
+    let mut contents = Contents::default();
+    let mut unread = Vec::new();
+    let mut is_complete = true;
+
     if let Some(release) = release {
         let fetched = fetcher(store, settings)
             .release(release)
             .await
-            .map_err(|it| failed(release, it))?;
-        (contents, is_read) = (fetched.contents, fetched.left_out.is_empty());
+            .map_err(|error| failed(release, error))?;
+        contents = fetched.contents;
+        is_complete = fetched.left_out.is_empty();
+
         for (name, error) in fetched.left_out {
             match name {
                 Some(name) => unread.push((name, error.to_string())),
@@ -72,14 +74,15 @@ pub async fn serve(
             }
         }
     }
+
     let registry = registry.clone();
     let served = tokio::task::spawn_blocking(move || {
         let mut prepared = registry.prepare(&contents, &|_| true);
-        unread
-            .iter()
-            .for_each(|(name, why)| prepared.add_broken(name, why));
+        for (name, reason) in &unread {
+            prepared.add_broken(name, reason);
+        }
         registry.serve(&prepared);
-        is_read
+        is_complete
     });
     served
         .await
@@ -93,32 +96,32 @@ pub async fn serve(
 pub(crate) async fn version_at(
     store: &dyn Store,
     settings: &DeploySettings,
-    (kind, sha256): (&str, &str),
+    kind: &str,
+    sha256: &str,
     at_ms: u64,
 ) -> Result<Option<ModuleFiles>, ActionError> {
     let (canaries, sets) = list::read(store).await?;
     let mut releases = canaries.releases.list;
     releases.sort_by_key(|release| (release.at_ms > at_ms, release.at_ms.abs_diff(at_ms)));
+
     for release in &releases {
-        for (name, place) in places(
-            release,
-            release.modules(&sets).unwrap_or_default().into_keys(),
-        ) {
-            let module = place.module(&name, &sets);
-            let Some(module) = module.filter(|it| {
-                it.file.hash.as_str() == sha256 && it.kinds.iter().any(|it| covers(it, kind))
-            }) else {
+        let stable_names = release.modules(&sets).unwrap_or_default().into_keys();
+        for (name, location) in places(release, stable_names) {
+            let Some(module) = location.module(&name, &sets) else {
                 continue;
             };
-            for set in place.sets() {
-                check_signature(&settings.keys, set, release.signatures.get(set))
-                    .map_err(|why| failed(release, FetchError::Refused(why)))?;
+            let is_wanted = module.file.hash.as_str() == sha256
+                && module.kinds.iter().any(|pattern| covers(pattern, kind));
+            if !is_wanted {
+                continue;
             }
-            return fetcher(store, settings)
-                .module(&name, &module)
-                .await
-                .map(Some)
-                .map_err(|it| failed(release, it));
+
+            for set in location.sets() {
+                check_signature(&settings.keys, set, release.signatures.get(set))
+                    .map_err(|reason| failed(release, FetchError::Refused(reason)))?;
+            }
+            let fetched = fetcher(store, settings).module(&name, &module).await;
+            return fetched.map(Some).map_err(|error| failed(release, error));
         }
     }
     Ok(None)
@@ -133,25 +136,16 @@ pub(crate) async fn manifests(store: &dyn Store) -> Result<Vec<(String, Vec<u8>)
     let Some(release) = canaries.releases.current() else {
         return Ok(Vec::new());
     };
+
     let mut found = BTreeMap::new();
-    for (name, place) in places(
-        release,
-        release.modules(&sets).unwrap_or_default().into_keys(),
-    ) {
-        let Some(file) = place
-            .module(&name, &sets)
-            .and_then(|module| module.manifest)
-        else {
-            continue;
-        };
-        if let Some(bytes) = files::read(store, &file).await? {
-            found.insert(
-                (name.clone(), file.hash),
-                (
-                    format!("{name}.toml of release {}", release.number),
-                    bytes.into(),
-                ),
-            );
+    let stable_names = release.modules(&sets).unwrap_or_default().into_keys();
+    for (name, location) in places(release, stable_names) {
+        if let Some(module) = location.module(&name, &sets)
+            && let Some(file) = module.manifest
+            && let Some(bytes) = files::read(store, &file).await?
+        {
+            let label = format!("{name}.toml of release {}", release.number);
+            found.insert((name, file.hash), (label, bytes.into()));
         }
     }
     Ok(found.into_values().collect())

@@ -12,7 +12,7 @@ use super::trial::Trial;
 use super::{brief, content, span, state};
 use crate::print::output::{Out, plain};
 
-/// Most characters of a payload, a statement, a result or a value on a line.
+/// Maximum number of characters of a payload, a statement, a result or a value on a line.
 const SHOWN_MAX: usize = 400;
 
 /// The outcome of the job in a few words: `retry in 15s: error: no bank`.
@@ -62,13 +62,8 @@ pub fn outcome_parts(outcome: &Outcome) -> (Option<&'static str>, Option<&str>, 
 /// Duration and memory of a trial: `0.371 ms` and `1.1 MiB`.
 pub fn cost(trial: &Trial) -> (String, String) {
     let ms = ms_of_us(trial.duration.as_micros() as u64);
-    (
-        format!("{ms:.3} ms"),
-        format!(
-            "{:.1} MiB",
-            trial.memory_bytes_peak as f64 / f64::from(1 << 20)
-        ),
-    )
+    let mebibytes = trial.memory_bytes_peak as f64 / f64::from(1 << 20);
+    (format!("{ms:.3} ms"), format!("{mebibytes:.1} MiB"))
 }
 
 /// Writes the trial as text.
@@ -89,49 +84,35 @@ pub fn show(out: &mut Out, trial: &Trial) {
         ),
         ("handler", format!("{} {}", handler.kind, handler.hash)),
     ];
-    lines.extend(
-        trial
-            .progress
-            .last()
-            .map(|last| ("progress", progress_words(last))),
-    );
-    for (words, step) in &trial.steps {
-        let error = step
-            .error
-            .as_ref()
-            .filter(|it| *it != TIMED_OUT)
-            .map(|error| format!(": {error}"));
-        let end = error.or(step
-            .value
-            .as_ref()
-            .map(|value| format!(" = {}", value.as_str())));
-        lines.push((
-            "step",
-            brief(&format!("{words}{}", end.unwrap_or_default()), SHOWN_MAX),
-        ));
+
+    if let Some(progress) = trial.progress.last() {
+        lines.push(("progress", progress_words(progress)));
     }
-    lines.extend(
-        trial
-            .requests
-            .iter()
-            .map(|request| ("request", plain(request))),
-    );
-    lines.extend(
-        trial
-            .statements
-            .iter()
-            .map(|text| ("statement", brief(text, SHOWN_MAX))),
-    );
-    lines.extend(
-        trial
-            .children
-            .iter()
-            .map(|child| ("enqueued", child_words(child))),
-    );
-    lines.extend(state_lines(trial).into_iter().map(|line| ("state", line)));
+    for (label, step) in &trial.steps {
+        let result = match (&step.error, &step.value) {
+            (Some(error), _) if error != TIMED_OUT => format!(": {error}"),
+            (_, Some(value)) => format!(" = {}", value.as_str()),
+            _ => String::new(),
+        };
+        lines.push(("step", brief(&format!("{label}{result}"), SHOWN_MAX)));
+    }
+
+    for request in &trial.requests {
+        lines.push(("request", plain(request)));
+    }
+    for statement in &trial.statements {
+        lines.push(("statement", brief(statement, SHOWN_MAX)));
+    }
+    for child in &trial.children {
+        lines.push(("enqueued", child_words(child)));
+    }
+    for change in state_lines(trial) {
+        lines.push(("state", change));
+    }
     if let Some(result) = &trial.result {
         lines.push(("result", result_words(trial, result)));
     }
+
     out.fields(9, lines);
     if !trial.log.is_empty() {
         out.line("log");
@@ -183,26 +164,25 @@ fn child_words(child: &NewJob) -> String {
 
 /// A line for each entry that has changed.
 fn state_lines(trial: &Trial) -> Vec<String> {
-    let (before, after) = (
-        state::values(&trial.state_before),
-        state::values(&trial.state_after),
-    );
+    let before = state::values(&trial.state_before);
+    let after = state::values(&trial.state_after);
     let shown = |value: &Value| brief(&value.to_string(), SHOWN_MAX);
+
     let mut lines = Vec::new();
     for (key, value) in &after {
         match before.get(key) {
-            Some(was) if was == value => {}
-            Some(was) => lines.push(format!(
+            Some(old) if old == value => {}
+            Some(old) => lines.push(format!(
                 "{} = {} (was {})",
                 plain(key),
                 shown(value),
-                shown(was)
+                shown(old)
             )),
             None => lines.push(format!("{} = {} (new)", plain(key), shown(value))),
         }
     }
-    for (key, was) in before.iter().filter(|(key, _)| !after.contains_key(*key)) {
-        lines.push(format!("{} deleted (was {})", plain(key), shown(was)));
+    for (key, old) in before.iter().filter(|(key, _)| !after.contains_key(*key)) {
+        lines.push(format!("{} deleted (was {})", plain(key), shown(old)));
     }
     lines
 }
@@ -210,6 +190,7 @@ fn state_lines(trial: &Trial) -> Vec<String> {
 /// The trial as JSON.
 pub fn value(trial: &Trial) -> Value {
     let (reason, message, delay_ms) = outcome_parts(&trial.outcome);
+    let (attempt, max_attempts) = trial.attempt;
     let error = match &trial.outcome {
         Outcome::Retry { .. } | Outcome::Dead { .. } | Outcome::Released { .. } => {
             json!({"reason": reason, "message": message})
@@ -219,6 +200,7 @@ pub fn value(trial: &Trial) -> Value {
         | Outcome::Cancelled
         | Outcome::NotStarted { .. } => Value::Null,
     };
+
     let mut object = Map::new();
     let mut put = |key: &str, value: Value| object.insert(key.to_owned(), value);
     put("kind", trial.handler.kind.as_str().into());
@@ -226,37 +208,38 @@ pub fn value(trial: &Trial) -> Value {
     put("outcome", trial.outcome.as_str().into());
     put("error", error);
     put("delay_ms", delay_ms.into());
-    put("attempt", trial.attempt.0.into());
-    put("max_attempts", trial.attempt.1.into());
+    put("attempt", attempt.into());
+    put("max_attempts", max_attempts.into());
     put(
         "duration_ms",
         ms_of_us(trial.duration.as_micros() as u64).into(),
     );
     put("memory_bytes_peak", trial.memory_bytes_peak.into());
     put("log", trial.log.as_str().into());
+
     let progress = |p: &Progress| json!({"percent": p.percent, "message": p.message});
     put("progress", trial.progress.iter().map(progress).collect());
-    let step = |(
-        _,
-        Step {
-            kind,
-            name,
-            value,
-            error,
-            wait_ms,
-            ..
-        },
-    ): &(String, Step)| {
-        let (name, value) = (trial.scrub.marked(name), serde_json::to_value(value).ok());
-        json!({"kind": kind, "name": name, "value": value, "error": error, "wait_ms": wait_ms})
-    };
-    put("steps", trial.steps.iter().map(step).collect());
+    let steps = trial
+        .steps
+        .iter()
+        .map(|(_, step)| step_to_json(trial, step));
+    put("steps", steps.collect());
     put("requests", trial.requests.clone().into());
     put("statements", trial.statements.clone().into());
     put("enqueued", trial.children.iter().map(child_value).collect());
     put("state", state::values(&trial.state_after).into());
     content::put(&mut object, "result", trial.result.as_deref());
     Value::Object(object)
+}
+
+fn step_to_json(trial: &Trial, step: &Step) -> Value {
+    json!({
+        "kind": step.kind,
+        "name": trial.scrub.marked(&step.name),
+        "value": serde_json::to_value(&step.value).ok(),
+        "error": step.error,
+        "wait_ms": step.wait_ms,
+    })
 }
 
 /// A job that would have been enqueued, with the keys of NDJSON.
@@ -267,6 +250,7 @@ pub fn child_value(child: &NewJob) -> Value {
     put("queue", child.queue.as_str().into());
     put("id", child.id.as_ref().map(|id| id.as_str()).into());
     put("priority", child.priority.as_str().into());
+
     let (delay_ms, at) = match child.due {
         Due::In(ms) => (Some(ms), None),
         Due::At(ms) => (None, Some(rfc3339(ms))),
@@ -275,6 +259,7 @@ pub fn child_value(child: &NewJob) -> Value {
     put("at", at.into());
     put("max_attempts", child.max_attempts.into());
     put("timeout_ms", child.timeout_ms.into());
+
     let meta: Map<String, Value> = child
         .meta
         .iter()

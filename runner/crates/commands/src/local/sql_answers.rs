@@ -1,7 +1,7 @@
 //! Answers to statements from a test case, in place of a database.
 
 use hourhand_core::names::Name;
-use hourhand_sql::{CallError, DbError, Grant, Rows, Statement, Value};
+use hourhand_sql::{DbError, Grant, Rows, Statement, Value};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
@@ -12,12 +12,15 @@ use super::content::{self, BASE64};
 const NULL: &str = "$null";
 /// The key of a table with an array of the database. Other arrays are JSON.
 const ARRAY: &str = "$array";
-/// The key under which `toml` passes a date or a time.
+/// The private key under which the crate `toml` passes a date or a time. If an upgrade changes it,
+/// the test `a_toml_date_becomes_text` fails and prints the new key.
 const TOML_TIME: &str = "$__toml_private_datetime";
+/// The SQLSTATEs of a serialization failure and a deadlock, after which a runner reruns the job.
+const RERUN_SQLSTATES: [&str; 2] = ["40001", "40P01"];
 
 /// A table `[[sql]]`.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "struct AnswerTable")]
 struct AnswerTable {
     database: Option<Name>,
     statement: String,
@@ -31,7 +34,7 @@ struct AnswerTable {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "struct ErrorTable")]
 struct ErrorTable {
     sqlstate: String,
     message: String,
@@ -40,7 +43,30 @@ struct ErrorTable {
     constraint: Option<String>,
 }
 
-/// A checked answer.
+impl ErrorTable {
+    fn into_error(self) -> Result<DbError, String> {
+        let sqlstate = self.sqlstate;
+        if sqlstate.len() != 5 {
+            return Err(format!(
+                "sqlstate: expected five characters, such as 23505, got {sqlstate:?}"
+            ));
+        }
+        if RERUN_SQLSTATES.contains(&sqlstate.as_str()) {
+            return Err(format!(
+                "sqlstate: expected an error that handlers see, got {sqlstate}: the runner reruns such a job"
+            ));
+        }
+
+        Ok(DbError {
+            sqlstate,
+            code: self.code,
+            message: self.message,
+            constraint: self.constraint,
+        })
+    }
+}
+
+/// A validated mock: the statements that it matches, and its reply.
 #[derive(Debug, Clone)]
 pub struct SqlAnswer {
     /// Any database if `None`.
@@ -48,7 +74,7 @@ pub struct SqlAnswer {
     statement: String,
     /// Any parameters if `None`.
     parameters: Option<Vec<Value>>,
-    reply: Result<Rows, DbError>,
+    pub(super) reply: Result<Rows, DbError>,
     /// How many more statements get this answer; all if `None`.
     left: Option<u32>,
 }
@@ -58,48 +84,51 @@ pub struct SqlAnswer {
 /// # Errors
 /// When an answer is wrong.
 pub fn read(tables: &[Json]) -> Result<Vec<SqlAnswer>, String> {
-    let read = |(at, table): (usize, &Json)| {
+    let read = |(index, table): (usize, &Json)| {
         let table = AnswerTable::deserialize(table).map_err(|error| error.to_string());
         table
             .and_then(SqlAnswer::new)
-            .map_err(|error| format!("sql answer {}: {error}", at + 1))
+            .map_err(|error| format!("sql answer {}: {error}", index + 1))
     };
     tables.iter().enumerate().map(read).collect()
 }
 
-/// The first answer that fits the statement and is not used up.
+/// Returns the first mock that matches the statement and is not used up, and counts the use.
 ///
 /// # Errors
-/// Why none fits. The message has no parameter.
-pub(super) fn take(
-    answers: &mut [SqlAnswer],
+/// Why none matches. The message quotes no parameter.
+pub(super) fn take<'a>(
+    answers: &'a mut [SqlAnswer],
     grant: &Grant,
     statement: Statement<'_>,
-) -> Result<Result<Rows, CallError>, String> {
-    let (text, mut nearest) = (one_line(statement.text), None);
+) -> Result<&'a SqlAnswer, String> {
+    let text = one_line(statement.text);
+    let mut first_near_miss = None;
+
     for (number, answer) in (1..).zip(answers) {
-        if answer
+        let database_matches = answer
             .database
             .as_ref()
-            .is_some_and(|name| *name != grant.name)
-            || !fits(&answer.statement, &text)
-        {
+            .is_none_or(|name| *name == grant.name);
+        if !database_matches || !fits(&answer.statement, &text) {
             continue;
         }
-        let why_not = match answer.other_parameter(statement.parameters) {
-            Some(place) => format!(
+
+        let mismatch = match answer.other_parameter(statement.parameters) {
+            Some(index) => format!(
                 "parameter {} differs from that of answer {number}",
-                place + 1
+                index + 1
             ),
             None if answer.left == Some(0) => format!("answer {number} is used up"),
             None => {
                 answer.left = answer.left.map(|left| left - 1);
-                return Ok(answer.reply.clone().map_err(CallError::Failed));
+                return Ok(answer);
             }
         };
-        nearest.get_or_insert(why_not);
+        first_near_miss.get_or_insert(mismatch);
     }
-    Err(nearest
+
+    Err(first_near_miss
         .unwrap_or_else(|| format!("add an answer [[sql]], or --database {}=URL", grant.name)))
 }
 
@@ -110,9 +139,10 @@ pub fn one_line(text: &str) -> String {
 
 /// Whether a statement is the expected one, whose `*` at the end matches any text. Both come from [`one_line`].
 pub fn fits(expected: &str, statement: &str) -> bool {
-    expected
-        .strip_suffix('*')
-        .map_or(expected == statement, |start| statement.starts_with(start))
+    match expected.strip_suffix('*') {
+        Some(prefix) => statement.starts_with(prefix),
+        None => statement == expected,
+    }
 }
 
 impl SqlAnswer {
@@ -128,17 +158,21 @@ impl SqlAnswer {
             error,
             times,
         } = table;
+
         let has_answer =
             columns.is_some() || rows.is_some() || changed.is_some() || last_id.is_some();
         let reply = match error {
             None if has_answer => {
-                let (columns, rows) = (columns.unwrap_or_default(), rows.unwrap_or_default());
+                let columns = columns.unwrap_or_default();
+                let rows = rows.unwrap_or_default();
                 if let Some(row) = rows.iter().find(|row| row.len() != columns.len()) {
-                    let (expected, got) = (columns.len(), row.len());
+                    let expected = columns.len();
+                    let got = row.len();
                     return Err(format!(
                         "rows: expected a value for each of the {expected} columns, got {got}"
                     ));
                 }
+
                 let values = values("rows", &rows.concat())?;
                 let columns = columns
                     .into_iter()
@@ -152,29 +186,7 @@ impl SqlAnswer {
                     is_dropped: false,
                 })
             }
-            Some(ErrorTable {
-                sqlstate,
-                message,
-                code,
-                constraint,
-            }) if !has_answer => {
-                if sqlstate.len() != 5 {
-                    return Err(format!(
-                        "sqlstate: expected five characters, such as 23505, got {sqlstate:?}"
-                    ));
-                }
-                if ["40001", "40P01"].contains(&&*sqlstate) {
-                    return Err(format!(
-                        "sqlstate: expected an error that handlers see, got {sqlstate}: the runner reruns such a job"
-                    ));
-                }
-                Err(DbError {
-                    sqlstate,
-                    code,
-                    message,
-                    constraint,
-                })
-            }
+            Some(error) if !has_answer => Err(error.into_error()?),
             _ => {
                 return Err(
                     "expected either error, or some of columns, rows, changed and last_id"
@@ -182,6 +194,7 @@ impl SqlAnswer {
                 );
             }
         };
+
         let parameters = parameters
             .map(|parameters| values("parameters", &parameters))
             .transpose()?;
@@ -194,11 +207,11 @@ impl SqlAnswer {
         })
     }
 
-    /// The place of the first parameter that differs.
+    /// The index of the first parameter that differs.
     fn other_parameter(&self, got: &[Value]) -> Option<usize> {
         let expected = self.parameters.as_ref()?;
-        (0..expected.len().max(got.len())).find(|place| {
-            match (expected.get(*place), got.get(*place)) {
+        (0..expected.len().max(got.len())).find(|index| {
+            match (expected.get(*index), got.get(*index)) {
                 (Some(expected), Some(got)) => !is_same(expected, got),
                 _ => true,
             }
@@ -259,39 +272,45 @@ fn value(json: &Json) -> Result<Value, String> {
         Value::Text(text) => Ok(Some(text)),
         _ => Err(format!("expected texts in {ARRAY}, got {json}")),
     };
-    Ok(
-        match (
-            json,
-            content::only_entry(json).map(|(key, value)| (key.as_str(), value)),
-        ) {
-            (_, Some((NULL, Json::Bool(true)))) => Value::Null,
-            (_, Some((BASE64, Json::String(text)))) => {
-                Value::Bytes(content::from_base64(text)?.into())
-            }
-            (_, Some((ARRAY, Json::Array(all)))) => {
-                Value::Texts(all.iter().map(element).collect::<Result<_, _>>()?)
-            }
-            (Json::String(text), _) | (_, Some((TOML_TIME, Json::String(text)))) => {
-                Value::Text(text.clone())
-            }
-            (_, Some((NULL | BASE64 | ARRAY, _))) | (Json::Null, _) => {
-                return Err(format!(
-                    "expected a value, {{ \"{NULL}\" = true }}, {{ \"{BASE64}\" = \"...\" }} or {{ \"{ARRAY}\" = [...] }}, got {json}"
-                ));
-            }
-            (Json::Bool(value), _) => Value::Boolean(*value),
-            (Json::Number(number), _) => number.as_i64().map_or_else(
-                || Value::Real(number.as_f64().unwrap_or_default()),
-                Value::Integer,
-            ),
-            (Json::Array(_) | Json::Object(_), _) => Value::Json(json.to_string()),
+    let only_entry = content::only_entry(json).map(|(key, value)| (key.as_str(), value));
+
+    let parsed = match (json, only_entry) {
+        (_, Some((NULL, Json::Bool(true)))) => Value::Null,
+        (_, Some((BASE64, Json::String(text)))) => Value::Bytes(content::from_base64(text)?.into()),
+        (_, Some((ARRAY, Json::Array(all)))) => {
+            Value::Texts(all.iter().map(element).collect::<Result<_, _>>()?)
+        }
+        (Json::String(text), _) | (_, Some((TOML_TIME, Json::String(text)))) => {
+            Value::Text(text.clone())
+        }
+        (_, Some((NULL | BASE64 | ARRAY, _))) | (Json::Null, _) => {
+            return Err(format!(
+                "expected a value, {{ \"{NULL}\" = true }}, {{ \"{BASE64}\" = \"...\" }} or {{ \"{ARRAY}\" = [...] }}, got {json}"
+            ));
+        }
+        (Json::Bool(value), _) => Value::Boolean(*value),
+        (Json::Number(number), _) => match number.as_i64() {
+            Some(integer) => Value::Integer(integer),
+            None => Value::Real(number.as_f64().unwrap_or_default()),
         },
-    )
+        (Json::Array(_) | Json::Object(_), _) => Value::Json(json.to_string()),
+    };
+    Ok(parsed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_toml_date_becomes_text() {
+        let table: Json = toml::from_str("day = 2026-12-01").expect("valid TOML");
+        assert_eq!(
+            value(&table["day"]),
+            Ok(Value::Text("2026-12-01".into())),
+            "{table}"
+        );
+    }
 
     #[test]
     fn a_case_may_write_the_numbers_of_a_module_as_text() {

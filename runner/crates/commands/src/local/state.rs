@@ -20,13 +20,13 @@ pub type Entries = BTreeMap<String, Bytes>;
 /// # Errors
 /// When a value is wrong.
 pub fn entries(values: &Map<String, Value>) -> Result<Entries, String> {
-    let entry = |(key, value): (&String, &Value)| {
-        Ok((
-            key.clone(),
-            content::bytes_of(value).map_err(|error| format!("state entry {key:?}: {error}"))?,
-        ))
-    };
-    values.iter().map(entry).collect()
+    let mut entries = Entries::new();
+    for (key, value) in values {
+        let bytes =
+            content::bytes_of(value).map_err(|error| format!("state entry {key:?}: {error}"))?;
+        entries.insert(key.clone(), bytes);
+    }
+    Ok(entries)
 }
 
 /// The object of values for these entries.
@@ -65,10 +65,11 @@ pub(crate) fn changed(before: &Entries, effects: &StateEffects) -> Result<Entrie
 }
 
 fn added(value: Option<&Bytes>, by: i64) -> Option<i64> {
-    let now = value.map_or(Some(0), |bytes| {
-        std::str::from_utf8(bytes).ok()?.parse::<i64>().ok()
-    })?;
-    now.checked_add(by)
+    let current: i64 = match value {
+        Some(bytes) => std::str::from_utf8(bytes).ok()?.parse().ok()?,
+        None => 0,
+    };
+    current.checked_add(by)
 }
 
 /// Serves state to one running job, and records its progress.
@@ -78,7 +79,7 @@ pub(crate) struct LocalServices {
     progress: Mutex<Vec<Progress>>,
 }
 
-/// Most progress reports that are kept. The oldest are dropped.
+/// Maximum number of progress reports that are kept. The oldest are dropped.
 const PROGRESS_MAX: usize = 100;
 
 impl LocalServices {

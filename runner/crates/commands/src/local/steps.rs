@@ -18,9 +18,9 @@ pub enum ChildAnswer {
 /// The events and the answers of children that no step has taken yet.
 #[derive(Debug, Clone)]
 pub struct Given {
-    /// Their names and values, in the order of their arrival.
+    /// The name and value of each event, in the order of their arrival.
     pub events: Vec<(String, Value)>,
-    /// By the name of the call.
+    /// The outcomes of child jobs, by the name of the call.
     pub calls: BTreeMap<String, VecDeque<ChildAnswer>>,
 }
 
@@ -48,21 +48,25 @@ impl Given {
                 None => step.error = Some(TIMED_OUT.to_owned()),
             }
         } else if step.kind == StepKind::Call {
-            let left = self.calls.entry(step.name.clone()).or_default();
+            let remaining = self.calls.entry(step.name.clone()).or_default();
             let missing = ChildAnswer::Error(format!(
                 "{TIMED_OUT}: give an answer with [calls] or --call"
             ));
             let answers =
-                (0..children).map(|_| left.pop_front().unwrap_or_else(|| missing.clone()));
+                (0..children).map(|_| remaining.pop_front().unwrap_or_else(|| missing.clone()));
             step.value = Some(Json::of(&Vec::from_iter(answers)));
         }
     }
 
     /// A warning for each event and each call's answers that are left.
     pub(super) fn unused(&self) -> impl Iterator<Item = String> {
-        let calls = self.calls.iter().filter(|(_, left)| !left.is_empty());
-        let calls = calls
-            .map(|(name, left)| format!("no child took {} of the answers {name:?}", left.len()));
+        let calls = self
+            .calls
+            .iter()
+            .filter(|(_, remaining)| !remaining.is_empty());
+        let calls = calls.map(|(name, remaining)| {
+            format!("no child took {} of the answers {name:?}", remaining.len())
+        });
         self.events
             .iter()
             .map(|(name, _)| format!("no wait took the event {name:?}"))
@@ -76,13 +80,10 @@ pub(super) fn words(step: &Step) -> String {
         .wait_ms
         .map(|ms| format!(" {}", super::span(ms)))
         .unwrap_or_default();
-    let failure = if step.error.as_deref() == Some(TIMED_OUT) {
-        ": timed out"
-    } else {
-        ": failed"
+    let failure = match step.error.as_deref() {
+        None => "",
+        Some(TIMED_OUT) => ": timed out",
+        Some(_) => ": failed",
     };
-    format!(
-        "{step}{length}{}",
-        if step.error.is_some() { failure } else { "" }
-    )
+    format!("{step}{length}{failure}")
 }

@@ -33,7 +33,7 @@ pub struct TrialJob {
     pub queue: Option<Name>,
     /// Number of the attempt, from 1.
     pub attempt: u32,
-    /// Most attempts; the handler's setting if `None`.
+    /// Maximum number of attempts; the handler's setting if `None`.
     pub max_attempts: Option<u32>,
     /// Timeout in milliseconds, capped at the handler's timeout.
     pub timeout_ms: Option<u64>,
@@ -59,8 +59,8 @@ impl TrialJob {
     /// # Errors
     /// When a limit is exceeded.
     pub fn validate(&self, kind: &Name) -> Result<(), String> {
-        for (at, (key, _)) in self.meta.iter().enumerate() {
-            if self.meta[..at].iter().any(|(before, _)| before == key) {
+        for (index, (key, _)) in self.meta.iter().enumerate() {
+            if self.meta[..index].iter().any(|(before, _)| before == key) {
                 return Err(format!("meta: expected each key once, got {key:?} twice"));
             }
         }
@@ -70,6 +70,7 @@ impl TrialJob {
                 self.attempt
             ));
         }
+
         let job = NewJob {
             max_attempts: self.max_attempts,
             timeout_ms: self.timeout_ms,
@@ -86,7 +87,7 @@ impl TrialJob {
 pub struct Trial {
     /// The handler.
     pub handler: Arc<Handler>,
-    /// Number of the attempt, and most attempts.
+    /// Number of the attempt, and the maximum number of attempts.
     pub attempt: (u32, u32),
     /// The outcome, with delays without jitter.
     pub outcome: Outcome,
@@ -96,7 +97,7 @@ pub struct Trial {
     pub log: String,
     /// Time from start to end.
     pub duration: Duration,
-    /// Most memory that it used, in bytes.
+    /// Peak memory use, in bytes.
     pub(crate) memory_bytes_peak: u64,
     /// Jobs that would have been enqueued.
     pub children: Vec<NewJob>,
@@ -108,7 +109,7 @@ pub struct Trial {
     pub requests: Vec<String>,
     /// Its statements, each on one line.
     pub statements: Vec<String>,
-    /// Its steps, each with the words by which a case expects it.
+    /// Its steps, each with the label by which a test case expects it.
     pub steps: Vec<(String, Step)>,
     /// Progress reports.
     pub progress: Vec<Progress>,
@@ -126,50 +127,58 @@ pub async fn run(
     mut job: TrialJob,
     real: &RealDatabases,
 ) -> Result<Trial, String> {
-    let answers = job
-        .http
-        .as_deref()
-        .map(Answers::new)
-        .transpose()?
-        .map(Arc::new);
+    let answers = match &job.http {
+        Some(specs) => Some(Arc::new(Answers::new(specs)?)),
+        None => None,
+    };
+
     let mut limits = handler.limits.clone();
     if let Some(timeout_ms) = job.timeout_ms {
         limits.timeout_ms = limits.timeout_ms.min(timeout_ms);
     }
-    let max_attempts = job.max_attempts.unwrap_or(handler.max_attempts);
-    let max_attempts = handler
-        .attempts_cap
-        .map_or(max_attempts, |cap| max_attempts.min(cap));
+    let mut max_attempts = job.max_attempts.unwrap_or(handler.max_attempts);
+    if let Some(cap) = handler.attempts_cap {
+        max_attempts = max_attempts.min(cap);
+    }
+
     let services = Arc::new(LocalServices::new(job.state.clone()));
     let log = Arc::new(JobLog::new(limits.log_bytes));
     let databases = Arc::new(TrialDatabases::new(real, job.sql.clone(), &log));
-    let (mut steps, mut children) = (Vec::new(), Vec::new());
-    let (now_ms, mut duration, mut memory_bytes_peak) = (clock::wall_ms(), Duration::ZERO, 0);
+
+    let now_ms = clock::wall_ms();
+    let mut steps = Vec::new();
+    let mut children = Vec::new();
+    let mut duration = Duration::ZERO;
+    let mut memory_bytes_peak = 0;
+
+    // Each iteration runs one step, or the whole of a handler without steps.
     let (mut end, effects) = loop {
-        let offer = offer(handler, &services, answers.as_ref(), &databases);
+        let access = offer(handler, &services, answers.as_ref(), &databases);
         let guest_job = guest_job(handler, &job, max_attempts, now_ms, &steps);
-        let (started, stop) = (clock::monotonic(), StopSignal::new());
-        let ran = sandbox
+        let started = clock::monotonic();
+        let report = sandbox
             .run_with(
                 &handler.module,
                 guest_job,
                 &limits,
-                offer,
-                stop,
+                access,
+                StopSignal::new(),
                 Arc::clone(&log),
             )
             .await;
         duration += clock::monotonic().duration_since(started);
-        memory_bytes_peak = ran.memory_bytes_peak.max(memory_bytes_peak);
+        memory_bytes_peak = report.memory_bytes_peak.max(memory_bytes_peak);
 
-        let mut end = databases.end(ran.end).await;
-        let effects = ran
-            .effects
-            .filter(|_| matches!(end, RunEnd::Completed(_)))
-            .unwrap_or_default();
-        let Some(mut new) = ran.step else {
+        let mut end = databases.end(report.end).await;
+        let has_failed = !matches!(end, RunEnd::Completed(_));
+        let effects = match report.effects {
+            Some(effects) if !has_failed => effects,
+            _ => Default::default(),
+        };
+        let Some(mut new) = report.step else {
             break (end, effects);
         };
+
         match &mut end {
             RunEnd::Completed(_) => job.given.answer(&mut new.step, effects.children.len()),
             RunEnd::Failed {
@@ -182,27 +191,28 @@ pub async fn run(
             _ => break (end, effects),
         }
         steps.push(new.step);
-        let has_failed = !matches!(end, RunEnd::Completed(_));
         if has_failed && !new.catches {
             break (end, effects);
-        } else if !databases
-            .rehearsal
-            .end_step(if has_failed { &handler.grants.sql } else { &[] })
-            .await
-        {
+        }
+
+        let grants_to_undo: &[_] = if has_failed { &handler.grants.sql } else { &[] };
+        let is_transaction_intact = databases.rehearsal.end_step(grants_to_undo).await;
+        if !is_transaction_intact {
             break (RunEnd::Released(LOST.to_owned()), effects);
         }
         children.extend(effects.children);
     };
+
     let statements = databases.roll_back().await;
-    job.given
-        .unused()
-        .for_each(|unused| log.note(&format!("mock: {unused}")));
-    let state_after = match effects
+    for unused in job.given.unused() {
+        log.note(&format!("mock: {unused}"));
+    }
+
+    let changed_state = effects
         .state
         .as_ref()
-        .map(|effects| state::changed(&job.state, effects))
-    {
+        .map(|effects| state::changed(&job.state, effects));
+    let state_after = match changed_state {
         None => job.state.clone(),
         Some(Ok(after)) => after,
         // A runner would release the job after this state conflict, and every attempt would end the same way.
@@ -211,23 +221,24 @@ pub async fn run(
             job.state.clone()
         }
     };
+
     let mut result = None;
     if let RunEnd::Completed(bytes) = &end {
-        result = Some(bytes.clone()).filter(|bytes| !bytes.is_empty());
+        result = (!bytes.is_empty()).then(|| bytes.clone());
         children.extend(effects.children);
     }
+
     let policy = Attempt {
         number: job.attempt,
         max: max_attempts,
         backoff: handler.backoff,
         keep_results: handler.keep_results,
     };
-    let (scrub, requests) = (
-        log.scrub(),
-        answers
-            .map(|answers| answers.requests())
-            .unwrap_or_default(),
-    );
+    let scrub = log.scrub();
+    let requests = answers
+        .map(|answers| answers.requests())
+        .unwrap_or_default();
+
     Ok(Trial {
         handler: Arc::clone(handler),
         attempt: (job.attempt, max_attempts),
@@ -281,6 +292,7 @@ fn guest_job(
 ) -> GuestJob {
     let kind = &handler.kind;
     let due_ms = job.due_ms.unwrap_or(now_ms);
+
     GuestJob {
         // Fixed, as the ids of enqueued jobs are derived from it.
         run_id: RunId {

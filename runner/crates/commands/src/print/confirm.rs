@@ -17,6 +17,7 @@ pub(crate) async fn confirm(
             "{command}: expected --yes, as there is no terminal to ask"
         )));
     }
+
     if agrees(&question().await?) {
         Ok(())
     } else {
@@ -30,6 +31,7 @@ pub fn agrees(question: &str) -> bool {
     let asked = stderr
         .write_all(question.as_bytes())
         .and_then(|()| stderr.flush());
+
     let mut answer = String::new();
     let read = asked.and_then(|()| std::io::stdin().lock().read_line(&mut answer));
     read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes")

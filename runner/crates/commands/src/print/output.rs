@@ -16,6 +16,12 @@ use hourhand_telemetry::logging;
 use hourhand_util::terminal::{escaped, escaped_json};
 use serde::Serialize;
 
+/// The width of a terminal that reports none.
+const COLUMNS_DEFAULT: usize = 80;
+/// A narrower terminal counts as this wide.
+const COLUMNS_MIN: u16 = 20;
+const BUFFER_BYTES: usize = 64 << 10;
+
 /// The answer of a command, on its way to stdout.
 pub struct Out {
     answer: Box<dyn Write + Send>,
@@ -32,13 +38,11 @@ impl Out {
     /// Writes to stdout.
     pub fn stdout(json: bool) -> Self {
         let stdout = io::stdout();
-        let columns = stdout.is_terminal().then(|| {
-            terminal_size::terminal_size_of(&stdout)
-                .map_or(80, |(terminal_size::Width(w), _)| usize::from(w.max(20)))
-        });
-        // stdout itself would write line by line.
+        let columns = stdout.is_terminal().then(|| terminal_columns(&stdout));
         let watched = Some(stdout.as_raw_fd());
-        let answer = Box::new(BufWriter::with_capacity(64 << 10, stdout));
+
+        // stdout itself would write line by line.
+        let answer = Box::new(BufWriter::with_capacity(BUFFER_BYTES, stdout));
         Self {
             answer,
             broken: None,
@@ -60,15 +64,22 @@ impl Out {
 
     /// Writes bytes, escaped for a terminal.
     pub fn bytes(&mut self, bytes: &[u8]) {
-        let text = self.columns.map(|_| String::from_utf8_lossy(bytes));
-        let shown = text.as_deref().map(|text| {
-            if self.json {
-                escaped_json(text)
-            } else {
-                escaped(text)
-            }
-        });
-        let bytes = shown.as_deref().map_or(bytes, str::as_bytes);
+        let is_terminal = self.columns.is_some();
+        if !is_terminal {
+            return self.write_raw(bytes);
+        }
+
+        let text = String::from_utf8_lossy(bytes);
+        let safe_text = if self.json {
+            escaped_json(&text)
+        } else {
+            escaped(&text)
+        };
+        self.write_raw(safe_text.as_bytes());
+    }
+
+    /// Writes bytes unless an earlier write has failed, and keeps the first error.
+    fn write_raw(&mut self, bytes: &[u8]) {
         if self.broken.is_none()
             && let Err(error) = self.answer.write_all(bytes)
         {
@@ -143,17 +154,24 @@ impl Out {
     }
 }
 
+fn terminal_columns(stdout: &io::Stdout) -> usize {
+    match terminal_size::terminal_size_of(stdout) {
+        Some((terminal_size::Width(width), _)) => usize::from(width.max(COLUMNS_MIN)),
+        None => COLUMNS_DEFAULT,
+    }
+}
+
 /// Whether the other end of a pipe, socket or terminal is closed. Never blocks.
 fn has_no_reader(fd: i32) -> bool {
-    let mut asked = libc::pollfd {
+    let mut poll_fd = libc::pollfd {
         fd,
         events: 0,
         revents: 0,
     };
     // SAFETY: poll() gets one valid pollfd that outlives the call, and its count.
     #[allow(unsafe_code, reason = "the standard library does not poll")]
-    let answered = unsafe { libc::poll(&raw mut asked, 1, 0) };
-    answered == 1 && asked.revents & (libc::POLLERR | libc::POLLHUP) != 0
+    let ready_count = unsafe { libc::poll(&raw mut poll_fd, 1, 0) };
+    ready_count == 1 && poll_fd.revents & (libc::POLLERR | libc::POLLHUP) != 0
 }
 
 /// Writes a line to stderr. A closed stderr is no error.
@@ -169,15 +187,20 @@ pub fn explain(message: &clap::Error, args: &[OsString]) {
         .filter_map(|arg| arg.to_str())
         .filter(|arg| arg.contains("://"))
         .collect();
-    let _ = if message.use_stderr() && (args.iter().any(is_unsafe) || !urls.is_empty()) {
-        // The message quotes the arguments, so it is redacted and escaped. Colours are escape sequences too, and are left out.
-        let text = urls.iter().fold(message.render().to_string(), |text, url| {
-            text.replace(url, &redacted(url))
-        });
-        io::stderr().lock().write_all(escaped(&text).as_bytes())
-    } else {
-        message.print()
-    };
+
+    let needs_sanitizing = message.use_stderr() && (args.iter().any(is_unsafe) || !urls.is_empty());
+    if !needs_sanitizing {
+        let _ = message.print();
+        return;
+    }
+
+    // The message quotes the arguments, so it is redacted and escaped. Colours are escape sequences
+    // too, and are left out.
+    let mut text = message.render().to_string();
+    for url in urls {
+        text = text.replace(url, &redacted(url));
+    }
+    let _ = io::stderr().lock().write_all(escaped(&text).as_bytes());
 }
 
 /// Prints an error to stderr, with `error:` before each line.

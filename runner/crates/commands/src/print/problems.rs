@@ -6,11 +6,11 @@ use serde::Serialize;
 
 use super::output::{Out, plain};
 
-/// The keys that both commands have.
+/// The JSON keys that `stats` and `doctor` share.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct ProblemsOut {
     pub(crate) problems: Vec<Problem>,
-    /// How many were left out.
+    /// How many problems were left out of the list.
     more_problems: usize,
     pub(crate) retrying: Retrying,
 }
@@ -37,6 +37,7 @@ impl ProblemsOut {
             }
             out.line(&format!("  next step: {}", plain(&problem.next_step)));
         }
+
         if self.more_problems > 0 {
             out.line(&format!("and {} more", self.more_problems));
         }

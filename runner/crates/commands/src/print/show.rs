@@ -12,7 +12,7 @@ use hourhand_util::units::rfc3339;
 use super::output::{Out, plain};
 use super::table::Table;
 
-/// Most characters shown of a payload or a result; `--json` prints all.
+/// Maximum number of characters shown of a payload or a result; `--json` prints all.
 const TEXT_SHOWN_MAX: usize = 400;
 
 /// An empty table for jobs.
@@ -48,6 +48,7 @@ pub(crate) fn outcome_line(view: &JobView) -> String {
         }
         return line;
     }
+
     if let Some(error) = &view.error {
         line += &format!(": {}: {}", error.reason, plain(&error.message));
     }
@@ -65,9 +66,25 @@ pub(crate) fn completion_note(view: &JobView) -> Option<&str> {
 
 /// Writes all details of a job. `now_ms` is the store's clock.
 pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], now_ms: u64) {
+    let mut fields = summary_fields(view);
+    fields.extend(timing_fields(view, waits, now_ms));
+    fields.extend(attempt_fields(view, steps));
+    fields.extend(data_fields(view));
+    out.fields(11, fields);
+
+    if !steps.is_empty() {
+        out.line("");
+        step_table(steps).print(out, "");
+    }
+    history(out, view);
+}
+
+/// The label and value of each line of a job's details.
+type JobDetailFields = Vec<(&'static str, String)>;
+
+fn summary_fields(view: &JobView) -> JobDetailFields {
     let job = &view.job;
-    let ago = |ms: u64| format!("{} ({})", rfc3339(ms), relative(ms, now_ms));
-    let mut fields: Vec<(&str, String)> = vec![
+    let mut fields = vec![
         ("id", job.id.to_string()),
         ("kind", job.kind.to_string()),
         ("queue", job.queue.to_string()),
@@ -81,14 +98,22 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], 
     if view.crashes > 0 {
         fields.push(("crashes", view.crashes.to_string()));
     }
-    fields.push((
-        "enqueued",
-        format!("{} by {}", ago(job.enqueued_ms), plain(&job.source)),
-    ));
-    fields.push(("due", ago(view.due_ms)));
-    fields.extend(job.deadline_ms().map(|ms| ("deadline", ago(ms))));
-    fields.extend(job.expires_ms().map(|ms| ("expires", ago(ms))));
-    if let Some(Key::Ordering(key)) = job.key().filter(|_| !view.state.is_finished()) {
+    fields
+}
+
+fn timing_fields(view: &JobView, waits: &[WaitOut], now_ms: u64) -> JobDetailFields {
+    let job = &view.job;
+    let timestamp = |ms: u64| format!("{} ({})", rfc3339(ms), relative(ms, now_ms));
+    let duration = |us: u64| format!("{} ms", ms_of_us(us));
+
+    let enqueued = format!("{} by {}", timestamp(job.enqueued_ms), plain(&job.source));
+    let mut fields = vec![("enqueued", enqueued), ("due", timestamp(view.due_ms))];
+    fields.extend(job.deadline_ms().map(|ms| ("deadline", timestamp(ms))));
+    fields.extend(job.expires_ms().map(|ms| ("expires", timestamp(ms))));
+
+    if let Some(Key::Ordering(key)) = job.key()
+        && !view.state.is_finished()
+    {
         fields.push((
             "order",
             format!(
@@ -98,34 +123,38 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], 
         ));
     }
     fields.extend(waits.iter().map(|wait| ("waits for", plain(&wait.message))));
-    let times = [
-        ("started", view.started_us),
-        ("finished", finished_us(view)),
-    ];
-    fields.extend(
-        times
-            .into_iter()
-            .filter_map(|(name, us)| Some((name, ago(us? / 1_000)))),
-    );
-    let spans = [
-        ("lateness", view.lateness_us),
-        ("duration", duration_us(view)),
-    ];
-    fields.extend(
-        spans
-            .into_iter()
-            .filter_map(|(name, us)| Some((name, format!("{} ms", ms_of_us(us?))))),
-    );
+
+    if let Some(us) = view.started_us {
+        fields.push(("started", timestamp(us / 1_000)));
+    }
+    if let Some(us) = finished_us(view) {
+        fields.push(("finished", timestamp(us / 1_000)));
+    }
+    if let Some(us) = view.lateness_us {
+        fields.push(("lateness", duration(us)));
+    }
+    if let Some(us) = duration_us(view) {
+        fields.push(("duration", duration(us)));
+    }
     if let Some(ms) = job.timeout_ms {
         fields.push(("timeout", format!("{ms} ms")));
     }
+    fields
+}
+
+/// Where the job ran, with its error, warnings and progress.
+fn attempt_fields(view: &JobView, steps: &[StepOut]) -> JobDetailFields {
+    let mut fields = Vec::new();
     for (name, text) in [
         ("runner", &view.runner),
         ("handler", &view.handler),
-        ("traceparent", &job.traceparent),
+        ("traceparent", &view.job.traceparent),
     ] {
-        fields.extend(text.as_ref().map(|t| (name, plain(t))));
+        if let Some(text) = text {
+            fields.push((name, plain(text)));
+        }
     }
+
     if let Some(error) = &view.error {
         let at = rfc3339(error.at_us / 1_000);
         let message = plain(&error.message);
@@ -143,42 +172,42 @@ pub fn job(out: &mut Out, view: &JobView, waits: &[WaitOut], steps: &[StepOut], 
     for warning in steps.iter().flat_map(|step| &step.warnings) {
         fields.push(("warning", plain(warning)));
     }
-    fields.extend(
-        view.may_have_worked()
-            .then(|| ("note", MAY_HAVE_WORKED.to_owned())),
-    );
-    fields.extend(
-        advice(steps)
-            .filter(|_| view.state.is_finished())
-            .map(|text| ("note", plain(&text))),
-    );
+
+    if view.may_have_worked() {
+        fields.push(("note", MAY_HAVE_WORKED.to_owned()));
+    }
+    if let Some(text) = advice(steps)
+        && view.state.is_finished()
+    {
+        fields.push(("note", plain(&text)));
+    }
+
     if let Some(progress) = &view.progress {
         let at = rfc3339(progress.at_us / 1_000);
         let message = plain(&progress.message);
-        let said = if message.is_empty() {
+        let suffix = if message.is_empty() {
             String::new()
         } else {
             format!(": {message}")
         };
         fields.push((
             "progress",
-            format!("{} %{said} (at {at})", progress.percent),
+            format!("{} %{suffix} (at {at})", progress.percent),
         ));
     }
-    fields.extend(
-        job.shown_meta()
-            .map(|(k, v)| ("meta", format!("{}={}", plain(k), plain(v)))),
-    );
-    fields.push(("payload", bytes_shown(&job.payload)));
+    fields
+}
+
+fn data_fields(view: &JobView) -> JobDetailFields {
+    let mut fields = Vec::new();
+    for (key, value) in view.job.shown_meta() {
+        fields.push(("meta", format!("{}={}", plain(key), plain(value))));
+    }
+    fields.push(("payload", bytes_shown(&view.job.payload)));
     if let Some(result) = &view.result {
         fields.push(("result", bytes_shown(result)));
     }
-    out.fields(11, fields);
-    if !steps.is_empty() {
-        out.line("");
-        step_table(steps).print(out, "");
-    }
-    history(out, view);
+    fields
 }
 
 fn step_table(steps: &[StepOut]) -> Table {
@@ -187,6 +216,9 @@ fn step_table(steps: &[StepOut]) -> Table {
     ]);
     for step in steps {
         let children = Vec::from_iter(step.children.iter().map(|(_, id)| id.as_str())).join(" ");
+        let value = step.value_text();
+        let result = step.error.as_ref().or(value.as_ref()).unwrap_or(&children);
+
         table.row([
             step.number.to_string(),
             step.title(),
@@ -196,13 +228,7 @@ fn step_table(steps: &[StepOut]) -> Table {
                 .map(|ms| format!("{ms} ms"))
                 .unwrap_or_default(),
             step.attempts.to_string(),
-            bytes_shown(
-                step.error
-                    .as_ref()
-                    .or(step.value_text().as_ref())
-                    .unwrap_or(&children)
-                    .as_bytes(),
-            ),
+            bytes_shown(result.as_bytes()),
         ]);
     }
     table
@@ -212,9 +238,10 @@ fn history(out: &mut Out, view: &JobView) {
     if view.history.is_empty() {
         return;
     }
+
     let mut table = Table::new(&["at", "event", "attempt", "runner", "handler", "why"]);
     for event in &view.history {
-        let why = match (event.reason, &event.message) {
+        let details = match (event.reason, &event.message) {
             (Some(reason), Some(message)) => format!("{reason}: {message}"),
             (Some(reason), None) => reason.to_string(),
             (None, message) => message.clone().unwrap_or_default(),
@@ -225,7 +252,7 @@ fn history(out: &mut Out, view: &JobView) {
             event.attempt.to_string(),
             event.runner.clone().unwrap_or_default(),
             event.handler.clone().unwrap_or_default(),
-            why,
+            details,
         ]);
     }
     out.line("");
@@ -249,14 +276,15 @@ pub(crate) fn bytes_shown(bytes: &[u8]) -> String {
 
 /// The distance of `ms` from `now_ms` in its largest unit: `in 3m`, `2h ago`, `now`.
 pub(crate) fn relative(ms: u64, now_ms: u64) -> String {
-    let distance = ms.abs_diff(now_ms) / 1_000;
-    let (number, unit) = match distance {
+    let seconds = ms.abs_diff(now_ms) / 1_000;
+    let (number, unit) = match seconds {
         0 => return "now".to_owned(),
-        1..60 => (distance, "s"),
-        60..3_600 => (distance / 60, "m"),
-        3_600..86_400 => (distance / 3_600, "h"),
-        _ => (distance / 86_400, "d"),
+        1..60 => (seconds, "s"),
+        60..3_600 => (seconds / 60, "m"),
+        3_600..86_400 => (seconds / 3_600, "h"),
+        _ => (seconds / 86_400, "d"),
     };
+
     if ms > now_ms {
         format!("in {number}{unit}")
     } else {
@@ -317,7 +345,8 @@ mod tests {
             outcome_line(&view),
             "dead: panic: bad id 7 (attempt 2 of 2)"
         );
-        (view.state, view.error) = (State::Completed, None);
+        view.state = State::Completed;
+        view.error = None;
         assert_eq!(outcome_line(&view), "completed in 2.066 ms, 1.234 ms late");
         view.state = State::Cancelled;
         assert_eq!(outcome_line(&view), "cancelled (attempt 2 of 2)");

@@ -9,6 +9,8 @@ use super::output::{Out, note, plain};
 const COLUMN_MIN: usize = 10;
 /// Spaces between two columns.
 const GAP: usize = 2;
+/// Marks the end of a cell that was cut.
+const ELLIPSIS: &str = "..";
 
 /// Rows under a header.
 #[derive(Debug)]
@@ -59,7 +61,9 @@ impl Table {
     pub(crate) fn print_page(&self, out: &mut Out, empty: &str, cursor: Option<String>) {
         self.print(out, empty);
         out.flush();
-        if let Some(cursor) = cursor.filter(|_| !out.is_closed()) {
+        if let Some(cursor) = cursor
+            && !out.is_closed()
+        {
             note(&format!("there may be more: --cursor {cursor}"));
         }
     }
@@ -71,11 +75,13 @@ impl Table {
                 *width = (*width).max(width_of(cell));
             }
         }
+
         if let Some(columns) = columns
             && !fit(&mut widths, columns, self.column_min)
         {
             return self.blocks();
         }
+
         let header: Vec<String> = self.header.iter().map(|h| h.to_uppercase()).collect();
         std::iter::once(&header)
             .chain(&self.rows)
@@ -84,18 +90,16 @@ impl Table {
     }
 
     fn blocks(&self) -> Vec<String> {
-        let name = self.header.iter().map(|h| h.len()).max().unwrap_or(0) + 1;
+        let label_width = self.header.iter().map(|h| h.len()).max().unwrap_or(0) + 1;
         let mut lines = Vec::new();
-        for (at, row) in self.rows.iter().enumerate() {
-            if at > 0 {
+        for (index, row) in self.rows.iter().enumerate() {
+            if index > 0 {
                 lines.push(String::new());
             }
             for (header, cell) in self.header.iter().zip(row) {
-                lines.push(
-                    format!("{:name$} {cell}", format!("{header}:"))
-                        .trim_end()
-                        .to_owned(),
-                );
+                let label = format!("{header}:");
+                let line = format!("{label:label_width$} {cell}");
+                lines.push(line.trim_end().to_owned());
             }
         }
         lines
@@ -110,12 +114,15 @@ fn fit(widths: &mut [usize], columns: usize, column_min: usize) -> bool {
         if total <= columns {
             return true;
         }
+
         let Some(widest) = widths.iter_mut().filter(|w| **w > column_min).max() else {
             return false;
         };
-        *widest -= (total - columns)
-            .min(*widest - column_min)
-            .min((*widest / 4).max(1));
+        let excess = total - columns;
+        let spare = *widest - column_min;
+        // Small steps spread the loss over all wide columns.
+        let max_step = (*widest / 4).max(1);
+        *widest -= excess.min(spare).min(max_step);
     }
 }
 
@@ -135,14 +142,16 @@ fn cut(text: &str, width: usize) -> String {
     if width_of(text) <= width {
         return text.to_owned();
     }
+
     let mut kept = String::new();
     for c in text.chars() {
-        if width_of(&kept) + width_of(c.encode_utf8(&mut [0; 4])) + 2 > width {
+        let char_width = width_of(c.encode_utf8(&mut [0; 4]));
+        if width_of(&kept) + char_width + ELLIPSIS.len() > width {
             break;
         }
         kept.push(c);
     }
-    kept + ".."
+    kept + ELLIPSIS
 }
 
 fn width_of(text: &str) -> usize {

@@ -37,25 +37,34 @@ pub async fn run(
     if after.is_none() {
         note("warning: alert_after is off, so a runner with these settings sends no alerts");
     }
-    let has_variable = ["HTTPS_PROXY", "https_proxy"]
+
+    let has_proxy_variable = ["HTTPS_PROXY", "https_proxy"]
         .iter()
         .any(|name| std::env::var_os(name).is_some());
-    let (format, lacks_proxy) = (webhook.format.as_str(), has_variable && proxy.is_none());
+    let ignores_proxy = has_proxy_variable && proxy.is_none();
+    let format = webhook.format.as_str();
     let Answer {
         status,
         answer,
         error,
         ..
     } = alerts::test(name, webhooks, proxy).await;
+
     if context.out.json() {
-        let accepted = error.is_none();
-        context.out.value(&json!({"format": format, "accepted": accepted, "status": status, "answer": answer, "error": error}));
+        context.out.value(&json!({
+            "format": format,
+            "accepted": error.is_none(),
+            "status": status,
+            "answer": answer,
+            "error": error,
+        }));
     } else if let (None, Some(status), Some(answer)) = (&error, status, &answer) {
         let colon = if answer.is_empty() { "" } else { ": " };
         context.out.line(&format!(
             "the webhook accepted a message in the format {format}, with status {status}{colon}{answer}"
         ));
     }
+
     let Some(error) = error else {
         return Ok(ExitCode::Done);
     };
@@ -63,7 +72,7 @@ pub async fn run(
         "the test of the webhook failed, in the format {format}: {error}"
     ));
     Err(match status {
-        None if lacks_proxy => {
+        None if ignores_proxy => {
             error.and("HTTPS_PROXY is ignored: if only a proxy leads there, set HOURHAND_PROXY")
         }
         _ => error,

@@ -26,10 +26,8 @@ use crate::print::output::note;
 mod listener;
 pub mod remote;
 
-/// Timeout of a request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(35);
 
-/// Timeout of the request for a sign-in link.
 const LINK_WITHIN: Duration = Duration::from_secs(3);
 
 /// The answer of `POST /v1/sign-in`.
@@ -60,6 +58,7 @@ pub async fn run(context: &mut Context, args: &ApiArgs) -> Result<ExitCode, Acti
     let (status, body) = timeout(ANSWER_WITHIN, send(&settings, request))
         .await
         .map_err(|_| unavailable("the runner does not answer"))??;
+
     context.out.bytes(&body);
     if !body.ends_with(b"\n") {
         context.out.bytes(b"\n");
@@ -87,18 +86,17 @@ pub(crate) async fn sign_in_link(settings: &HttpSettings, state_dir: &Path) -> O
     {
         return None;
     }
+
     let args = ApiArgs {
         path: "/v1/sign-in".to_owned(),
         method: Some(Method::POST),
         data: None,
     };
-    let (status, body) = timeout(
-        LINK_WITHIN,
-        send(settings, request(&args, Some(&token)).ok()?),
-    )
-    .await
-    .ok()?
-    .ok()?;
+    let request = request(&args, Some(&token)).ok()?;
+    let Ok(Ok((status, body))) = timeout(LINK_WITHIN, send(settings, request)).await else {
+        return None;
+    };
+
     if status.is_success() {
         serde_json::from_slice(&body).ok()
     } else {
@@ -120,6 +118,7 @@ fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, Ac
     if let Some(token) = given_token() {
         return Ok(Some(token));
     }
+
     let file = LocalToken::new(state_dir);
     let (token, owner) = match file.read() {
         Ok(read) => read,
@@ -131,6 +130,7 @@ fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, Ac
             return Ok(None);
         }
     };
+
     if let Some(HttpAddress::Tcp(address)) = &settings.address
         && let Some(other) = listener::user_of(address.port()).filter(|user| *user != owner)
     {
@@ -143,11 +143,12 @@ fn token(settings: &HttpSettings, state_dir: &Path) -> Result<Option<String>, Ac
 }
 
 fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, ActionError> {
-    let method = args.method.clone().unwrap_or(if args.data.is_some() {
+    let default_method = if args.data.is_some() {
         Method::POST
     } else {
         Method::GET
-    });
+    };
+    let method = args.method.clone().unwrap_or(default_method);
     let mut request = Request::builder()
         .method(method)
         .uri(&args.path)
@@ -158,17 +159,20 @@ fn request(args: &ApiArgs, token: Option<&str>) -> Result<Request<Full<Bytes>>, 
     if args.data.is_some() {
         request = request.header(CONTENT_TYPE, "application/json");
     }
-    let wrong = |error| {
+
+    let path_error = |error| {
         ActionError::usage(format!(
             "expected a path such as /v1/jobs, got {:?}: {error}",
             args.path
         ))
     };
     if !args.path.starts_with('/') {
-        return Err(wrong("it does not begin with /".to_owned()));
+        return Err(path_error("it does not begin with /".to_owned()));
     }
     let body = Full::new(Bytes::from(args.data.clone().unwrap_or_default()));
-    request.body(body).map_err(|error| wrong(error.to_string()))
+    request
+        .body(body)
+        .map_err(|error| path_error(error.to_string()))
 }
 
 async fn send(
@@ -180,30 +184,35 @@ async fn send(
             "the HTTP API is off: --http says where it is",
         ));
     };
-    let away = |error| {
+    let connect_error = |error| {
         unavailable(&format!(
             "no runner serves the HTTP API at {address}: {error}. --http says where it is"
         ))
     };
+
     match address {
         HttpAddress::Unix(path) => {
-            exchange(UnixStream::connect(path).await.map_err(away)?, request).await
+            let stream = UnixStream::connect(path).await.map_err(connect_error)?;
+            exchange(stream, request).await
         }
-        HttpAddress::Tcp(to) => {
-            let stream = TcpStream::connect(reached_here(*to)).await.map_err(away)?;
+        HttpAddress::Tcp(socket_address) => {
+            let stream = TcpStream::connect(reached_here(*socket_address))
+                .await
+                .map_err(connect_error)?;
             let Some(files) = &settings.tls else {
                 return exchange(stream, request).await;
             };
+
             let tls = pinned::connector(files).map_err(ActionError::usage)?;
-            let shaken = tls
-                .connect(ServerName::from(to.ip()), stream)
+            let tls_stream = tls
+                .connect(ServerName::from(socket_address.ip()), stream)
                 .await
                 .map_err(|error| {
                     unavailable(&format!(
                         "{error}: does {address} have the certificate in http_cert?"
                     ))
-                });
-            exchange(shaken?, request).await
+                })?;
+            exchange(tls_stream, request).await
         }
     }
 }
@@ -218,17 +227,11 @@ async fn exchange(
         .await
         .map_err(failed)?;
     tokio::spawn(connection);
+
     let response = sender.send_request(request).await.map_err(failed)?;
     let status = response.status();
-    Ok((
-        status,
-        response
-            .into_body()
-            .collect()
-            .await
-            .map_err(failed)?
-            .to_bytes(),
-    ))
+    let body = response.into_body().collect().await.map_err(failed)?;
+    Ok((status, body.to_bytes()))
 }
 
 fn unavailable(message: &str) -> ActionError {

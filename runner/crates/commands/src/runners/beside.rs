@@ -16,7 +16,8 @@ pub struct Beside {
 }
 
 impl Beside {
-    /// Starts `tasks` on a thread with this name. The receiver that they get resolves when this is dropped, and they must end soon after.
+    /// Starts `tasks` on a thread with this name. The receiver that they get resolves when this
+    /// value is dropped, and they must end soon after.
     ///
     /// # Errors
     /// When the thread or its runtime cannot be created.
@@ -28,11 +29,13 @@ impl Beside {
         let failed = |error| {
             ActionError::failed(format!("cannot start what runs beside the runner: {error}"))
         };
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(failed)?;
         let handle = runtime.handle().clone();
+
         let serve = move || {
             runtime.block_on(tasks(stopped));
             runtime.shutdown_background();
@@ -41,6 +44,7 @@ impl Beside {
             .name(name.to_owned())
             .spawn(serve)
             .map_err(failed)?;
+
         Ok(Self {
             runtime: handle,
             stop: Some(stop),

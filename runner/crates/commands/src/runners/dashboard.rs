@@ -29,10 +29,10 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     let (settings, state_dir) = hourhand_config::http(&context.layers, &context.machine)?;
     let retention = hourhand_config::retention(&context.layers)?;
     let store = context.store()?;
-    let mark = mark_of(&*store);
-    if let Some(link) = sign_in_link(&settings, &state_dir)
-        .await
-        .filter(|link| link.store == mark)
+
+    let store_mark = mark_of(&*store);
+    if let Some(link) = sign_in_link(&settings, &state_dir).await
+        && link.store == store_mark
         && let Some(url) = url_of(&settings)
     {
         note(&format!(
@@ -42,6 +42,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         show(&url, &link.path);
         return Ok(ExitCode::Done);
     }
+
     let certificate = settings
         .tls
         .as_ref()
@@ -52,33 +53,23 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         "no runner of this user serves {}: this command does, and runs no jobs",
         store.describe()
     ));
-    // Leaves the usual address to a runner, as programs enqueue there.
-    let is_named = context
-        .layers
-        .find("http")
-        .is_some_and(|http| http.origin.starts_with("--"));
-    let address = settings
-        .address
-        .clone()
-        .filter(|_| is_named)
-        .unwrap_or(ANY_PORT);
-    if let HttpAddress::Tcp(at) = &address
-        && let Err(error) = TcpListener::bind(at)
-    {
-        return Err(ActionError::failed(format!(
-            "cannot listen on {at}: {error}. Without --http, a free port is used"
-        )));
-    }
-    let local = LocalToken::new(&state_dir);
-    let failed =
-        |error| ActionError::failed(format!("cannot make {}: {error}", local.path().display()));
-    local.make().map_err(failed)?;
+    let address = listen_address(context, &settings)?;
+
+    let local_token = LocalToken::new(&state_dir);
+    let failed = |error| {
+        ActionError::failed(format!(
+            "cannot make {}: {error}",
+            local_token.path().display()
+        ))
+    };
+    local_token.make().map_err(failed)?;
+
     let status = RunnerStatus::without_runner();
     let deploy = hourhand_config::DeploySettings::resolve(&context.layers)?;
     let api = Arc::new(Api::new(
         &settings,
         status,
-        local.clone(),
+        local_token.clone(),
         retention,
         deploy,
         &context.machine.host,
@@ -86,18 +77,40 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     let client = Client::new(Arc::clone(&store));
     api.open(Arc::new(StoreView::new(store)), client);
     let router = dashboard::router(&api, store_flags(&StoreSettings::resolve(&context.layers)?));
+
     let mut stop = Stop::new()?;
-    let opened = |url: Option<String>| {
-        let (url, path) = (
-            url.unwrap_or_default(),
-            api.own_sign_in_path().unwrap_or_default(),
-        );
+    let on_listening = |url: Option<String>| {
+        let url = url.unwrap_or_default();
+        let path = api.own_sign_in_path().unwrap_or_default();
         show(&url, &path);
     };
+
     let requests = Beside::start("requests", |stopped| async { _ = stopped.await })?;
     let routes = (Arc::clone(&api), router, requests.runtime.clone());
-    hourhand_web::api::serve(routes, address, certificate, opened, stop.requested()).await;
+    hourhand_web::api::serve(routes, address, certificate, on_listening, stop.requested()).await;
     Ok(ExitCode::Done)
+}
+
+/// The address from `--http`, or else any free port. The configured address is left to a runner,
+/// as programs enqueue there. Fails if the port cannot be bound.
+fn listen_address(context: &Context, settings: &HttpSettings) -> Result<HttpAddress, ActionError> {
+    let is_from_flag = context
+        .layers
+        .find("http")
+        .is_some_and(|http| http.origin.starts_with("--"));
+    let address = match &settings.address {
+        Some(address) if is_from_flag => address.clone(),
+        _ => ANY_PORT,
+    };
+
+    if let HttpAddress::Tcp(at) = &address
+        && let Err(error) = TcpListener::bind(at)
+    {
+        return Err(ActionError::failed(format!(
+            "cannot listen on {at}: {error}. Without --http, a free port is used"
+        )));
+    }
+    Ok(address)
 }
 
 /// The URL of the runner on this machine.

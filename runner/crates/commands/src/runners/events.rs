@@ -33,23 +33,27 @@ enum EventsCommand {
 /// Runs `events`.
 pub async fn run(context: &mut Context, args: &EventsArgs) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
+
     if let Some(EventsCommand::Ack { id }) = &args.command {
         if !args.only.is_empty() {
             return Err(ActionError::usage(
                 "--only filters the list of events: leave it out for `events ack`",
             ));
         }
+
         let event = actions::acknowledge(&*store, id, &context.machine.operator()).await?;
         let text = described(&event);
         context.out.answer(&EventOut::from(event), &text);
         return Ok(ExitCode::Done);
     }
+
     let mut list = events::list(&*store).await?;
     list.retain(|event| args.only.is_empty() || args.only.contains(&event.sort));
     if context.out.json() {
         listing::whole(context, list.into_iter().map(EventOut::from).collect());
         return Ok(ExitCode::Done);
     }
+
     // As in a log, the latest event is next to the prompt.
     let mut table = Table::new(&["id", "time", "by", "event"]);
     for event in list.iter().rev() {

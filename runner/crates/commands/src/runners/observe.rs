@@ -19,18 +19,15 @@ use crate::local::load::{load, sandbox};
 use crate::local::released;
 use crate::stop::Stop;
 
-/// How often it reports. Runners report their runs every 5 s.
+/// Runners report their runs every 5 s.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// Most kinds in one report.
+/// Maximum number of kinds in one report.
 const KINDS_MAX: usize = 100;
 
 /// Observes until a signal.
 pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
-    settings
-        .directory()
-        .map_or(Ok(()), setup::check_handlers_dir)
-        .map_err(|e| ActionError::usage(format!("{e:#}")))?;
+    super::run::check_handlers_directory(&settings)?;
     if settings.queues.is_some() {
         return Err(ActionError::usage(
             "`run --observe` compares by kind and cannot look at single queues: leave out --queues, or `queues` in the \
@@ -38,6 +35,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
                 .to_owned(),
         ));
     }
+
     let store = context.store()?;
     let mut stop = Stop::new()?;
     let operator = Arc::new(setup::operator(&settings.operator)?);
@@ -47,11 +45,16 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         operator,
         ..RegistryConfig::new(settings.handlers.clone())
     };
-    let (cache_dir, operator) = (settings.cache_dir.clone(), &settings.operator);
+    let cache_dir = settings.cache_dir.clone();
+    let operator = &settings.operator;
     let registry = match settings.directory() {
-        Some(_) => load(config, cache_dir, operator, None).await?.0,
+        Some(_) => {
+            let (registry, _) = load(config, cache_dir, operator, None).await?;
+            registry
+        }
         None => Registry::of_releases(config, sandbox(cache_dir, operator, None)?),
     };
+
     let mut observer = Observer {
         settings,
         registry,
@@ -62,6 +65,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     if observer.settings.deploy.is_from_store() {
         observer.follow().await?;
     }
+
     let kinds: Vec<Name> = observer.kinds().into_iter().collect();
     let kinds: Vec<&str> = kinds.iter().map(Name::as_str).collect();
     tracing::info!(
@@ -70,6 +74,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     );
     // Notifies a service manager that waits for readiness.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+
     tokio::select! {
         () = observer.observe() => {}
         () = stop.requested() => {}
@@ -81,10 +86,17 @@ struct Observer {
     settings: RunSettings,
     registry: Registry,
     view: StoreView,
-    /// The run counts at the last poll, by minute, kind and version.
-    seen: BTreeMap<(u64, String, String), u64>,
+    /// The run counts at the last poll.
+    seen: BTreeMap<RunCountKey, u64>,
     /// The time of the release that is loaded, if the handlers come from the store.
     release_ms: Option<u64>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RunCountKey {
+    minute: u64,
+    kind: String,
+    version: String,
 }
 
 /// The number of jobs of one kind that the fleet has claimed, and the versions that ran them.
@@ -109,7 +121,7 @@ impl Observer {
         }
     }
 
-    /// The kinds that it would claim.
+    /// The kinds that this runner would claim.
     fn kinds(&self) -> BTreeSet<Name> {
         let handlers = &self.registry.snapshot().kinds;
         let is_wanted = |kind: &&Name| {
@@ -129,20 +141,27 @@ impl Observer {
             .store()
             .runs_since(minute.saturating_sub(2))
             .await?;
+
         let mut claimed: BTreeMap<String, Claimed> = BTreeMap::new();
-        let mut seen = BTreeMap::new();
+        let mut current_counts = BTreeMap::new();
         for counts in runs.iter().filter(|counts| !counts.is_of_canary()) {
-            let key = (counts.minute, counts.kind.clone(), counts.handler.clone());
+            let key = RunCountKey {
+                minute: counts.minute,
+                kind: counts.kind.clone(),
+                version: counts.handler.clone(),
+            };
             let jobs = KindMinute::runs(counts);
-            let new = jobs.saturating_sub(self.seen.get(&key).copied().unwrap_or(0));
+            let previous = self.seen.get(&key).copied().unwrap_or(0);
+            let new = jobs.saturating_sub(previous);
             if new > 0 {
                 let of_kind = claimed.entry(counts.kind.clone()).or_default();
                 of_kind.jobs += new;
                 of_kind.versions.insert(counts.handler.clone());
             }
-            seen.insert(key, jobs);
+            current_counts.insert(key, jobs);
         }
-        self.seen = seen;
+
+        self.seen = current_counts;
         Ok(claimed)
     }
 
@@ -151,19 +170,15 @@ impl Observer {
         let store = self.view.store();
         let canaries = Arc::new(Canaries::read(&store.canaries().await?.record)?);
         self.registry.follow(Arc::clone(&canaries));
-        let release = canaries
-            .releases
-            .current()
-            .filter(|_| self.settings.deploy.is_from_store());
-        if let Some(release) = release.filter(|release| Some(release.at_ms) != self.release_ms) {
-            let is_read = released::serve(
-                &self.registry,
-                &**store,
-                &self.settings.deploy,
-                Some(release),
-            )
-            .await?;
-            self.release_ms = is_read.then_some(release.at_ms);
+
+        let deploy = &self.settings.deploy;
+        if let Some(release) = canaries.releases.current()
+            && deploy.is_from_store()
+            && Some(release.at_ms) != self.release_ms
+        {
+            let is_complete =
+                released::serve(&self.registry, &**store, deploy, Some(release)).await?;
+            self.release_ms = is_complete.then_some(release.at_ms);
         }
         Ok(())
     }
@@ -172,15 +187,20 @@ impl Observer {
         if let Err(error) = self.follow().await {
             tracing::warn!(%error, "cannot follow the versions of the fleet");
         }
-        let (snapshot, kinds) = (self.registry.snapshot(), self.kinds());
+
+        let snapshot = self.registry.snapshot();
+        let kinds = self.kinds();
         for (kind, Claimed { jobs, versions }) in claimed.iter().take(KINDS_MAX) {
-            let handler = Name::new(kind).ok().filter(|kind| kinds.contains(kind));
-            let handler = handler.and_then(|kind| snapshot.handler(&kind));
+            let handler = match Name::new(kind) {
+                Ok(kind) if kinds.contains(&kind) => snapshot.handler(&kind),
+                _ => None,
+            };
             let would_claim = if handler.is_some() {
                 jobs * u64::from(self.settings.share) / 100
             } else {
                 0
             };
+
             let fleet: Vec<&str> = versions.iter().map(String::as_str).collect();
             let here = handler.map_or("none", |handler| &handler.hash);
             tracing::info!(
@@ -192,27 +212,24 @@ impl Observer {
                 "observed"
             );
         }
+
         self.report_waiting(&kinds).await;
     }
 
     /// Logs queues with overdue jobs for which only this runner has a handler.
     async fn report_waiting(&self, kinds: &BTreeSet<Name>) {
-        let Ok(seen) = self.view.look().await else {
+        let Ok(snapshot) = self.view.look().await else {
             return;
         };
-        for queue in seen
-            .counts
-            .queues
-            .iter()
-            .filter(|queue| queue.overdue > 0 && !queue.paused)
-        {
-            let unserved = |kind: &&Name| !is_served(kind, &seen.sessions, seen.counts.now_ms);
-            if let Some(kind) = queue
-                .kinds
-                .iter()
-                .filter(unserved)
-                .find(|kind| kinds.contains(kind))
-            {
+        let is_only_served_here = |kind: &&Name| {
+            !is_served(kind, &snapshot.sessions, snapshot.counts.now_ms) && kinds.contains(kind)
+        };
+
+        for queue in &snapshot.counts.queues {
+            if queue.overdue == 0 || queue.paused {
+                continue;
+            }
+            if let Some(kind) = queue.kinds.iter().find(is_only_served_here) {
                 tracing::info!(
                     %kind, queue = %queue.queue, overdue = queue.overdue,
                     "observed jobs that no other runner serves: this one would claim them"

@@ -21,10 +21,7 @@ use crate::context::{Context, store_flags};
 /// Runs a runner until it ends.
 pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, ActionError> {
     let settings = RunSettings::resolve(&context.layers, &context.machine, until_idle)?;
-    settings
-        .directory()
-        .map_or(Ok(()), setup::check_handlers_dir)
-        .map_err(|e| ActionError::usage(format!("{e:#}")))?;
+    check_handlers_directory(&settings)?;
     let reread = Reread::new(&context.layers, &context.machine);
     let certificate = settings
         .http
@@ -33,15 +30,25 @@ pub fn run(context: &mut Context, until_idle: bool) -> Result<ExitCode, ActionEr
         .map(Certificate::load)
         .transpose()
         .map_err(ActionError::usage)?;
+
     let runner = Runner::new(settings.clone())
         .rereading(reread)
         .draining_outboxes(true)
         .tracing();
     let status = runner.status();
+
     // No sign-in link with `--json`: a JSON log must contain only JSON lines.
     let shows_link = !context.out.json();
-    let _beside = beside(status, settings, certificate, shows_link)?;
+    let _threads = beside(status, settings, certificate, shows_link)?;
     code_of(runner.start().and_then(RunnerHandle::wait))
+}
+
+/// Fails if the handlers come from a directory that a runner cannot use.
+pub(super) fn check_handlers_directory(settings: &RunSettings) -> Result<(), ActionError> {
+    let Some(dir) = settings.directory() else {
+        return Ok(());
+    };
+    setup::check_handlers_dir(dir).map_err(|error| ActionError::usage(format!("{error:#}")))
 }
 
 /// Starts the threads beside the runner, which end when the result is dropped. The first sends alerts, accepts connections
@@ -57,7 +64,7 @@ pub fn beside(
     certificate: Option<Certificate>,
     shows_link: bool,
 ) -> Result<(Beside, Option<Beside>), ActionError> {
-    let local = LocalToken::new(&settings.state_dir);
+    let local_token = LocalToken::new(&settings.state_dir);
     let RunSettings {
         http,
         retention,
@@ -68,13 +75,16 @@ pub fn beside(
     let api = Arc::new(Api::new(
         http,
         status.clone(),
-        local.clone(),
+        local_token.clone(),
         *retention,
         deploy.clone(),
         host,
     ));
+
     let requests = settings.http.address.as_ref().map(|_| {
-        let (api, status, settings) = (Arc::clone(&api), status.clone(), settings.clone());
+        let api = Arc::clone(&api);
+        let status = status.clone();
+        let settings = settings.clone();
         Beside::start("requests", move |stopped| async move {
             tokio::select! {
                 () = open_api(&api, &status, &settings) => {}
@@ -83,40 +93,40 @@ pub fn beside(
         })
     });
     let requests = requests.transpose()?;
-    let http = settings
-        .http
-        .address
-        .clone()
-        .zip(requests.as_ref().map(|thread| thread.runtime.clone()));
-    let beside = Beside::start("beside", move |stopped| async move {
+
+    let request_runtime = requests.as_ref().map(|thread| thread.runtime.clone());
+    let http = settings.http.address.clone().zip(request_runtime);
+    let listener = Beside::start("beside", move |stopped| async move {
         let stopped = async { _ = stopped.await };
         let alerts = async {
             let view = Arc::new(StoreView::new(store_beside(&status, &settings).await));
             alerts::watch(settings.alerts.clone(), view, Some(status.clone())).await;
         };
-        let served = async {
+        let serve_http = async {
             let Some((address, requests)) = http else {
                 return stopped.await;
             };
-            if let Err(error) = local.make().and_then(|()| local.read()) {
-                tracing::warn!(%error, file = %local.path().display(), "cannot make the token of this machine's user");
+            if let Err(error) = local_token.make().and_then(|()| local_token.read()) {
+                tracing::warn!(%error, file = %local_token.path().display(), "cannot make the token of this machine's user");
                 Trouble::StateDir.begin("the local token", error);
             }
+
             let routes = (
                 Arc::clone(&api),
                 dashboard::router(&api, store_flags(&settings.store)),
                 requests,
             );
-            let opened = |url: Option<String>| announce(&api, url.filter(|_| shows_link));
-            hourhand_web::api::serve(routes, address, certificate, opened, stopped).await;
+            let on_listening = |url: Option<String>| announce(&api, url.filter(|_| shows_link));
+            hourhand_web::api::serve(routes, address, certificate, on_listening, stopped).await;
         };
         tokio::select! {
             () = alerts => {}
-            () = served => {}
+            () = serve_http => {}
         }
     })?;
-    // Dropped in this order, requests can end before their thread does.
-    Ok((beside, requests))
+
+    // The listener is dropped first, so that requests can end before their thread does.
+    Ok((listener, requests))
 }
 
 /// Gives the API its store once the runner has opened it, and then its spool.
@@ -131,7 +141,9 @@ async fn open_api(api: &Api, status: &RunnerStatus, settings: &RunSettings) {
 
 /// Gives the API the configured spool, and updates it when the settings are reloaded.
 async fn follow_spool(api: &Api, status: &RunnerStatus, settings: &SpoolSettings) {
-    let (mut changes, mut settings) = (status.spool.subscribe(), settings.clone());
+    let mut changes = status.spool.subscribe();
+    let mut settings = settings.clone();
+
     loop {
         api.set_spool(settings.on.then(|| setup::spool(&settings)));
         // The sender lives as long as `status`.

@@ -23,8 +23,9 @@ pub enum RunnerCommand {
 pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitCode, ActionError> {
     let RunnerCommand::List = command;
     let store = context.store()?;
-    let (counts, all) = look(&*store, Counted::None).await?;
-    let runners = runners(&all.sessions, &all.reports, counts.now_ms);
+    let (counts, registered) = look(&*store, Counted::None).await?;
+    let runners = runners(&registered.sessions, &registered.reports, counts.now_ms);
+
     if context.out.json() {
         context.out.value(&runners);
     } else {
@@ -34,7 +35,7 @@ pub async fn run(context: &mut Context, command: &RunnerCommand) -> Result<ExitC
     Ok(ExitCode::Done)
 }
 
-/// Writes a table of runners, and what keeps them from serving alike.
+/// Writes a table of runners, and the differences between them.
 pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences: &[Difference]) {
     let mut table = Table::new(&[
         "runner", "state", "running", "held", "slots", "failed", "seen", "version", "kinds",
@@ -46,31 +47,37 @@ pub(crate) fn runner_table(out: &mut Out, runners: &[RunnerOut<'_>], differences
             (true, true) => "stopping",
             (true, false) => "live",
         };
+        let state = match runner.share {
+            Some(share) => format!("{state}, {share} %"),
+            None => state.to_owned(),
+        };
         let kinds: Vec<&str> = runner.kinds.iter().map(Name::as_str).collect();
         let release = runner
             .release
             .map(|number| format!(", release {number}"))
             .unwrap_or_default();
-        let runs = runner.work.as_ref().map(|work| work.runs);
+        let failed = match &runner.work {
+            Some(work) => format!("{}/{}", work.runs.failed, work.runs.all),
+            None => String::new(),
+        };
+
         table.row([
             runner.runner.unwrap_or(runner.session).to_owned(),
-            runner
-                .share
-                .map_or(state.to_owned(), |share| format!("{state}, {share} %")),
+            state,
             number(runner.running),
             number(runner.held),
             number(runner.concurrency),
-            runs.map(|runs| format!("{}/{}", runs.failed, runs.all))
-                .unwrap_or_default(),
+            failed,
             runner.seen_at.clone().unwrap_or_default(),
             format!("{}{release}", runner.version.unwrap_or_default()),
             kinds.join(", "),
         ]);
     }
+
     table.print(out, "no runners");
-    differences
-        .iter()
-        .for_each(|difference| out.line(&plain(&difference.message)));
+    for difference in differences {
+        out.line(&plain(&difference.message));
+    }
 }
 
 /// Prints the applications and databases that are unavailable to a runner. `stats` has them among its problems.

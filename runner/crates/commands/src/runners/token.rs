@@ -54,6 +54,18 @@ struct TokenOut<'a> {
     created_by: String,
 }
 
+#[derive(Serialize)]
+struct TokenAddedOut<'a> {
+    name: &'a str,
+    token: &'a str,
+}
+
+#[derive(Serialize)]
+struct TokenRevokedOut<'a> {
+    name: &'a str,
+    revoked: bool,
+}
+
 /// Runs `token`.
 pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCode, ActionError> {
     match command {
@@ -71,64 +83,61 @@ pub async fn run(context: &mut Context, command: &TokenCommand) -> Result<ExitCo
                     "a token with the role deploy replaces the handlers of all kinds and queues: leave out --kinds and --queues",
                 ));
             }
+
             let rights = Rights {
                 roles: role.clone(),
                 queues,
                 kinds: kinds.clone(),
                 payloads: *payloads,
             };
-            let record =
-                StoredRecord::new(rights.clone(), clock::wall_ms(), context.machine.source());
-            let token = NewToken::new(name.clone(), record)
-                .map_err(|error| ActionError::failed(format!("cannot make a token: {error}")))?;
-            let store = context.store()?;
-            let others = store.tokens().await?;
-            if !store.add_token(&token.stored).await? {
-                return Err(ActionError::conflict(format!(
-                    "there is a token {name}: revoke it first, or choose another name"
-                )));
-            }
-            actions::report(format!("token {name} added"));
-            #[derive(Serialize)]
-            struct Added<'a> {
-                name: &'a str,
-                token: &'a str,
-            }
-            context.out.answer(
-                &Added {
-                    name: name.as_str(),
-                    token: &token.text,
-                },
-                &token.text,
-            );
-            if let Some(warning) = weak_bounds(&rights, &others) {
-                note(&format!("warning: {warning}"));
-            }
+            add_token(context, name, &rights).await?;
         }
         TokenCommand::List => list(context).await?,
-        TokenCommand::Revoke { name } => {
-            if !context.store()?.revoke_token(name).await? {
-                return Err(ActionError::not_found(format!("there is no token {name}")));
-            }
-            actions::report(format!("token {name} revoked"));
-            #[derive(Serialize)]
-            struct Revoked<'a> {
-                name: &'a str,
-                revoked: bool,
-            }
-            context.out.answer(
-                &Revoked {
-                    name: name.as_str(),
-                    revoked: true,
-                },
-                &format!("{name} revoked"),
-            );
-        }
+        TokenCommand::Revoke { name } => revoke_token(context, name).await?,
     }
     Ok(ExitCode::Done)
 }
 
-/// Says if the bounds of a new token hold back less than one would think.
+async fn add_token(context: &mut Context, name: &Name, rights: &Rights) -> Result<(), ActionError> {
+    let record = StoredRecord::new(rights.clone(), clock::wall_ms(), context.machine.source());
+    let token = NewToken::new(name.clone(), record)
+        .map_err(|error| ActionError::failed(format!("cannot make a token: {error}")))?;
+
+    let store = context.store()?;
+    let others = store.tokens().await?;
+    if !store.add_token(&token.stored).await? {
+        return Err(ActionError::conflict(format!(
+            "there is a token {name}: revoke it first, or choose another name"
+        )));
+    }
+    actions::report(format!("token {name} added"));
+
+    let answer = TokenAddedOut {
+        name: name.as_str(),
+        token: &token.text,
+    };
+    context.out.answer(&answer, &token.text);
+    if let Some(warning) = weak_bounds(rights, &others) {
+        note(&format!("warning: {warning}"));
+    }
+    Ok(())
+}
+
+async fn revoke_token(context: &mut Context, name: &Name) -> Result<(), ActionError> {
+    if !context.store()?.revoke_token(name).await? {
+        return Err(ActionError::not_found(format!("there is no token {name}")));
+    }
+    actions::report(format!("token {name} revoked"));
+
+    let answer = TokenRevokedOut {
+        name: name.as_str(),
+        revoked: true,
+    };
+    context.out.answer(&answer, &format!("{name} revoked"));
+    Ok(())
+}
+
+/// A warning if `--kinds` and `--queues` restrict a new token less than they seem to.
 fn weak_bounds(new: &Rights, others: &[StoredToken]) -> Option<String> {
     let starts_jobs = new
         .roles
@@ -138,16 +147,24 @@ fn weak_bounds(new: &Rights, others: &[StoredToken]) -> Option<String> {
         let any_kind = "this token can run every handler, because a job of any kind can go into its queues: limit that with --kinds";
         return (starts_jobs && !new.queues.is_empty()).then(|| any_kind.to_owned());
     }
-    others.iter().find_map(|token| {
-        let other = StoredRecord::read(token)?.rights;
-        let is_apart = !other.kinds.is_empty() && other.kinds.iter().all(|kind| !new.kinds.contains(kind));
-        let queue = other.queues.iter().find(|queue| is_apart && new.queues.contains(queue))?;
-        Some(format!(
-            "token {} uses queue {queue} for other kinds. Both share its ids, its ordering keys and its pause: \
-             to keep them apart, give each a queue of its own",
-            token.name
-        ))
-    })
+
+    for token in others {
+        let Some(StoredRecord { rights: other, .. }) = StoredRecord::read(token) else {
+            continue;
+        };
+        let has_disjoint_kinds =
+            !other.kinds.is_empty() && other.kinds.iter().all(|kind| !new.kinds.contains(kind));
+        let shared_queue = other.queues.iter().find(|queue| new.queues.contains(queue));
+
+        if has_disjoint_kinds && let Some(queue) = shared_queue {
+            return Some(format!(
+                "token {} uses queue {queue} for other kinds. Both share its ids, its ordering keys and its pause: \
+                 to keep them apart, give each a queue of its own",
+                token.name
+            ));
+        }
+    }
+    None
 }
 
 async fn list(context: &mut Context) -> Result<(), ActionError> {
@@ -161,24 +178,19 @@ async fn list(context: &mut Context) -> Result<(), ActionError> {
             ));
             continue;
         };
-        let StoredRecord {
-            rights,
-            created_ms,
-            created_by,
-            ..
-        } = record;
-        let created_at = rfc3339(created_ms);
         items.push(TokenOut {
             name: token.name.as_str(),
-            rights,
-            created_at,
-            created_by,
+            rights: record.rights,
+            created_at: rfc3339(record.created_ms),
+            created_by: record.created_by,
         });
     }
+
     if context.out.json() {
         listing::whole(context, items);
         return Ok(());
     }
+
     let mut table = Table::new(&[
         "name", "roles", "queues", "kinds", "payloads", "created", "by",
     ]);
@@ -192,17 +204,18 @@ async fn list(context: &mut Context) -> Result<(), ActionError> {
                 .collect::<Vec<_>>()
                 .join(", "),
         };
+        let reads_payloads = if item.rights.reads_payloads() {
+            "yes"
+        } else {
+            "no"
+        };
+
         table.row([
             item.name.to_owned(),
             roles.join(", "),
             listed(&item.rights.queues),
             listed(&item.rights.kinds),
-            if item.rights.reads_payloads() {
-                "yes"
-            } else {
-                "no"
-            }
-            .to_owned(),
+            reads_payloads.to_owned(),
             item.created_at,
             item.created_by,
         ]);

@@ -18,6 +18,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
             "alert_after is off: there is nothing to watch for",
         ));
     }
+
     let store = context.store()?;
     let mut stop = Stop::new()?;
     tracing::info!(
@@ -25,6 +26,7 @@ pub async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
         webhook = !settings.webhooks.is_empty(),
         "watching the store"
     );
+
     tokio::select! {
         () = alerts::watch(settings, Arc::new(StoreView::new(store)), None) => {}
         () = stop.requested() => {}

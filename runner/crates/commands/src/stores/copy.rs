@@ -75,51 +75,32 @@ pub const COPY_TO: &str = "HOURHAND_COPY_TO";
 pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCode, ActionError> {
     let StoreCommand::Copy(args) = command;
     let stores = open(context, args).await?;
-    let (from, to) = (&*stores.from, &*stores.to);
+    let from = &*stores.from;
+    let to = &*stores.to;
     if from.address() == to.address() {
         return Err(same_store());
     }
-    // If the target is unavailable, nobody need wait for the check of the source.
+
+    // An unavailable target fails here, before the long check of the source.
     to.export_source().await?;
-    let (watched, is_in_use) = tokio::try_join!(
+    let (source_watch, is_target_in_use) = tokio::try_join!(
         RunnerWatch::start(from).await?.wait(from),
         has_live_runner(to)
     )?;
-    let mut decided = decide(&stores, args, is_in_use).await?;
-    let changed = decided
-        .plan
-        .steps
-        .values()
-        .filter(|step| step.takes)
-        .filter_map(|step| step.target_job());
-    let held: HashSet<u64> = changed
-        .filter(|job| job.taken_back)
-        .map(|job| job.record)
-        .collect();
+
+    let mut decided = decide(&stores, args, is_target_in_use).await?;
     let is_refused = |plan: &Plan| plan.is_refused(args.prefer.is_some());
-    if !(held.is_empty() || is_in_use || args.dry_run || is_refused(&decided.plan)) {
-        // A lost runner of the target holds jobs that have gone on in the source.
-        for lease in leases(to)
-            .await?
-            .into_iter()
-            .filter(|seen| held.contains(&seen.lease.record))
-        {
-            to.reclaim(&[lease], Retention::DEAD).await?;
-        }
-        decided = decide(&stores, args, is_in_use).await?;
+    let leased = leased_records_to_overwrite(&decided.plan);
+    let may_reclaim = !is_target_in_use && !args.dry_run;
+    if !leased.is_empty() && may_reclaim && !is_refused(&decided.plan) {
+        // A lost runner of the target holds jobs that have progressed in the source.
+        reclaim_records(to, &leased).await?;
+        decided = decide(&stores, args, is_target_in_use).await?;
     }
     if is_refused(&decided.plan) {
-        let conflicts = lines(&Report::of(&decided.plan, &[], false).left_out);
-        let way = ": make the stores agree on these, or add --prefer source or --prefer target";
-        let way = if decided.plan.is_refused(true) {
-            ""
-        } else {
-            way
-        };
-        return Err(ActionError::conflict(format!(
-            "{conflicts}\nnothing is copied{way}"
-        )));
+        return Err(conflict_error(&decided.plan));
     }
+
     let Decided {
         mut plan,
         past,
@@ -130,10 +111,12 @@ pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCo
     } else {
         write(&stores, &mut plan, past, unread.is_empty(), args).await?
     };
-    watched.check_again(from).await?;
+    source_watch.check_again(from).await?;
+
     let mut report = Report::of(&plan, &unread, args.dry_run);
     report.journals = journals;
-    // They are not copied: after a rehearsal, the target would end alerts that still hold for the source.
+    // Alerts are not copied: after a rehearsal, the target would end alerts that still hold for the
+    // source.
     for key in alerts::open_keys(from).await.unwrap_or_default() {
         note(&format!(
             "the alert {} is open, and the target won't end it: resolve it by hand if you give up the source",
@@ -141,6 +124,7 @@ pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCo
         ));
     }
     report.print(&mut context.out);
+
     let is = if args.dry_run { "would be" } else { "is" };
     match report.left_out.len() {
         0 => Ok(ExitCode::Done),
@@ -151,49 +135,83 @@ pub async fn run(context: &mut Context, command: &StoreCommand) -> Result<ExitCo
     }
 }
 
+/// The record numbers of the target's jobs that the plan changes, and that a runner still leases.
+fn leased_records_to_overwrite(plan: &Plan) -> HashSet<u64> {
+    plan.steps
+        .values()
+        .filter(|step| step.takes)
+        .filter_map(|step| step.target_job())
+        .filter(|job| job.taken_back)
+        .map(|job| job.record)
+        .collect()
+}
+
+async fn reclaim_records(store: &dyn Store, records: &HashSet<u64>) -> Result<(), ActionError> {
+    for listed in leases(store).await? {
+        if records.contains(&listed.lease.record) {
+            store.reclaim(&[listed], Retention::DEAD).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The error that lists the conflicts of a refused plan.
+fn conflict_error(plan: &Plan) -> ActionError {
+    let conflicts = lines(&Report::of(plan, &[], false).left_out);
+    let is_refused_despite_preference = plan.is_refused(true);
+    let advice = if is_refused_despite_preference {
+        ""
+    } else {
+        ": make the stores agree on these, or add --prefer source or --prefer target"
+    };
+    ActionError::conflict(format!("{conflicts}\nnothing is copied{advice}"))
+}
+
 fn same_store() -> ActionError {
     ActionError::usage("--from and --to name the same store")
 }
 
-fn lines(named: &[Named]) -> String {
-    Vec::from_iter(named.iter().map(Named::line)).join("\n")
+fn lines(items: &[Named]) -> String {
+    Vec::from_iter(items.iter().map(Named::line)).join("\n")
 }
 
 /// A copy before its first write.
 struct Decided {
     plan: Plan,
     past: Past,
-    /// The sorts of things of which the source has some that can't be read.
+    /// The item types, such as `job`, of which the source has some that can't be read.
     unread: Vec<&'static str>,
 }
 
-/// Reads both stores, and decides. Changes nothing.
+/// Reads both stores and plans the copy, without writing. `in_use` is whether a runner works on
+/// the target.
 async fn decide(stores: &Stores, args: &CopyArgs, in_use: bool) -> Result<Decided, ActionError> {
     let to = &*stores.to;
     let parts = Vec::from_iter(stores.parts.iter().map(|part| &**part as &dyn Maintain));
     let now_ms = to.counts_of(Counted::None).await?.now_ms;
+
     let source = survey(&*stores.from, &parts, now_ms).await?;
     let mut target = survey(to, &[to], now_ms).await?;
     // Runners remove jobs while they are counted.
     target.unread.retain(|what| *what != "job");
+
     let past = Past::read(&parts, to, &source).await?;
-    let (old, new) = (parts[0].export_source().await?, to.export_source().await?);
-    let backup = old.name.is_some() && old.name == new.name;
+    let source_info = parts[0].export_source().await?;
+    let target_info = to.export_source().await?;
+    let backup = source_info.name.is_some() && source_info.name == target_info.name;
     let source_wins = args.prefer == Some(Side::Source);
     let terms = Terms {
         backup,
-        is_ahead: backup && old.last > new.last,
+        is_ahead: backup && source_info.last > target_info.last,
         in_use,
         source_wins,
         now_ms,
     };
-    // A user who may not use gates has made no batch.
-    let unread = source
-        .unread
-        .iter()
-        .copied()
-        .filter(|what| *what != "batch")
-        .collect();
+
+    // A store user without access to the keys of batches has made no batch.
+    let mut unread = source.unread.clone();
+    unread.retain(|what| *what != "batch");
+
     Ok(Decided {
         plan: Plan::new(source, target, &past, terms),
         past,
@@ -209,23 +227,25 @@ async fn survey(
     let mut survey = Survey::default();
     let counts = store.counts().await?;
     survey.has_quarantine = counts.orphans + counts.quarantined > 0;
-    let jobs: u64 = counts
+    let counted_jobs: u64 = counts
         .queues
         .iter()
         .map(|q| q.scheduled + q.ready + q.blocked + q.running + q.completed + q.cancelled + q.dead)
         .sum();
+
     for (number, part) in parts.iter().enumerate() {
         survey.read(*part, number, now_ms).await?;
     }
-    if survey.jobs < jobs {
+    if survey.jobs < counted_jobs {
         survey.unread.push("job");
     }
+
     survey.read_batches(store).await?;
     records::read(store, &mut survey).await?;
     Ok(survey)
 }
 
-/// Writes the plan, and what the next copy must know. Returns the number of copied journals.
+/// Writes the plan, and the ledger that the next copy reads. Returns the number of copied journals.
 async fn write(
     stores: &Stores,
     plan: &mut Plan,
@@ -233,43 +253,47 @@ async fn write(
     has_read_all: bool,
     args: &CopyArgs,
 ) -> Result<u64, ActionError> {
-    let (to, parts) = (
-        &*stores.to,
-        Vec::from_iter(stores.parts.iter().map(|part| &**part)),
-    );
-    let (mut sources, mut lines) = (Vec::new(), Vec::new());
+    let to = &*stores.to;
+    let parts = Vec::from_iter(stores.parts.iter().map(|part| &**part));
+
+    let mut sources = Vec::new();
+    let mut lines = Vec::new();
     for part in &parts {
         let (source, mut line) = copy::begin(*part, to).await?.ok_or_else(same_store)?;
         line.reach(to, source.last).await?;
         sources.push(source);
         lines.push(line);
     }
-    let (transfer, mut said) = (
-        Transfer {
-            parts: &parts,
-            lines: &lines,
-            to,
-        },
-        monotonic(),
-    );
-    let mut say = |written: usize| {
-        if said.elapsed() > SAY_EVERY {
-            said = monotonic();
+    let transfer = Transfer {
+        parts: &parts,
+        lines: &lines,
+        to,
+    };
+
+    let mut last_progress_at = monotonic();
+    let mut print_progress = |written: usize| {
+        if last_progress_at.elapsed() > SAY_EVERY {
+            last_progress_at = monotonic();
             note(&format!("{written} jobs and other things written"));
         }
     };
-    // Each copy from a backup is like the first.
+
+    // A copy from a backup keeps no ledger: each one counts as the first.
     let mut ledger = if sources[0].backup {
         None
     } else {
         Some(past.go_on(plan, has_read_all, to, &lines[0].name).await?)
     };
+
     let written = async {
-        // A job must not start on a version that was aborted. A schedule must find its jobs.
+        // The order matters: a job must not start on a version that was aborted, and a schedule
+        // must find its jobs.
         records::write(to, plan, &mut ledger, CANARY).await?;
         releases::write(&*stores.from, to, plan, &mut ledger).await?;
         records::write(to, plan, &mut ledger, TOKEN).await?;
-        transfer.write(plan, &mut ledger, &mut say).await?;
+        transfer
+            .write(plan, &mut ledger, &mut print_progress)
+            .await?;
         records::write(to, plan, &mut ledger, SCHEDULE).await?;
         if args.journals {
             transfer.write_journals(plan).await
@@ -287,22 +311,21 @@ async fn write(
             "jobs copied before that: {copied}; run the same command again for the rest"
         ))
     })?;
-    for source in sources
-        .iter()
-        .filter(|source| !source.backup && has_read_all)
-    {
-        to.import_done(source).await?;
+
+    for source in &sources {
+        if has_read_all && !source.backup {
+            to.import_done(source).await?;
+        }
     }
     Ok(journals)
 }
 
-/// Source and target.
 struct Stores {
     from: Arc<dyn Store>,
     /// The shards of the source, or the source itself. Each has its own sequence numbers, so each is copied separately.
     parts: Vec<Arc<dyn Store>>,
     to: Arc<dyn Store>,
-    /// Where a dry run has its stand-ins for files.
+    /// Holds the temporary files that a dry run opens in place of the real ones.
     _folder: Option<tempfile::TempDir>,
 }
 
@@ -312,20 +335,20 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, ActionError>
         return Err(StoreError::Unreachable(format!("{}: no such file", file.display())).into());
     }
 
-    let mut folder = None;
+    let mut temp_dir = None;
     if args.dry_run {
-        // Two stand-ins would hide that.
+        // Two temporary files would hide that both URLs name the same store.
         if to.missing_file().is_none() && address_of(&from)? == address_of(&to)? {
             return Err(same_store());
         }
 
-        let made = tempfile::tempdir().map_err(|error| {
+        let dir = tempfile::tempdir().map_err(|error| {
             ActionError::failed(format!("cannot make a temporary directory: {error}"))
         })?;
-        let from_url = url_for_dry_run(&from, &args.from, &made.path().join("source.db"))?;
-        let to_url = url_for_dry_run(&to, &args.to, &made.path().join("target.db"))?;
+        let from_url = url_for_dry_run(&from, &args.from, &dir.path().join("source.db"))?;
+        let to_url = url_for_dry_run(&to, &args.to, &dir.path().join("target.db"))?;
         (from, to) = StoreSettings::pair(&context.layers, &from_url, &to_url)?;
-        folder = Some(made);
+        temp_dir = Some(dir);
     }
 
     let source = setup::open_store(&from)?;
@@ -333,28 +356,29 @@ async fn open(context: &Context, args: &CopyArgs) -> Result<Stores, ActionError>
         Some(cluster) => cluster.parts().await?,
         None => vec![source.clone()],
     };
+
     // Without --namespace an empty store is fine: it may be an outbox that is copied every hour.
-    if context
+    let has_namespace_flag = context
         .layers
         .find("namespace")
-        .is_some_and(|found| found.origin == "--namespace")
-        && parts.len() == 1
-        && is_empty(&*source).await?
-    {
+        .is_some_and(|setting| setting.origin == "--namespace");
+    if has_namespace_flag && parts.len() == 1 && is_empty(&*source).await? {
         return Err(ActionError::not_found(format!(
             "there is nothing to copy in {}: --namespace names another namespace",
             source.address()
         )));
     }
+
+    let target = if args.dry_run {
+        setup::open_store(&to)?
+    } else {
+        open_or_create(&to)?
+    };
     Ok(Stores {
         from: source,
         parts,
-        to: if args.dry_run {
-            setup::open_store(&to)?
-        } else {
-            open_or_create(&to)?
-        },
-        _folder: folder,
+        to: target,
+        _folder: temp_dir,
     })
 }
 

@@ -1,7 +1,6 @@
 //! `doctor`: checks the data in the store, its server and the application's databases, and repairs damage in the store.
 //! With `--smoke` it checks that a job runs on time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -32,7 +31,7 @@ mod report;
 mod smoke;
 mod unserved;
 
-/// Most quarantined entries that are printed.
+/// Maximum number of quarantined entries that are printed.
 const ASIDE_SHOWN: usize = 20;
 /// Default time after its due time in which a smoke job must finish.
 const SMOKE_WITHIN_MS: u64 = 30_000;
@@ -72,12 +71,26 @@ struct DoctorOut {
     smoke: Option<SmokeOut>,
 }
 
+impl DoctorOut {
+    fn new(items: Vec<Finding>, server: Facts, databases: Vec<DatabaseOut>) -> Self {
+        Self {
+            items,
+            cursor: None,
+            server,
+            databases,
+            problems: ProblemsOut::default(),
+            smoke: None,
+        }
+    }
+}
+
 /// Runs `doctor`.
 pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, ActionError> {
     let within = args.within.as_deref().map(units::duration_ms).transpose();
     let within_ms = within
         .map_err(|error| flag("--within", &error))?
         .unwrap_or(SMOKE_WITHIN_MS);
+
     // The doctor's own smoke job may create the store, but only if a setting names it. A missing default store is most likely
     // not the one that the runners use.
     let may_be_new = args.smoke == Some(None) && context.layers.find("store").is_some();
@@ -86,86 +99,63 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, A
     } else {
         context.store()
     };
-    let looked = match store {
+    let examined = match store {
         Ok(store) => look(&*store, args.repair).await.map(|found| (store, found)),
         Err(error) => Err(error),
     };
-    let (databases, mut of_databases) = databases::connect(context).await;
-    let (store, (server, data)) = match looked {
-        Ok(looked) => looked,
+
+    // The databases are checked and reported even if the store has failed.
+    let (databases, mut database_findings) = databases::connect(context).await;
+    let (store, (server, data_findings)) = match examined {
+        Ok(examined) => examined,
         Err(error) if databases.is_empty() => return Err(error),
         Err(error) => {
-            let out = DoctorOut {
-                items: of_databases,
-                cursor: None,
-                server: Facts::default(),
-                databases,
-                problems: ProblemsOut::default(),
-                smoke: None,
-            };
+            let out = DoctorOut::new(database_findings, Facts::default(), databases);
             answer(context, &out, report::print_found);
             return Err(error);
         }
     };
     print_quarantined(&*store).await;
-    let left = data
-        .iter()
-        .filter(|finding| finding.is_open_error())
-        .count();
-    let damages = data
-        .iter()
-        .filter(|finding| finding.severity == Severity::Error)
-        .count();
-    if damages > 0 {
-        note(&summary(damages, left, args.repair));
-    }
-    let mut out = DoctorOut {
-        items: data,
-        cursor: None,
-        server: server.facts,
-        databases,
-        problems: ProblemsOut::default(),
-        smoke: None,
-    };
+    print_damage_summary(&data_findings, args.repair);
+
+    let mut out = DoctorOut::new(data_findings, server.facts, databases);
     out.server
         .add("time_zones", hourhand_handlers::schedule::zone_data());
     out.items.extend(server.findings);
-    let mut is_neglected = false;
-    // If the jobs cannot be counted and an error was found already, that finding explains it.
+
+    let mut has_strict_problem = false;
     match tokio::try_join!(
         Verdicts::once(store.clone()),
         releases::look(&*store, &mut out.server)
     ) {
-        Ok(((verdict, _), damaged)) => {
-            // What runners report about an outbox table has the cause, so it replaces the doctor's own finding.
-            of_databases.retain(|own| {
-                !verdict
-                    .problems
+        Ok(((verdict, _), release_findings)) => {
+            // A runner's report on an outbox table has the cause, so it replaces the doctor's own
+            // finding.
+            let problems = &verdict.problems;
+            database_findings.retain(|finding| {
+                !problems
                     .iter()
-                    .any(|problem| outboxes::repeats(own, problem))
+                    .any(|problem| outboxes::repeats(finding, problem))
             });
-            out.items.extend(
-                unserved::findings(&verdict.problems)
-                    .into_iter()
-                    .chain(damaged),
-            );
+
+            out.items.extend(unserved::findings(problems));
+            out.items.extend(release_findings);
             out.problems = ProblemsOut::new(&verdict);
-            is_neglected = verdict.problems.iter().any(fails_strict);
+            has_strict_problem = problems.iter().any(fails_strict);
         }
-        Err(error) if out.items.iter().all(|finding| !finding.is_open_error()) => {
-            return Err(error.into());
-        }
-        Err(_) => {}
+        // An error that was found already explains why the jobs cannot be counted.
+        Err(_) if out.items.iter().any(Finding::is_open_error) => {}
+        Err(error) => return Err(error.into()),
     }
-    out.items.extend(of_databases);
+    out.items.extend(database_findings);
     out.items.extend(directories::look(context));
+
     if let Some(kind) = &args.smoke {
-        let store: Arc<dyn Store> = store;
-        let within = Duration::from_millis(within_ms);
-        match smoke::run(context, &store, kind.as_ref(), within).await {
-            Ok((smoke, found)) => {
+        let timeout = Duration::from_millis(within_ms);
+        match smoke::run(context, &store, kind.as_ref(), timeout).await {
+            Ok((smoke, smoke_findings)) => {
                 out.smoke = smoke;
-                out.items.extend(found);
+                out.items.extend(smoke_findings);
             }
             Err(error) => {
                 answer(context, &out, report::print);
@@ -173,24 +163,42 @@ pub async fn run(context: &mut Context, args: &DoctorArgs) -> Result<ExitCode, A
             }
         }
     }
-    let is_risk = |finding: &Finding| {
-        finding.severity == Severity::Warning
-            && ![unserved::CHECK, outboxes::WAITING, outboxes::REFUSED]
-                .contains(&finding.check)
-            // The doctor may run on another machine, or as another user, than the runners.
-            && !directories::CHECKS.contains(&finding.check)
-    };
-    let fails = |finding: &Finding| finding.is_open_error() || args.strict && is_risk(finding);
     answer(context, &out, report::print);
-    Ok(
-        if out.items.iter().any(fails) || args.strict && is_neglected {
-            ExitCode::Failed
-        } else {
-            ExitCode::Done
-        },
-    )
+
+    let has_error = out.items.iter().any(Finding::is_open_error);
+    let has_strict_failure = has_strict_problem || out.items.iter().any(is_strict_warning);
+    if has_error || (args.strict && has_strict_failure) {
+        return Ok(ExitCode::Failed);
+    }
+    Ok(ExitCode::Done)
 }
 
+fn print_damage_summary(findings: &[Finding], repair: bool) {
+    let unrepaired = findings
+        .iter()
+        .filter(|finding| finding.is_open_error())
+        .count();
+    let errors = findings
+        .iter()
+        .filter(|finding| finding.severity == Severity::Error)
+        .count();
+
+    if errors > 0 {
+        note(&summary(errors, unrepaired, repair));
+    }
+}
+
+/// Whether a finding is a warning that makes `--strict` fail.
+fn is_strict_warning(finding: &Finding) -> bool {
+    let is_about_backlog =
+        [unserved::CHECK, outboxes::WAITING, outboxes::REFUSED].contains(&finding.check);
+    // The doctor may run on another machine, or as another user, than the runners.
+    let is_about_this_machine = directories::CHECKS.contains(&finding.check);
+
+    finding.severity == Severity::Warning && !is_about_backlog && !is_about_this_machine
+}
+
+/// Whether a problem makes `--strict` fail.
 fn fails_strict(problem: &Problem) -> bool {
     match (problem.state, problem.cause) {
         // Scripts run the doctor before the runners start, and while they are replaced.
@@ -213,7 +221,7 @@ fn answer(context: &mut Context, out: &DoctorOut, as_text: fn(&mut Out, &DoctorO
 
 /// Checks the server and the data. A command that the server refuses may explain why the data cannot be read.
 async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Finding>), ActionError> {
-    let (mut server, refused) = match store.examine().await {
+    let (mut server, refusal) = match store.examine().await {
         Ok(examination) => (examination, None),
         // The check of the data may show why the server refused, and whether that can be repaired.
         Err(error @ StoreError::Refused(_)) => (Examination::default(), Some(error)),
@@ -223,16 +231,20 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
         Some(Value::Text(place)) => place.clone(),
         _ => store.describe(),
     };
+
     match store.doctor(repair).await {
-        Ok(data) => {
-            if data.iter().any(|finding| finding.repaired.is_some()) {
+        Ok(data_findings) => {
+            if data_findings
+                .iter()
+                .any(|finding| finding.repaired.is_some())
+            {
                 actions::report("store repaired".to_owned());
                 // The repair may have removed the cause.
                 server = store.examine().await?;
-            } else if let Some(error) = refused {
+            } else if let Some(error) = refusal {
                 server.explain(error, "its configuration cannot be checked", &place)?;
             }
-            Ok((server, data))
+            Ok((server, data_findings))
         }
         Err(error) => {
             if repair {
@@ -240,7 +252,7 @@ async fn look(store: &dyn Store, repair: bool) -> Result<(Examination, Vec<Findi
                     "some damage may have been repaired before the store failed: run the doctor again",
                 );
             }
-            if refused.is_some() || server.findings.is_empty() {
+            if refusal.is_some() || server.findings.is_empty() {
                 return Err(error.into());
             }
             server.explain(error, "its data cannot be checked", &place)?;
@@ -258,22 +270,23 @@ async fn print_quarantined(store: &dyn Maintain) {
     if count == 0 {
         return;
     }
+
     note(&format!(
         "warning: the store has {count} quarantined index entries; the last ones:"
     ));
-    for aside in store.set_aside(ASIDE_SHOWN).await.unwrap_or_default() {
+    for quarantined in store.set_aside(ASIDE_SHOWN).await.unwrap_or_default() {
         let SetAside {
             at_ms,
             place,
             entry,
             job,
-            why,
-        } = aside;
+            why: reason,
+        } = quarantined;
         let job = job
             .map(|job| format!(", job {} of queue {}", job.id, job.queue))
             .unwrap_or_default();
         note(&plain(&format!(
-            "  {} {place}: {entry}{job}: {why}",
+            "  {} {place}: {entry}{job}: {reason}",
             units::rfc3339(at_ms)
         )));
     }

@@ -30,11 +30,13 @@ pub enum ShardsCommand {
 
 /// Runs `shards`.
 pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitCode, ActionError> {
-    let store = setup::open_cluster(&StoreSettings::resolve(&context.layers)?)?.ok_or_else(|| {
+    let settings = StoreSettings::resolve(&context.layers)?;
+    let store = setup::open_cluster(&settings)?.ok_or_else(|| {
         ActionError::usage(
             "this store can't have shards: expected a Redis Cluster (--store redis+cluster://host:port)",
         )
     })?;
+
     match command {
         ShardsCommand::List => {}
         ShardsCommand::Set { shards } => {
@@ -46,23 +48,30 @@ pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitC
             actions::report(format!("buckets of queue {queue} set to {buckets}"));
         }
     }
+
     let sharding = store.sharding().await?;
     if context.out.json() {
         context.out.value(&sharding);
         return Ok(ExitCode::Done);
     }
+
     let mut table = Table::new(&[
         "shard", "slot", "node", "waiting", "running", "outbox", "enqueued", "notes",
     ]);
-    for seen in &sharding.items {
+    for shard in &sharding.items {
         let names = [
-            seen.shard.to_string(),
-            seen.slot.to_string(),
-            seen.node.clone(),
+            shard.shard.to_string(),
+            shard.slot.to_string(),
+            shard.node.clone(),
         ];
-        let counts =
-            [seen.waiting, seen.running, seen.outbox, seen.enqueued_total].map(|n| n.to_string());
-        let notes = if seen.shard < sharding.shards {
+        let counts = [
+            shard.waiting,
+            shard.running,
+            shard.outbox,
+            shard.enqueued_total,
+        ]
+        .map(|n| n.to_string());
+        let notes = if shard.shard < sharding.shards {
             ""
         } else {
             "gets no new jobs"
@@ -70,6 +79,7 @@ pub async fn run(context: &mut Context, command: &ShardsCommand) -> Result<ExitC
         table.row(names.into_iter().chain(counts).chain([notes.to_owned()]));
     }
     table.print(&mut context.out, "");
+
     for (queue, buckets) in &sharding.buckets {
         context
             .out

@@ -10,7 +10,7 @@ use hourhand_handlers::schedules_file::FileSchedules;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::print::output::{note, plain};
+use crate::print::output::{Out, note, plain};
 use crate::print::table::Table;
 
 #[derive(Serialize)]
@@ -37,10 +37,17 @@ impl<'a> Checked<'a> {
     fn new(name: &'a Name, schedule: &'a Schedule, now_ms: u64) -> Result<Self, ActionError> {
         let Schedule { kind, cron, tz, .. } = schedule;
         let times = super::times_of(schedule)?;
-        let (first_ms, mut warnings) =
-            (schedule.first_ms(&times, now_ms), schedule.warnings(now_ms));
-        warnings.extend(first_ms.err().map(str::to_owned));
-        let next_local = first_ms.ok().map(|ms| times.local(ms));
+        let first_ms = schedule.first_ms(&times, now_ms);
+
+        let mut warnings = schedule.warnings(now_ms);
+        let next_local = match first_ms {
+            Ok(ms) => Some(times.local(ms)),
+            Err(reason) => {
+                warnings.push(reason.to_owned());
+                None
+            }
+        };
+
         Ok(Self {
             name,
             kind,
@@ -57,20 +64,22 @@ impl<'a> Checked<'a> {
 pub(super) fn run(context: &mut Context, file: Option<PathBuf>) -> Result<ExitCode, ActionError> {
     let path = match file {
         Some(file) => file,
-        None => hourhand_config::handlers(&context.layers, &context.machine)?
-            .0
-            .join(SCHEDULES_FILE),
+        None => {
+            let (handlers_dir, _) = hourhand_config::handlers(&context.layers, &context.machine)?;
+            handlers_dir.join(SCHEDULES_FILE)
+        }
     };
-    let (read, file, now_ms) = (
-        FileSchedules::read(&path),
-        path.display().to_string(),
-        clock::wall_ms(),
-    );
-    let valid = read
-        .schedules
-        .iter()
-        .filter_map(|(name, it)| Some(Checked::new(name, it.as_ref()?, now_ms)));
-    let errors: Vec<_> = read
+    let parsed = FileSchedules::read(&path);
+    let file = path.display().to_string();
+    let now_ms = clock::wall_ms();
+
+    let mut items = Vec::new();
+    for (name, schedule) in &parsed.schedules {
+        if let Some(schedule) = schedule {
+            items.push(Checked::new(name, schedule, now_ms)?);
+        }
+    }
+    let errors: Vec<_> = parsed
         .errors
         .iter()
         .map(|(_, error)| error.replacen(SCHEDULES_FILE, &file, 1))
@@ -79,46 +88,43 @@ pub(super) fn run(context: &mut Context, file: Option<PathBuf>) -> Result<ExitCo
         file,
         ok: errors.is_empty(),
         errors,
-        items: valid.collect::<Result<_, _>>()?,
+        items,
     };
+
     if context.out.json() {
         context.out.value(&answer);
     } else {
-        let mut table = Table::new(&["name", "kind", "cron", "zone", "in words", "next"]);
-        for Checked {
-            name,
-            kind,
-            cron,
-            tz,
-            words,
-            next_local,
-            ..
-        } in &answer.items
-        {
-            table.row([
-                name.as_str(),
-                kind.as_str(),
-                cron,
-                tz,
-                words,
-                next_local.as_deref().unwrap_or("-"),
-            ]);
-        }
-        table.print(&mut context.out, "no valid schedules");
+        print_table(&mut context.out, &answer.items);
     }
     context.out.flush();
+
     for Checked { name, warnings, .. } in &answer.items {
-        warnings
-            .iter()
-            .for_each(|warning| note(&format!("warning: {name}: {warning}")));
+        for warning in warnings {
+            note(&format!("warning: {name}: {warning}"));
+        }
     }
-    answer
-        .errors
-        .iter()
-        .for_each(|error| note(&format!("error: {}", plain(error))));
+    for error in &answer.errors {
+        note(&format!("error: {}", plain(error)));
+    }
+
     Ok(if answer.ok {
         ExitCode::Done
     } else {
         ExitCode::Usage
     })
+}
+
+fn print_table(out: &mut Out, schedules: &[Checked<'_>]) {
+    let mut table = Table::new(&["name", "kind", "cron", "zone", "in words", "next"]);
+    for schedule in schedules {
+        table.row([
+            schedule.name.as_str(),
+            schedule.kind.as_str(),
+            schedule.cron,
+            schedule.tz,
+            &schedule.words,
+            schedule.next_local.as_deref().unwrap_or("-"),
+        ]);
+    }
+    table.print(out, "no valid schedules");
 }

@@ -3,6 +3,7 @@
 //! A job is a line (NDJSON), an object over several lines as `jq .` prints it, or an element of one array.
 
 use std::io::{self, BufRead, BufReader, Read};
+use std::ops::RangeInclusive;
 
 use hourhand_input::fields::cause;
 use hourhand_util::text::TextReader;
@@ -16,13 +17,13 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// How the jobs are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Layout {
-    /// Each begins a line.
+    /// Each job begins a line.
     Lines,
-    /// They are the elements of an array.
+    /// The jobs are the elements of an array.
     Array,
 }
 
-/// The jobs of a text, one after the other.
+/// Reads the text of one job after the other.
 pub(super) struct Items<R> {
     input: BufReader<TextReader<R>>,
     /// Decided by the first character.
@@ -55,21 +56,21 @@ impl<R: Read> Items<R> {
         } else {
             b'\n'
         };
+
         let mut nesting = Nesting::default();
-        !self
-            .input
-            .buffer()
-            .split_inclusive(|byte| *byte == end)
-            .any(|part| {
-                nesting.add(part);
-                part.ends_with(&[end]) && nesting.is_closed(end)
-            })
+        for part in self.input.buffer().split_inclusive(|byte| *byte == end) {
+            nesting.add(part);
+            if part.ends_with(&[end]) && nesting.is_closed(end) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Reads the next job, or a blank line. Lines before `from_line` are skipped. False at the end.
     ///
     /// # Errors
-    /// When the input cannot be read, a job is too long, or the array is not one.
+    /// When the input cannot be read, a job is too long, or the array is malformed.
     pub(super) fn next(&mut self, from_line: u64) -> Result<bool, String> {
         self.text.clear();
         let layout = match self.layout {
@@ -79,6 +80,7 @@ impl<R: Read> Items<R> {
         if layout == Layout::Array {
             return self.next_element();
         }
+
         while self.line_ends + 1 < from_line {
             if self.input.skip_until(b'\n').map_err(unreadable)? == 0 {
                 return Ok(false);
@@ -93,18 +95,17 @@ impl<R: Read> Items<R> {
         self.text.trim_ascii_end()
     }
 
-    /// The numbers of its first and last line. Each element of an array counts as a line.
-    pub(super) fn numbers(&self) -> (u64, u64) {
-        match self.layout {
-            Some(Layout::Array) => (self.elements, self.elements),
-            _ => (
-                self.first_line,
-                self.line_ends + u64::from(!self.text.ends_with(b"\n")),
-            ),
+    /// The line numbers of the current job. Each element of an array counts as a line.
+    pub(super) fn numbers(&self) -> RangeInclusive<u64> {
+        if self.layout == Some(Layout::Array) {
+            return self.elements..=self.elements;
         }
+
+        let ends_mid_line = !self.text.ends_with(b"\n");
+        self.first_line..=self.line_ends + u64::from(ends_mid_line)
     }
 
-    /// The unit of `numbers`: `line`, or `job` in an array.
+    /// The unit of [`Self::numbers`]: `line`, or `job` in an array.
     pub(super) fn unit(&self) -> &'static str {
         if self.layout == Some(Layout::Array) {
             "job"
@@ -113,7 +114,7 @@ impl<R: Read> Items<R> {
         }
     }
 
-    /// The place of a line of the job, counted from 1, for messages.
+    /// The position in the input, for messages. `line` counts from 1 within the current job.
     pub(super) fn place(&self, line: u64) -> String {
         let line = self.first_line + line - 1;
         match self.layout {
@@ -139,6 +140,7 @@ impl<R: Read> Items<R> {
         } else {
             Layout::Lines
         };
+
         if layout == Layout::Array {
             self.line_ends = line_ends(&bytes[..blank]);
             self.input.consume(blank + 1);
@@ -151,20 +153,23 @@ impl<R: Read> Items<R> {
     fn next_lines(&mut self) -> Result<bool, String> {
         self.first_line = self.line_ends + 1;
         let mut nesting = Nesting::default();
-        let mut last = None;
+        let mut last_char = None;
+
         loop {
-            let before = self.text.len();
+            let previous_len = self.text.len();
             if self.read_to(b'\n')? == 0 {
-                return Ok(before > 0);
+                return Ok(previous_len > 0);
             }
-            let line = &self.text[before..];
+
+            let line = &self.text[previous_len..];
             // A nested object can only begin after `:`, `,` or `[`. Otherwise the previous job is unterminated, which its parser reports.
-            let is_value = matches!(last, None | Some(b':' | b',' | b'['));
-            if !is_value && line.trim_ascii_start().starts_with(b"{") {
-                self.text.truncate(before);
+            let expects_value = matches!(last_char, None | Some(b':' | b',' | b'['));
+            if !expects_value && line.trim_ascii_start().starts_with(b"{") {
+                self.text.truncate(previous_len);
                 return Ok(true);
             }
-            last = line.trim_ascii_end().last().copied().or(last);
+
+            last_char = line.trim_ascii_end().last().copied().or(last_char);
             self.line_ends += line_ends(line);
             nesting.add(line);
             if nesting.is_closed(b'\n') {
@@ -179,14 +184,15 @@ impl<R: Read> Items<R> {
         if !found? {
             return Ok(false);
         }
+
         self.elements += 1;
         let mut nesting = Nesting::default();
         loop {
-            let before = self.text.len();
+            let previous_len = self.text.len();
             if self.read_to(b'}')? == 0 {
                 return Ok(true);
             }
-            let part = &self.text[before..];
+            let part = &self.text[previous_len..];
             self.line_ends += line_ends(part);
             nesting.add(part);
             if nesting.is_closed(b'}') {
@@ -212,6 +218,7 @@ impl<R: Read> Items<R> {
             }
             self.input.consume(1);
         }
+
         self.input.consume(1);
         match self.skip_blank()? {
             None => Ok(false),
@@ -224,7 +231,9 @@ impl<R: Read> Items<R> {
         loop {
             let bytes = self.input.fill_buf().map_err(unreadable)?;
             let rest = bytes.trim_ascii_start();
-            let (next, blank) = (rest.first().copied(), bytes.len() - rest.len());
+            let next = rest.first().copied();
+            let blank = bytes.len() - rest.len();
+
             self.line_ends += line_ends(&bytes[..blank]);
             self.input.consume(blank);
             if next.is_some() || blank == 0 {
@@ -233,7 +242,7 @@ impl<R: Read> Items<R> {
         }
     }
 
-    /// Appends the input to the text, up to and with `end`. Returns the number of bytes.
+    /// Appends the input to the text, up to and including `end`. Returns the number of bytes.
     fn read_to(&mut self, end: u8) -> Result<usize, String> {
         let room = ITEM_BYTES_MAX - self.text.len();
         let read = self
@@ -242,20 +251,25 @@ impl<R: Read> Items<R> {
             .take(room as u64)
             .read_until(end, &mut self.text);
         let read = read.map_err(unreadable)?;
-        if read == room && (room == 0 || self.text.last() != Some(&end)) {
-            // A missing quote or bracket merges many jobs into one: report the syntax error, if there is one.
-            let broken = serde_json::from_slice::<IgnoredAny>(&self.text)
-                .err()
-                .filter(|error| !error.is_eof());
-            return Err(match broken {
-                Some(error) => format!("expected one JSON object: {error}{}", cause(&self.text)),
-                None => format!(
-                    "expected at most {ITEM_BYTES_MAX} bytes, got a longer {}",
-                    self.unit()
-                ),
-            });
+
+        let is_too_long = read == room && (room == 0 || self.text.last() != Some(&end));
+        if is_too_long {
+            return Err(self.too_long_message());
         }
         Ok(read)
+    }
+
+    /// A missing quote or bracket merges many jobs into one, so a syntax error is reported first.
+    fn too_long_message(&self) -> String {
+        match serde_json::from_slice::<IgnoredAny>(&self.text) {
+            Err(error) if !error.is_eof() => {
+                format!("expected one JSON object: {error}{}", cause(&self.text))
+            }
+            _ => format!(
+                "expected at most {ITEM_BYTES_MAX} bytes, got a longer {}",
+                self.unit()
+            ),
+        }
     }
 }
 
@@ -288,7 +302,8 @@ impl Nesting {
     fn add(&mut self, mut text: &[u8]) {
         loop {
             if self.in_string && !self.is_escaped {
-                text = &text[memchr::memchr2(b'"', b'\\', text).unwrap_or(text.len())..];
+                let quote_or_escape = memchr::memchr2(b'"', b'\\', text);
+                text = &text[quote_or_escape.unwrap_or(text.len())..];
             }
             let Some(byte) = text.split_off_first() else {
                 return;

@@ -3,6 +3,7 @@
 //! Lines end in LF or CRLF. Blank lines are skipped, but still count.
 
 use std::io::Read;
+use std::ops::RangeInclusive;
 
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::job::NewJob;
@@ -28,17 +29,17 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    fn push(&mut self, job: NewJob, lines: (u64, u64), unit: &'static str) {
+    fn push(&mut self, job: NewJob, lines: RangeInclusive<u64>, unit: &'static str) {
         if self.jobs.is_empty() {
-            self.first_line = lines.0;
+            self.first_line = *lines.start();
         }
-        self.last_line = lines.1;
+        self.last_line = *lines.end();
         self.unit = unit;
         self.jobs.push(job);
     }
 }
 
-/// How to read the lines.
+/// Parses the input of `enqueue --ndjson` into batches of jobs.
 #[derive(Debug, Clone)]
 pub(super) struct Reading {
     /// Name of the source in messages.
@@ -54,26 +55,25 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Reads `input` to its end, and calls `take` with each batch until it returns false.
+    /// Reads `input` to its end, and calls `on_batch` with each batch until it returns false.
     ///
     /// # Errors
-    /// When the input cannot be read, or a line is not a job. The message names the line. `take` gets the jobs before
-    /// it.
+    /// When the input cannot be read, or a line is not a job. The message names the line.
+    /// `on_batch` gets the jobs before that line.
     pub(super) fn batches(
         &self,
         input: impl Read,
-        mut take: impl FnMut(Batch) -> bool,
+        mut on_batch: impl FnMut(Batch) -> bool,
     ) -> Result<(), ActionError> {
         let mut items = Items::new(input);
         let mut batch = Batch::default();
-        let ended = loop {
-            if self.eager
-                && !batch.jobs.is_empty()
-                && items.may_block()
-                && !take(std::mem::take(&mut batch))
-            {
+
+        let result = loop {
+            let flushes_early = self.eager && !batch.jobs.is_empty() && items.may_block();
+            if flushes_early && !on_batch(std::mem::take(&mut batch)) {
                 return Ok(());
             }
+
             let job = match items.next(self.from_line) {
                 Ok(true) if self.is_skipped(&items) => continue,
                 Ok(true) => self.job(&items),
@@ -84,22 +84,25 @@ impl Reading {
                 Ok(job) => job,
                 Err(error) => break Err(error),
             };
-            if !batch.size.add(1, job.payload.len()) {
-                if !take(std::mem::take(&mut batch)) {
+
+            let fits = batch.size.add(1, job.payload.len());
+            if !fits {
+                if !on_batch(std::mem::take(&mut batch)) {
                     return Ok(());
                 }
                 batch.size.add(1, job.payload.len());
             }
             batch.push(job, items.numbers(), items.unit());
         };
+
         if !batch.jobs.is_empty() {
-            take(batch);
+            on_batch(batch);
         }
-        ended
+        result
     }
 
     fn is_skipped<R: Read>(&self, items: &Items<R>) -> bool {
-        items.numbers().0 < self.from_line || items.text().trim_ascii().is_empty()
+        *items.numbers().start() < self.from_line || items.text().trim_ascii().is_empty()
     }
 
     fn job<R: Read>(&self, items: &Items<R>) -> Result<NewJob, ActionError> {
@@ -131,19 +134,20 @@ impl Reading {
 /// # Errors
 /// The message about the first invalid job.
 pub fn count_jobs(text: &[u8], now_ms: u64) -> Result<usize, String> {
-    let reading = Reading {
+    let parser = Reading {
         shown: "stdin".to_owned(),
         from_line: 1,
         now_ms,
         source: String::new(),
         eager: true,
     };
+
     let mut jobs = 0;
-    let ended = reading.batches(text, |batch| {
+    let result = parser.batches(text, |batch| {
         jobs += batch.jobs.len();
         true
     });
-    ended.map(|()| jobs).map_err(|error| error.message)
+    result.map(|()| jobs).map_err(|error| error.message)
 }
 
 #[cfg(test)]
@@ -254,7 +258,9 @@ mod tests {
                 "{{\n  \"kind\": \"k\",\n  \"id\": \"{id}\",\n\n  \"payload\": {{\"}}]\\\"\": [\n    {{}}]}}\n}}"
             )
         };
-        let (one, two, three) = (pretty(1), pretty(2), pretty(3));
+        let one = pretty(1);
+        let two = pretty(2);
+        let three = pretty(3);
         let compact = [line(1, 2), line(2, 2), line(3, 2)].map(|line| line.trim_end().to_owned());
         for text in [
             format!("{one}\n{two}\r\n{three}"),
@@ -305,7 +311,7 @@ mod tests {
     #[test]
     fn an_error_names_its_place_in_every_layout() {
         let good = "{\n \"kind\": \"k\"\n}";
-        for (text, said) in [
+        for (text, expected) in [
             (
                 format!("{good}\n{{\n \"kind\": }}\n"),
                 "f, line 5: expected one JSON object: expected value",
@@ -346,7 +352,7 @@ mod tests {
             ),
         ] {
             let error = read(&reading(false), text.as_bytes()).1.expect_err(&text);
-            assert!(error.message.contains(said), "{text}: {error}");
+            assert!(error.message.contains(expected), "{text}: {error}");
         }
         let latin = b"{\"kind\":\"k\"}\n{\"kind\":\"k\",\"payload\":\"Zo\xeb\"}\n";
         let error = read(&reading(false), &latin[..]).1.expect_err("Latin-1");

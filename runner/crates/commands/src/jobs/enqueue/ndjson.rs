@@ -28,9 +28,9 @@ use super::{InBatch, WithLast};
 use crate::context::{Context, client};
 use crate::print::output::{note, plain};
 
-/// Most conflicts that are printed. The others are only counted.
+/// Maximum number of conflicts that are printed. The others are only counted.
 const CONFLICTS_NAMED: u64 = 10;
-/// Most kinds that are checked for live runners.
+/// Maximum number of kinds that are checked for live runners.
 const KINDS_MAX: usize = 100;
 
 /// The answer: counts of all lines.
@@ -71,18 +71,20 @@ pub(super) async fn run(
     context: &mut Context,
     path: &Path,
     from_line: u64,
-    of_batch: InBatch<'_>,
+    batch_options: InBatch<'_>,
 ) -> Result<ExitCode, ActionError> {
-    if let Some(name) = of_batch.name {
+    if let Some(name) = batch_options.name {
         // A wrong name is reported before anything is read.
-        NewJob::new(Name::new("any").map_err(|error| ActionError::usage(error.to_string()))?)
+        let any_kind = Name::new("any").map_err(|error| ActionError::usage(error.to_string()))?;
+        NewJob::new(any_kind)
             .in_batch(name)
             .validate()
             .map_err(ActionError::usage)?;
     }
-    let (shown, opened) = open(path)?;
+
+    let (input_name, opened) = open(path)?;
     let mut reading = Reading {
-        shown,
+        shown: input_name,
         from_line,
         now_ms: clock::wall_ms(),
         source: context.machine.source(),
@@ -95,40 +97,46 @@ pub(super) async fn run(
             stream
         }
     };
-    // Last, so that a file with mistakes creates no store.
+
+    // The store is opened after the check, so that a file with mistakes creates no store.
     let store = context.store_or_new()?;
     let client = client(context, &store)?;
+
     let bar = progress(&source);
     let mut tally = Tally::default();
-    let mut ended = enqueue(
+    let mut result = enqueue(
         &*store,
         &client,
-        (reading, of_batch),
+        reading,
+        batch_options,
         source,
         &bar,
         &mut tally,
     )
     .await;
+
     let mut then = None;
-    if ended.is_ok()
-        && let Some(last) = of_batch.follower(&context.machine.source())
+    if result.is_ok()
+        && let Some(last) = batch_options.follower(&context.machine.source())
     {
-        // Last, so that it does not start before all jobs of the file are there.
+        // The last job is enqueued at the end, so that it can't start before the file's jobs exist.
         match client.enqueue(std::slice::from_ref(&last)).await {
             Ok(mut answers) => {
-                ended = super::check_conflicts(&*store, &[last], &answers).await;
+                result = super::check_conflicts(&*store, &[last], &answers).await;
                 then = answers.pop();
             }
-            Err(error) => ended = Err(operate::enqueue::unsure(error, &last)),
+            Err(error) => result = Err(operate::enqueue::unsure(error, &last)),
         }
     }
+
     bar.finish_and_clear();
     report(context, &tally, then.as_ref());
-    // The store has just failed: do not ask it for runners.
+    // If jobs were spooled, the store has just failed: do not ask it for runners.
     if tally.spooled == 0 {
         warn_unserved(&*store, tally.kinds.iter().map(|kind| (kind, None))).await;
     }
-    match ended {
+
+    match result {
         Err(error) => Err(with_last_line(error, &tally)),
         Ok(()) if tally.conflicts > 0 => Ok(ExitCode::Conflict),
         Ok(()) => Ok(ExitCode::Done),
@@ -139,24 +147,27 @@ fn open(path: &Path) -> Result<(String, Source), ActionError> {
     if path == Path::new("-") {
         return Ok(("stdin".to_owned(), Source::Stream(Box::new(io::stdin()))));
     }
-    let shown = path.display().to_string();
-    let unreadable = |error: io::Error| ActionError::usage(format!("cannot read {shown}: {error}"));
+
+    let input_name = path.display().to_string();
+    let unreadable =
+        |error: io::Error| ActionError::usage(format!("cannot read {input_name}: {error}"));
     let file = File::open(path).map_err(unreadable)?;
-    let facts = file.metadata().map_err(unreadable)?;
-    if facts.is_dir() {
+    let metadata = file.metadata().map_err(unreadable)?;
+    if metadata.is_dir() {
         return Err(unreadable(io::ErrorKind::IsADirectory.into()));
     }
-    if !facts.is_file() {
+
+    if !metadata.is_file() {
         note(&format!(
-            "{shown} can be read only once: its lines are not checked first"
+            "{input_name} can be read only once: its lines are not checked first"
         ));
-        return Ok((shown, Source::Stream(Box::new(file))));
+        return Ok((input_name, Source::Stream(Box::new(file))));
     }
     Ok((
-        shown,
+        input_name,
         Source::File {
             file,
-            bytes: facts.len(),
+            bytes: metadata.len(),
             jobs: 0,
         },
     ))
@@ -167,6 +178,7 @@ fn checked(reading: &Reading, file: File) -> Result<Source, ActionError> {
     let unreadable =
         |error: io::Error| ActionError::usage(format!("cannot read {}: {error}", reading.shown));
     let bytes = file.metadata().map_err(unreadable)?.len();
+
     let mut jobs = 0;
     reading
         .batches((&file).take(bytes), |batch| {
@@ -177,6 +189,7 @@ fn checked(reading: &Reading, file: File) -> Result<Source, ActionError> {
             error.message += "; nothing was enqueued";
             error
         })?;
+
     io::Seek::rewind(&mut &file).map_err(unreadable)?;
     Ok(Source::File { file, bytes, jobs })
 }
@@ -200,7 +213,8 @@ fn progress(source: &Source) -> ProgressBar {
 async fn enqueue(
     store: &dyn FindJobs,
     client: &Client,
-    (reading, of_batch): (Reading, InBatch<'_>),
+    reading: Reading,
+    batch_options: InBatch<'_>,
     source: Source,
     bar: &ProgressBar,
     tally: &mut Tally,
@@ -213,6 +227,7 @@ async fn enqueue(
             Source::Stream(input) => reading.batches(input, take),
         }
     });
+
     let interrupted = async {
         if tokio::signal::ctrl_c().await.is_err() {
             // Without a handler, Ctrl-C simply ends the process.
@@ -220,6 +235,7 @@ async fn enqueue(
         }
     };
     tokio::pin!(interrupted);
+
     let mut has_warned = false;
     loop {
         // A call in flight is not interrupted, so that the printed counts are right.
@@ -228,7 +244,8 @@ async fn enqueue(
             () = &mut interrupted => return Err(ActionError::failed("interrupted")),
         };
         let Some(mut batch) = batch else { break };
-        if let Some(name) = of_batch.name {
+
+        if let Some(name) = batch_options.name {
             if !has_warned
                 && let Some(warning) = batch.jobs.iter().find_map(|job| other_batch(job, name))
             {
@@ -241,10 +258,13 @@ async fn enqueue(
                 .map(|job| job.in_batch(name))
                 .collect();
         }
+
         let answers = client.enqueue(&batch.jobs).await.map_err(|error| {
-            (tally.unsure, tally.unit) = (error.is_unsure(), batch.unit);
-            unsure(error, &batch)
+            tally.unsure = error.is_unsure();
+            tally.unit = batch.unit;
+            failed_batch_error(error, &batch)
         })?;
+
         if tally.spooled == 0
             && let Some(Accepted::Spooled(first)) = answers.first()
         {
@@ -256,13 +276,12 @@ async fn enqueue(
             ));
         }
         for (job, answer) in tally.count(&batch, &answers) {
-            note(&format!(
-                "conflict: {}",
-                conflict(store, job, answer).await.message
-            ));
+            let error = conflict(store, job, answer).await;
+            note(&format!("conflict: {}", error.message));
         }
         bar.inc(batch.jobs.len() as u64);
     }
+
     parser.join().unwrap_or_else(|_| {
         Err(ActionError::failed(
             "the thread that reads the lines panicked",
@@ -277,11 +296,12 @@ impl Tally {
         batch: &'a Batch,
         answers: &'a [Accepted],
     ) -> Vec<(&'a NewJob, &'a Enqueued)> {
-        let mut named = Vec::new();
+        let mut conflicts_to_print = Vec::new();
         for (job, answer) in batch.jobs.iter().zip(answers) {
             if self.kinds.len() < KINDS_MAX {
                 self.kinds.insert(job.kind.clone());
             }
+
             let answer = match answer {
                 Accepted::Stored(answer) => answer,
                 Accepted::Spooled(_) => {
@@ -289,6 +309,7 @@ impl Tally {
                     continue;
                 }
             };
+
             let counter = match answer.disposition {
                 Disposition::Created => &mut self.created,
                 Disposition::Kept => &mut self.kept,
@@ -297,24 +318,29 @@ impl Tally {
                 Disposition::Conflict => &mut self.conflicts,
             };
             *counter += 1;
-            self.kept_ended +=
-                u64::from(answer.disposition == Disposition::Kept && answer.state.is_finished());
+
+            if answer.disposition == Disposition::Kept && answer.state.is_finished() {
+                self.kept_ended += 1;
+            }
             if answer.disposition == Disposition::Conflict && self.conflicts <= CONFLICTS_NAMED {
-                named.push((job, answer));
+                conflicts_to_print.push((job, answer));
             }
         }
-        (self.last_line, self.unit) = (Some(batch.last_line), batch.unit);
-        named
+
+        self.last_line = Some(batch.last_line);
+        self.unit = batch.unit;
+        conflicts_to_print
     }
 }
 
-/// The error of a failed call, with what it means for its lines.
-fn unsure(error: EnqueueError, batch: &Batch) -> ActionError {
+/// The error of a failed enqueue, extended by whether the batch's lines may have been enqueued.
+fn failed_batch_error(error: EnqueueError, batch: &Batch) -> ActionError {
     let unit = batch.unit;
     let lines = format!("{unit}s {} to {}", batch.first_line, batch.last_line);
-    match error.is_unsure() {
-        true => operate::enqueue::unsure_of_all(error, &lines, &batch.jobs),
-        false => ActionError::from(error).and(&format!("{lines} were not enqueued")),
+    if error.is_unsure() {
+        operate::enqueue::unsure_of_all(error, &lines, &batch.jobs)
+    } else {
+        ActionError::from(error).and(&format!("{lines} were not enqueued"))
     }
 }
 
@@ -339,13 +365,16 @@ fn with_last_line(error: ActionError, tally: &Tally) -> ActionError {
 }
 
 fn report(context: &mut Context, tally: &Tally, then: Option<&Accepted>) {
-    then.iter().for_each(|last| note(&last_job_text(last)));
+    if let Some(last_job) = then {
+        note(&last_job_text(last_job));
+    }
     if tally.kept_ended > 0 {
         note(&format!(
             "{} not enqueued, because finished jobs still have their ids: \"on_conflict\": \"replace\" runs them again",
             tally.kept_ended
         ));
     }
+
     if context.out.json() {
         context.out.value(&WithLast {
             answer: tally,
@@ -353,6 +382,7 @@ fn report(context: &mut Context, tally: &Tally, then: Option<&Accepted>) {
         });
         return;
     }
+
     let mut parts = vec![format!("{} created", tally.created)];
     for (count, word) in [
         (tally.kept, "kept"),

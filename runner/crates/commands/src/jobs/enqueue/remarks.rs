@@ -15,17 +15,14 @@ use crate::print::output::{note, plain};
 pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueued) -> String {
     let Enqueued { id, state, .. } = answer;
     // An error here only makes the note shorter.
-    let kept = store
-        .kept_ids(Some(queue), id)
-        .await
-        .unwrap_or_default()
-        .into_iter()
-        .next();
+    let reservations = store.kept_ids(Some(queue), id).await.unwrap_or_default();
+    let kept = reservations.into_iter().next();
+
     let until = kept
         .as_ref()
         .map(|kept| format!(" until {}", rfc3339(kept.until_ms)))
         .unwrap_or_default();
-    let retry = match kept {
+    let retry_hint = match kept {
         Some(kept) if kept.has_record && *state == State::Dead => {
             format!(
                 "; hourhand job retry {id} runs it again, and job edit --retry with another payload"
@@ -34,17 +31,18 @@ pub(super) async fn kept_text(store: &dyn JobIds, queue: &Name, answer: &Enqueue
         Some(kept) if kept.has_record => format!("; hourhand job retry {id} runs it again"),
         _ => String::new(),
     };
+
     // `ID~NUMBER` names one job forever, and no new job can have it.
-    let other = match lasting_record(id) {
+    let remedy = match lasting_record(id) {
         Some(_) => "another id",
         None => "--on-conflict replace",
     };
     format!(
-        "nothing was enqueued: {id} is {state}, and its id is taken{until}\n{other} enqueues a new job{retry}"
+        "nothing was enqueued: {id} is {state}, and its id is taken{until}\n{remedy} enqueues a new job{retry_hint}"
     )
 }
 
-/// What became of the job of `--then`.
+/// Describes the result of enqueuing the batch's last job (`--then`).
 pub(super) fn last_job_text(last: &Accepted) -> String {
     let EnqueuedOut { id, result, .. } = last.into();
     match last {
@@ -85,6 +83,7 @@ pub(crate) async fn warn_unserved(
         ));
         return;
     }
+
     let Ok(Counts { now_ms, .. }) = store.counts_of(Counted::None).await else {
         return;
     };

@@ -33,14 +33,15 @@ pub(super) async fn run(
 ) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let view = find(&*store, queue, id).await?;
-    let place = JobRef {
+    let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: id.clone(),
     };
     if follow {
-        return self::follow(context, &*store, &place).await;
+        return follow_logs(context, &*store, &job_ref).await;
     }
-    let logs = store.logs(&place).await?;
+
+    let logs = store.logs(&job_ref).await?;
     let steps = steps_of(&*store, &view).await?;
     if context.out.json() {
         let items: Vec<LogOut<'_>> = logs
@@ -50,40 +51,45 @@ pub(super) async fn run(
         listing::whole(context, items);
         return Ok(ExitCode::Done);
     }
-    let several = logs.len() > 1 || !steps.is_empty();
+
+    let with_headings = logs.len() > 1 || !steps.is_empty();
     let mut printer = Printer {
         steps,
         ..Printer::default()
     };
     for log in &logs {
-        printer.print(&mut context.out, log, several);
+        printer.print(&mut context.out, log, with_headings);
     }
     Ok(ExitCode::Done)
 }
 
-async fn follow(
+/// Polls and prints the logs until the job has finished, or stdout is closed.
+async fn follow_logs(
     context: &mut Context,
     store: &dyn Store,
-    place: &JobRef,
+    job_ref: &JobRef,
 ) -> Result<ExitCode, ActionError> {
     let mut printer = Printer::default();
     let mut outage = Outage::default();
     let mut seen = store
-        .find(Some(&place.queue), &place.id)
+        .find(Some(&job_ref.queue), &job_ref.id)
         .await?
         .into_iter()
         .next();
+
     loop {
-        if let Some((view, logs)) = outage.bridge(look(store, place, seen.as_ref()).await)? {
+        if let Some((view, logs)) = outage.bridge(look(store, job_ref, seen.as_ref()).await)? {
             // Steps can be large, so only a new log is a reason to read them.
-            if logs
+            let has_new_log = logs
                 .iter()
-                .any(|log| !printer.seen.contains_key(&(log.life, log.attempt)))
+                .any(|log| !printer.seen.contains_key(&(log.life, log.attempt)));
+            if has_new_log
                 && let Some(view) = &view
-                && let Ok(Some(now)) = find_same(store, view).await
+                && let Ok(Some(current)) = find_same(store, view).await
             {
-                printer.steps = steps_of(store, &now).await.unwrap_or_default();
+                printer.steps = steps_of(store, &current).await.unwrap_or_default();
             }
+
             for log in &logs {
                 if context.out.json() {
                     if let Some(new) = printer.news(log) {
@@ -94,11 +100,13 @@ async fn follow(
                 }
             }
             context.out.flush();
+
             if view.as_ref().is_none_or(|view| view.state.is_finished()) {
                 return Ok(ExitCode::Done);
             }
             seen = view;
         }
+
         if context.out.is_closed() {
             return Ok(ExitCode::Done);
         }
@@ -109,23 +117,21 @@ async fn follow(
 /// Reads the `seen` job again, and then its logs. In this order, the logs of a finished job include its last lines.
 async fn look(
     store: &dyn Store,
-    place: &JobRef,
+    job_ref: &JobRef,
     seen: Option<&JobView>,
 ) -> Result<(Option<JobView>, Vec<AttemptLog>), StoreError> {
     let view = match seen {
         Some(seen) => find_same(store, seen).await?,
         None => None,
     };
+
     // If a newer job has taken the id, this job has another id now.
-    let id = view
-        .as_ref()
-        .map_or_else(|| place.id.clone(), |view| view.job.id.clone());
-    let logs = store
-        .logs(&JobRef {
-            queue: place.queue.clone(),
-            id,
-        })
-        .await?;
+    let mut current_ref = job_ref.clone();
+    if let Some(view) = &view {
+        current_ref.id = view.job.id.clone();
+    }
+
+    let logs = store.logs(&current_ref).await?;
     Ok((view, logs))
 }
 
@@ -143,14 +149,17 @@ impl Printer {
     /// Prints the new part of a log, with a heading when the attempt changes.
     fn print(&mut self, out: &mut Out, log: &AttemptLog, headings: bool) {
         let Some(new) = self.news(log) else { return };
-        let of_step = of_log(&self.steps, &log.text);
+        let step_log = of_log(&self.steps, &log.text);
+
         if self.last != Some((log.life, log.attempt)) {
             if self.in_line {
                 out.line("");
             }
-            if let Some((number, step, _)) = of_step {
-                let title =
-                    step.map_or_else(|| format!("after step {}", number - 1), StepOut::title);
+            if let Some((number, step, _)) = step_log {
+                let title = match step {
+                    Some(step) => step.title(),
+                    None => format!("after step {}", number - 1),
+                };
                 out.line(&format!("== {title}, attempt {} ==", log.attempt));
             } else if headings {
                 let retried = if log.life > 1 {
@@ -162,42 +171,51 @@ impl Printer {
             }
             self.last = Some((log.life, log.attempt));
         }
-        let new = of_step
-            .filter(|_| new == log.text)
-            .map_or(&*new, |(.., text)| text);
+
+        let new = match step_log {
+            Some((.., without_step_marker)) if new == log.text => without_step_marker,
+            _ => &new,
+        };
         out.bytes(escaped(new).as_bytes());
         self.in_line = !new.ends_with('\n');
     }
 
-    /// The new part of a log; `None` without any.
+    /// Returns the new part of a log, if any, and records the log as printed.
     fn news(&mut self, log: &AttemptLog) -> Option<String> {
-        let seen = self.seen.entry((log.life, log.attempt)).or_default();
-        let new = news(seen, &log.text);
-        if !new.is_empty() {
-            seen.clone_from(&log.text);
+        let printed = self.seen.entry((log.life, log.attempt)).or_default();
+        let new = unseen_text(printed, &log.text);
+        if new.is_empty() {
+            return None;
         }
-        (!new.is_empty()).then_some(new)
+
+        printed.clone_from(&log.text);
+        Some(new)
     }
 }
 
 /// The part of `text` that is not in `seen`. If the log was truncated in the middle, that is the text after the end of `seen`.
 /// If that end was truncated too, returns `[...]` and everything from the first difference on.
-fn news(seen: &str, text: &str) -> String {
+fn unseen_text(seen: &str, text: &str) -> String {
     if let Some(new) = text.strip_prefix(seen) {
         return new.to_owned();
     }
+
     let mut start = seen.len().saturating_sub(ANCHOR_BYTES);
     while !seen.is_char_boundary(start) {
         start += 1;
     }
-    if let Some(at) = text.rfind(&seen[start..]).filter(|_| start < seen.len()) {
-        return text[at + (seen.len() - start)..].to_owned();
+    let anchor = &seen[start..];
+    if !anchor.is_empty()
+        && let Some(at) = text.rfind(anchor)
+    {
+        return text[at + anchor.len()..].to_owned();
     }
-    let same = seen
+
+    let first_difference = seen
         .char_indices()
         .zip(text.chars())
         .find(|((_, a), b)| a != b);
-    let at = same.map_or(0, |((at, _), _)| at);
+    let at = first_difference.map_or(0, |((at, _), _)| at);
     format!("\n[...]\n{}", &text[at..])
 }
 
@@ -208,17 +226,17 @@ mod tests {
 
     #[test]
     fn only_what_is_new_is_printed() {
-        assert_eq!(news("", "a\n"), "a\n");
-        assert_eq!(news("a\n", "a\nb\n"), "b\n");
-        assert_eq!(news("a\n", "a\n"), "");
+        assert_eq!(unseen_text("", "a\n"), "a\n");
+        assert_eq!(unseen_text("a\n", "a\nb\n"), "b\n");
+        assert_eq!(unseen_text("a\n", "a\n"), "");
         let old = format!("head {}", "x".repeat(1_000) + "éend");
         let new = format!(
             "head ... 700 bytes cut ... {} more",
             &old[old.len() - 300..]
         );
-        assert_eq!(news(&old, &new), " more", "the middle was cut");
+        assert_eq!(unseen_text(&old, &new), " more", "the middle was cut");
         assert_eq!(
-            news("head old", "head ... cut ... new"),
+            unseen_text("head old", "head ... cut ... new"),
             "\n[...]\n... cut ... new",
             "the end was cut too"
         );

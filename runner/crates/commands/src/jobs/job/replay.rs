@@ -18,7 +18,7 @@ use hourhand_handlers::survey::find_module;
 use hourhand_handlers::{Handler, Versions};
 use hourhand_sandbox::grants::{Grants, SecretText};
 use hourhand_sandbox::{
-    Format, HostAccess, HostServices, JobLog, Journal, Limits, Outputs, Recorder, Scrub, StopSignal,
+    Format, HostAccess, HostServices, JobLog, Journal, Outputs, Recorder, Scrub, StopSignal,
 };
 use hourhand_store::operate::edit::EDITED;
 use hourhand_store::{JobRef, Store, StoredJournal};
@@ -49,7 +49,7 @@ pub struct ReplayArgs {
     handler: Option<PathBuf>,
 }
 
-/// The answer.
+/// The JSON answer of `job replay`.
 #[derive(Debug, Serialize)]
 struct ReplayOut<'a> {
     id: &'a str,
@@ -89,20 +89,22 @@ struct OutputsOut<'a> {
 pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let view = find(&*store, args.job.queue.as_ref(), &args.job.id).await?;
-    let place = JobRef {
+    let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: args.job.id.clone(),
     };
-    let Some(stored) = store.journal(&place, args.attempt).await? else {
-        let which = args.attempt.map_or("any attempt".to_owned(), |attempt| {
-            format!("attempt {attempt}")
-        });
+    let Some(stored) = store.journal(&job_ref, args.attempt).await? else {
+        let which = match args.attempt {
+            Some(attempt) => format!("attempt {attempt}"),
+            None => "any attempt".to_owned(),
+        };
         return Err(ActionError::not_found(format!(
             "there is no journal of {which} of {}. The manifest of {} must have `record = \"failures\"` or \"all\" while the job \
              runs, and a journal is kept for 7 days at most. One that is too large is named in the job's log",
             args.job.id, view.job.kind
         )));
     };
+
     let journal = Journal::read(&stored.journal).map_err(ActionError::failed)?;
     let loaded = load(context, args, &journal, stored.at_ms).await?;
     let kind =
@@ -111,40 +113,35 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
         .handler(Some(&kind))
         .map_err(|message| flag("--handler", &message))?;
 
-    // What the journal hides stays hidden, also if this manifest has no `record_without`.
-    let mut grants = Grants::clone(&handler.grants);
-    let hidden: BTreeSet<&str> = journal
-        .hidden_pointers()
-        .chain(handler.grants.hidden.iter().map(String::as_str))
-        .collect();
-    grants.hidden = hidden.into_iter().map(str::to_owned).collect();
+    let grants = grants_for_replay(handler, &journal);
     let scrub = Scrub::new(&[&grants]);
+
     // After an edit, the job's hidden values may not be those of the attempt.
     let is_edited = view
         .history
         .iter()
-        .any(|it| it.event == EDITED && it.at_us / 1_000 >= stored.at_ms);
-    let mut given = scrub.fill_in(&journal, &view.job.payload);
+        .any(|entry| entry.event == EDITED && entry.at_us / 1_000 >= stored.at_ms);
+    let mut inputs = scrub.fill_in(&journal, &view.job.payload);
     if is_edited {
-        // The handler doesn't get them, but `scrub` has learned them: an old journal may have copies.
-        given = scrub.fill_in(&journal, &[]);
+        // The handler doesn't get the hidden values. The call above has still registered them with
+        // `scrub`, because an old journal may have copies.
+        inputs = scrub.fill_in(&journal, &[]);
     }
-    given.replay_with_steps(handler.steps);
-    let (recorder, log) = (
-        Recorder::replay(&given, scrub.clone()),
-        Arc::new(JobLog::new(handler.limits.log_bytes)),
-    );
-    if is_edited
-        && journal
-            .left_out
-            .iter()
-            .any(|what| what.ends_with(" of the payload"))
-    {
+    inputs.replay_with_steps(handler.steps);
+
+    let recorder = Recorder::replay(&inputs, scrub.clone());
+    let log = Arc::new(JobLog::new(handler.limits.log_bytes));
+    let hides_payload_values = journal
+        .left_out
+        .iter()
+        .any(|description| description.ends_with(" of the payload"));
+    if is_edited && hides_payload_values {
         recorder.note_missing(
             "the hidden values of the payload, which was edited since: they have stand-ins"
                 .to_owned(),
         );
     }
+
     let access = HostAccess {
         grants: Arc::new(grants),
         services: Some(Arc::new(ReadOnly(store))),
@@ -152,36 +149,34 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
         sql: None,
         recorder: Some(Arc::clone(&recorder)),
     };
-    let of_handler = handler.limits.timeout_ms;
-    let limits = Limits {
-        timeout_ms: view
-            .job
-            .timeout_ms
-            .map_or(of_handler, |own| own.min(of_handler)),
-        ..handler.limits.clone()
-    };
-    let (stop, began) = (StopSignal::new(), monotonic());
-    let ran = loaded.sandbox.run_with(
+    let mut limits = handler.limits.clone();
+    if let Some(timeout_ms) = view.job.timeout_ms {
+        limits.timeout_ms = limits.timeout_ms.min(timeout_ms);
+    }
+
+    let stop = StopSignal::new();
+    let started = monotonic();
+    let attempt = loaded.sandbox.run_with(
         &handler.module,
-        given.guest_job(),
+        inputs.guest_job(),
         &limits,
         access,
         stop,
         Arc::clone(&log),
     );
-    let report = ran.await;
-    let took = monotonic().saturating_duration_since(began);
+    let report = attempt.await;
+    let duration = monotonic().saturating_duration_since(started);
+
+    let replayed = recorder
+        .journal(&report, duration)
+        .map_err(ActionError::failed)?;
     // The recorded run is scrubbed again: an earlier version or manifest may have marked less.
-    let [journal, again] = scrub.clean([
-        journal,
-        recorder
-            .journal(&report, took)
-            .map_err(ActionError::failed)?,
-    ]);
+    let [journal, replayed] = scrub.clean([journal, replayed]);
+
     let replay = Replay {
         journal: &journal,
         stored: &stored,
-        again: &again,
+        again: &replayed,
         handler,
         recorder: &recorder,
         log: &log,
@@ -191,8 +186,9 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     } else {
         replay.print(&mut context.out);
     }
+
     let is_good = if args.handler.is_some() {
-        again.outputs.is_good()
+        replayed.outputs.is_good()
     } else {
         replay.difference().is_none()
     };
@@ -201,6 +197,17 @@ pub(super) async fn run(context: &mut Context, args: &ReplayArgs) -> Result<Exit
     } else {
         ExitCode::Failed
     })
+}
+
+/// The handler's grants. Values that the journal hides stay hidden, even if this manifest has no
+/// `record_without`.
+fn grants_for_replay(handler: &Handler, journal: &Journal) -> Grants {
+    let mut hidden: BTreeSet<&str> = journal.hidden_pointers().collect();
+    hidden.extend(handler.grants.hidden.iter().map(String::as_str));
+
+    let mut grants = Grants::clone(&handler.grants);
+    grants.hidden = hidden.into_iter().map(str::to_owned).collect();
+    grants
 }
 
 /// Loads the module of `--handler`, or else the module that ran the attempt.
@@ -218,42 +225,41 @@ async fn load(
         let file = dir.path().join(name);
         fs::write(&file, bytes).map(|()| file).map_err(failed)
     };
+
     let (module, manifest) = if let Some(file) = &args.handler {
         check_module(file)?;
         if let Some(artifact) = with_its_manifest(context, file)? {
-            artifact
-                .manifest
-                .iter()
-                .for_each(|file| note(&format!("using the manifest {}", file.display())));
+            if let Some(manifest) = &artifact.manifest {
+                note(&format!("using the manifest {}", manifest.display()));
+            }
             return LoadedHandlers::load_for_replay(context, &artifact).await;
         }
-        let manifest = recorded_version(context, journal, at_ms)
-            .await?
-            .and_then(|(_, _, manifest)| manifest);
+
+        let recorded = recorded_version(context, journal, at_ms).await?;
+        let manifest = recorded.and_then(|version| version.manifest);
         note(match manifest {
             Some(_) => "using the manifest of the version that ran the attempt",
             None => "no manifest found, so nothing is granted: put one beside the module",
         });
         (file.clone(), manifest)
     } else {
-        let Some((stem, bytes, manifest)) = recorded_version(context, journal, at_ms).await? else {
-            let place = match DeploySettings::resolve(&context.layers)?.is_from_store() {
-                true => "in no release that is kept: name a module with --handler",
-                false => {
-                    "not on this machine: name a module with --handler, or the handlers directory of a runner with \
+        let Some(version) = recorded_version(context, journal, at_ms).await? else {
+            let place = if DeploySettings::resolve(&context.layers)?.is_from_store() {
+                "in no release that is kept: name a module with --handler"
+            } else {
+                "not on this machine: name a module with --handler, or the handlers directory of a runner with \
                      HOURHAND_HANDLERS, or set HOURHAND_HANDLERS_FROM=store"
-                }
             };
             return Err(ActionError::not_found(format!(
                 "the version {} that ran this attempt is {place}",
                 journal.version()
             )));
         };
-        (
-            write(&Format::of_stored(&bytes).file_name(&stem), &bytes)?,
-            manifest,
-        )
+
+        let file_name = Format::of_stored(&version.bytes).file_name(&version.name);
+        (write(&file_name, &version.bytes)?, version.manifest)
     };
+
     let manifest = manifest
         .map(|text| write(".manifest", text.as_bytes()))
         .transpose()?;
@@ -273,28 +279,48 @@ fn with_its_manifest(context: &Context, module: &Path) -> Result<Option<Artifact
         .into_iter()
         .chain(projects)
         .chain([handlers.as_path()]);
+
     Ok(dirs
         .map(|dir| Artifact::with_manifest_in(module.to_owned(), dir))
-        .find(|it| it.manifest.is_some()))
+        .find(|artifact| artifact.manifest.is_some()))
 }
 
-/// The name, the bytes and the manifest of the module that ran the attempt.
+/// The module that ran a recorded attempt, with the text of its manifest.
+struct RecordedHandlerVersion {
+    name: String,
+    bytes: Vec<u8>,
+    manifest: Option<String>,
+}
+
+/// Finds the version that ran the attempt, in the store's releases or on this machine.
 async fn recorded_version(
     context: &Context,
     journal: &Journal,
     at_ms: u64,
-) -> Result<Option<(String, Vec<u8>, Option<String>)>, ActionError> {
+) -> Result<Option<RecordedHandlerVersion>, ActionError> {
     let deploy = DeploySettings::resolve(&context.layers)?;
-    let ran = (&*journal.job.kind, &*journal.module);
+    let kind = &*journal.job.kind;
+    let sha256 = &*journal.module;
+
     if deploy.is_from_store() {
-        let found = released::version_at(&*context.store()?, &deploy, ran, at_ms).await?;
-        return Ok(found.map(|files| (files.name, files.bytes.into(), files.manifest)));
+        let found = released::version_at(&*context.store()?, &deploy, kind, sha256, at_ms).await?;
+        return Ok(found.map(|files| RecordedHandlerVersion {
+            name: files.name,
+            bytes: files.bytes.into(),
+            manifest: files.manifest,
+        }));
     }
+
     let (handlers, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
     let versions = cache_dir
         .as_deref()
         .map(|cache| Versions::of_folder(cache, &handlers).read_only());
-    Ok(find_module(&handlers, versions.as_ref(), ran))
+    let found = find_module(&handlers, versions.as_ref(), (kind, sha256));
+    Ok(found.map(|(name, bytes, manifest)| RecordedHandlerVersion {
+        name,
+        bytes,
+        manifest,
+    }))
 }
 
 /// Read-only access to the store's state, for a version that reads entries which the recorded run did not read.
@@ -379,26 +405,29 @@ impl Replay<'_> {
                 .unwrap_or("outside a step");
             out.line(&format!("step {number:<4} {}", plain(step)));
         }
+
         out.line(&format!(
             "recorded  {}",
             plain(&self.journal.outputs.line())
         ));
-        let on = if self.handler.sha256 == *module {
+        let other_version = if self.handler.sha256 == *module {
             ""
         } else {
             &*format!(" (on {})", self.handler.hash)
         };
         out.line(&format!(
-            "replayed  {}{on}",
+            "replayed  {}{other_version}",
             plain(&self.again.outputs.line())
         ));
         match self.difference() {
             None => out.line("both did the same"),
             Some(difference) => out.line(&format!("first difference: {}", plain(&difference))),
         }
+
         for line in self.log.text().lines() {
             out.line(&format!("  log: {}", plain(line)));
         }
+
         if !self.journal.left_out.is_empty() {
             note(&format!(
                 "the journal leaves out: {}",
@@ -413,24 +442,14 @@ impl Replay<'_> {
 
 impl<'a> From<&'a Outputs> for OutputsOut<'a> {
     fn from(outputs: &'a Outputs) -> Self {
-        let Outputs {
-            end,
-            reason,
-            message,
-            requests,
-            statements,
-            jobs,
-            ..
-        } = outputs;
-        let (reason, message) = (reason.as_deref(), message.as_deref());
         Self {
-            outcome: end,
+            outcome: &outputs.end,
             step: outputs.step.as_deref(),
-            reason,
-            message,
-            requests: requests.len(),
-            statements: statements.len(),
-            jobs: jobs.len(),
+            reason: outputs.reason.as_deref(),
+            message: outputs.message.as_deref(),
+            requests: outputs.requests.len(),
+            statements: outputs.statements.len(),
+            jobs: outputs.jobs.len(),
         }
     }
 }

@@ -24,11 +24,12 @@ struct Stopping {
 impl BuildStop {
     /// Stops the running build with all its processes, and prevents new builds. Kills it after [`BUILD_GRACE`].
     pub fn stop(&self) {
-        let mut stopping = self.0.lock();
-        stopping.stopped = true;
-        let Some(group) = stopping.group else { return };
+        let mut state = self.0.lock();
+        state.stopped = true;
+        let Some(group) = state.group else { return };
         signal(group, libc::SIGTERM);
-        drop(stopping);
+        drop(state);
+
         let builds = self.clone();
         let kill = move || {
             std::thread::sleep(BUILD_GRACE);
@@ -49,12 +50,13 @@ impl BuildStop {
 
     /// Starts a process in its own group, unless builds are stopped.
     pub(super) fn spawn(&self, command: &mut Command) -> std::io::Result<Option<Child>> {
-        let mut stopping = self.0.lock();
-        if stopping.stopped {
+        let mut state = self.0.lock();
+        if state.stopped {
             return Ok(None);
         }
+
         let child = command.process_group(0).spawn()?;
-        stopping.group = i32::try_from(child.id()).ok();
+        state.group = i32::try_from(child.id()).ok();
         Ok(Some(child))
     }
 
@@ -94,11 +96,13 @@ pub(super) fn wait_and_reap(
                 libc::WEXITED | libc::WNOWAIT,
             )
         };
-        if waited == 0 || std::io::Error::last_os_error().kind() != std::io::ErrorKind::Interrupted
-        {
+        let was_interrupted = waited != 0
+            && std::io::Error::last_os_error().kind() == std::io::ErrorKind::Interrupted;
+        if !was_interrupted {
             break;
         }
     }
+
     if stop.is_stopped()
         && let Ok(group) = i32::try_from(child.id())
     {

@@ -1,5 +1,10 @@
 //! Finds the user whose process listens on a TCP port of this machine.
 
+const LOCAL_ADDRESS_COLUMN: usize = 1;
+const STATE_COLUMN: usize = 3;
+const UID_COLUMN: usize = 7;
+const STATE_LISTEN: &str = "0A";
+
 /// The uid of the process that listens on `port`; `None` if it is unknown.
 pub(super) fn user_of(port: u16) -> Option<u32> {
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
@@ -8,14 +13,15 @@ pub(super) fn user_of(port: u16) -> Option<u32> {
         .find_map(|path| find(&read(path), port))
 }
 
-/// Finds the uid in a socket table of the kernel: `sl local_address rem_address st … uid`. State 0A is LISTEN.
+/// Finds the uid in a socket table of the kernel: `sl local_address rem_address st … uid`.
 fn find(table: &str, port: u16) -> Option<u32> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let (_, own) = fields.get(1)?.rsplit_once(':')?;
-        let listens = *fields.get(3)? == "0A" && u16::from_str_radix(own, 16) == Ok(port);
-        if listens {
-            fields.get(7)?.parse().ok()
+        let (_, port_hex) = fields.get(LOCAL_ADDRESS_COLUMN)?.rsplit_once(':')?;
+        let is_listening = *fields.get(STATE_COLUMN)? == STATE_LISTEN;
+
+        if is_listening && u16::from_str_radix(port_hex, 16) == Ok(port) {
+            fields.get(UID_COLUMN)?.parse().ok()
         } else {
             None
         }

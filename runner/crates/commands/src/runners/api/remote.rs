@@ -31,20 +31,22 @@ impl Remote {
     /// # Errors
     /// When the URL is wrong, a flag names a store too, or there is no token.
     pub fn new(context: &Context, text: &str) -> Result<Self, ActionError> {
-        let mut of_store = ["store", "namespace"]
+        let mut store_settings = ["store", "namespace"]
             .into_iter()
             .filter_map(|key| context.layers.find(key));
-        if let Some(found) = of_store.find(|found| found.origin.starts_with("--")) {
+        if let Some(setting) = store_settings.find(|setting| setting.origin.starts_with("--")) {
             return Err(flag(
-                &found.origin,
+                &setting.origin,
                 "the runner at --url uses its own: leave out one of the two",
             ));
         }
+
         let url = Url::parse(text).ok().filter(is_base).ok_or_else(|| {
             let expected =
                 "expected a URL such as https://jobs.example.com:7676, without a password or a query";
             flag("--url", &format!("{expected}, got {:?}", redacted(text)))
         })?;
+
         let bearer = given_token()
             .and_then(|token| HeaderValue::try_from(format!("Bearer {}", token.trim())).ok());
         let bearer = bearer.ok_or_else(|| {
@@ -56,6 +58,7 @@ impl Remote {
         if url.scheme() == "http" && !is_loopback(&url) {
             note("warning: without https, anyone on the way can read the token");
         }
+
         let client = OwnClient::new(hourhand_config::proxy::resolve(&context.layers)?)
             .reading(ANSWER_BYTES_MAX);
         Ok(Self {
@@ -80,7 +83,7 @@ impl Remote {
     /// Posts JSON.
     ///
     /// # Errors
-    /// As [`ask`](Self::ask).
+    /// The API's error. Its code is `Unavailable` if a repeat may succeed.
     pub async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -107,25 +110,30 @@ impl Remote {
         let request = request
             .body(body)
             .map_err(|error| flag("--url", &error.to_string()))?;
+
         let response = self.client.send(request, ANSWER_WITHIN).await;
         let response =
-            response.map_err(|why| unavailable(&format!("{url} does not answer: {why}")))?;
+            response.map_err(|reason| unavailable(&format!("{url} does not answer: {reason}")))?;
         if !response.status().is_success() {
             return Err(refusal(url, &response));
         }
-        serde_json::from_slice(response.body()).map_err(|error| match error.is_eof() {
-            true => unavailable(&format!("the answer of {url} was cut off")),
-            false => ActionError::failed(format!(
-                "expected an answer of Hourhand's API from {url}: {error}"
-            )),
+
+        serde_json::from_slice(response.body()).map_err(|error| {
+            if error.is_eof() {
+                unavailable(&format!("the answer of {url} was cut off"))
+            } else {
+                ActionError::failed(format!(
+                    "expected an answer of Hourhand's API from {url}: {error}"
+                ))
+            }
         })
     }
 }
 
 fn is_base(url: &Url) -> bool {
-    let has_more =
+    let has_extra_parts =
         url.password().or(url.query()).or(url.fragment()).is_some() || !url.username().is_empty();
-    matches!(url.scheme(), "http" | "https") && !has_more
+    matches!(url.scheme(), "http" | "https") && !has_extra_parts
 }
 
 fn is_loopback(url: &Url) -> bool {
@@ -146,6 +154,7 @@ fn refusal(url: &str, response: &Response<Bytes>) -> ActionError {
         }
         other => exit_code(other),
     };
+
     let message = match problem["detail"].as_str() {
         _ if status == StatusCode::NOT_FOUND && problem["result"].is_null() => {
             format!(

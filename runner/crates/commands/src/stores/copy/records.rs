@@ -1,4 +1,4 @@
-//! Reads and writes tokens, schedules and canaries for a copy. Stores keep them as texts that they don't understand.
+//! Reads and writes tokens, schedules and canaries for a copy. Stores keep them as opaque texts.
 
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::{Canaries, What};
@@ -6,102 +6,121 @@ use hourhand_handlers::schedule::Record;
 use hourhand_store::maintain::copy::{
     CANARY, CHANGED, Ledger, Plan, SCHEDULE, Seen, Step, Survey, TOKEN, Thing, Version, digest,
 };
-use hourhand_store::{
-    Page, Records, ScheduleChange, ScheduleChanged, StoreError, StoredSchedule, StoredToken,
-};
+use hourhand_store::{Page, Records, ScheduleChange, ScheduleChanged, StoreError, StoredToken};
 use serde_json::json;
 
-/// Adds them to a survey. Those that the store's user may not see, or this version can't read, are noted as unread.
+/// Adds tokens, schedules, canaries and releases to an inventory. A type that the store's user may
+/// not see, or that this version can't parse, is noted as unread.
 pub(super) async fn read(store: &dyn Records, survey: &mut Survey) -> Result<(), StoreError> {
-    for what in [TOKEN, SCHEDULE, CANARY] {
-        match read_all(store, what, survey).await {
-            Err(StoreError::Refused(_)) => survey.unread.push(what),
+    for record_type in [TOKEN, SCHEDULE, CANARY] {
+        let result = match record_type {
+            TOKEN => read_tokens(store, survey).await,
+            CANARY => read_canaries_and_releases(store, survey).await,
+            _ => read_schedules(store, survey).await,
+        };
+        match result {
+            Err(StoreError::Refused(_)) => survey.unread.push(record_type),
             other => other?,
         }
     }
     Ok(())
 }
 
-async fn read_all(
-    store: &dyn Records,
-    what: &'static str,
-    survey: &mut Survey,
-) -> Result<(), StoreError> {
-    let mut add =
-        |name: Name, text: String, decided: serde_json::Value, progress: u64, is_over: bool| {
-            let decided = digest(&[decided.to_string().as_bytes()]);
-            let version = Version {
-                decided,
-                progress,
-                is_over,
-                ..Version::default()
-            };
-            survey.add(Thing::Record(what, name, text), version);
+fn json_digest(content: &serde_json::Value) -> u64 {
+    digest(&[content.to_string().as_bytes()])
+}
+
+async fn read_tokens(store: &dyn Records, survey: &mut Survey) -> Result<(), StoreError> {
+    for StoredToken { name, record } in store.tokens().await? {
+        let version = Version {
+            decided: json_digest(&json!(record)),
+            ..Version::default()
         };
-    if what == TOKEN {
-        for StoredToken { name, record } in store.tokens().await? {
-            add(name, record.clone(), json!(record), 0, false);
-        }
-    } else if what == CANARY {
-        let all = Canaries::read(&store.canaries().await?.record)?;
-        for (kind, canary) in &all.kinds {
-            let mut own = Canaries::default();
-            own.take(kind, &all);
-            let started = canary
-                .events
-                .iter()
-                .rfind(|event| event.what == What::Started);
-            add(
-                kind.clone(),
-                own.record(),
-                json!([canary.versions, canary.state, canary.ramp]),
-                started.map_or(0, |event| event.at_ms) << 8 | canary.step as u64,
-                false,
-            );
-        }
-        super::releases::add(&all.releases, survey);
-    } else {
-        let mut read = Ok(());
-        for stored in Page::all(|cursor| store.schedules(cursor)).await? {
-            let (name, record) = match Record::read(&stored) {
-                // A rollback may bring a removed schedule back, and must find its pause.
-                Ok(record) if record.paused || !record.is_removed() => (stored.name, record),
-                other => {
-                    read = read.and(other.map(drop));
-                    continue;
-                }
-            };
-            let progress = record
-                .looked_ms
-                .max(record.last.as_ref().map_or(0, |last| last.ended_ms));
-            let decided = json!([record.schedule, record.paused]);
-            add(
-                name,
-                json!(record).to_string(),
-                decided,
-                progress,
-                record.is_removed(),
-            );
-        }
-        return read;
+        survey.add(Thing::Record(TOKEN, name, record), version);
     }
     Ok(())
 }
 
-/// Writes what the plan says of one sort.
+async fn read_canaries_and_releases(
+    store: &dyn Records,
+    survey: &mut Survey,
+) -> Result<(), StoreError> {
+    let all = Canaries::read(&store.canaries().await?.record)?;
+    for (kind, canary) in &all.kinds {
+        let mut single = Canaries::default();
+        single.take(kind, &all);
+
+        let started = canary
+            .events
+            .iter()
+            .rfind(|event| event.what == What::Started);
+        let started_ms = started.map_or(0, |event| event.at_ms);
+        let version = Version {
+            decided: json_digest(&json!([canary.versions, canary.state, canary.ramp])),
+            // Ordered by the start time, and then by the stage of the ramp.
+            progress: started_ms << 8 | canary.step as u64,
+            ..Version::default()
+        };
+        survey.add(
+            Thing::Record(CANARY, kind.clone(), single.record()),
+            version,
+        );
+    }
+
+    super::releases::add(&all.releases, survey);
+    Ok(())
+}
+
+/// Adds all readable schedules, and then returns the error of the first unreadable one.
+async fn read_schedules(store: &dyn Records, survey: &mut Survey) -> Result<(), StoreError> {
+    let mut first_error = None;
+    for stored in Page::all(|cursor| store.schedules(cursor)).await? {
+        let record = match Record::read(&stored) {
+            Ok(record) => record,
+            Err(error) => {
+                first_error.get_or_insert(error);
+                continue;
+            }
+        };
+        // A rollback may bring a removed schedule back, and must find its pause.
+        if record.is_removed() && !record.paused {
+            continue;
+        }
+
+        let last_ended_ms = record.last.as_ref().map_or(0, |last| last.ended_ms);
+        let version = Version {
+            decided: json_digest(&json!([record.schedule, record.paused])),
+            progress: record.looked_ms.max(last_ended_ms),
+            is_over: record.is_removed(),
+            ..Version::default()
+        };
+        let text = json!(record).to_string();
+        survey.add(Thing::Record(SCHEDULE, stored.name, text), version);
+    }
+
+    match first_error {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
+}
+
+/// Writes the plan's records of one type to the target, and adds them to the ledger.
 pub(super) async fn write(
     to: &dyn Records,
     plan: &mut Plan,
     ledger: &mut Option<Ledger<'_>>,
-    sort: &str,
+    record_type: &str,
 ) -> Result<(), StoreError> {
     for step in plan.steps.values_mut() {
         let Thing::Record(what, name, _) = step.thing() else {
             continue;
         };
-        let is_done = match *what {
-            _ if *what != sort => continue,
-            SCHEDULE if step.takes || ledger.is_some() && is_behind(step) => {
+        if *what != record_type {
+            continue;
+        }
+
+        let is_done = match record_type {
+            SCHEDULE if step.takes || (ledger.is_some() && is_behind(step)) => {
                 write_schedule(to, name, step).await
             }
             TOKEN if step.takes => write_token(to, name, step).await,
@@ -116,7 +135,10 @@ pub(super) async fn write(
             }
             Err(error) => return Err(error),
         }
-        if let Some(ledger) = ledger.as_mut().filter(|_| step.is_done) {
+
+        if step.is_done
+            && let Some(ledger) = ledger
+        {
             ledger.add(&[step.entry()]).await?;
         }
     }
@@ -125,19 +147,20 @@ pub(super) async fn write(
 
 /// Whether the target keeps its own schedule, while the source has run later times of it.
 fn is_behind(step: &Step) -> bool {
-    step.source
-        .as_ref()
-        .zip(step.target.as_ref())
-        .is_some_and(|(a, b)| a.version.progress > b.version.progress)
+    match (&step.source, &step.target) {
+        (Some(source), Some(target)) => source.version.progress > target.version.progress,
+        _ => false,
+    }
 }
 
-pub(super) fn text_of(seen: &Option<Seen>) -> Option<&str> {
-    match &seen.as_ref()?.thing {
+pub(super) fn text_of(item: &Option<Seen>) -> Option<&str> {
+    match &item.as_ref()?.thing {
         Thing::Record(.., text) => Some(text),
         _ => None,
     }
 }
 
+/// Replaces or revokes the target's token. Returns false after a concurrent change.
 async fn write_token(to: &dyn Records, name: &Name, step: &Step) -> Result<bool, StoreError> {
     if step.target.is_some() {
         to.revoke_token(name).await?;
@@ -152,36 +175,34 @@ async fn write_token(to: &dyn Records, name: &Name, step: &Step) -> Result<bool,
     .await
 }
 
+/// Replaces the target's canary of one kind. Returns false after a concurrent change.
 async fn write_canary(to: &dyn Records, kind: &Name, step: &Step) -> Result<bool, StoreError> {
     let stored = to.canaries().await?;
     let mut all = Canaries::read(&stored.record)?;
-    all.take(
-        kind,
-        &Canaries::read(text_of(&step.source).unwrap_or_default())?,
-    );
-    Ok(to
-        .change_canaries(stored.version, &all.record())
-        .await?
-        .is_some())
+    let source = Canaries::read(text_of(&step.source).unwrap_or_default())?;
+    all.take(kind, &source);
+
+    let new_version = to.change_canaries(stored.version, &all.record()).await?;
+    Ok(new_version.is_some())
 }
 
-/// Its jobs are copied like any others. Runners may have changed its record since the survey, so that is read again.
+/// Merges a schedule into the target. Returns false after a concurrent change. The schedule's jobs
+/// are copied like any others.
 async fn write_schedule(to: &dyn Records, name: &Name, step: &Step) -> Result<bool, StoreError> {
-    let stored: Option<StoredSchedule> =
-        to.schedules_named(std::slice::from_ref(name)).await?.pop();
-    let (own, version) = (
-        stored.as_ref().map(Record::read).transpose()?,
-        stored.map_or(0, |stored| stored.version),
-    );
+    // Runners may have changed the record since the inventory, so it is read again.
+    let stored = to.schedules_named(std::slice::from_ref(name)).await?.pop();
+    let target = stored.as_ref().map(Record::read).transpose()?;
+    let version = stored.map_or(0, |stored| stored.version);
     let source: Option<Record> =
         text_of(&step.source).and_then(|text| serde_json::from_str(text).ok());
-    let (winner, other) = if step.takes {
-        (source, own)
+
+    let (winner, loser) = if step.takes {
+        (source, target)
     } else {
-        (own, source)
+        (target, source)
     };
     let change = match winner {
-        Some(record) => record.copied(other.as_ref(), name, version),
+        Some(record) => record.copied(loser.as_ref(), name, version),
         None => ScheduleChange::new(name.clone(), version, None),
     };
     Ok(to.change_schedules(&[change]).await? == [ScheduleChanged::Done])

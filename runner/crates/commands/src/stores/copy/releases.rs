@@ -1,4 +1,5 @@
-//! Copies releases. Their list counts as one thing, and their files follow from it: the survey leaves them out.
+//! Copies releases. Their list counts as one item. Their files follow from the list, so the
+//! inventory leaves them out.
 
 use hourhand_core::names::Name;
 use hourhand_handlers::canary::Canaries;
@@ -10,25 +11,32 @@ use hourhand_store::{Counted, Store, StoreError};
 
 const LOST: &str = "the source lacks files of its current release: `hourhand doctor` names them";
 
+enum ReleaseListWriteOutcome {
+    /// The list is written, or needed no change.
+    Done,
+    LeftOut {
+        reason: &'static str,
+    },
+}
+
 /// Adds the releases of a store to its survey.
 pub(super) fn add(releases: &Releases, survey: &mut Survey) {
     let (Some(current), Ok(name)) = (releases.current(), Name::new("list")) else {
         return;
     };
+
     let decided = digest(&[current.definition().to_string().as_bytes()]);
     let text = serde_json::to_string(&releases.list).unwrap_or_default();
-    survey.add(
-        Thing::Record(RELEASE, name, text),
-        Version {
-            decided,
-            progress: current.at_ms,
-            ..Version::default()
-        },
-    );
+    let version = Version {
+        decided,
+        progress: current.at_ms,
+        ..Version::default()
+    };
+    survey.add(Thing::Record(RELEASE, name, text), version);
 }
 
-fn list_of(seen: &Option<Seen>) -> Vec<Release> {
-    super::records::text_of(seen)
+fn list_of(item: &Option<Seen>) -> Vec<Release> {
+    super::records::text_of(item)
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
 }
@@ -47,27 +55,34 @@ pub(super) async fn write(
     else {
         return Ok(());
     };
-    let (theirs, own) = (list_of(&step.source), list_of(&step.target));
+    let source_list = list_of(&step.source);
+    let target_list = list_of(&step.target);
+    let new_list = step.takes.then_some(&source_list);
+
     let written = async {
-        let is_whole = write_files(from, to, if step.takes { &theirs } else { &own }).await?;
-        match step.takes {
-            true if !is_whole => Ok(Some(LOST)),
-            takes => write_list(to, &own, takes.then_some(&theirs)).await,
+        let is_complete = write_files(from, to, new_list.unwrap_or(&target_list)).await?;
+        if new_list.is_some() && !is_complete {
+            return Ok(ReleaseListWriteOutcome::LeftOut { reason: LOST });
         }
+        write_list(to, &target_list, new_list).await
     };
     match written.await {
-        Ok(None) => step.is_done = step.takes,
-        Ok(Some(why)) => step.leave_out(why),
+        Ok(ReleaseListWriteOutcome::Done) => step.is_done = step.takes,
+        Ok(ReleaseListWriteOutcome::LeftOut { reason }) => step.leave_out(reason),
         Err(StoreError::Refused(_)) => step.leave_out("a store refuses it: see `hourhand doctor`"),
         Err(error) => return Err(error),
     }
-    match ledger.as_mut().filter(|_| step.is_done) {
-        Some(ledger) => ledger.add(&[step.entry()]).await,
-        None => Ok(()),
+
+    if step.is_done
+        && let Some(ledger) = ledger
+    {
+        ledger.add(&[step.entry()]).await?;
     }
+    Ok(())
 }
 
-/// Gives the target the files of these releases, as far as the source has them. Returns whether the last one is whole.
+/// Copies the files of these releases that the target lacks, as far as the source has them.
+/// Returns whether the target then has all files of the current release, which is the last.
 async fn write_files(
     from: &dyn Store,
     to: &dyn Store,
@@ -80,11 +95,12 @@ async fn write_files(
         list: list.to_vec(),
         pending: None,
     };
-    let (listed, mut lost) = (files::catalog(to).await?, Vec::<File>::new());
+
+    let catalog = files::catalog(to).await?;
+    let mut lost = Vec::<File>::new();
     for (hash, (_, file)) in releases.files(&sets) {
-        if listed.get(&hash).is_some_and(|listed| listed.is_whole)
-            && files::read(to, &file).await?.is_some()
-        {
+        let is_listed = catalog.get(&hash).is_some_and(|entry| entry.is_whole);
+        if is_listed && files::read(to, &file).await?.is_some() {
             continue;
         }
         match files::read(from, &file).await? {
@@ -92,35 +108,32 @@ async fn write_files(
             None => lost.push(file),
         }
     }
-    Ok(list.last().is_none_or(|current| {
-        let needed = current.files(&sets);
-        current.sets().iter().all(|set| sets.contains_key(*set))
-            && lost.iter().all(|file| !needed.contains_key(&file.hash))
-    }))
+
+    let Some(current) = list.last() else {
+        return Ok(true);
+    };
+    let needed = current.files(&sets);
+    let has_all_sets = current.sets().iter().all(|set| sets.contains_key(*set));
+    Ok(has_all_sets && lost.iter().all(|file| !needed.contains_key(&file.hash)))
 }
 
-/// Replaces the target's list, which was `surveyed`, by `new`. Returns why it has not.
+/// Replaces the target's list by `new`, unless the list has changed since it was `surveyed`.
 async fn write_list(
     to: &dyn Store,
     surveyed: &[Release],
     new: Option<&Vec<Release>>,
-) -> Result<Option<&'static str>, StoreError> {
-    let (stored, now_ms) = (
-        to.canaries().await?,
-        to.counts_of(Counted::None).await?.now_ms,
-    );
+) -> Result<ReleaseListWriteOutcome, StoreError> {
+    let stored = to.canaries().await?;
+    let now_ms = to.counts_of(Counted::None).await?.now_ms;
     let mut all = Canaries::read(&stored.record)?;
+
     if let Some(new) = new {
         // A deploy may have removed the new files as unused.
-        if all.releases.list != surveyed
-            || all
-                .releases
-                .pending
-                .as_ref()
-                .is_some_and(|it| it.is_held(now_ms))
-        {
-            return Ok(Some(CHANGED));
+        let pending = all.releases.pending.as_ref();
+        if all.releases.list != surveyed || pending.is_some_and(|deploy| deploy.is_held(now_ms)) {
+            return Ok(ReleaseListWriteOutcome::LeftOut { reason: CHANGED });
         }
+
         all.releases = Releases {
             list: new.clone(),
             pending: None,
@@ -130,13 +143,15 @@ async fn write_list(
             current.at_ms = current.at_ms.max(old.at_ms.saturating_add(1));
         }
     }
+
     // The copy may have brought the promotion of a candidate.
-    if !all.release_promoted(now_ms) && new.is_none() {
-        return Ok(None);
+    let has_promoted = all.release_promoted(now_ms);
+    if !has_promoted && new.is_none() {
+        return Ok(ReleaseListWriteOutcome::Done);
     }
-    Ok(to
-        .change_canaries(stored.version, &all.record())
-        .await?
-        .is_none()
-        .then_some(CHANGED))
+
+    match to.change_canaries(stored.version, &all.record()).await? {
+        Some(_) => Ok(ReleaseListWriteOutcome::Done),
+        None => Ok(ReleaseListWriteOutcome::LeftOut { reason: CHANGED }),
+    }
 }

@@ -1,7 +1,7 @@
-//! What a copy has done, or would do: its counts, and the things that it names.
+//! The report of a copy or a dry run: its counts, and the items that are left out or would change.
 
 use hourhand_store::Imported;
-use hourhand_store::maintain::copy::{Plan, RELEASE, SCHEDULE, TOKEN, Thing};
+use hourhand_store::maintain::copy::{Plan, RELEASE, SCHEDULE, Step, TOKEN, Thing};
 use serde::Serialize;
 
 use crate::print::output::{Out, note, plain};
@@ -34,7 +34,7 @@ pub(super) struct Report {
     spared: Vec<String>,
 }
 
-/// A thing, and why it is left out or changed.
+/// An item, and why it is left out or changed.
 #[derive(Debug, Serialize, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Named {
     what: &'static str,
@@ -43,129 +43,171 @@ pub(super) struct Named {
 }
 
 impl Named {
+    fn new(step: &Step, why: &'static str) -> Self {
+        let (what, name) = step.thing().name();
+        Self { what, name, why }
+    }
+
     pub(super) fn line(&self) -> String {
         format!("{} {}: {}", self.what, plain(&self.name), self.why)
     }
 }
 
 impl Report {
-    /// `unread` are the sorts of things of the source that the plan may lack.
-    pub(super) fn of(plan: &Plan, unread: &[&'static str], is_dry: bool) -> Self {
+    /// `unread` has the item types of the source that the plan may lack.
+    pub(super) fn of(plan: &Plan, unread: &[&'static str], is_dry_run: bool) -> Self {
         let mut report = Self {
             queues: plan.queues.len() as u64,
             ..Self::default()
         };
         let mut changes = Vec::new();
         for step in plan.steps.values() {
-            let named = |why| {
-                let (what, name) = step.thing().name();
-                Named { what, name, why }
-            };
-            report.left_out.extend(step.left_out.map(named));
-            let is_brought = u64::from(step.takes && step.source.is_some());
-            report.gone += u64::from(step.is_gone());
-            match (step.thing(), step.answer()) {
-                (Thing::Job(_), _)
-                    if step.source.is_none() || !step.takes && step.left_out.is_some() => {}
-                (Thing::Job(job), Imported::Copied) => {
-                    report.copied += 1;
-                    report.taken_back += u64::from(job.taken_back);
-                }
-                (Thing::Job(_), Imported::There) => report.already_there += 1,
-                (Thing::Job(_), Imported::Before) => report.copied_before += 1,
-                (Thing::Job(_), Imported::Renewed) => report.renewed += 1,
-                (Thing::Job(_), Imported::Doubtful) => report.doubtful += 1,
-                (Thing::Id(_), _) => report.remembered_ids += is_brought,
-                (Thing::State(_), _) => report.state += is_brought,
-                (Thing::Record(TOKEN, ..), _) => report.tokens += is_brought,
-                (Thing::Record(SCHEDULE, ..), _) => report.schedules += is_brought,
-                (Thing::Record(RELEASE, ..), _) => report.releases = step.takes,
-                _ => {}
+            report.count_step(step);
+            if let Some(reason) = step.left_out {
+                report.left_out.push(Named::new(step, reason));
             }
-            changes.extend(match (step.thing(), step.answer()) {
-                (thing, _) if !is_dry || !step.takes || matches!(thing, Thing::Id(_)) => None,
-                (Thing::Job(_), _) if step.source.is_none() && !step.is_gone() => None,
-                _ if step.source.is_none() => {
-                    Some(named("would be removed: the source no longer has it"))
-                }
-                (_, Imported::Renewed) => Some(named("would become as in the source")),
-                (_, Imported::Doubtful) => Some(named("would be added as a dead letter")),
-                (Thing::Job(_) | Thing::State(_), _) => None,
-                _ => Some(named("would be added")),
-            });
+            if is_dry_run && let Some(change) = describe_change(step) {
+                changes.push(Named::new(step, change));
+            }
         }
+
         let why = "the source has some that can't be read: `hourhand doctor` shows why";
         report.left_out.extend(unread.iter().map(|what| Named {
             what,
             name: "*".to_owned(),
             why,
         }));
+
         report.left_out.sort_unstable();
         changes.sort_unstable();
         Self {
-            changes: is_dry.then_some(changes),
+            changes: is_dry_run.then_some(changes),
             spared: plan.spared.clone(),
             ..report
         }
     }
 
+    fn count_step(&mut self, step: &Step) {
+        self.gone += u64::from(step.is_gone());
+
+        let copied = u64::from(step.takes && step.source.is_some());
+        let is_left_out = !step.takes && step.left_out.is_some();
+        match step.thing() {
+            Thing::Job(_) if step.source.is_none() || is_left_out => {}
+            Thing::Job(job) => match step.answer() {
+                Imported::Copied => {
+                    self.copied += 1;
+                    self.taken_back += u64::from(job.taken_back);
+                }
+                Imported::There => self.already_there += 1,
+                Imported::Before => self.copied_before += 1,
+                Imported::Renewed => self.renewed += 1,
+                Imported::Doubtful => self.doubtful += 1,
+            },
+            Thing::Id(_) => self.remembered_ids += copied,
+            Thing::State(_) => self.state += copied,
+            Thing::Record(TOKEN, ..) => self.tokens += copied,
+            Thing::Record(SCHEDULE, ..) => self.schedules += copied,
+            Thing::Record(RELEASE, ..) => self.releases = step.takes,
+            _ => {}
+        }
+    }
+
+    fn is_dry_run(&self) -> bool {
+        self.changes.is_some()
+    }
+
     pub(super) fn print(&self, out: &mut Out) {
-        let [are, were] = if self.changes.is_some() {
-            ["would be"; 2]
-        } else {
-            ["are now", "were"]
-        };
-        let spared = plain(&self.spared[..self.spared.len().min(SPARED_SHOWN)].join(", "));
-        for (count, text) in [
-            (
-                self.spared.len() as u64,
-                format!(
-                    "jobs were deleted in the source, and stay because a runner works on the target, such as {spared}"
-                ),
-            ),
-            (self.taken_back, format!("jobs {were} reclaimed from lost runners, which counts as a crash")),
-            (
-                self.copied_before,
-                "jobs of an earlier copy have run in the target or were removed there, and are not copied again"
-                    .into(),
-            ),
-            (self.renewed, format!("jobs of an earlier copy {were} updated in the target")),
-            (
-                self.gone,
-                format!("jobs are no longer in the source, and {were} cancelled or deleted in the target"),
-            ),
-            (
-                self.doubtful,
-                format!(
-                    "jobs may have run since the backup was made, and {are} dead letters: `hourhand dead retry` runs them"
-                ),
-            ),
-            (self.journals, "journals of attempts copied".into()),
-        ] {
-            if count > 0 {
-                note(&format!("{count} {text}"));
-            }
-        }
-        if self.releases && self.changes.is_none() {
-            note("the target now has the releases of the source");
-        }
+        self.print_notes();
+
         let changes: String = self
             .changes
             .iter()
             .flatten()
             .map(|change| change.line() + "\n")
             .collect();
-        let copied = if self.changes.is_some() {
+        let copied = if self.is_dry_run() {
             "would be copied"
         } else {
             "copied"
         };
-        out.answer(
-            self,
+        let text = format!(
+            "{changes}{} jobs {copied}, {} already there",
+            self.copied, self.already_there
+        );
+        out.answer(self, &text);
+    }
+
+    /// Explains on stderr each special count that is not zero.
+    fn print_notes(&self) {
+        let are = if self.is_dry_run() {
+            "would be"
+        } else {
+            "are now"
+        };
+        let were = if self.is_dry_run() {
+            "would be"
+        } else {
+            "were"
+        };
+        let spared = plain(&self.spared[..self.spared.len().min(SPARED_SHOWN)].join(", "));
+        let note_count = |count: u64, text: &str| {
+            if count > 0 {
+                note(&format!("{count} {text}"));
+            }
+        };
+
+        note_count(
+            self.spared.len() as u64,
             &format!(
-                "{changes}{} jobs {copied}, {} already there",
-                self.copied, self.already_there
+                "jobs were deleted in the source, and stay because a runner works on the target, such as {spared}"
             ),
         );
+        note_count(
+            self.taken_back,
+            &format!("jobs {were} reclaimed from lost runners, which counts as a crash"),
+        );
+        note_count(
+            self.copied_before,
+            "jobs of an earlier copy have run in the target or were removed there, and are not copied again",
+        );
+        note_count(
+            self.renewed,
+            &format!("jobs of an earlier copy {were} updated in the target"),
+        );
+        note_count(
+            self.gone,
+            &format!(
+                "jobs are no longer in the source, and {were} cancelled or deleted in the target"
+            ),
+        );
+        note_count(
+            self.doubtful,
+            &format!(
+                "jobs may have run since the backup was made, and {are} dead letters: `hourhand dead retry` runs them"
+            ),
+        );
+        note_count(self.journals, "journals of attempts copied");
+
+        if self.releases && !self.is_dry_run() {
+            note("the target now has the releases of the source");
+        }
+    }
+}
+
+/// How a dry run describes a step. `None` for ids, for new jobs and state, and if nothing changes.
+fn describe_change(step: &Step) -> Option<&'static str> {
+    if !step.takes {
+        return None;
+    }
+
+    match (step.thing(), step.answer()) {
+        (Thing::Id(_), _) => None,
+        (Thing::Job(_), _) if step.source.is_none() && !step.is_gone() => None,
+        _ if step.source.is_none() => Some("would be removed: the source no longer has it"),
+        (_, Imported::Renewed) => Some("would become as in the source"),
+        (_, Imported::Doubtful) => Some("would be added as a dead letter"),
+        (Thing::Job(_) | Thing::State(_), _) => None,
+        _ => Some("would be added"),
     }
 }

@@ -31,26 +31,30 @@ impl RunnerWatch {
         let holders: HashSet<SessionId> = leases(store)
             .await?
             .into_iter()
-            .map(|seen| seen.lease.session)
+            .map(|listed| listed.lease.session)
             .collect();
+
         // An unregistered runner does not report its lease: assume the longest one in the store.
-        let all_known = holders
+        let are_all_registered = holders
             .iter()
-            .all(|holder| sessions.iter().any(|seen| seen.session == *holder));
-        let counts = sessions
+            .all(|holder| sessions.iter().any(|runner| runner.session == *holder));
+        let relevant = sessions
             .iter()
-            .filter(|seen| !all_known || holders.contains(&seen.session));
-        let lease = counts
+            .filter(|runner| !are_all_registered || holders.contains(&runner.session));
+        let longest_lease = relevant
             .filter_map(SessionSeen::lease)
             .fold(LEASE_DEFAULT, Duration::max);
+
         let beats: HashMap<SessionId, u64> = sessions
             .into_iter()
-            .map(|seen| (seen.session, seen.beat))
+            .map(|runner| (runner.session, runner.beat))
             .collect();
-        let time = match (holders.is_empty(), beats.is_empty()) {
-            (false, _) => lease + BEYOND_LEASE,
-            (true, false) => WATCH,
-            (true, true) => Duration::ZERO,
+        let time = if !holders.is_empty() {
+            longest_lease + BEYOND_LEASE
+        } else if !beats.is_empty() {
+            WATCH
+        } else {
+            Duration::ZERO
         };
         Ok(Self { beats, time })
     }
@@ -63,8 +67,9 @@ impl RunnerWatch {
                 "checking for {seconds} s that no runner works on the source"
             ));
         }
-        let begun = monotonic();
-        while begun.elapsed() < self.time {
+
+        let started = monotonic();
+        while started.elapsed() < self.time {
             tokio::time::sleep(LOOK_EVERY).await;
             if let Some(runner) = self.live(store).await? {
                 return Err(ActionError::conflict(format!(
@@ -90,7 +95,7 @@ impl RunnerWatch {
         let sessions = store.sessions().await?;
         let live = sessions
             .iter()
-            .find(|seen| self.beats.get(&seen.session) != Some(&seen.beat));
+            .find(|runner| self.beats.get(&runner.session) != Some(&runner.beat));
         Ok(live.map(runner_name))
     }
 }
@@ -104,10 +109,10 @@ pub(super) async fn has_live_runner(store: &dyn Work) -> Result<bool, ActionErro
     Ok(watch.live(store).await?.is_some())
 }
 
-fn runner_name(seen: &SessionSeen) -> String {
-    match &seen.info {
+fn runner_name(runner: &SessionSeen) -> String {
+    match &runner.info {
         Some(info) => format!("runner {}", info.name),
-        None => format!("a runner (session {})", seen.session),
+        None => format!("a runner (session {})", runner.session),
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) struct DatabaseOut {
     pub(super) url: Option<String>,
     /// The URL's `sslmode`; `null` for a file.
     pub(super) tls: Option<&'static str>,
-    /// The most access that works; `null` if none does.
+    /// The highest access that works; `null` if none does.
     pub(super) access: Option<Access>,
 }
 
@@ -42,11 +42,16 @@ pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding
     } else {
         granted(context, manifests(context).await)
     };
-    let spawn =
-        |(name, settings)| tokio::spawn(check(Arc::clone(settings), granted.get(name).copied()));
+
+    let mut tasks = Vec::new();
+    for (name, settings) in all {
+        let access = granted.get(name).copied();
+        tasks.push(tokio::spawn(check(Arc::clone(settings), access)));
+    }
+
     let mut databases = Vec::new();
-    for checking in all.iter().map(spawn).collect::<Vec<_>>() {
-        let (database, found) = checking.await.expect("a check does not panic");
+    for task in tasks {
+        let (database, found) = task.await.expect("a check does not panic");
         databases.push(database);
         findings.extend(found);
     }
@@ -55,12 +60,16 @@ pub(super) async fn connect(context: &Context) -> (Vec<DatabaseOut>, Vec<Finding
 
 async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut, Vec<Finding>) {
     let databases = Databases::default();
-    let (out, found) = check_access(&databases, &settings, granted).await;
-    let mut found = Vec::from_iter(found.into_iter().chain(check_sharing(&settings)));
+    let (out, access_finding) = check_access(&databases, &settings, granted).await;
+    let mut findings = Vec::from_iter(access_finding);
+    findings.extend(check_sharing(&settings));
+
     // The outbox table doesn't depend on the zone.
-    let has_jobs = granted.is_some() || settings.outbox.is_none();
-    if let Some(caveat) = databases.get(&settings).caveat().filter(|_| has_jobs) {
-        found.push(finding(
+    let is_used_by_handlers = granted.is_some() || settings.outbox.is_none();
+    if let Some(caveat) = databases.get(&settings).caveat()
+        && is_used_by_handlers
+    {
+        findings.push(finding(
             TIME_ZONE,
             Severity::Warning,
             &settings.name,
@@ -68,44 +77,52 @@ async fn check(settings: Arc<Settings>, granted: Option<Access>) -> (DatabaseOut
             Some("set time_zone, and restart the runners"),
         ));
     }
-    // Ends the session in order, so that the server logs no error.
+
+    // Closes the session cleanly, so that the server logs no error.
     databases.tidy();
     if settings.outbox.is_some() && out.access.is_some() {
-        found.extend(outboxes::check(settings).await);
+        findings.extend(outboxes::check(settings).await);
     }
-    (out, found)
+    (out, findings)
 }
 
-/// SQLite gives `-wal` and `-shm` the mode of the database, but the group of the user who opens it first.
+/// Warns if users who share a SQLite file can lock each other out. SQLite gives `-wal` and `-shm`
+/// the mode of the database, but the group of the user who opens it first.
 fn check_sharing(settings: &Settings) -> Option<Finding> {
     let Address::Sqlite(path) = settings.address().ok()? else {
         return None;
     };
     let path = path.canonicalize().ok()?;
-    let (file, dir) = (path.metadata().ok()?, path.parent()?.metadata().ok()?);
+    let file = path.metadata().ok()?;
+    let dir = path.parent()?.metadata().ok()?;
+
     let group_writes = file.mode() & libc::S_IWGRP != 0;
     // SAFETY: geteuid has no preconditions and cannot fail.
-    let is_other_user = ![0, file.uid()].contains(&unsafe { libc::geteuid() });
+    let own_uid = unsafe { libc::geteuid() };
+    let is_other_user = own_uid != 0 && own_uid != file.uid();
     let is_shared = dir.mode() & libc::S_IWGRP != 0 && (group_writes || is_other_user);
     let is_safe = group_writes && dir.mode() & libc::S_ISGID != 0 && dir.gid() == file.gid();
+    if !is_shared || is_safe {
+        return None;
+    }
+
     let message = format!(
         "one user's -wal and -shm files can lock other users out of {}",
         path.display()
     );
     let fix = "give the database's files and their directory one group, with chmod g+w for the files and g+ws for the directory";
-    (is_shared && !is_safe).then(|| {
-        finding(
-            CONNECTS,
-            Severity::Warning,
-            &settings.name,
-            message,
-            Some(fix),
-        )
-    })
+    Some(finding(
+        CONNECTS,
+        Severity::Warning,
+        &settings.name,
+        message,
+        Some(fix),
+    ))
 }
 
-/// `granted` is the most access that a manifest has. Without any, the doctor cannot know whether writes matter, unless
-/// the database is there for its outbox.
+/// Connects, and finds the highest access that works. `granted` is the highest access that a
+/// manifest has. Without any, it is unknown whether writes matter, unless the database is there for
+/// its outbox.
 async fn check_access(
     databases: &Databases,
     settings: &Arc<Settings>,
@@ -118,34 +135,29 @@ async fn check_access(
         tls: None,
         access: None,
     };
+
     let address = match settings.address() {
         Ok(address) => address,
-        Err(why) if matches!(&settings.url, UrlSource::Secret(source) if source.read().is_ok()) => {
+        Err(reason) if matches!(&settings.url, UrlSource::Secret(source) if source.read().is_ok()) =>
+        {
             let fix = "correct the URL; a runner does not start with this one";
-            return (
-                out,
-                Some(finding(CONNECTS, Severity::Error, name, why, Some(fix))),
-            );
+            let error = finding(CONNECTS, Severity::Error, name, reason, Some(fix));
+            return (out, Some(error));
         }
-        Err(why) => {
+        Err(reason) => {
             let fix = "run the doctor with the runner's variables and user; a runner does not start without the URL";
-            return (
-                out,
-                Some(finding(
-                    CONNECTS,
-                    Severity::Warning,
-                    name,
-                    format!("not checked: {why}"),
-                    Some(fix),
-                )),
-            );
+            let message = format!("not checked: {reason}");
+            let warning = finding(CONNECTS, Severity::Warning, name, message, Some(fix));
+            return (out, Some(warning));
         }
     };
-    (out.url, out.tls) = (Some(address.to_string()), address.ssl_mode());
+    out.url = Some(address.to_string());
+    out.tls = address.ssl_mode();
+
     let trouble = databases.get(settings).check(Access::Write).await.err();
-    out.access = Access::ALL
-        .into_iter()
-        .rfind(|access| trouble.as_ref().is_none_or(|t| *access < t.from));
+    let works = |access: &Access| trouble.as_ref().is_none_or(|outage| *access < outage.from);
+    out.access = Access::ALL.into_iter().rfind(works);
+
     let found = trouble.and_then(|trouble| {
         let (severity, message) = match granted {
             _ if trouble.from == Access::Read => (Severity::Error, trouble.message),
@@ -171,30 +183,32 @@ async fn manifests(context: &Context) -> Vec<(String, Vec<u8>)> {
         };
         return released::manifests(&*store).await.unwrap_or_default();
     }
-    let dir = hourhand_config::handlers(&context.layers, &context.machine)
-        .ok()
-        .and_then(|(dir, _)| dir.read_dir().ok());
-    let read = |path: std::path::PathBuf| {
-        let is_manifest = path
-            .extension()
-            .is_some_and(|extension| extension == "toml")
-            && path.is_file();
-        Some((
-            path.display().to_string(),
-            is_manifest
-                .then(|| file::read(&path, MANIFEST_BYTES_MAX))?
-                .ok()?,
-        ))
+
+    let Ok((dir, _)) = hourhand_config::handlers(&context.layers, &context.machine) else {
+        return Vec::new();
     };
-    dir.into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|entry| read(entry.path()))
-        .collect()
+    let Ok(entries) = dir.read_dir() else {
+        return Vec::new();
+    };
+
+    let mut manifests = Vec::new();
+    for entry in entries.flatten() {
+        let path = entry.path();
+        let is_toml = path
+            .extension()
+            .is_some_and(|extension| extension == "toml");
+        if is_toml
+            && path.is_file()
+            && let Ok(bytes) = file::read(&path, MANIFEST_BYTES_MAX)
+        {
+            manifests.push((path.display().to_string(), bytes));
+        }
+    }
+    manifests
 }
 
-/// The most access to each database that these manifests get, and a finding for each name that the settings lack. Other
-/// files are skipped.
+/// The highest access to each database that these manifests get, and a finding for each name that
+/// the settings lack. Files that are not manifests are skipped.
 fn granted(
     context: &Context,
     manifests: Vec<(String, Vec<u8>)>,
@@ -203,6 +217,7 @@ fn granted(
         stands_in: true,
         ..setup::operator_without_secrets(context.layers.operator())
     };
+
     let mut unknown = Vec::new();
     let grants_of = |(file, bytes): (String, Vec<u8>)| {
         let manifest = manifest::parse("", &text::decoded(&bytes).ok()?).ok()?;
@@ -219,22 +234,21 @@ fn granted(
                 Some(&fix),
             ));
         }
-        Some(
-            manifest::effective(&Name::new("any").ok()?, None, Some(&manifest), &operator)
-                .ok()?
-                .grants
-                .sql,
-        )
+
+        let any_kind = Name::new("any").ok()?;
+        let effective = manifest::effective(&any_kind, None, Some(&manifest), &operator).ok()?;
+        Some(effective.grants.sql)
     };
+
     let mut granted = BTreeMap::new();
     for grant in manifests.into_iter().filter_map(grants_of).flatten() {
-        let most = granted.entry(grant.name).or_insert(grant.access);
-        *most = grant.access.max(*most);
+        let highest = granted.entry(grant.name).or_insert(grant.access);
+        *highest = grant.access.max(*highest);
     }
     (granted, unknown)
 }
 
-/// Without a `fix`, the message itself has what to do.
+/// A finding about a database. Leave out `fix` if the message itself has the remedy.
 pub(super) fn finding(
     check: &'static str,
     severity: Severity,

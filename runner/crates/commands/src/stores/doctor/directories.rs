@@ -13,19 +13,16 @@ pub(super) const CHECKS: [&str; 2] = ["cache-dir", "state-dir"];
 const CACHE: &str = CHECKS[0];
 const STATE: &str = CHECKS[1];
 
-/// The warnings. A wrong setting gives none: the runner reports it.
+/// Returns a warning for each unusable directory. A wrong setting gives none: the runner reports it.
 pub(super) fn look(context: &Context) -> Vec<Finding> {
-    let cache_dir = hourhand_config::handlers(&context.layers, &context.machine)
-        .ok()
-        .and_then(|(_, dir)| dir);
-    let state_dir = hourhand_config::http(&context.layers, &context.machine)
-        .ok()
-        .map(|(_, dir)| dir);
-    cache_dir
-        .and_then(|dir| of_cache(&dir))
-        .into_iter()
-        .chain(state_dir.and_then(|dir| of_state(&dir)))
-        .collect()
+    let mut findings = Vec::new();
+    if let Ok((_, Some(cache_dir))) = hourhand_config::handlers(&context.layers, &context.machine) {
+        findings.extend(of_cache(&cache_dir));
+    }
+    if let Ok((_, state_dir)) = hourhand_config::http(&context.layers, &context.machine) {
+        findings.extend(of_state(&state_dir));
+    }
+    findings
 }
 
 fn of_cache(dir: &Path) -> Option<Finding> {

@@ -33,27 +33,30 @@ pub(super) async fn check(settings: Arc<Settings>) -> Vec<Finding> {
             Some(GOES_ON),
         )]
     };
-    let found = look(&table).await.unwrap_or_else(unusable);
+    let findings = look(&table).await.unwrap_or_else(unusable);
     table.close().await;
-    found
+    findings
 }
 
 async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
     table.check().await?;
-    let (name, mut found) = (&table.settings().name, Vec::new());
-    for brake in table.brakes().await? {
-        found.push(finding(
+
+    let name = &table.settings().name;
+    let mut findings = Vec::new();
+    for slowdown in table.brakes().await? {
+        findings.push(finding(
             SLOW,
             Severity::Warning,
             name,
-            brake.to_owned(),
+            slowdown.to_owned(),
             Some("change that; the table works meanwhile"),
         ));
     }
+
     if let Some(age) = table.oldest().await?.filter(|age| *age >= STUCK_AFTER) {
         let message = format!("its oldest row has waited for {}", span(age));
         let fix = "check that a runner with this `outbox` setting runs, and reaches its store";
-        found.push(finding(
+        findings.push(finding(
             WAITING,
             Severity::Warning,
             name,
@@ -61,10 +64,11 @@ async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
             Some(fix),
         ));
     }
+
     let refused = table.count(State::Refused).await?;
     if refused > 0 {
         let fix = format!("`hourhand outbox list {name}` shows why; then retry or delete them");
-        found.push(finding(
+        findings.push(finding(
             REFUSED,
             Severity::Warning,
             name,
@@ -72,15 +76,15 @@ async fn look(table: &Table) -> Result<Vec<Finding>, Error> {
             Some(&fix),
         ));
     }
-    Ok(found)
+    Ok(findings)
 }
 
 /// Whether a finding about the rows of a table is also this problem.
-pub(super) fn repeats(own: &Finding, problem: &Problem) -> bool {
+pub(super) fn repeats(own_finding: &Finding, problem: &Problem) -> bool {
     let check = match problem.state {
         verdict::State::Late => WAITING,
         verdict::State::Held => REFUSED,
         _ => return false,
     };
-    own.check == check && problem.name.as_ref() == Some(&own.place)
+    own_finding.check == check && problem.name.as_ref() == Some(&own_finding.place)
 }

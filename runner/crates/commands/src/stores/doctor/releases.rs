@@ -1,4 +1,4 @@
-//! Releases whose files are missing or damaged, and the room that all files take.
+//! Finds releases whose files are missing or damaged, and the size of all their files.
 
 use std::collections::BTreeSet;
 
@@ -20,12 +20,11 @@ pub(super) async fn look(store: &dyn Store, facts: &mut Facts) -> Result<Vec<Fin
         Err(error) => return Err(error),
     };
     facts.add_known("releases_bytes", (bytes > 0).then_some(bytes));
+
     match damaged(store, &record).await {
         Err(error @ StoreError::Refused(_)) => {
-            let (message, fix) = (
-                format!("they cannot be checked: {error}"),
-                "use the newest version of Hourhand that has written to this store",
-            );
+            let message = format!("they cannot be checked: {error}");
+            let fix = "use the newest version of Hourhand that has written to this store";
             Ok(vec![finding(
                 Severity::Warning,
                 "releases".to_owned(),
@@ -39,15 +38,12 @@ pub(super) async fn look(store: &dyn Store, facts: &mut Facts) -> Result<Vec<Fin
 
 async fn damaged(store: &dyn Store, record: &str) -> Result<Vec<Finding>, StoreError> {
     let mut releases = Canaries::read(record)?.releases;
-    // A deploy that is cut short leaves only its index whole, or keeps the slot.
-    if releases.pending.take().is_none()
+    let pending_deploy = releases.pending.take();
+
+    // An interrupted deploy is still pending, or has left only one complete file: its index.
+    if pending_deploy.is_none()
         && releases.list.is_empty()
-        && files::catalog(store)
-            .await?
-            .values()
-            .filter(|listed| listed.is_whole)
-            .count()
-            > 1
+        && count_complete_files(store).await? > 1
     {
         let message = "the store has files of a deploy, but no release: the list of releases is lost, or the first deploy has failed";
         let fix = "start a runner that has served the last release and still has its cache directory, or deploy again";
@@ -58,63 +54,75 @@ async fn damaged(store: &dyn Store, record: &str) -> Result<Vec<Finding>, StoreE
             fix,
         )]);
     }
-    let (sets, mut lost) = (
-        files::read_sets(store, &Vec::from_iter(&releases.list)).await?,
-        BTreeSet::new(),
-    );
+
+    let sets = files::read_sets(store, &Vec::from_iter(&releases.list)).await?;
+    let mut lost = BTreeSet::new();
     for (hash, (_, file)) in releases.files(&sets) {
         if files::read(store, &file).await?.is_none() {
             lost.insert(hash);
         }
     }
+
     // A deploy may have dropped releases and removed their files meanwhile.
-    let now = Canaries::read(&store.canaries().await?.record)?.releases;
-    let of_release = |release: &Release| {
-        let indexes = release
-            .sets()
-            .into_iter()
-            .filter(|set| !sets.contains_key(*set));
-        let mut names =
-            Vec::from_iter(indexes.map(|set| format!("the index of set {}", set.short())));
-        names.extend(
-            release
-                .files(&sets)
-                .into_values()
-                .filter(|(_, file)| lost.contains(&file.hash))
-                .map(|it| it.0),
-        );
-        let (severity, effect, fix) = match now.current() == Some(release) {
-            true => (
-                Severity::Error,
-                "new runners cannot load it",
-                "deploy its directory again",
-            ),
-            false => (
-                Severity::Warning,
-                "a rollback to it fails",
-                "to go back to it, deploy its directory",
-            ),
-        };
-        (!names.is_empty()).then(|| {
-            let message = format!(
-                "{effect}, because files are missing or damaged: {}",
-                some(&names)
-            );
-            finding(
-                severity,
-                format!("release {}", release.number),
-                message,
-                fix,
-            )
-        })
+    let latest = Canaries::read(&store.canaries().await?.record)?.releases;
+    let mut findings = Vec::new();
+    for release in latest.list.iter().rev() {
+        if !releases.list.contains(release) {
+            continue;
+        }
+
+        let mut lost_names = Vec::new();
+        for set in release.sets() {
+            if !sets.contains_key(set) {
+                lost_names.push(format!("the index of set {}", set.short()));
+            }
+        }
+        for (name, file) in release.files(&sets).into_values() {
+            if lost.contains(&file.hash) {
+                lost_names.push(name);
+            }
+        }
+
+        if !lost_names.is_empty() {
+            let is_current = latest.current() == Some(release);
+            findings.push(lost_files_finding(release, is_current, &lost_names));
+        }
+    }
+    Ok(findings)
+}
+
+async fn count_complete_files(store: &dyn Store) -> Result<usize, StoreError> {
+    let catalog = files::catalog(store).await?;
+    Ok(catalog.values().filter(|entry| entry.is_whole).count())
+}
+
+/// An error for the current release, and a warning for an earlier one.
+fn lost_files_finding(release: &Release, is_current: bool, names: &[String]) -> Finding {
+    let place = format!("release {}", release.number);
+    let explain = |effect: &str| {
+        format!(
+            "{effect}, because files are missing or damaged: {}",
+            some(names)
+        )
     };
-    Ok(now
-        .list
-        .iter()
-        .rev()
-        .filter(|release| releases.list.contains(release))
-        .filter_map(of_release)
-        .collect())
+
+    if is_current {
+        let message = explain("new runners cannot load it");
+        finding(
+            Severity::Error,
+            place,
+            message,
+            "deploy its directory again",
+        )
+    } else {
+        let message = explain("a rollback to it fails");
+        finding(
+            Severity::Warning,
+            place,
+            message,
+            "to go back to it, deploy its directory",
+        )
+    }
 }
 
 fn finding(severity: Severity, place: String, message: String, fix: &str) -> Finding {

@@ -2,106 +2,111 @@
 
 use hourhand_fleet::delay::Delay;
 use hourhand_monitor::verdict::State;
-use hourhand_sql::Access;
 use hourhand_store::maintain::examination::Value;
 use hourhand_store::maintain::finding::REPAIR;
 use hourhand_store::{Finding, Severity};
 use hourhand_util::units::rounded_size;
 
 use super::DoctorOut;
-use super::databases::DatabaseOut;
 use super::smoke::SmokeOut;
 use crate::print::output::{Out, plain};
 use crate::print::table::Table;
 
-pub(super) fn print(out: &mut Out, said: &DoctorOut) {
-    print_found(out, said);
-    said.problems.print(out);
-    if let Some(retrying) = said.problems.retrying.text() {
+pub(super) fn print(out: &mut Out, report: &DoctorOut) {
+    print_found(out, report);
+    report.problems.print(out);
+    if let Some(retrying) = report.problems.retrying.text() {
         out.line(&retrying);
     }
-    let count = |severity| {
-        findings(said)
-            .filter(|finding| finding.severity == severity)
-            .count()
-    };
-    let problems = said
-        .problems
-        .problems
-        .iter()
-        .filter(|problem| problem.state != State::Waiting)
-        .count();
-    let counts = [(problems, "problem"), (count(Severity::Warning), "warning")]
-        .into_iter()
-        .filter(|(n, _)| *n > 0);
-    let counts: Vec<String> = counts
-        .map(|(n, word)| format!("{n} {word}{}", if n == 1 { "" } else { "s" }))
-        .collect();
-    let has_lost_data = said
-        .problems
-        .problems
-        .iter()
-        .any(|problem| problem.cause == Delay::DataLost);
-    match count(Severity::Error) {
-        0 if counts.is_empty() => out.line("nothing is wrong"),
-        0 if has_lost_data => out.line(&counts.join(", ")),
-        0 if problems > 0 => out.line(&format!(
-            "{}; nothing is wrong with the data",
-            counts.join(", ")
-        )),
-        0 => out.line(&format!(
-            "nothing is wrong with the data; {}",
-            counts.join(", ")
-        )),
-        _ => {}
+    if let Some(line) = summary_line(report) {
+        out.line(&line);
     }
 }
 
+/// The last line, which counts problems and warnings. `None` if there are errors.
+fn summary_line(report: &DoctorOut) -> Option<String> {
+    let count_findings = |severity| {
+        findings(report)
+            .filter(|finding| finding.severity == severity)
+            .count()
+    };
+    if count_findings(Severity::Error) > 0 {
+        return None;
+    }
+
+    let problems = &report.problems.problems;
+    let problem_count = problems
+        .iter()
+        .filter(|problem| problem.state != State::Waiting)
+        .count();
+    let warning_count = count_findings(Severity::Warning);
+    let has_lost_data = problems
+        .iter()
+        .any(|problem| problem.cause == Delay::DataLost);
+
+    let mut counts = Vec::new();
+    for (count, noun) in [(problem_count, "problem"), (warning_count, "warning")] {
+        if count > 0 {
+            let plural = if count == 1 { "" } else { "s" };
+            counts.push(format!("{count} {noun}{plural}"));
+        }
+    }
+    let counts = counts.join(", ");
+
+    Some(if counts.is_empty() {
+        "nothing is wrong".to_owned()
+    } else if has_lost_data {
+        counts
+    } else if problem_count > 0 {
+        format!("{counts}; nothing is wrong with the data")
+    } else {
+        format!("nothing is wrong with the data; {counts}")
+    })
+}
+
 /// The findings that the list of problems doesn't have too.
-fn findings(said: &DoctorOut) -> impl Iterator<Item = &Finding> {
-    said.items
+fn findings(report: &DoctorOut) -> impl Iterator<Item = &Finding> {
+    report
+        .items
         .iter()
         .filter(|finding| finding.check != super::unserved::CHECK)
 }
 
 /// Prints all but the problems and the last line, which need a store that was checked.
-pub(super) fn print_found(out: &mut Out, said: &DoctorOut) {
-    if !said.server.0.is_empty() {
+pub(super) fn print_found(out: &mut Out, report: &DoctorOut) {
+    if !report.server.0.is_empty() {
         let mut table = Table::new(&["fact", "value"]);
-        for (name, value) in &said.server.0 {
+        for (name, value) in &report.server.0 {
             let (name, value) = shown(name, value);
             table.row([name, value]);
         }
         table.print(out, "");
         out.line("");
     }
-    if !said.databases.is_empty() {
+
+    if !report.databases.is_empty() {
         let mut table = Table::new(&["database", "url", "tls", "works up to"]);
-        for DatabaseOut {
-            database,
-            url,
-            tls,
-            access,
-        } in &said.databases
-        {
-            let access = access.map_or(if url.is_some() { "nothing" } else { "" }, Access::as_str);
-            table.row(
-                [
-                    database.as_str(),
-                    url.as_deref().unwrap_or_default(),
-                    tls.unwrap_or_default(),
-                    access,
-                ]
-                .map(str::to_owned),
-            );
+        for checked in &report.databases {
+            let access = match checked.access {
+                Some(access) => access.as_str(),
+                None if checked.url.is_some() => "nothing",
+                None => "",
+            };
+            table.row([
+                checked.database.as_str(),
+                checked.url.as_deref().unwrap_or_default(),
+                checked.tls.unwrap_or_default(),
+                access,
+            ]);
         }
         table.print(out, "");
         out.line("");
     }
-    if let Some(smoke) = &said.smoke {
+
+    if let Some(smoke) = &report.smoke {
         out.line(&smoke_line(smoke));
     }
-    for finding in findings(said) {
+    for finding in findings(report) {
         print_finding(out, finding);
     }
 }
@@ -115,24 +120,25 @@ fn print_finding(out: &mut Out, finding: &Finding) {
         fix,
         repaired,
     } = finding;
-    let grade = if *severity == Severity::Warning {
+    let prefix = if *severity == Severity::Warning {
         "warning: "
     } else {
         ""
     };
-    let done = repaired
+    let repair = repaired
         .as_ref()
-        .map(|done| format!(" ({})", plain(done)))
+        .map(|repair| format!(" ({})", plain(repair)))
         .unwrap_or_default();
     out.line(&format!(
-        "{grade}{check}: {}: {}{done}",
+        "{prefix}{check}: {}: {}{repair}",
         plain(place),
         plain(message)
     ));
+
     // Skips the fix if it is the common repair hint, which is printed once, or if the message already contains it.
     if let Some(fix) = fix
-        .as_ref()
-        .filter(|fix| *fix != REPAIR && !message.contains(fix.as_str()))
+        && fix != REPAIR
+        && !message.contains(fix.as_str())
     {
         out.line(&format!("  fix: {}", plain(fix)));
     }
@@ -152,19 +158,20 @@ fn shown(name: &str, value: &Value) -> (String, String) {
         (Value::Decimal(number), Some("_ms")) => format!("{number:.3} ms"),
         (Value::Decimal(number), _) => format!("{number:.1}"),
     };
+
     let name = name.strip_suffix(unit.unwrap_or_default()).unwrap_or(name);
     (name.replace('_', " "), text)
 }
 
 fn smoke_line(smoke: &SmokeOut) -> String {
     let ms = |ms: Option<f64>| ms.map_or_else(|| "?".to_owned(), |ms| format!("{ms:.1}"));
-    let at = smoke
+    let on_runner = smoke
         .runner
         .as_ref()
         .map(|runner| format!(" on {}", plain(runner)))
         .unwrap_or_default();
     format!(
-        "smoke: a job of kind {} {}{at}: {} ms late, ran for {} ms, settled {} ms after its due time; {} ms in all",
+        "smoke: a job of kind {} {}{on_runner}: {} ms late, ran for {} ms, settled {} ms after its due time; {} ms in all",
         smoke.kind,
         smoke.state.map_or("has not ended", |state| state.as_str()),
         ms(smoke.lateness_ms),

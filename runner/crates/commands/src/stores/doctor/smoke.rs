@@ -39,6 +39,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 const TAKE_BACK_MAX: Duration = Duration::from_secs(5);
 /// Smoke jobs older than this were left behind by an earlier doctor, in milliseconds.
 const LEFT_BEHIND_MS: u64 = 120_000;
+/// Maximum number of old smoke jobs that one doctor deletes.
+const CLEANUP_JOBS_MAX: usize = 250;
 
 /// The result of the smoke job.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -64,50 +66,63 @@ pub(super) async fn run(
     context: &Context,
     store: &Arc<dyn Store>,
     kind: Option<&Name>,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(Option<SmokeOut>, Vec<Finding>), ActionError> {
     let mut stop = Stop::new()?;
     let Some(kind) = kind else {
-        let kind = Name::new(OWN_KIND).map_err(|error| ActionError::failed(error.to_string()))?;
-        let mut runner = SmokeRunner::start(context, &kind)?;
-        let ready = tokio::select! {
-            ready = runner.ready() => Some(ready),
-            () = stop.requested() => None,
-        };
-        let served = matches!(ready, Some(Ok(())));
-        let smoked = match ready {
-            Some(Ok(())) => smoke(context, &**store, &kind, within, &mut stop).await,
-            Some(Err(fault)) => Err(fault),
-            None => Ok((None, vec![interrupted(&kind)])),
-        };
-        let ended = runner.end().await;
-        forget_left_behind(&**store, &kind).await;
-        return match (smoked, ended) {
-            (Ok(smoked), Ok(())) => Ok(smoked),
-            // The runner's own error explains why it did not serve.
-            (Err(_), Err(end)) if !served => Err(end),
-            // This error reports whether the job was left in the store.
-            (Err(fault), _) => Err(fault),
-            (Ok((_, found)), Err(mut end)) => {
-                for finding in &found {
-                    end.message = format!("{}\n{}", end.message, in_words(finding));
-                }
-                Err(end)
-            }
-        };
+        return run_on_own_runner(context, &**store, timeout, &mut stop).await;
     };
+
     if let Some(obstacle) = obstacle(&**store, kind).await? {
         return Ok((None, vec![obstacle]));
     }
-    smoke(context, &**store, kind, within, &mut stop).await
+    smoke(context, &**store, kind, timeout, &mut stop).await
+}
+
+/// Starts a runner in this process, runs the smoke job on it, and stops it again.
+async fn run_on_own_runner(
+    context: &Context,
+    store: &dyn Store,
+    timeout: Duration,
+    stop: &mut Stop,
+) -> Result<(Option<SmokeOut>, Vec<Finding>), ActionError> {
+    let kind = Name::new(OWN_KIND).map_err(|error| ActionError::failed(error.to_string()))?;
+    let mut runner = SmokeRunner::start(context, &kind)?;
+    let ready = tokio::select! {
+        ready = runner.ready() => Some(ready),
+        () = stop.requested() => None,
+    };
+
+    let was_ready = matches!(ready, Some(Ok(())));
+    let smoke_result = match ready {
+        Some(Ok(())) => smoke(context, store, &kind, timeout, stop).await,
+        Some(Err(error)) => Err(error),
+        None => Ok((None, vec![interrupted(&kind)])),
+    };
+
+    let runner_result = runner.end().await;
+    forget_left_behind(store, &kind).await;
+
+    match (smoke_result, runner_result) {
+        (Ok(result), Ok(())) => Ok(result),
+        // The runner's own error explains why it did not serve.
+        (Err(_), Err(runner_error)) if !was_ready => Err(runner_error),
+        // This error reports whether the job was left in the store.
+        (Err(smoke_error), _) => Err(smoke_error),
+        (Ok((_, findings)), Err(mut runner_error)) => {
+            for finding in &findings {
+                runner_error.message = format!("{}\n{}", runner_error.message, in_words(finding));
+            }
+            Err(runner_error)
+        }
+    }
 }
 
 /// A finding if no job of this kind would run now: no live runner serves it, or its queue is paused.
 async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, StoreError> {
-    let (sessions, counts) = (
-        store.sessions().await?,
-        store.counts_of(Counted::One(kind)).await?,
-    );
+    let sessions = store.sessions().await?;
+    let counts = store.counts_of(Counted::One(kind)).await?;
+
     if !is_lane_served(kind, kind, &sessions, counts.now_ms) {
         return Ok(Some(failed(
             kind,
@@ -115,6 +130,7 @@ async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, S
             "start a runner with a handler for it (`hourhand runner list` shows who serves what)",
         )));
     }
+
     let paused = counts
         .queues
         .iter()
@@ -129,21 +145,22 @@ async fn obstacle(store: &dyn Operate, kind: &Name) -> Result<Option<Finding>, S
     }))
 }
 
+/// Enqueues the smoke job, waits for its end, measures its times, and removes it.
 async fn smoke(
     context: &Context,
     store: &dyn Store,
     kind: &Name,
-    within: Duration,
+    timeout: Duration,
     stop: &mut Stop,
 ) -> Result<(Option<SmokeOut>, Vec<Finding>), ActionError> {
     // The id is chosen before the enqueue, so that the job can be removed even if the reply is lost.
     let id = unique_id("smoke-")?;
-    let place = JobRef {
+    let job_ref = JobRef {
         queue: kind.clone(),
         id,
     };
     let mut job = NewJob {
-        id: Some(place.id.clone()),
+        id: Some(job_ref.id.clone()),
         due: Due::In(DUE_IN.as_millis() as u64),
         payload: Bytes::from_static(b"null"),
         max_attempts: Some(1),
@@ -151,88 +168,95 @@ async fn smoke(
         ..NewJob::new(kind.clone())
     };
     facts::set_awaited(&mut job);
-    let began = monotonic();
+
+    let started = monotonic();
     if let Err(error) = store.enqueue(std::slice::from_ref(&job)).await {
-        return Err(not_enqueued(store, &place, error, TAKE_BACK_MAX).await);
+        return Err(not_enqueued(store, &job_ref, error, TAKE_BACK_MAX).await);
     }
+
     let due = monotonic() + DUE_IN;
-    let (view, told) = tokio::select! {
-        view = ended(store, &place, due + within) => (view, false),
+    let (view, was_interrupted) = tokio::select! {
+        view = ended(store, &job_ref, due + timeout) => (view, false),
         () = stop.requested() => (None, true),
     };
-    let seen = monotonic();
+    let observed_at = monotonic();
+
     let ms_of = |us: u64| us as f64 / 1_000.0;
     // A lower bound for `settled_ms`. The store read its clock before it replied, so the real due time is earlier than `due`.
     let ran_ms = view.as_ref().map_or(0.0, |view| {
         ms_of(view.lateness_us.unwrap_or(0) + duration_us(view).unwrap_or(0))
     });
-    let since = |from: Monotonic| seen.saturating_duration_since(from).as_secs_f64() * 1_000.0;
-    let removed = if view.is_none() {
-        how_it_ended(store, &place).await
+    let ms_since =
+        |from: Monotonic| observed_at.saturating_duration_since(from).as_secs_f64() * 1_000.0;
+    let removed_state = if view.is_none() {
+        how_it_ended(store, &job_ref).await
     } else {
         None
     };
+
     let out = SmokeOut {
         kind: kind.clone(),
-        id: place.id.to_string(),
-        state: view.as_ref().map(|view| view.state).or(removed),
+        id: job_ref.id.to_string(),
+        state: view.as_ref().map(|view| view.state).or(removed_state),
         runner: view.as_ref().and_then(|view| view.runner.clone()),
         handler: view.as_ref().and_then(|view| view.handler.clone()),
         lateness_ms: view.as_ref().and_then(|view| view.lateness_us).map(ms_of),
         duration_ms: view.as_ref().and_then(duration_us).map(ms_of),
-        settled_ms: view.as_ref().map(|_| rounded(since(due).max(ran_ms))),
-        total_ms: rounded(since(began)),
+        settled_ms: view.as_ref().map(|_| rounded(ms_since(due).max(ran_ms))),
+        total_ms: rounded(ms_since(started)),
     };
-    let mut found: Vec<Finding> = match &view {
+
+    let mut findings: Vec<Finding> = match &view {
         Some(view) => judge(kind, view).into_iter().collect(),
-        None if told => vec![interrupted(kind)],
-        None if removed == Some(State::Completed) => Vec::new(),
-        None => vec![not_in_time(store, kind, &place, within).await],
+        None if was_interrupted => vec![interrupted(kind)],
+        None if removed_state == Some(State::Completed) => Vec::new(),
+        None => vec![not_in_time(store, kind, &job_ref, timeout).await],
     };
-    found.extend(take_back(store, &place, TAKE_BACK_MAX).await);
-    Ok((Some(out), found))
+    findings.extend(take_back(store, &job_ref, TAKE_BACK_MAX).await);
+    Ok((Some(out), findings))
 }
 
 /// The error for a failed enqueue. If the job may be stored anyway, removes it. If that fails too, the error reports it.
 async fn not_enqueued(
     store: &dyn ChangeJobs,
-    place: &JobRef,
+    job_ref: &JobRef,
     error: StoreError,
-    within: Duration,
+    timeout: Duration,
 ) -> ActionError {
-    let nothing_done = matches!(
+    let is_surely_not_stored = matches!(
         error,
         StoreError::Invalid(_) | StoreError::NotReady(_) | StoreError::Full(_)
     );
-    let mut fault = ActionError::from(error);
-    if !nothing_done && let Some(left) = take_back(store, place, within).await {
-        fault.message = format!(
+    let mut action_error = ActionError::from(error);
+    if !is_surely_not_stored && let Some(left) = take_back(store, job_ref, timeout).await {
+        action_error.message = format!(
             "{}\nthe smoke job may be there all the same: {}",
-            fault.message,
+            action_error.message,
             in_words(&left)
         );
     }
-    fault
+    action_error
 }
 
 fn rounded(ms: f64) -> f64 {
     (ms * 1_000.0).round() / 1_000.0
 }
 
-/// Polls until the job has ended, and returns it. `None` if the deadline `until` passes, or its record is already gone.
-async fn ended(store: &dyn Operate, place: &JobRef, until: Monotonic) -> Option<JobView> {
+/// Polls until the job has ended, and returns it. `None` if the deadline passes, or the job's
+/// record is already gone.
+async fn ended(store: &dyn Operate, job_ref: &JobRef, deadline: Monotonic) -> Option<JobView> {
     loop {
         // Ignores errors: an unavailable store may come back before the deadline.
         let views = store
-            .find(Some(&place.queue), &place.id)
+            .find(Some(&job_ref.queue), &job_ref.id)
             .await
             .unwrap_or_default();
-        let is_gone = views.is_empty() && how_it_ended(store, place).await.is_some();
+        let is_gone = views.is_empty() && how_it_ended(store, job_ref).await.is_some();
         let view = views
             .into_iter()
             .next()
             .filter(|view| view.state.is_finished());
-        if view.is_some() || is_gone || monotonic() >= until {
+        if view.is_some() || is_gone || monotonic() >= deadline {
             return view;
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -240,32 +264,31 @@ async fn ended(store: &dyn Operate, place: &JobRef, until: Monotonic) -> Option<
 }
 
 /// The final state of a job whose record was removed by retention.
-async fn how_it_ended(store: &dyn JobIds, place: &JobRef) -> Option<State> {
-    Some(
-        removed_job(store, &place.queue, &place.id)
-            .await
-            .ok()??
-            .state,
-    )
+async fn how_it_ended(store: &dyn JobIds, job_ref: &JobRef) -> Option<State> {
+    let reserved_id = removed_job(store, &job_ref.queue, &job_ref.id)
+        .await
+        .ok()??;
+    Some(reserved_id.state)
 }
 
 /// A finding if the ended job did not complete, or started late.
 fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
     if view.state != State::Completed {
-        let why = view.error.as_ref().map_or_else(String::new, |error| {
-            format!(
-                ": {} ({})",
-                error.message.lines().next().unwrap_or_default(),
-                error.reason.as_str()
-            )
-        });
-        let message = format!("the job ended {}{why}", view.state);
+        let cause = match &view.error {
+            Some(error) => {
+                let first_line = error.message.lines().next().unwrap_or_default();
+                format!(": {first_line} ({})", error.reason.as_str())
+            }
+            None => String::new(),
+        };
+        let message = format!("the job ended {}{cause}", view.state);
         return Some(failed(
             kind,
             message,
             "a handler that serves smoke jobs has to take the payload null",
         ));
     }
+
     let late_ms = view.lateness_us? as f64 / 1_000.0;
     (late_ms > LATE_MS).then(|| {
         Finding::around(
@@ -282,11 +305,11 @@ fn judge(kind: &Name, view: &JobView) -> Option<Finding> {
 async fn not_in_time(
     store: &dyn FindJobs,
     kind: &Name,
-    place: &JobRef,
-    within: Duration,
+    job_ref: &JobRef,
+    timeout: Duration,
 ) -> Finding {
     let views = store
-        .find(Some(&place.queue), &place.id)
+        .find(Some(&job_ref.queue), &job_ref.id)
         .await
         .unwrap_or_default();
     let (state, fix) = match views.first().map(|view| view.state) {
@@ -297,14 +320,10 @@ async fn not_in_time(
         ),
         None => ("the store did not tell of it", "look at the store's log"),
     };
-    failed(
-        kind,
-        format!(
-            "the job did not end within {} s: {state}",
-            within.as_secs_f32()
-        ),
-        fix,
-    )
+
+    let seconds = timeout.as_secs_f32();
+    let message = format!("the job did not end within {seconds} s: {state}");
+    failed(kind, message, fix)
 }
 
 fn failed(kind: &Name, message: String, fix: &str) -> Finding {
@@ -326,29 +345,30 @@ fn interrupted(kind: &Name) -> Finding {
 }
 
 /// Cancels and deletes the job, so that it cannot run later. Returns a finding if that does not succeed in time.
-async fn take_back(store: &dyn ChangeJobs, place: &JobRef, within: Duration) -> Option<Finding> {
-    let jobs = std::slice::from_ref(place);
-    let until = monotonic() + within;
+async fn take_back(store: &dyn ChangeJobs, job_ref: &JobRef, timeout: Duration) -> Option<Finding> {
+    let jobs = std::slice::from_ref(job_ref);
+    let deadline = monotonic() + timeout;
     loop {
         let done = async {
             // Cancelling an ended job is a harmless conflict. A running job can be deleted only after it has stopped.
             store.cancel(jobs, Retention::FINISHED).await?;
             Ok::<_, StoreError>(store.delete(jobs).await?.first().copied())
         };
-        let stands = match done.await {
+        let reason = match done.await {
             Ok(Some(Verdict::Done | Verdict::NotFound)) => return None,
             Ok(_) => "its runner was told to stop it, and has not answered yet".to_owned(),
             Err(error) => error.to_string(),
         };
-        if monotonic() >= until {
+
+        if monotonic() >= deadline {
             return Some(Finding::around(
                 "smoke",
                 Severity::Error,
-                format!("job {} of queue {}", place.id, place.queue),
-                format!("it could not be taken back: {stands}"),
+                format!("job {} of queue {}", job_ref.id, job_ref.queue),
+                format!("it could not be taken back: {reason}"),
                 format!(
                     "hourhand job cancel {0} --queue {1} && hourhand job delete {0} --queue {1}",
-                    place.id, place.queue
+                    job_ref.id, job_ref.queue
                 ),
             ));
         }
@@ -371,20 +391,19 @@ async fn forget_left_behind(store: &dyn Operate, kind: &Name) {
     let query = ListQuery {
         queue: Some(kind.clone()),
         kind: Some(kind.clone()),
-        limit: 250,
+        limit: CLEANUP_JOBS_MAX,
         ..ListQuery::default()
     };
-    let (Ok(page), Ok(counts)) = (
-        store.list(&query).await,
-        store.counts_of(Counted::None).await,
-    ) else {
+    let page = store.list(&query).await;
+    let counts = store.counts_of(Counted::None).await;
+    let (Ok(page), Ok(counts)) = (page, counts) else {
         return;
     };
-    let old = page
+
+    let old: Vec<JobRef> = page
         .items
         .into_iter()
-        .filter(|view| view.job.enqueued_ms + LEFT_BEHIND_MS < counts.now_ms);
-    let old: Vec<JobRef> = old
+        .filter(|view| view.job.enqueued_ms + LEFT_BEHIND_MS < counts.now_ms)
         .map(|view| JobRef {
             queue: view.job.queue,
             id: view.job.id,
@@ -410,8 +429,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_job_whose_answer_is_lost_is_taken_back_or_told() {
-        let (name, within) = (Name::new("k").expect("a name"), Duration::from_secs(60));
-        let place = JobRef {
+        let name = Name::new("k").expect("a name");
+        let timeout = Duration::from_secs(60);
+        let job_ref = JobRef {
             queue: name.clone(),
             id: JobId::new("smoke-x").expect("an id"),
         };
@@ -419,20 +439,20 @@ mod tests {
         let file = folder.path().join("h.db");
         let store = SqliteStore::open(&file, &name, SqliteOptions::default()).expect("a store");
         let job = NewJob {
-            id: Some(place.id.clone()),
+            id: Some(job_ref.id.clone()),
             ..NewJob::new(name.clone())
         };
         store.enqueue(&[job]).await.expect("taken");
-        let fault = not_enqueued(&store, &place, lost(), within).await;
+        let action_error = not_enqueued(&store, &job_ref, lost(), timeout).await;
         assert_eq!(
-            fault,
+            action_error,
             ActionError::from(lost()),
             "nothing is left to tell of"
         );
-        assert_eq!(store.find(None, &place.id).await.expect("an answer"), []);
+        assert_eq!(store.find(None, &job_ref.id).await.expect("an answer"), []);
         // The job does not exist, which counts as removed.
         assert_eq!(
-            not_enqueued(&store, &place, lost(), within).await,
+            not_enqueued(&store, &job_ref, lost(), timeout).await,
             ActionError::from(lost())
         );
 
@@ -443,13 +463,14 @@ mod tests {
             .port();
         let url = format!("redis://127.0.0.1:{port}");
         let away = RedisStore::connect(&url, &name, RedisOptions::default()).expect("a store");
-        let fault = not_enqueued(&away, &place, lost(), Duration::from_millis(50)).await;
-        assert_eq!(fault.code, ExitCode::Unavailable);
+        let action_error = not_enqueued(&away, &job_ref, lost(), Duration::from_millis(50)).await;
+        assert_eq!(action_error.code, ExitCode::Unavailable);
         let command =
             "hourhand job cancel smoke-x --queue k && hourhand job delete smoke-x --queue k";
         assert!(
-            fault.message.contains("job smoke-x of queue k") && fault.message.ends_with(command),
-            "{fault}"
+            action_error.message.contains("job smoke-x of queue k")
+                && action_error.message.ends_with(command),
+            "{action_error}"
         );
     }
 }

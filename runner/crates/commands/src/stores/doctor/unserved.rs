@@ -1,4 +1,7 @@
-//! The findings that programs have had since 0.2 for due jobs that nothing will start. They repeat problems of the verdict.
+//! Findings for due jobs that nothing will start. They repeat problems of the verdict, because
+//! programs rely on them in the doctor's JSON.
+
+use std::collections::BTreeSet;
 
 use hourhand_fleet::delay::Delay;
 use hourhand_monitor::verdict::Problem;
@@ -10,53 +13,44 @@ use hourhand_util::phrases::{jobs, listed};
 pub(super) const CHECK: &str = "unserved";
 
 pub(super) fn findings(problems: &[Problem]) -> Vec<Finding> {
-    let finding = |cause| {
-        let all: Vec<&Problem> = problems
-            .iter()
-            .filter(|one| one.cause == cause && one.is_overdue())
-            .collect();
-        let (first, size) = (all.first()?, all.iter().map(|one| one.size).sum());
-        let due = format!(
-            "{} {} due",
-            jobs(size),
-            if size == 1 { "is" } else { "are" }
-        );
-        let (place, message, fix) = match cause {
-            Delay::NoRunner => (
-                "runners",
-                format!("none is live, and {due}"),
-                "hourhand run",
-            ),
-            Delay::PausedQueue => {
-                let names = listed(all.iter().flat_map(|one| &one.queue));
-                (
-                    "queues",
-                    format!("{due} in paused queues: {names}"),
-                    &*first.next_step,
-                )
-            }
-            _ => {
-                let kinds: std::collections::BTreeSet<_> =
-                    all.iter().flat_map(|one| &one.kinds).collect();
-                let what =
-                    "jobs are due, and no live runner has a handler for them, or takes their queue";
-                (
-                    "kinds",
-                    format!("{what}: {}", listed(kinds)),
-                    "`hourhand handler list` shows why a module is not loaded",
-                )
-            }
-        };
-        Some(Finding::around(
-            CHECK,
-            Severity::Warning,
-            place,
-            message,
-            fix,
-        ))
-    };
     [Delay::NoRunner, Delay::PausedQueue, Delay::NoHandler]
         .into_iter()
-        .filter_map(finding)
+        .filter_map(|cause| finding_for_cause(problems, cause))
         .collect()
+}
+
+/// One warning that sums up all problems of overdue jobs with this cause.
+fn finding_for_cause(problems: &[Problem], cause: Delay) -> Option<Finding> {
+    let matching: Vec<&Problem> = problems
+        .iter()
+        .filter(|problem| problem.cause == cause && problem.is_overdue())
+        .collect();
+    let first = matching.first()?;
+
+    let job_count = matching.iter().map(|problem| problem.size).sum();
+    let verb = if job_count == 1 { "is" } else { "are" };
+    let due = format!("{} {verb} due", jobs(job_count));
+    let warning = |place: &str, message: String, fix: &str| {
+        Finding::around(CHECK, Severity::Warning, place, message, fix)
+    };
+
+    Some(match cause {
+        Delay::NoRunner => warning(
+            "runners",
+            format!("none is live, and {due}"),
+            "hourhand run",
+        ),
+        Delay::PausedQueue => {
+            let names = listed(matching.iter().flat_map(|problem| &problem.queue));
+            let message = format!("{due} in paused queues: {names}");
+            warning("queues", message, &first.next_step)
+        }
+        _ => {
+            let kinds: BTreeSet<_> = matching.iter().flat_map(|problem| &problem.kinds).collect();
+            let summary =
+                "jobs are due, and no live runner has a handler for them, or takes their queue";
+            let fix = "`hourhand handler list` shows why a module is not loaded";
+            warning("kinds", format!("{summary}: {}", listed(kinds)), fix)
+        }
+    })
 }

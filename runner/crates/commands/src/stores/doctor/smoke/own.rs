@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::no_op::NO_OP;
 use crate::own_runner::OwnRunner;
 
-/// How long its jobs may take to end once it stops.
+/// How long jobs may take to end once the runner stops.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The runner, and the temporary directory with its handler and its session lock.
@@ -26,43 +26,46 @@ pub(super) struct SmokeRunner {
 }
 
 impl SmokeRunner {
-    /// Starts it.
+    /// Starts a runner whose only handler is the no-op module, as `kind`.
     pub(super) fn start(context: &Context, kind: &Name) -> Result<Self, ActionError> {
         let failed = |error: std::io::Error| {
             ActionError::failed(format!("cannot make a runner for the smoke job: {error}"))
         };
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("hourhand-smoke-")
             .tempdir()
             .map_err(failed)?;
-        let settings = settings(context, kind, folder.path())?;
+
+        let settings = settings(context, kind, dir.path())?;
         fs::create_dir(&settings.handlers).map_err(failed)?;
         fs::write(settings.handlers.join(format!("{kind}.wasm")), NO_OP).map_err(failed)?;
+
         let runner = OwnRunner::start("the smoke job", settings, Some(kind), None)?;
         Ok(Self {
             runner,
-            _folder: folder,
+            _folder: dir,
         })
     }
 
-    /// Waits until it serves its kind.
+    /// Waits until the runner serves its kind.
     pub(super) async fn ready(&mut self) -> Result<(), ActionError> {
         self.runner.ready().await.map(drop)
     }
 
-    /// Stops it as SIGTERM would, and waits until it has ended.
+    /// Stops the runner as SIGTERM would, and waits until it has ended.
     pub(super) async fn end(self) -> Result<(), ActionError> {
         self.runner.end().await
     }
 }
 
 /// The settings of `run`, restricted so that the runner touches only its own job.
-fn settings(context: &Context, kind: &Name, folder: &Path) -> Result<RunSettings, ActionError> {
+fn settings(context: &Context, kind: &Name, dir: &Path) -> Result<RunSettings, ActionError> {
     let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
     settings.name = format!("{} (doctor)", context.machine.runner_name());
-    settings.use_directory(folder.join("handlers"));
-    settings.state_dir = folder.join("state");
+    settings.use_directory(dir.join("handlers"));
+    settings.state_dir = dir.join("state");
     settings.cache_dir = None;
+
     settings.kinds = Some(BTreeSet::from([kind.clone()]));
     settings.queues = Some(BTreeSet::from([kind.clone()]));
     settings.concurrency = 1;
