@@ -71,13 +71,13 @@ pub struct Slot<T>(PhantomData<fn() -> T>);
 
 /// The decoder that moves the payload into a `Vec<u8>`.
 #[doc(hidden)]
-pub struct OwnedBytes;
+pub struct OwnedBytesDecoder;
 /// The decoder that lends the payload as `&[u8]`.
 #[doc(hidden)]
-pub struct LentBytes;
+pub struct BorrowedBytesDecoder;
 /// The decoder that uses [`FromPayload`].
 #[doc(hidden)]
-pub struct Decoded;
+pub struct TypedPayloadDecoder;
 
 impl<T> Slot<T> {
     #[allow(clippy::new_without_default, reason = "only generated code makes one")]
@@ -87,40 +87,40 @@ impl<T> Slot<T> {
 }
 
 impl Slot<Vec<u8>> {
-    pub fn how(&self) -> OwnedBytes {
-        OwnedBytes
+    pub fn how(&self) -> OwnedBytesDecoder {
+        OwnedBytesDecoder
     }
 }
 
 impl Slot<&[u8]> {
-    pub fn how(&self) -> LentBytes {
-        LentBytes
+    pub fn how(&self) -> BorrowedBytesDecoder {
+        BorrowedBytesDecoder
     }
 }
 
 /// The fallback for payload types other than `Vec<u8>` and `&[u8]`.
 #[doc(hidden)]
 pub trait AnySlot {
-    fn how(&self) -> Decoded {
-        Decoded
+    fn how(&self) -> TypedPayloadDecoder {
+        TypedPayloadDecoder
     }
 }
 
 impl<T> AnySlot for Slot<T> {}
 
-impl OwnedBytes {
+impl OwnedBytesDecoder {
     pub fn take(self, bytes: &mut Vec<u8>) -> Result<Vec<u8>, Failure> {
         Ok(std::mem::take(bytes))
     }
 }
 
-impl LentBytes {
+impl BorrowedBytesDecoder {
     pub fn take(self, bytes: &mut [u8]) -> Result<&[u8], Failure> {
         Ok(bytes)
     }
 }
 
-impl Decoded {
+impl TypedPayloadDecoder {
     pub fn take<'a, T: FromPayload<'a>>(self, bytes: &'a mut Vec<u8>) -> Result<T, Failure> {
         T::from_payload(bytes)
     }

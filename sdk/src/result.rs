@@ -78,34 +78,34 @@ pub struct Returned<'a, T>(pub &'a T);
 
 /// Marks a return value that is a `Result`.
 #[doc(hidden)]
-pub struct Fallible;
+pub struct FallibleReturn;
 /// Marks a return value that is not a `Result`.
 #[doc(hidden)]
-pub struct Plain;
+pub struct InfallibleReturn;
 
 impl<T, E> Returned<'_, Result<T, E>> {
-    pub fn how(&self) -> Fallible {
-        Fallible
+    pub fn how(&self) -> FallibleReturn {
+        FallibleReturn
     }
 }
 
 /// The fallback for return types other than `Result`.
 #[doc(hidden)]
 pub trait AnyReturned {
-    fn how(&self) -> Plain {
-        Plain
+    fn how(&self) -> InfallibleReturn {
+        InfallibleReturn
     }
 }
 
 impl<T> AnyReturned for Returned<'_, T> {}
 
-impl Fallible {
+impl FallibleReturn {
     pub fn split<T, E>(self, returned: Result<T, E>) -> Result<T, E> {
         returned
     }
 }
 
-impl Plain {
+impl InfallibleReturn {
     pub fn split<T>(self, returned: T) -> Result<T, Infallible> {
         Ok(returned)
     }
@@ -117,40 +117,40 @@ pub struct Value<'a, T>(pub &'a T);
 
 /// The encoder that keeps bytes as they are.
 #[doc(hidden)]
-pub struct AsBytes;
+pub struct BytesResultEncoder;
 /// The encoder that uses [`IntoResult`].
 #[doc(hidden)]
-pub struct Encoded;
+pub struct TypedResultEncoder;
 
 impl Value<'_, Vec<u8>> {
-    pub fn how(&self) -> AsBytes {
-        AsBytes
+    pub fn how(&self) -> BytesResultEncoder {
+        BytesResultEncoder
     }
 }
 
 impl Value<'_, &[u8]> {
-    pub fn how(&self) -> AsBytes {
-        AsBytes
+    pub fn how(&self) -> BytesResultEncoder {
+        BytesResultEncoder
     }
 }
 
 /// The fallback for values other than `Vec<u8>` and `&[u8]`.
 #[doc(hidden)]
 pub trait AnyValue {
-    fn how(&self) -> Encoded {
-        Encoded
+    fn how(&self) -> TypedResultEncoder {
+        TypedResultEncoder
     }
 }
 
 impl<T> AnyValue for Value<'_, T> {}
 
-impl AsBytes {
+impl BytesResultEncoder {
     pub fn encode(self, bytes: impl Into<Vec<u8>>) -> Result<Vec<u8>, Failure> {
         Ok(bytes.into())
     }
 }
 
-impl Encoded {
+impl TypedResultEncoder {
     pub fn encode<T: IntoResult>(self, value: T) -> Result<Vec<u8>, Failure> {
         value.into_result()
     }
@@ -162,27 +162,27 @@ pub struct Problem<'a, E>(pub &'a E);
 
 /// The converter for errors that convert to `Box<dyn Error>`.
 #[doc(hidden)]
-pub struct WithSources;
+pub struct StdErrorConverter;
 /// The converter for `Box<dyn Error + Send + Sync>`.
 #[doc(hidden)]
-pub struct Boxed;
+pub struct BoxedErrorConverter;
 /// The converter that uses [`IntoFailure`].
 #[doc(hidden)]
-pub struct WithText;
+pub struct DisplayErrorConverter;
 
 /// Applies to errors that convert to `Box<dyn Error>`, and so may have sources.
 #[doc(hidden)]
 pub trait ErrorProblem {
-    fn how(&self) -> WithSources {
-        WithSources
+    fn how(&self) -> StdErrorConverter {
+        StdErrorConverter
     }
 }
 
 impl<'a, E: Into<Box<dyn Error + 'a>>> ErrorProblem for Problem<'_, E> {}
 
 impl Problem<'_, Box<dyn Error + Send + Sync + '_>> {
-    pub fn how(&self) -> Boxed {
-        Boxed
+    pub fn how(&self) -> BoxedErrorConverter {
+        BoxedErrorConverter
     }
 }
 
@@ -190,26 +190,26 @@ impl Problem<'_, Box<dyn Error + Send + Sync + '_>> {
 /// tries it last.
 #[doc(hidden)]
 pub trait AnyProblem {
-    fn how(&self) -> WithText {
-        WithText
+    fn how(&self) -> DisplayErrorConverter {
+        DisplayErrorConverter
     }
 }
 
 impl<E> AnyProblem for &Problem<'_, E> {}
 
-impl WithSources {
+impl StdErrorConverter {
     pub fn failure<'a, E: Into<Box<dyn Error + 'a>>>(self, error: E) -> Failure {
         Failure::from(error)
     }
 }
 
-impl Boxed {
+impl BoxedErrorConverter {
     pub fn failure(self, error: Box<dyn Error + Send + Sync + '_>) -> Failure {
         classify_error(&*error)
     }
 }
 
-impl WithText {
+impl DisplayErrorConverter {
     pub fn failure<E: IntoFailure>(self, error: E) -> Failure {
         error.into_failure()
     }
