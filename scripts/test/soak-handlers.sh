@@ -10,5 +10,5 @@ HOURHAND_SOAK_RELOADS=${2:-500}
 HOURHAND_SOAK_SECONDS=${3:-60}
 export HOURHAND_SOAK_JOBS HOURHAND_SOAK_RELOADS HOURHAND_SOAK_SECONDS
 cargo test -q --test e2e -- --ignored --nocapture soak_handlers::
-cargo test -q --test e2e -- --nocapture deploys::whatever rollouts::
+cargo test -q --test e2e -- --nocapture deploys::runners_follow_files_and_pins rollouts::
 exec cargo test -q --test handlers -- --nocapture odd::

@@ -122,7 +122,7 @@ fn an_attempt_that_fails_has_done_nothing() {
 }
 
 #[test]
-fn what_is_not_granted_names_the_line_in_the_record() {
+fn denied_call_records_the_missing_manifest_line() {
     let store = STORE.start();
     let here = here(
         &store.url(),
@@ -203,7 +203,7 @@ fn jobs_that_read_and_write_the_same_entry_lose_nothing() {
 }
 
 #[test]
-fn what_is_counted_blindly_adds_up_over_runners() {
+fn blind_increments_add_up_across_runners() {
     const JOBS: usize = 60;
     let store = STORE.start();
     let here = here(&store.url(), "[allow]\nstate = true");

@@ -64,7 +64,7 @@ fn hostile_guests_end_with_the_right_reason_and_the_runner_lives() {
 }
 
 #[test]
-fn half_a_runner_of_spinning_guests_starves_nobody() {
+fn spinning_handlers_in_half_the_slots_starve_no_other_jobs() {
     let store = STORE.start();
     let here = Hourhand::patient(&store.url(), &["spin", "echo"]);
     here.manifest("spin", "timeout = '1h'");

@@ -68,7 +68,7 @@ fn a_payload_goes_through_stdin_and_stdout_byte_for_byte() {
 }
 
 #[test]
-fn each_way_to_end_has_its_outcome_and_what_was_said_last() {
+fn exit_code_decides_the_outcome_and_last_output_the_message() {
     let failed = |reason, message: &str| RunEnd::Failed {
         reason,
         message: message.to_owned(),
@@ -172,7 +172,7 @@ fn stdout_has_the_limit_of_results_and_stderr_that_of_logs() {
 }
 
 #[test]
-fn the_job_s_facts_are_variables_and_so_is_what_the_manifest_grants() {
+fn command_gets_job_metadata_and_granted_variables_in_its_environment() {
     in_a_guest_runtime(async {
         let job = GuestJob {
             meta: vec![("tenant".into(), "t 1".into())],

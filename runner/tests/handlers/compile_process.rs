@@ -37,10 +37,10 @@ fn children() -> Vec<String> {
 }
 
 #[test]
-fn what_another_process_has_compiled_runs_here_and_is_kept() {
+fn module_compiled_in_a_child_process_runs_and_is_cached() {
     // Its children are counted.
     in_its_own_process(
-        "compile_process::what_another_process_has_compiled_runs_here_and_is_kept",
+        "compile_process::module_compiled_in_a_child_process_runs_and_is_cached",
         compile_elsewhere,
     );
 }
@@ -138,7 +138,7 @@ fn a_refusal_from_there_reads_as_one_from_here() {
 }
 
 #[test]
-fn nobody_but_a_runner_starts_it() {
+fn compile_subcommand_rejects_callers_other_than_a_runner() {
     let run = |args: &[&str]| {
         let output = std::process::Command::new(env!("CARGO_BIN_EXE_hourhand"))
             .args(args)

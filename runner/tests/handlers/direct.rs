@@ -144,7 +144,7 @@ fn every_end_and_all_output_is_the_same_both_ways() {
 }
 
 #[test]
-fn a_module_of_another_tool_may_pass_what_only_the_adapter_accepts() {
+fn module_built_without_the_sdk_may_pass_arguments_that_only_the_adapter_accepts() {
     for (clock, address) in [(0, 604), (9, 600)] {
         let call = vec![
             I::I32Const(clock),

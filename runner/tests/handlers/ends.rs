@@ -30,7 +30,7 @@ fn a_payload_comes_back_byte_for_byte_and_empty_is_no_result() {
 }
 
 #[test]
-fn what_the_handler_says_is_what_it_ends_in() {
+fn returned_failure_decides_the_outcome() {
     in_a_guest_runtime(async {
         let text = "no such order";
         let said = |case| guest(failure(case, text.len() as i32)).text(text);
@@ -201,7 +201,7 @@ fn a_trap_between_two_successes_changes_nothing() {
 }
 
 #[test]
-fn no_job_sees_what_another_left_in_memory() {
+fn each_job_starts_with_zeroed_memory() {
     in_a_guest_runtime(async {
         // Returns 64 KiB of its memory as it found them, then fills them, and some memory that it grew.
         const PLACE: i32 = 70_000;
@@ -303,7 +303,7 @@ fn log_lines_carry_their_level_and_stand_on_lines_of_their_own() {
 }
 
 #[test]
-fn what_a_module_calls_its_functions_decides_nothing() {
+fn function_names_do_not_affect_the_failure_reason() {
     in_a_guest_runtime(async {
         for name in [
             "Cannot allocate memory",

@@ -208,7 +208,7 @@ async fn a_large_component_of_another_shape_is_compiled_whole() {
 }
 
 #[tokio::test]
-async fn an_engine_keeps_the_program_that_it_prepared_and_names_what_failed() {
+async fn engine_caches_the_prepared_program_and_reports_preparation_errors() {
     let dir = tempfile::tempdir().unwrap();
     let cache_dir = Some(dir.path().join("code"));
     let sandbox = Sandbox::new(SandboxConfig {

@@ -58,7 +58,7 @@ async fn fault(kind: &str, payload: &'static str) -> RunReport {
 }
 
 #[test]
-fn what_rust_handlers_do_wrong_reads_as_what_it_is() {
+fn faults_of_rust_handlers_report_their_reason_and_message() {
     in_a_guest_runtime(async {
         for (kind, reason, words) in [
             ("exit7", Reason::Exit, "exit code 7"),

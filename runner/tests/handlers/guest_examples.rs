@@ -75,7 +75,7 @@ fn declared(module: &Module, kind: &str) -> HandlerMetadata {
 }
 
 #[test]
-fn what_the_attribute_says_is_what_the_module_declares() {
+fn module_declares_the_settings_of_the_handler_attribute() {
     let order = load("order_close");
     let expected = HandlerMetadata {
         cron: None,
@@ -226,7 +226,7 @@ fn log_tracing_anyhow_and_thiserror_work_in_a_module() {
 }
 
 #[test]
-fn panics_say_what_and_where() {
+fn panics_report_message_and_location() {
     let faults = load("faults");
     for (kind, words) in [
         ("panic_text", "bad id 7"),
@@ -260,7 +260,7 @@ fn panics_say_what_and_where() {
 }
 
 #[test]
-fn failures_are_what_the_handler_says() {
+fn handler_errors_keep_their_reason_and_message() {
     let faults = load("faults");
     let permanent = |reason, message: &str| RunEnd::Permanent {
         reason,
@@ -294,7 +294,7 @@ fn failures_are_what_the_handler_says() {
 }
 
 #[test]
-fn what_goes_on_for_ever_is_stopped() {
+fn endless_handlers_fail_by_timeout_or_stack_limit() {
     let faults = load("faults");
     for kind in ["sleep_forever", "sleep_zero", "read_stdin", "log_forever"] {
         assert_failed(&faults, kind, Reason::Timeout, "");

@@ -71,7 +71,7 @@ fn log() -> Arc<JobLog> {
 }
 
 #[test]
-fn what_the_host_holds_for_a_job_is_bounded_by_its_memory_limit() {
+fn host_allocations_count_against_the_job_memory_limit() {
     if crate::own_process::ran_in_its_own_process() {
         return;
     }
@@ -177,9 +177,9 @@ fn resident_bytes() -> u64 {
 }
 
 #[test]
-fn all_jobs_together_stay_within_the_runner_s_memory_with_what_the_host_holds_for_them() {
+fn host_allocations_of_all_jobs_stay_within_the_runner_memory_limit() {
     in_its_own_process(
-        "host_usage::all_jobs_together_stay_within_the_runner_s_memory_with_what_the_host_holds_for_them",
+        "host_usage::host_allocations_of_all_jobs_stay_within_the_runner_memory_limit",
         || {
             const TOTAL: u64 = 64 << 20;
             let config = SandboxConfig {

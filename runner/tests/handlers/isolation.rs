@@ -202,7 +202,7 @@ fn find_nothing_of_each_other(jobs: u64) {
 }
 
 #[test]
-fn what_the_host_lends_one_job_the_next_does_not_have() {
+fn grants_of_one_job_do_not_leak_to_the_next() {
     in_a_guest_runtime(async {
         let sandbox = sandbox();
         let residue = module(&sandbox, "residue");

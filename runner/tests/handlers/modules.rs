@@ -455,7 +455,7 @@ fn other_component() -> Vec<u8> {
 }
 
 #[test]
-fn what_is_no_handler_is_refused_with_its_cause_and_the_fix_by_runner_and_check_alike() {
+fn runner_and_check_reject_invalid_modules_with_cause_and_fix() {
     let sandbox = Sandbox::new(SandboxConfig {
         concurrency: 1,
         ..SandboxConfig::default()
@@ -532,7 +532,7 @@ async fn a_core_module_that_imports_wasi_0_2_by_itself_runs_whatever_its_patch_v
 }
 
 #[test]
-fn inspect_says_what_a_module_is_and_needs() {
+fn inspect_reports_form_interface_and_imports() {
     let with_wasi = guest(ok(0, 0))
         .wasi("fd_write", &[ValType::I32; 4])
         .handlers(r#"{"kind":"a"}"#)
@@ -748,7 +748,7 @@ pub(crate) fn with_module(component: &[u8], module: &[u8], instances: u32) -> Ve
 }
 
 #[test]
-fn what_loads_can_run_also_where_one_job_runs_at_a_time() {
+fn every_loadable_module_runs_even_at_concurrency_one() {
     let component = ComponentEncoder::default()
         .module(&echo().build())
         .unwrap()

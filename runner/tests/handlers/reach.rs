@@ -267,7 +267,7 @@ fn children_come_as_they_were_asked_for_and_know_where_they_come_from() {
 }
 
 #[test]
-fn state_is_read_once_changed_in_the_hand_and_checked_by_what_was_read() {
+fn state_is_read_once_buffered_and_checked_against_the_read_version() {
     let fixture = fixture(&[("n", "40"), ("name", "\"Ada\"")]);
     let script = json!({"strict": true, "steps": [
         {"do": "increment", "key": "n", "by": 1}, {"do": "increment", "key": "n", "by": 1},
@@ -307,7 +307,7 @@ fn a_job_without_effects_hands_over_none_and_one_that_only_read_its_reads() {
 }
 
 #[test]
-fn what_fails_leaves_nothing() {
+fn failed_attempt_writes_no_jobs_or_state() {
     let fixture = fixture(&[]);
     let doing = [
         json!({"do": "enqueue", "kind": "part"}),
@@ -327,7 +327,7 @@ fn what_fails_leaves_nothing() {
 }
 
 #[test]
-fn what_is_not_granted_is_refused_with_the_line_that_is_missing() {
+fn denied_call_names_the_missing_manifest_line() {
     let mut fixture = fixture(&[]);
     fixture.grants = Grants::default();
     for (step, line) in [
@@ -418,7 +418,7 @@ fn a_limit_explains_a_failure_and_is_no_denial() {
 }
 
 #[test]
-fn progress_is_told_at_once_and_fit_to_be_shown() {
+fn progress_is_reported_at_once_and_sanitized() {
     let fixture = fixture(&[]);
     let long = "é".repeat(5_000);
     let steps = json!([
@@ -455,7 +455,7 @@ fn calls_of_the_host_are_bounded() {
 }
 
 #[test]
-fn a_store_that_does_not_answer_holds_nobody_beyond_its_time_out() {
+fn unresponsive_store_does_not_extend_the_job_timeout() {
     let mut fixture = fixture(&[]);
     fixture.runner = Arc::new(Runner {
         silent: true,
@@ -494,7 +494,7 @@ fn stopped_once_it_runs(fixture: &Fixture, steps: &[Value], why: Stop) -> RunRep
 }
 
 #[test]
-fn a_guest_that_asks_ends_itself_and_is_cancelled_whatever_it_returns() {
+fn handler_that_polls_for_cancellation_ends_as_cancelled_with_any_result() {
     for nap_ms in [None, Some(20)] {
         for end in [
             json!({"do": "set", "key": "a", "value": 1}),
@@ -521,7 +521,7 @@ fn a_guest_that_asked_and_does_not_end_is_stopped_all_the_same() {
 }
 
 #[test]
-fn a_guest_that_never_asks_is_stopped_in_whatever_it_does() {
+fn handler_that_ignores_cancellation_is_interrupted() {
     for rest in [json!({"do": "spin"}), json!({"do": "sleep", "ms": 590_000})] {
         let report = stopped_once_it_runs(&fixture(&[]), &[rest], Stop::Cancel);
         assert_eq!(report.end, RunEnd::Cancelled);
@@ -529,7 +529,7 @@ fn a_guest_that_never_asks_is_stopped_in_whatever_it_does() {
 }
 
 #[test]
-fn a_runner_that_stops_waits_for_nobody_who_asks() {
+fn runner_shutdown_releases_a_handler_that_polls_for_cancellation() {
     let asks = json!({"do": "until_cancelled", "nap_ms": 5});
     let report = stopped_once_it_runs(&fixture(&[]), &[asks], Stop::Release);
     assert!(

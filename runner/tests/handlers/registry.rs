@@ -31,7 +31,7 @@ fn looked_at(path: &Path, bytes: &[u8]) -> FileCheck {
 }
 
 #[tokio::test]
-async fn what_is_there_at_the_start_serves_once_settled() {
+async fn modules_present_at_startup_serve_once_loaded() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("order_close.wasm"), echo().build()).unwrap();
     let several = r#"{"kind":"b","timeout_ms":3000,"max_attempts":7,"backoff":{"base_ms":5},"keep_results":true}
@@ -64,7 +64,7 @@ async fn what_is_there_at_the_start_serves_once_settled() {
 }
 
 #[tokio::test]
-async fn a_folder_that_is_not_there_is_said_with_its_path() {
+async fn missing_directory_error_names_the_path() {
     let dir = tempfile::tempdir().unwrap();
     let missing = dir.path().join("nowhere");
     let error = Registry::start(RegistryConfig::new(missing), sandbox())
@@ -206,7 +206,7 @@ async fn a_file_that_is_touched_without_end_still_loads() {
 }
 
 #[tokio::test]
-async fn names_that_are_no_kinds_are_reserved_or_too_large_are_said() {
+async fn invalid_names_reserved_names_and_oversized_modules_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let echo_bytes = echo().build();
     for name in ["a b.wasm", "k.next.wasm", "schedules.wasm"] {

@@ -345,7 +345,7 @@ fn in_worlds(store: &Backing, state: &str) -> u64 {
 }
 
 #[test]
-fn what_cannot_be_measured_is_said_and_leaves_nothing() {
+fn failed_benchmark_reports_the_cause_and_leaves_no_data() {
     let here = Hourhand::new("sqlite://hourhand.db", &[]);
     let faults = guest("faults");
     let faults = faults.to_str().expect("a path");

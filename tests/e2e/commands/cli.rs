@@ -16,7 +16,7 @@ on_one_store! {
     Redis:
         an_id_in_two_queues_is_ambiguous_until_the_queue_is_named
         a_list_goes_on_where_its_cursor_says_and_misses_nothing
-        following_a_silent_log_ends_when_nobody_reads
+        following_a_silent_log_ends_when_stdout_closes
         queues_are_paused_resumed_and_purged
         state_is_listed_read_set_and_deleted;
     Sqlite:
@@ -188,7 +188,7 @@ fn a_reader_that_goes_away_is_no_error_and_a_full_disk_is(on: StoreKind) {
     assert_eq!(output.status.code(), Some(3), "a real error keeps its code");
 }
 
-fn following_a_silent_log_ends_when_nobody_reads(on: StoreKind) {
+fn following_a_silent_log_ends_when_stdout_closes(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &[]);
     here.ok(&["enqueue", "k", "--id", "x", "--delay", "1h"]);
@@ -259,7 +259,7 @@ fn a_password_never_shows() {
 }
 
 #[test]
-fn a_store_out_of_reach_is_said_with_its_address() {
+fn unreachable_store_error_names_the_address() {
     let here = Hourhand::new("", &[]);
     let refused = free_port();
     // A listener that never answers: the connection stands, and nothing comes.

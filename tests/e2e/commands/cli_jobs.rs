@@ -20,7 +20,7 @@ on_one_store! {
         waiting_prints_the_outcome_and_the_result;
     Sqlite:
         following_a_log_ends_with_the_job_and_shows_what_it_wrote
-        a_kind_that_nobody_serves_is_warned_of_and_a_served_one_is_not
+        enqueue_warns_only_of_unserved_kinds
         a_waiting_job_shows_what_it_waits_for
         no_text_of_a_job_or_a_file_steers_a_terminal_and_a_pipe_gets_it_as_it_is;
 }
@@ -228,7 +228,7 @@ fn dead_letters_are_listed_counted_brought_back_and_deleted(on: StoreKind) {
     );
 }
 
-fn a_kind_that_nobody_serves_is_warned_of_and_a_served_one_is_not(on: StoreKind) {
+fn enqueue_warns_only_of_unserved_kinds(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let _runner = here.runner(&["--name", "r1"]);

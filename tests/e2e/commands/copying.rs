@@ -13,7 +13,7 @@ use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 const SOON: Duration = Duration::from_secs(120);
 
 on_both_stores! {
-    what_a_killed_runner_had_waits_in_the_copy
+    jobs_of_a_killed_runner_are_reclaimed_in_the_copy
 }
 
 on_one_store! {
@@ -21,12 +21,12 @@ on_one_store! {
         a_store_is_the_same_in_another_and_back_again
         a_copy_into_a_store_that_is_in_use_leaves_it_alone
         a_paused_queue_is_paused_before_its_jobs_come
-        what_ran_elsewhere_does_not_run_again_after_the_way_back;
+        jobs_finished_in_the_target_do_not_run_again_after_copying_back;
     Sqlite:
         a_copy_is_refused_while_a_runner_works_on_the_source
-        what_the_source_has_run_since_a_rehearsal_is_not_run_again
+        jobs_finished_in_the_source_since_a_rehearsal_do_not_run_again
         a_batch_that_has_gone_on_is_not_copied_under_a_runner
-        what_a_killed_runner_had_and_ran_elsewhere_is_finished_after_the_way_back;
+        reclaimed_job_finished_in_the_target_is_finished_after_copying_back;
 }
 
 /// A world in which jobs have met every fate: a runner has been here, and is gone.
@@ -252,7 +252,7 @@ fn a_copy_is_refused_while_a_runner_works_on_the_source(on: StoreKind) {
     assert_eq!(here.ok(&args), "1 jobs copied, 0 already there\n");
 }
 
-fn what_a_killed_runner_had_waits_in_the_copy(on: StoreKind) {
+fn jobs_of_a_killed_runner_are_reclaimed_in_the_copy(on: StoreKind) {
     let (store, other) = (on.start(), the_other(on).start());
     let here = Hourhand::new(&store.url(), &["nap"]);
     let mut runner = here.runner(&["--name", "lost"]);
@@ -380,7 +380,7 @@ fn work_off(here: &Hourhand) {
     assert_eq!(runner.stop().code(), Some(0));
 }
 
-fn what_the_source_has_run_since_a_rehearsal_is_not_run_again(on: StoreKind) {
+fn jobs_finished_in_the_source_since_a_rehearsal_do_not_run_again(on: StoreKind) {
     let (store, other) = (on.start(), the_other(on).start());
     let here = Hourhand::new(&store.url(), &["nonce"]);
     let there = Hourhand::new(&other.url(), &["nonce"]);
@@ -421,7 +421,7 @@ fn what_the_source_has_run_since_a_rehearsal_is_not_run_again(on: StoreKind) {
     );
 }
 
-fn what_ran_elsewhere_does_not_run_again_after_the_way_back(on: StoreKind) {
+fn jobs_finished_in_the_target_do_not_run_again_after_copying_back(on: StoreKind) {
     let (store, other) = (on.start(), the_other(on).start());
     let here = Hourhand::new(&store.url(), &["nonce"]);
     let there = Hourhand::new(&other.url(), &["nonce"]);
@@ -449,7 +449,7 @@ fn what_ran_elsewhere_does_not_run_again_after_the_way_back(on: StoreKind) {
     assert_eq!(here.json(&["stats"])["queues"][0]["ready"], 0);
 }
 
-fn what_a_killed_runner_had_and_ran_elsewhere_is_finished_after_the_way_back(on: StoreKind) {
+fn reclaimed_job_finished_in_the_target_is_finished_after_copying_back(on: StoreKind) {
     let (store, other) = (on.start(), the_other(on).start());
     let here = Hourhand::new(&store.url(), &["nap"]);
     let mut runner = here.runner(&[]);
@@ -576,7 +576,7 @@ fn a_file_that_is_made_anew_under_its_name_is_copied_whole() {
 }
 
 #[test]
-fn a_backup_brings_back_what_is_missing_and_runs_nothing_again() {
+fn backup_restores_missing_jobs_and_reruns_none() {
     let store = SqliteFile::new();
     let here = Hourhand::new(&store.url(), &["nonce"]);
     here.ok(&["enqueue", "nonce", "--id", "ran"]);

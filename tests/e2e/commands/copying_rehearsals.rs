@@ -15,7 +15,7 @@ use hourhand_harness::output::check;
 use hourhand_harness::waiting::eventually;
 
 on_both_stores! {
-    what_a_killed_copy_has_brought_follows_the_source
+    jobs_from_a_killed_copy_are_updated_from_the_source
     a_job_that_is_quarantined_in_the_source_stays_in_the_target
 }
 
@@ -42,7 +42,7 @@ fn try_copy(from: &Hourhand, to: &Hourhand, flags: &[&str]) -> Output {
     )
 }
 
-fn what_a_killed_copy_has_brought_follows_the_source(on: StoreKind) {
+fn jobs_from_a_killed_copy_are_updated_from_the_source(on: StoreKind) {
     const JOBS: u64 = 1_500;
     let stores = stores(on);
     let [a, b] = stores

@@ -13,13 +13,13 @@ use hourhand_harness::servers::redis_server::{RedisServer, free_port};
 
 on_both_stores! {
     a_sound_store_has_nothing_wrong
-    a_job_that_is_nowhere_is_told_and_put_back
-    what_has_no_job_any_more_is_set_aside
+    lost_job_is_reported_and_reindexed
+    orphaned_index_entries_are_quarantined
 }
 
 on_one_store! {
     Sqlite:
-        due_jobs_that_nothing_starts_are_told;
+        due_jobs_that_cannot_start_are_reported;
 }
 
 /// Takes the job `lost` out of where it waits, and leaves the rest of it.
@@ -91,7 +91,7 @@ fn a_sound_store_has_nothing_wrong(on: StoreKind) {
     assert_eq!(said["cursor"], json!(null));
 }
 
-fn a_job_that_is_nowhere_is_told_and_put_back(on: StoreKind) {
+fn lost_job_is_reported_and_reindexed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &[]);
     here.ok(&["enqueue", "k", "a payload", "--id", "lost", "--delay", "1h"]);
@@ -126,7 +126,7 @@ fn a_job_that_is_nowhere_is_told_and_put_back(on: StoreKind) {
     assert_eq!(here.all_jobs(&["--state", "scheduled"]), [before]);
 }
 
-fn what_has_no_job_any_more_is_set_aside(on: StoreKind) {
+fn orphaned_index_entries_are_quarantined(on: StoreKind) {
     let store = on.start();
     let mut here = Hourhand::new(&store.url(), &[]);
     here.ok(&["enqueue", "k", "--id", "x", "--delay", "1h"]);
@@ -151,7 +151,7 @@ fn what_has_no_job_any_more_is_set_aside(on: StoreKind) {
     here.store.clear();
 }
 
-fn due_jobs_that_nothing_starts_are_told(on: StoreKind) {
+fn due_jobs_that_cannot_start_are_reported(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
     here.ok(&["queue", "pause", "later"]);
@@ -220,7 +220,7 @@ fn due_jobs_that_nothing_starts_are_told(on: StoreKind) {
 }
 
 #[test]
-fn a_damaged_file_is_told_and_cannot_be_repaired() {
+fn damaged_file_is_reported_and_cannot_be_repaired() {
     let file = SqliteFile::new();
     let mut here = Hourhand::new(&file.url(), &[]);
     enqueue(

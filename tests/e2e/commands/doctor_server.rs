@@ -32,7 +32,7 @@ fn found(here: &Hourhand, args: &[&str]) -> (Vec<String>, Option<i32>, Value) {
 }
 
 #[test]
-fn each_fault_of_a_redis_is_told_with_its_fix_and_by_the_exit_code() {
+fn each_redis_fault_is_reported_with_fix_and_exit_code() {
     let redis = RedisServer::start();
     let here = Hourhand::new(&redis.url(), &[]);
     let set = |name: &str, value: &str| drop(command(&redis, &["CONFIG", "SET", name, value]));
@@ -111,7 +111,7 @@ fn a_replica_is_no_place_for_jobs_and_the_primary_is_named() {
 }
 
 #[test]
-fn what_a_user_may_not_do_is_named_with_the_rule_that_grants_it() {
+fn missing_permissions_are_reported_with_their_acl_rule() {
     let redis = RedisServer::start_with_aof();
     let here = Hourhand::new(&redis.url(), &[]);
     here.ok(&["enqueue", "k", "--delay", "1h"]);
@@ -264,7 +264,7 @@ impl Drop for Disk {
 }
 
 #[test]
-fn a_file_in_memory_and_on_a_full_disk_is_told() {
+fn memory_file_system_and_full_disk_are_reported() {
     let Some(disk) = Disk::mount("24m") else {
         not_tried("this user may not mount a disk");
         return;

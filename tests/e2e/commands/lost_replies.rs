@@ -100,7 +100,7 @@ fn an_enqueue_without_a_reply_may_have_been_taken() {
 }
 
 #[test]
-fn a_verb_without_a_reply_says_so_for_each_job() {
+fn lost_reply_reports_an_unknown_result_for_each_job() {
     let redis = RedisServer::start();
     let here = Hourhand::new(&redis.url(), &[]);
     for id in ["a", "b"] {

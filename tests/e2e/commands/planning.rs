@@ -14,7 +14,7 @@ use hourhand_harness::servers::redis_server::RedisServer;
 use hourhand_harness::servers::sentinel::info;
 
 on_both_stores! {
-    the_store_takes_what_was_planned_for_finished_jobs
+    finished_jobs_use_the_planned_storage
 }
 
 /// What was planned may be so far from what is needed.
@@ -45,7 +45,7 @@ pub(crate) fn used_bytes(here: &Hourhand) -> f64 {
 }
 
 /// Jobs of an hour, with ids and through the command line, as anybody would enqueue them.
-fn the_store_takes_what_was_planned_for_finished_jobs(on: StoreKind) {
+fn finished_jobs_use_the_planned_storage(on: StoreKind) {
     let store = on.start();
     store.make();
     let here = Hourhand::new(&store.url(), &["noop"]);

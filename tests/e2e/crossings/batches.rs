@@ -11,7 +11,7 @@ use hourhand_harness::waiting::PATIENCE;
 on_one_store! {
     Redis:
         a_batch_that_was_given_up_adds_nothing_to_the_next_one
-        enqueue_prints_what_became_of_the_last_job_and_of_other_batches;
+        enqueue_reports_the_last_job_status_and_conflicting_batch_names;
     Sqlite:
         every_last_job_of_a_batch_gets_its_numbers_and_starts_by_itself
         a_batch_without_a_last_job_is_shown_and_can_be_deleted
@@ -132,7 +132,7 @@ fn a_batch_without_a_last_job_is_shown_and_can_be_deleted(on: StoreKind) {
     assert_eq!(numbers(&here, "after b"), json!([1, 1, 0, 0]));
 }
 
-fn enqueue_prints_what_became_of_the_last_job_and_of_other_batches(on: StoreKind) {
+fn enqueue_reports_the_last_job_status_and_conflicting_batch_names(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["command"]);
     let _runner = here.runner(&[]);

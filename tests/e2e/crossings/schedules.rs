@@ -432,7 +432,7 @@ fn a_job_that_was_moved_to_an_earlier_time_still_expires(on: StoreKind) {
 }
 
 #[test]
-fn commands_and_runners_warn_of_what_surprises() {
+fn commands_and_runners_warn_of_risky_schedule_settings() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let added = here.json(&[

@@ -39,7 +39,7 @@ fn scenario(kind: DatabaseKind) {
     let runner = shop.runner();
     values_do_not_depend_on_settings(&shop);
     odd_statements_get_clear_errors_and_take_no_memory(&shop, &runner);
-    autocommit_runs_what_a_transaction_cannot(&shop);
+    autocommit_runs_statements_forbidden_in_a_transaction(&shop);
     changed_tables_and_dropped_statements_fail_no_job(&shop);
     the_receipt_is_out_of_reach_of_role_and_search_path(&shop);
     no_lock_outlasts_an_error(&shop);
@@ -209,7 +209,7 @@ fn odd_statements_get_clear_errors_and_take_no_memory(shop: &Shop, runner: &Runn
     assert!(grown < 64.0, "the runner's peak has grown by {grown} MiB");
 }
 
-fn autocommit_runs_what_a_transaction_cannot(shop: &Shop) {
+fn autocommit_runs_statements_forbidden_in_a_transaction(shop: &Shop) {
     shop.db.sql(
         "create procedure in_pieces(names text[], inout timeout text) language plpgsql as $$ begin
         insert into writes select unnest(names), 0; commit; timeout = current_setting('statement_timeout'); end $$",

@@ -282,7 +282,7 @@ fn versions_are_replaced_kept_and_rolled_back_also_across_formats() {
 }
 
 #[test]
-fn a_new_project_passes_its_case_and_check_names_what_is_wrong() {
+fn new_project_passes_its_case_and_check_reports_script_errors() {
     let site = Site::new(DatabaseKind::Sqlite);
     let here = &site.here;
     let block = MANUAL

@@ -291,7 +291,7 @@ fn a_module_is_warned_of_a_lost_setting_and_a_candidate_that_has_committed_is_no
 }
 
 #[test]
-fn a_pooler_refuses_what_needs_a_session_before_the_first_statement() {
+fn session_statements_behind_a_pooler_are_rejected_before_the_script_starts() {
     let site = Site::new(PgBouncer);
     site.put_with(
         "sets",

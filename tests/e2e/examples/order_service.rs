@@ -18,10 +18,10 @@ const KILLS: u64 = 8;
 const LONG: Duration = Duration::from_secs(240);
 
 on_both_stores! {
-    unpaid_orders_are_closed_once_whatever_is_killed
+    unpaid_orders_are_closed_once_despite_kills
 }
 
-fn unpaid_orders_are_closed_once_whatever_is_killed(on: StoreKind) {
+fn unpaid_orders_are_closed_once_despite_kills(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["order_close"]);
     let orders = Orders::start(UNPAID, PAID, seed());

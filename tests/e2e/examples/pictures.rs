@@ -16,7 +16,7 @@ use hourhand_harness::inputs::photographs::photographs;
 const SOON: Duration = Duration::from_secs(30);
 
 on_both_stores! {
-    what_is_no_picture_goes_to_the_dead_letters
+    invalid_pictures_become_dead_letters
 }
 
 /// Scales a picture with the handler's own code, outside any sandbox.
@@ -97,7 +97,7 @@ fn photographs_become_the_same_thumbnails_as_natively() {
     }
 }
 
-fn what_is_no_picture_goes_to_the_dead_letters(on: StoreKind) {
+fn invalid_pictures_become_dead_letters(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &["thumbnail"]);
     let _runner = here.runner(&[]);

@@ -17,7 +17,7 @@ const KILLS_A_REPORT: usize = 5;
 const LONG: Duration = Duration::from_secs(300);
 
 on_both_stores! {
-    the_children_of_a_report_run_once_each_whatever_is_killed
+    children_of_a_report_run_once_each_despite_kills
 }
 
 /// Jobs of these queues that have completed; none may be dead.
@@ -57,7 +57,7 @@ fn result(job: &Value) -> Value {
     .expect("JSON")
 }
 
-fn the_children_of_a_report_run_once_each_whatever_is_killed(on: StoreKind) {
+fn children_of_a_report_run_once_each_despite_kills(on: StoreKind) {
     let kills: usize = small_or_full(10, 20);
     let reports = (kills / KILLS_A_REPORT) as u64;
     let store = on.start();

@@ -50,7 +50,7 @@ fn clients_that_are_thrown_out_at_random_come_back() {
 }
 
 #[test]
-fn a_script_that_keeps_the_server_busy_takes_nobody_s_jobs_away() {
+fn busy_server_costs_no_runner_its_leases() {
     let mut work = work();
     work.mix.ms_max = 3_000;
     let mut scene = scene();
@@ -158,7 +158,7 @@ const FOREIGN: &str = "
     end";
 
 #[test]
-fn foreign_data_under_our_names_is_said_clearly_and_once_it_is_gone_nothing_is_lost() {
+fn foreign_data_in_store_keys_is_reported_and_loses_no_jobs() {
     // A wrong type is no passing trouble: the command line says so at once.
     let work = Work {
         file_max: 40,

@@ -444,7 +444,7 @@ fn a_worse_candidate_is_aborted_before_it_gets_all_jobs() {
 }
 
 #[test]
-fn what_could_not_be_compared_is_not_promoted() {
+fn candidate_without_enough_comparable_runs_is_not_promoted() {
     let with = |candidate| Trial { candidate, ..RAMP };
     let late = |version| Trial {
         at_100: Some(version),

@@ -24,7 +24,7 @@ fn version(mark: &str) -> Vec<u8> {
 }
 
 #[test]
-fn without_a_runner_it_checks_the_set_itself_and_says_what_changes() {
+fn deploy_without_a_runner_validates_locally_and_prints_the_changes() {
     let file = SqliteFile::new();
     let here = Hourhand::new(&file.url(), &[]);
     let run = |line: &str, code: i32, words: &[&str]| {

@@ -26,7 +26,7 @@ pub(super) const LONG: Duration = Duration::from_secs(120);
 const KINDS: [&str; 2] = ["large", "small"];
 
 on_both_stores! {
-    no_job_sees_half_a_set_whatever_happens_to_a_deploy
+    interrupted_deploys_never_expose_a_partial_set_to_jobs
 }
 
 /// A module that compiles fast, as a version of its own, with so many bytes more.
@@ -143,7 +143,7 @@ pub(super) fn ends(mut process: Runner, code: i32, words: &[&str]) -> String {
     printed
 }
 
-fn no_job_sees_half_a_set_whatever_happens_to_a_deploy(on: StoreKind) {
+fn interrupted_deploys_never_expose_a_partial_set_to_jobs(on: StoreKind) {
     let store = on.start();
     let ci = Hourhand::patient(&store.url(), &[]);
     let machines = ["a", "b", "c"].map(|name| (name, Hourhand::patient(&store.url(), &[])));

@@ -140,7 +140,7 @@ fn a_compilation_that_was_killed_is_begun_again() {
 }
 
 #[test]
-fn a_manifest_behind_a_link_that_leads_nowhere_is_said_and_not_taken_for_none() {
+fn dangling_manifest_link_is_reported_and_not_treated_as_absent() {
     let (_store, here) = world();
     let one = module(1);
     symlink("/nowhere/charge.toml", here.handlers().join("charge.toml")).unwrap();
@@ -551,6 +551,6 @@ fn happens(seed: u64, steps: usize) {
 
 /// `make soak-handlers` does it for as long as asked.
 #[test]
-fn whatever_happens_to_the_files_both_runners_serve_what_files_and_pins_say() {
+fn runners_follow_files_and_pins_through_random_changes() {
     soaked(|seed, is_soak| happens(seed, if is_soak { 16 } else { 8 }));
 }

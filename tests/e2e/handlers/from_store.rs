@@ -24,7 +24,7 @@ const PAYLOAD: &str = r#"{"n":7,"text":"abc"}"#;
 on_both_stores! {
     an_empty_disk_serves_rolls_back_promotes_and_replays
     lost_releases_come_back_but_never_over_a_later_deploy
-    signatures_and_the_ceiling_bind_whoever_writes_the_store
+    signatures_and_operator_limits_apply_to_direct_store_writes
 }
 
 /// A machine without a handlers directory, with these further settings.
@@ -340,7 +340,7 @@ fn lost_releases_come_back_but_never_over_a_later_deploy(on: StoreKind) {
     assert_eq!(fs::read_dir(copy.path()).unwrap().count(), 4);
 }
 
-fn signatures_and_the_ceiling_bind_whoever_writes_the_store(on: StoreKind) {
+fn signatures_and_operator_limits_apply_to_direct_store_writes(on: StoreKind) {
     let (store, web) = (on.start(), Web::start(|_| Reply::status(200)));
     let (writer, guarded) = (machine(&store, ""), machine(&store, ""));
     let key = |file| {

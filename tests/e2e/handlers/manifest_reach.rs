@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Sqlite:
-        a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_one_takes_its_grants;
+        manifest_edits_apply_live_errors_log_once_and_deletion_revokes_grants;
 }
 
 /// What came of steps of the example `files`.
@@ -34,9 +34,7 @@ fn mode(here: &Hourhand) -> String {
     files(here, &serde_json::json!([{ "env": "MODE" }])).remove(0)
 }
 
-fn a_manifest_counts_without_a_restart_a_broken_one_is_said_once_and_a_deleted_one_takes_its_grants(
-    on: StoreKind,
-) {
+fn manifest_edits_apply_live_errors_log_once_and_deletion_revokes_grants(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["files"]);
     write_manifest(&here, "files", "[allow.env]\nMODE = 'first'\n");

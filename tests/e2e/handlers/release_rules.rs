@@ -256,7 +256,7 @@ impl World {
 }
 
 #[test]
-fn random_changes_serve_what_the_rules_say() {
+fn random_release_changes_match_the_model() {
     let (mut dice, mut world) = (Dice::new(seed()), World::new());
     for step in 0..small_or_full(400, 50_000) {
         let before = world.record.releases.list.clone();
@@ -407,7 +407,7 @@ fn a_candidate_without_a_manifest_keeps_that_of_the_stable_version() {
 }
 
 #[test]
-fn a_directory_gives_the_files_that_a_runner_would_load_or_says_what_to_do() {
+fn directory_yields_its_loadable_files_or_an_error_with_a_fix() {
     const WEBHOOK: &str = "[webhook]\nurl = 'https://example.com/'\nsecret = 's'\n";
     let dir_with = |files: &[(&str, &str)]| {
         let dir = tempfile::tempdir().expect("a directory");

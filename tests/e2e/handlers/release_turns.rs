@@ -227,7 +227,7 @@ fn run(here: &Hourhand, line: &str, code: i32, words: &[&str]) {
 }
 
 #[test]
-fn runners_restore_what_a_change_lacks_and_an_unsigned_pin_costs_only_its_module() {
+fn runners_restore_missing_release_files_and_an_unsigned_pin_blocks_only_its_module() {
     let store = StoreKind::Sqlite.start();
     let here = machine(&store);
     let (mut runner, _) = store_runner(&here, "lax");

@@ -162,7 +162,7 @@ fn without_inotify(command: &mut std::process::Command) {
 }
 
 #[test]
-fn without_events_the_start_says_so_and_changes_are_found_by_scanning() {
+fn missing_file_events_are_logged_and_scanning_finds_changes() {
     let (_store, here) = on_sqlite(&["echo"]);
     let blind = here.runner_made(&[], without_inotify);
     log_has(&blind, "the runner serves");
@@ -367,7 +367,7 @@ fn refused(here: &Hourhand, args: &[&str], code: i32, said: &str) {
 }
 
 #[test]
-fn what_cannot_be_pinned_is_said_with_what_there_is() {
+fn rejected_pin_lists_available_kinds_and_versions() {
     let (_store, here) = on_sqlite(&["echo"]);
     let hash = sha12(&fs::read(guest("echo")).unwrap());
     refused(

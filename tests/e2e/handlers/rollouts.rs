@@ -18,19 +18,19 @@ const SOON: Duration = Duration::from_secs(90);
 const NAMES: [&str; 2] = ["a", "b"];
 
 on_both_stores! {
-    machines_that_take_releases_serve_what_the_list_says
+    random_rollouts_from_releases_match_the_model
 }
 
 on_one_store! {
     Redis:
-        machines_with_directories_serve_what_the_list_says;
+        random_rollouts_from_directories_match_the_model;
 }
 
-fn machines_with_directories_serve_what_the_list_says(on: StoreKind) {
+fn random_rollouts_from_directories_match_the_model(on: StoreKind) {
     soaked(|seed, is_soak| happens(on, false, seed, is_soak));
 }
 
-fn machines_that_take_releases_serve_what_the_list_says(on: StoreKind) {
+fn random_rollouts_from_releases_match_the_model(on: StoreKind) {
     soaked(|seed, is_soak| happens(on, true, seed, is_soak));
 }
 

@@ -271,7 +271,7 @@ fn two_hundred_thousand_jobs_and_five_hundred_replacements_leave_nothing_behind(
 
 /// A process that may have 8 GiB of address space cannot have a pool for 1,000 jobs: it says so, and runs them.
 #[test]
-fn a_thousand_slots_in_eight_gibibytes_of_address_space_are_said_and_no_job_fails() {
+fn insufficient_address_space_is_logged_and_no_job_fails() {
     use std::os::unix::process::CommandExt;
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);

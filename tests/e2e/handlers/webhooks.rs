@@ -540,7 +540,7 @@ fn versions_are_replaced_and_rolled_back_also_between_a_module_and_a_webhook() {
 }
 
 #[test]
-fn check_names_what_is_wrong_and_the_ceiling_rules() {
+fn check_reports_invalid_webhooks_and_operator_limits_apply() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::new(&store.url(), &[]);
     let web = Web::start(|_| Reply::text("done"));

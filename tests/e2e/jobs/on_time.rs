@@ -6,7 +6,7 @@ use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
-    what_nobody_signals_starts_all_the_same
+    jobs_start_without_wake_signals
 }
 
 on_one_store! {
@@ -15,7 +15,7 @@ on_one_store! {
         until_idle_ends_when_nothing_is_left_and_paused_or_unserved_jobs_do_not_count;
 }
 
-fn what_nobody_signals_starts_all_the_same(on: StoreKind) {
+fn jobs_start_without_wake_signals(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let _runner = here.runner(&[]);

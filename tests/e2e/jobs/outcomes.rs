@@ -9,7 +9,7 @@ use hourhand_harness::waiting::{PATIENCE, eventually};
 on_one_store! {
     Sqlite:
         each_way_to_fail_has_its_reason_and_its_text
-        dead_letters_over_their_limit_are_counted_and_told;
+        dropped_dead_letters_are_counted_and_logged;
 }
 
 fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
@@ -65,7 +65,7 @@ fn each_way_to_fail_has_its_reason_and_its_text(on: StoreKind) {
     assert_eq!(here.job_in("exit0", "completed", PATIENCE)["attempt"], 1);
 }
 
-fn dead_letters_over_their_limit_are_counted_and_told(on: StoreKind) {
+fn dropped_dead_letters_are_counted_and_logged(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["faults"]);
     let runner = here.runner(&["--dead-count", "3"]);

@@ -21,7 +21,7 @@ const KEEP: [&str; 4] = ["--completed-count", "none", "--completed-bytes", "none
 
 on_both_stores! {
     each_second_has_one_job_while_runners_and_the_store_come_and_go
-    what_is_deleted_comes_again_and_an_idle_runner_ends
+    deleted_file_schedule_is_recreated_and_an_idle_runner_exits
 }
 
 on_one_store! {
@@ -354,7 +354,7 @@ fn a_slot_runs_once_while_its_schedule_changes(on: StoreKind) {
     );
 }
 
-fn what_is_deleted_comes_again_and_an_idle_runner_ends(on: StoreKind) {
+fn deleted_file_schedule_is_recreated_and_an_idle_runner_exits(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     fs::write(

@@ -9,7 +9,7 @@ use hourhand_harness::api::runner_with_api;
 use hourhand_harness::servers::database::DatabaseKind::{MariaDb, Sqlite};
 
 #[test]
-fn each_row_keeps_what_became_of_it() {
+fn each_row_records_its_result() {
     on_pairs(&[Sqlite, MariaDb], |kind, store| {
         let shop = Shop::with_outbox(store, kind.start());
         // As in version 0.3.

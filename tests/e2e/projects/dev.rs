@@ -223,7 +223,7 @@ fn scripted(here: &Hourhand) -> PathBuf {
 }
 
 #[test]
-fn a_project_with_a_script_is_built_by_it_and_what_it_writes_sets_off_no_endless_builds() {
+fn build_script_runs_and_its_output_causes_no_rebuild_loop() {
     let here = Session::folder();
     let folder = scripted(&here);
     let mut dev = Session::start(here, &["scripted"]);
@@ -294,7 +294,7 @@ fn ctrl_c_ends_a_build_with_all_that_it_started() {
 }
 
 #[test]
-fn what_is_no_project_is_refused_and_the_store_of_others_is_left_alone() {
+fn dev_rejects_a_non_project_directory_and_leaves_other_stores_alone() {
     let here = Session::folder();
     // So that there is a store to look at in the end.
     fs::create_dir(here.dir.path().join(".hourhand")).expect("a folder");

@@ -9,7 +9,7 @@ use hourhand_harness::hourhand::Hourhand;
 use hourhand_harness::output::text;
 
 #[test]
-fn a_check_tells_a_command_from_a_handler_and_what_each_needs() {
+fn check_reports_the_role_and_requirements_of_a_module() {
     let store = StoreKind::Sqlite.start();
     store.make();
     let here = Hourhand::new(&store.url(), &["command", "echo"]);

@@ -201,7 +201,7 @@ fn new_shop(ctx: &Context, order: Order) -> Result<i64, Failure> {
 "#;
 
 #[test]
-fn a_case_says_what_is_remembered_what_is_enqueued_and_what_servers_answer() {
+fn test_case_covers_state_enqueued_jobs_and_http_responses() {
     let (_store, here) = machine();
     check(&here.run(&["handler", "new", "new_shop"]), 0, "");
     let at = |name: &str| here.dir.path().join("new_shop").join(name);

@@ -67,7 +67,7 @@ impl Bench {
 }
 
 #[test]
-fn each_outcome_is_told_with_its_exit_code() {
+fn each_outcome_is_printed_with_its_exit_code() {
     let bench = Bench::new();
     let echo = bench.tried("echo", &["--payload", " {\"b\": 1} "], 0);
     assert_eq!(
@@ -150,7 +150,7 @@ fn each_outcome_is_told_with_its_exit_code() {
 }
 
 #[test]
-fn the_job_is_what_the_flags_say_and_its_log_is_shown() {
+fn flags_define_the_job_and_its_log_is_printed() {
     let bench = Bench::new();
     bench.write("payload", "{\"ms\":1}");
     let nap = bench.tried(
@@ -199,7 +199,7 @@ fn the_job_is_what_the_flags_say_and_its_log_is_shown() {
 }
 
 #[test]
-fn wrong_use_is_said_before_anything_runs() {
+fn usage_errors_are_reported_before_the_handler_runs() {
     let bench = Bench::new();
     bench.write("bad.wasm", "(module)");
     bench.write("list.json", "[1]");
@@ -281,7 +281,7 @@ fn wrong_use_is_said_before_anything_runs() {
 }
 
 #[test]
-fn cases_say_what_must_come_of_a_module_and_tell_what_is_other() {
+fn cases_check_expected_outcomes_and_report_mismatches() {
     let bench = Bench::new();
     bench.place("faults");
     bench.write(

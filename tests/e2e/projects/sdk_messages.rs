@@ -11,17 +11,17 @@ use std::process::Command;
 use hourhand_harness::paths;
 
 #[test]
-fn mistakes_in_the_attribute_and_the_head_of_the_function_are_told() {
+fn compiler_reports_invalid_attributes_and_signatures() {
     check("attribute", &["check"]);
 }
 
 #[test]
-fn types_that_cannot_go_through_are_told() {
+fn compiler_reports_unsupported_types() {
     check("types", &["check"]);
 }
 
 #[test]
-fn a_job_that_was_not_sent_is_told() {
+fn compiler_reports_an_unsent_job() {
     check("unsent", &["check"]);
 }
 

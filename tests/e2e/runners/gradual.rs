@@ -12,7 +12,7 @@ use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
     Redis:
-        a_runner_that_observes_claims_nothing_and_tells_what_it_would_have_claimed;
+        observing_runner_claims_nothing_and_logs_claimable_jobs;
 }
 
 fn enqueue(here: &Hourhand, kind: &str, jobs: usize, every_ms: usize) {
@@ -25,7 +25,7 @@ fn enqueue(here: &Hourhand, kind: &str, jobs: usize, every_ms: usize) {
     here.ok(&["enqueue", "--ndjson", file.to_str().unwrap()]);
 }
 
-fn a_runner_that_observes_claims_nothing_and_tells_what_it_would_have_claimed(on: StoreKind) {
+fn observing_runner_claims_nothing_and_logs_claimable_jobs(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     // The new one has no handler for `boom`, and one that the others don't have.
@@ -76,7 +76,7 @@ fn a_runner_that_observes_claims_nothing_and_tells_what_it_would_have_claimed(on
 }
 
 #[test]
-fn a_runner_takes_its_share_of_what_others_serve_too_and_all_else() {
+fn runner_claims_its_share_of_shared_kinds_and_all_jobs_of_other_kinds() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let mut old = here.runner(&["--name", "old"]);

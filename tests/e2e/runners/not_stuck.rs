@@ -15,7 +15,7 @@ use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_one_store! {
     Redis:
-        a_job_that_sleeps_keeps_no_room_for_what_it_does_not_need;
+        sleeping_job_reserves_no_unused_memory;
     Sqlite:
         a_runner_that_ends_when_idle_does_not_end_before
         a_runner_that_can_start_nothing_says_why;
@@ -43,7 +43,7 @@ fn full_pipe() -> (File, File) {
 }
 
 #[test]
-fn a_runner_whose_log_nobody_reads_goes_on_and_ends_when_it_is_told() {
+fn runner_with_a_blocked_log_pipe_keeps_working_and_stops_on_request() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &["echo"]);
     let (reader, writer) = full_pipe();
@@ -115,7 +115,7 @@ fn a_runner_far_from_its_store_ends_when_idle_and_not_before() {
     assert_eq!(here.job("j")["attempt"], 15);
 }
 
-fn a_job_that_sleeps_keeps_no_room_for_what_it_does_not_need(on: StoreKind) {
+fn sleeping_job_reserves_no_unused_memory(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["command"]);
     here.manifest("command", "timeout = '1h'");

@@ -8,7 +8,7 @@ use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
-    a_stopped_runner_cannot_settle_what_another_took
+    frozen_runner_cannot_settle_reclaimed_jobs
 }
 
 on_one_store! {
@@ -17,7 +17,7 @@ on_one_store! {
         a_live_twin_of_the_same_name_is_not_robbed;
     Sqlite:
         a_long_lease_counts_for_others_with_a_short_one
-        a_stopped_runner_settles_what_nobody_took;
+        frozen_runner_settles_jobs_that_were_not_reclaimed;
 }
 
 fn a_long_lease_counts_for_others_with_a_short_one(on: StoreKind) {
@@ -85,7 +85,7 @@ fn a_live_twin_of_the_same_name_is_not_robbed(on: StoreKind) {
     gate.all_complete(3, 1);
 }
 
-fn a_stopped_runner_cannot_settle_what_another_took(on: StoreKind) {
+fn frozen_runner_cannot_settle_reclaimed_jobs(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = Gate::new(&here);
@@ -114,7 +114,7 @@ pub(crate) fn outcomes_are_rejected(runner: &Runner, count: u32) {
     });
 }
 
-fn a_stopped_runner_settles_what_nobody_took(on: StoreKind) {
+fn frozen_runner_settles_jobs_that_were_not_reclaimed(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = Gate::new(&here);

@@ -7,7 +7,7 @@ use hourhand_harness::servers::redis_server::free_port;
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
-    a_stop_while_the_store_is_away_ends_after_the_grace_and_says_so
+    stop_during_an_outage_ends_after_the_grace_period_and_reports_it
 }
 
 on_one_store! {
@@ -36,7 +36,7 @@ fn a_second_signal_gives_the_jobs_back_and_ends_it_now(on: StoreKind) {
     );
 }
 
-fn a_stop_while_the_store_is_away_ends_after_the_grace_and_says_so(on: StoreKind) {
+fn stop_during_an_outage_ends_after_the_grace_period_and_reports_it(on: StoreKind) {
     let mut store = on.start_lasting();
     let here = Hourhand::patient(&store.url(), &[]);
     let gate = Gate::new(&here);

@@ -138,7 +138,7 @@ fn stopped_during_a_claim(here: &Hourhand, proxy: &Proxy, runner: &Runner) -> &'
 
 /// A claim was done, and its reply is lost: the stop gives back what it has taken, unspent.
 #[test]
-fn a_stop_gives_back_what_a_lost_claim_has_taken() {
+fn stop_releases_jobs_whose_claim_reply_was_lost() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));
@@ -165,7 +165,7 @@ fn a_stop_gives_back_what_a_lost_claim_has_taken() {
 
 /// The same while the store stays away: nobody can tell, so the runner says that something may be left.
 #[test]
-fn a_stop_that_cannot_ask_after_a_lost_claim_says_so() {
+fn stop_reports_a_lost_claim_that_it_cannot_resolve() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let redis = RedisServer::start();
     let proxy = runtime.block_on(Proxy::start(redis.port()));

@@ -73,7 +73,7 @@ fn a_binary_alone_does_its_work(store: Option<&str>) {
 }
 
 #[test]
-fn a_new_store_is_for_all_who_share_its_directory() {
+fn new_store_is_accessible_to_users_who_share_its_directory() {
     let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
     for (directory, umask, wanted) in [
         (0o700, "007", 0o660),
@@ -269,7 +269,7 @@ fn is_setting(variable: &str) {
 }
 
 #[test]
-fn the_unit_sets_what_exists_and_leaves_time_for_a_graceful_stop() {
+fn systemd_unit_uses_valid_settings_and_allows_a_graceful_stop() {
     let unit = unit();
     for setting in &unit["Environment"] {
         is_setting(setting.split_once('=').expect("a value").0);

@@ -10,7 +10,7 @@ use hourhand_harness::backing::{StoreKind, on_both_stores};
 on_both_stores! {
     a_restored_run_takes_the_path_that_it_has_written
     an_expired_run_keeps_its_id_and_may_still_return
-    an_event_says_so_if_it_cannot_know_or_reach_its_run
+    event_reports_an_unknown_or_unreachable_run
     a_call_ends_without_its_last_job_and_refuses_a_deadlock
 }
 
@@ -122,7 +122,7 @@ impl Sagas {
     }
 }
 
-fn an_event_says_so_if_it_cannot_know_or_reach_its_run(store: StoreKind) {
+fn event_reports_an_unknown_or_unreachable_run(store: StoreKind) {
     let sagas = Sagas::new(store);
     let _runner = sagas.here.runner(&[]);
     let run = |id| saga(id, [json!({"wait": "paid"})]);

@@ -109,7 +109,7 @@ fn a_replica_takes_over_from_a_primary_that_dies_under_load() {
 }
 
 #[test]
-fn mistakes_in_the_url_of_a_cluster_are_told_without_its_secrets() {
+fn cluster_url_errors_omit_secrets() {
     let (cluster, alone) = (Cluster::start(), RedisServer::start());
     let here = Hourhand::patient(&cluster.url(), &[]);
     let (node, alone) = (cluster.nodes[0].port(), alone.port());

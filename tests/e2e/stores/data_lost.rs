@@ -7,7 +7,7 @@ use hourhand_harness::hourhand::{Hourhand, Runner};
 use hourhand_harness::waiting::{PATIENCE, eventually};
 
 on_both_stores! {
-    an_emptied_store_gets_back_what_runners_have_in_their_hands
+    runners_restore_in_flight_jobs_to_an_emptied_store
     a_store_that_went_back_starts_nothing_twice
 }
 
@@ -50,7 +50,7 @@ fn offered(runner: &Runner) -> String {
     lines[0].to_owned()
 }
 
-fn an_emptied_store_gets_back_what_runners_have_in_their_hands(on: StoreKind) {
+fn runners_restore_in_flight_jobs_to_an_emptied_store(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["nonce"]);
     let gate = Gate::new(&here);

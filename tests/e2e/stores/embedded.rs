@@ -27,7 +27,7 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 #[test]
-fn whoever_puts_the_first_thing_in_makes_the_store_and_says_so() {
+fn first_write_creates_the_store_and_logs_it() {
     for makes in [
         &["enqueue", "k"][..],
         &["queue", "pause", "q"],
@@ -113,7 +113,7 @@ fn a_command_that_looks_makes_no_store() {
 }
 
 #[test]
-fn what_cannot_be_a_store_is_said_with_the_way_out() {
+fn unusable_store_path_is_reported_with_a_fix() {
     let here = Hourhand::patient("", &["echo"]);
     let dir = here.dir.path().canonicalize().expect("a path");
     let at = |name: &str| dir.join(name).display().to_string();
@@ -242,7 +242,7 @@ fn durability_is_of_the_embedded_store_alone() {
 }
 
 #[test]
-fn a_lock_that_is_held_too_long_is_said_and_nothing_is_half_done() {
+fn lock_timeout_is_reported_and_writes_nothing() {
     let file = SqliteFile::new();
     let here = Hourhand::patient(&file.url(), &[]);
     here.ok(&["enqueue", "k", "--id", "before"]);
@@ -269,7 +269,7 @@ fn a_lock_that_is_held_too_long_is_said_and_nothing_is_half_done() {
 }
 
 #[test]
-fn a_file_that_is_deleted_under_a_runner_is_made_anew_and_that_is_said() {
+fn runner_recreates_a_deleted_store_file_and_logs_it() {
     let file = SqliteFile::new();
     let here = Hourhand::patient(&file.url(), &["echo"]);
     let runner = here.runner(&[]);
@@ -303,7 +303,7 @@ fn a_file_that_is_deleted_under_a_runner_is_made_anew_and_that_is_said() {
 }
 
 #[test]
-fn what_is_deleted_beside_the_file_under_a_runner_costs_no_job_and_is_said() {
+fn deleted_wal_and_shm_files_are_logged_and_lose_no_job() {
     // All at once, because each waits for a due time.
     std::thread::scope(|scope| {
         for suffixes in [&["-shm"][..], &["-wal"], &["-wal", "-shm"]] {

@@ -21,7 +21,7 @@ on_both_stores! {
 }
 
 #[test]
-fn a_server_that_cannot_be_used_is_told_with_its_cause_and_a_way_out() {
+fn unusable_server_is_reported_with_cause_and_fix() {
     let (open, locked) = (
         RedisServer::start(),
         RedisServer::start_with_password("s3cret"),

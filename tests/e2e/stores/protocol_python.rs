@@ -177,7 +177,7 @@ fn with(place: usize, value: &'static [u8]) -> [&'static [u8]; 11] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_script_itself_refuses_what_is_against_the_rules() {
+async fn enqueue_script_rejects_invalid_arguments() {
     let server = RedisServer::start();
     let lanes = vec![("q", "k")];
     let bad: Vec<(usize, &[u8])> = vec![
@@ -313,7 +313,7 @@ async fn the_script_itself_refuses_what_is_against_the_rules() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_malformed_call_is_told_from_an_invalid_job() {
+async fn malformed_call_and_invalid_job_return_different_errors() {
     let server = RedisServer::start();
     let script = fs::read_to_string(root().join("lua/enqueue.lua")).expect("the script");
     let eval = |keys: &[&str], args: &[&str]| -> redis::RedisResult<Vec<String>> {

@@ -220,7 +220,7 @@ fn a_primary_that_hangs_is_left() {
 }
 
 #[test]
-fn what_a_fail_over_loses_was_not_acknowledged_where_replicas_were_waited_for() {
+fn failover_loses_no_job_acknowledged_by_replicas() {
     let mut watched = Watched::start(1);
     let here = Hourhand::patient(&watched.url(None), &["nonce"]);
     let gate = Gate::new(&here);
@@ -284,7 +284,7 @@ fn what_a_fail_over_loses_was_not_acknowledged_where_replicas_were_waited_for() 
 }
 
 #[test]
-fn mistakes_in_the_url_of_sentinels_are_told_without_its_secrets() {
+fn sentinel_url_errors_omit_secrets() {
     let watched = Watched::start(0);
     let (sentinel, server) = (watched.sentinel_port(), watched.servers[0].port());
     let here = Hourhand::patient(&watched.url(None), &[]);

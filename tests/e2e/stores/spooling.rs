@@ -22,7 +22,7 @@ use hourhand_harness::size::small_or_full;
 use hourhand_harness::waiting::PATIENCE;
 
 on_both_stores! {
-    what_was_spooled_comes_in_order_with_its_id_and_its_time
+    spooled_jobs_keep_their_order_id_and_time
     a_drain_that_is_killed_again_and_again_brings_each_job_once
 }
 
@@ -77,7 +77,7 @@ fn listed(here: &Hourhand, key: &str) -> Vec<Value> {
         .collect()
 }
 
-fn what_was_spooled_comes_in_order_with_its_id_and_its_time(on: StoreKind) {
+fn spooled_jobs_keep_their_order_id_and_time(on: StoreKind) {
     let mut store = on.start_lasting();
     store.make();
     let here = Hourhand::patient(&store.url(), &[]);
@@ -286,7 +286,7 @@ fn a_drain_that_is_killed_again_and_again_brings_each_job_once(on: StoreKind) {
 }
 
 #[test]
-fn a_store_that_says_nothing_holds_nobody_up() {
+fn unresponsive_store_does_not_block_enqueue() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -370,7 +370,7 @@ fn a_reply_that_is_lost_makes_no_second_job() {
 }
 
 #[test]
-fn a_drain_that_a_damaged_queue_holds_up_says_what_still_waits_for_whatever_store() {
+fn drain_blocked_by_a_damaged_queue_counts_remaining_jobs_of_all_stores() {
     let redis = RedisServer::start();
     let here = Hourhand::patient(&redis.url(), &[]);
     let nobody = free_port();
@@ -401,7 +401,7 @@ fn a_drain_that_a_damaged_queue_holds_up_says_what_still_waits_for_whatever_stor
 }
 
 #[test]
-fn wrong_settings_and_wrong_files_are_said_and_nothing_is_done() {
+fn invalid_spool_settings_and_files_are_rejected_without_changes() {
     let redis = RedisServer::start();
     let here = Hourhand::patient(&redis.url(), &[]);
     for (args, part) in [

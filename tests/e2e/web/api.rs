@@ -191,7 +191,7 @@ fn only_requests_that_no_web_page_can_send_are_let_in_and_all_others_change_noth
 }
 
 #[test]
-fn what_is_too_much_is_refused_at_once() {
+fn requests_over_size_or_rate_limits_are_rejected_at_once() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "1"]);
@@ -321,7 +321,7 @@ fn the_command_line_calls_the_api_over_a_socket_and_a_taken_port_is_taken_over()
 }
 
 #[test]
-fn other_machines_are_served_over_tls_alone_unless_somebody_says_so() {
+fn remote_clients_need_tls_unless_plain_http_is_enabled() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     let open = here.run(&["run", "--handlers", "handlers", "--http", "0.0.0.0:0"]);
@@ -375,7 +375,7 @@ fn other_machines_are_served_over_tls_alone_unless_somebody_says_so() {
 
 /// Schemathesis makes requests from the document, and compares the answers with it.
 #[test]
-fn the_openapi_document_says_what_the_server_does() {
+fn server_conforms_to_the_openapi_document() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     let (_runner, local) = runner_with_api(&here, &["--http-rate", "100000"]);

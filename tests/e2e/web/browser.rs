@@ -203,7 +203,7 @@ fn pages_show_an_empty_store_and_jobs_in_every_state() {
 }
 
 #[test]
-fn open_pages_follow_what_happens() {
+fn open_pages_update_live() {
     let store = StoreKind::Redis.start();
     let here = Hourhand::patient(&store.url(), &["echo", "reach"]);
     let (runner, api) = runner_with_api(&here, &[]);
@@ -308,7 +308,7 @@ fn open_pages_follow_what_happens() {
 }
 
 #[test]
-fn each_button_does_what_it_says() {
+fn each_button_performs_its_action() {
     let mut store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom", "reach"]);
     let (_runner, api) = runner_with_api(&here, &[]);

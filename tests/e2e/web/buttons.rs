@@ -21,7 +21,7 @@ on_one_store! {
         a_button_of_a_schedule_spares_a_schedule_that_changed;
     Sqlite:
         a_button_of_a_job_spares_a_job_that_changed_or_took_its_id
-        a_confirmed_command_spares_what_came_while_it_asked;
+        confirmed_command_spares_data_added_during_the_prompt;
 }
 
 /// Enqueues jobs that die at their first attempt, all with the same error.
@@ -225,7 +225,7 @@ fn confirmed(here: &Hourhand, args: &[&str], meanwhile: &[&str]) -> String {
     String::from_utf8(shown).expect("UTF-8")
 }
 
-fn a_confirmed_command_spares_what_came_while_it_asked(on: StoreKind) {
+fn confirmed_command_spares_data_added_during_the_prompt(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::new(&store.url(), &[]);
     here.ok(&["enqueue", "mail", "--id", "shown"]);

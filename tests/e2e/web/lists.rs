@@ -210,10 +210,10 @@ fn lists_find_jobs_and_change_all_of_a_filter(on: StoreKind) {
     rows_tell_jobs_apart(&site);
     retries_are_found_among_healthy_jobs(&site);
     a_part_of_a_name_leads_to_the_name(&site);
-    an_action_for_all_spares_what_came_later(&site);
+    bulk_action_spares_jobs_added_later(&site);
     a_retry_of_all_keeps_the_order(&site);
     the_jobs_of_a_key_keep_their_order(&site);
-    a_token_changes_only_what_it_could_change_one_by_one(&site);
+    bulk_action_stays_within_the_token_permissions(&site);
     dead_letters_are_grouped_by_their_codes(&site);
 }
 
@@ -354,7 +354,7 @@ fn a_part_of_a_name_leads_to_the_name(site: &Site) {
     );
 }
 
-fn an_action_for_all_spares_what_came_later(site: &Site) {
+fn bulk_action_spares_jobs_added_later(site: &Site) {
     site.enqueue(
         (0..260)
             .map(|n| later("news", n))
@@ -517,7 +517,7 @@ fn the_jobs_of_a_key_keep_their_order(site: &Site) {
     );
 }
 
-fn a_token_changes_only_what_it_could_change_one_by_one(site: &Site) {
+fn bulk_action_stays_within_the_token_permissions(site: &Site) {
     let token = |name, rights: &str| {
         site.api
             .with_token(&site.here, name, &rights.split(' ').collect::<Vec<_>>())

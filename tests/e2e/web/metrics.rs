@@ -25,7 +25,7 @@ const SOON: Duration = Duration::from_secs(120);
 
 on_one_store! {
     Redis:
-        a_page_shows_what_a_runner_did_and_what_waits
+        metrics_page_shows_runner_activity_and_backlog
         two_thousand_invented_kinds_and_queues_add_few_series;
     Sqlite:
         jobs_of_a_killed_runner_are_counted_by_the_one_that_takes_them
@@ -51,7 +51,7 @@ fn page_with(api: &Api, lines: &[&str]) -> String {
     last
 }
 
-fn a_page_shows_what_a_runner_did_and_what_waits(on: StoreKind) {
+fn metrics_page_shows_runner_activity_and_backlog(on: StoreKind) {
     let store = on.start();
     let here = Hourhand::patient(&store.url(), &["echo", "boom"]);
     fs::write(here.handlers().join("broken.wasm"), "no module").expect("a file");

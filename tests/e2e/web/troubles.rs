@@ -93,7 +93,7 @@ fn troubles_are_problems_with_alerts_until_they_are_over(on: StoreKind) {
 }
 
 #[test]
-fn what_fails_once_at_the_start_is_a_problem_while_the_runner_lives() {
+fn startup_failure_stays_a_problem_until_the_runner_stops() {
     let store = StoreKind::Sqlite.start();
     let here = Hourhand::patient(&store.url(), &[]);
     fs::write(here.dir.path().join("file"), "").unwrap();

@@ -10,7 +10,7 @@ use crate::STORE;
 mod client;
 
 #[test]
-fn what_was_stored_is_shown_as_it_was_and_goes_on() {
+fn stored_data_reads_unchanged_and_its_jobs_continue() {
     let stored = FIRST.store(STORE);
     let here = FIRST.deployment(&stored.store.url());
     FIRST.assert_answers(&here, name_of(STORE));

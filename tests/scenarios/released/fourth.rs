@@ -17,7 +17,7 @@ mod receiver;
 const RUN_KINDS: [&str; 2] = ["flow", "plain"];
 
 #[test]
-fn what_was_stored_is_shown_as_it_was_and_goes_on() {
+fn stored_data_reads_unchanged_and_its_jobs_continue() {
     let stored = FOURTH.store(STORE);
     let here = deployment(&stored.store.url());
     FOURTH.assert_answers(&here, name_of(STORE));

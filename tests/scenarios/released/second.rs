@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::STORE;
 
 #[test]
-fn what_was_stored_is_shown_as_it_was_and_goes_on() {
+fn stored_data_reads_unchanged_and_its_jobs_continue() {
     let stored = SECOND.store(STORE);
     let here = deployment(&stored.store.url());
     SECOND.assert_answers(&here, name_of(STORE));

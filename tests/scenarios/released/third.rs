@@ -53,7 +53,7 @@ fn enqueue_new_jobs(shop: &Shop) {
 }
 
 #[test]
-fn what_was_stored_is_shown_as_it_was_and_goes_on() {
+fn stored_data_reads_unchanged_and_its_jobs_continue() {
     let shop = Shop::stored(STORE);
     let here = &shop.here;
     THIRD.assert_answers(here, name_of(STORE));

@@ -41,19 +41,19 @@ macro_rules! conformance {
                 payloads_are_opaque_bytes
                 a_payload_of_a_mebibyte_travels_alone
                 a_batch_is_taken_whole_or_not_at_all
-                what_passes_the_check_is_taken
-                what_passes_the_check_is_taken_whatever_is_in_it
+                store_and_validation_agree_on_odd_characters
+                store_and_validation_agree_on_random_jobs
                 instants_in_the_past_are_kept
                 a_past_due_time_neither_is_a_delay_nor_hides_one
                 delays_of_a_millisecond_to_a_century_are_exact
-                what_was_accepted_a_while_ago_is_due_by_its_acceptance
+                delay_counts_from_the_acceptance_time
                 an_id_that_exists_is_kept
                 replace_takes_the_place_of_a_job_that_waits
                 a_replaced_retry_starts_clean
                 reschedule_on_conflict_changes_only_the_due_time
                 conflicts_of_kind_and_of_refusal_change_nothing
                 an_enqueue_that_changes_nothing_makes_no_lane
-                what_a_call_does_to_a_job_twice_is_one_event
+                two_changes_to_a_job_in_one_call_record_one_event
                 one_id_twice_in_a_batch_is_one_job
                 generated_ids_and_ids_that_look_like_them_never_collide
                 a_queue_is_known_before_its_first_job_runs
@@ -62,12 +62,12 @@ macro_rules! conformance {
                 jobs_of_one_millisecond_are_claimed_in_the_order_of_their_enqueue
                 a_claim_removes_exactly_what_it_returns
                 nothing_is_claimed_before_its_due_time
-                looking_ahead_holds_only_what_falls_due_within_reach
+                prefetch_claims_only_jobs_due_within_the_look_ahead
                 priorities_are_strict_over_all_lanes
                 a_retry_keeps_its_priority
                 lanes_take_turns
                 kinds_take_turns_whatever_their_queues
-                a_lane_that_nobody_asks_for_is_left_alone
+                claim_ignores_unrequested_lanes
                 a_kind_has_as_many_turns_as_its_weight
                 of_a_bounded_kind_no_more_are_claimed_and_no_more_are_waited_for
                 no_job_has_more_attempts_than_the_cap
@@ -91,7 +91,7 @@ macro_rules! conformance {
                 the_record_tells_the_last_run
                 messages_of_any_kind_survive
                 history_keeps_the_first_ten_and_the_last_forty
-                the_attempts_cap_is_told_to_whoever_asks
+                claim_and_job_view_include_max_attempts
                 logs_need_the_lease_and_belong_to_their_attempt
                 logs_after_a_requeue_come_behind_those_before_it;
             work::commit:
@@ -145,7 +145,7 @@ macro_rules! conformance {
             records::state:
                 operators_see_and_change_state
                 buckets_of_two_namespaces_never_meet
-                a_copy_brings_state_and_a_repeat_only_what_is_missing;
+                copy_imports_state_and_a_repeat_only_new_entries;
             work::progress:
                 progress_needs_the_lease_and_the_last_word_counts
                 progress_of_an_older_attempt_is_not_shown
@@ -154,12 +154,12 @@ macro_rules! conformance {
                 a_copy_brings_progress;
             work::heartbeat:
                 a_heartbeat_shows_every_session
-                a_heartbeat_tells_when_its_lanes_have_something_to_do
+                heartbeat_returns_the_next_due_time_of_its_lanes
                 a_session_is_known_by_its_leases_alone;
             work::reclaim:
                 every_lease_is_listed
                 a_crash_uses_an_attempt_and_keeps_the_place
-                a_late_settle_counts_when_nobody_took_the_job_back
+                late_settle_counts_if_the_job_was_not_reclaimed
                 a_session_that_is_back_keeps_its_jobs
                 a_reclaim_of_an_old_lease_changes_nothing
                 the_third_crash_is_a_poison_pills_last
@@ -171,7 +171,7 @@ macro_rules! conformance {
                 an_old_recall_does_not_touch_a_new_lease
                 a_dead_letter_of_a_lost_runner_follows_retention;
             work::offer:
-                a_beat_that_was_told_is_lost_only_when_the_store_went_back
+                acknowledged_beat_is_lost_only_in_a_store_rollback
                 a_claim_takes_nothing_from_a_store_that_knows_less
                 an_offer_to_a_store_that_has_lost_nothing_changes_nothing
                 a_job_whose_lease_is_lost_is_leased_again
@@ -180,8 +180,8 @@ macro_rules! conformance {
                 each_job_that_is_made_again_has_a_place_of_its_own
                 a_lease_that_is_put_back_brings_its_crashes
                 crashes_that_were_forgiven_do_not_come_back_with_old_data
-                what_is_somebody_elses_by_now_stays_as_it_is
-                what_was_restored_ends_like_any_other
+                offer_leaves_jobs_taken_over_by_others_unchanged
+                restored_jobs_settle_like_other_jobs
                 one_job_offered_twice_in_a_batch_is_one
                 offers_against_the_rules_are_refused
                 a_lost_outbox_row_gets_one_job
@@ -196,15 +196,15 @@ macro_rules! conformance {
                 a_cancel_applies_again_after_a_row_that_has_committed_late
                 a_row_changes_only_the_job_that_it_means
                 the_rows_of_an_id_wait_together_for_a_prefetched_job
-                a_lost_row_takes_its_id_or_merges_as_it_is_told
+                lost_row_takes_its_id_or_merges_by_its_id_rule
                 old_results_are_forgotten_by_table;
             work::retention:
                 an_age_of_zero_keeps_nothing
                 a_count_keeps_the_newest
                 a_limit_in_bytes_keeps_the_newest
                 a_call_with_different_memories_of_ids_keeps_the_limit_of_the_kind
-                prune_removes_what_is_over_its_age_and_only_that
-                prune_says_when_there_will_be_something_to_remove
+                prune_removes_only_expired_records
+                prune_returns_the_time_of_the_next_expiry
                 prune_leaves_other_namespaces_alone
                 prune_never_touches_a_job_that_came_back
                 a_finished_id_is_remembered_after_its_record
@@ -225,15 +225,15 @@ macro_rules! conformance {
                 dead_letters_that_a_limit_takes_are_counted_for_ever_and_no_others
                 a_limit_of_one_kind_takes_nothing_of_the_others_in_its_queue;
             operate::change:
-                cancel_ends_what_has_not_ended
-                requeue_brings_back_what_has_ended
+                cancel_ends_only_unfinished_jobs
+                requeue_makes_finished_and_scheduled_jobs_ready
                 a_requeued_poison_pill_starts_clean
                 requeued_jobs_are_due_in_the_order_of_the_request
                 requeue_of_many_leaves_none_in_limbo
-                reschedule_moves_what_waits
+                reschedule_moves_only_waiting_jobs
                 a_rescheduled_retry_keeps_its_attempts
-                delete_spares_what_runs
-                what_is_for_dead_letters_spares_what_was_requeued_since
+                delete_spares_running_jobs
+                dead_letter_actions_spare_jobs_requeued_since_the_listing
                 held_jobs_answer_to_operators
                 the_history_names_who_made_a_change
                 the_history_names_who_cancels_a_running_job;
@@ -250,7 +250,7 @@ macro_rules! conformance {
                 a_job_that_has_started_stays_when_its_schedule_goes
                 a_prefetched_job_of_a_schedule_is_recalled_first
                 a_change_that_comes_too_late_is_not_made
-                a_heartbeat_tells_when_a_schedule_wants_to_be_looked_after
+                heartbeat_returns_the_next_schedule_wake_time
                 a_time_without_runners_is_known
                 changes_of_schedules_against_the_rules_are_refused
                 ten_thousand_schedules_are_listed_and_there_is_a_limit;
@@ -264,9 +264,9 @@ macro_rules! conformance {
                 limits_of_a_key_hold_for_each_key
                 limits_of_a_kind_hold_over_all_queues
                 a_rate_spreads_starts
-                what_leaves_a_line_frees_it
+                removing_the_first_job_of_a_key_unblocks_the_next
                 many_jobs_behind_a_key_are_in_nobodys_way
-                a_blocked_job_says_who_goes_first
+                blocked_job_names_its_blocker
                 a_claimed_job_may_get_a_key
                 a_lost_job_gets_its_key_back
                 other_limits_hold_at_once
@@ -315,23 +315,23 @@ macro_rules! conformance {
                 a_report_against_the_rules_is_refused;
             operate::queues:
                 a_paused_queue_is_left_alone
-                pause_recalls_what_is_held
-                purge_deletes_what_waits_and_nothing_else
-                purge_recalls_what_is_held
-                a_purge_by_steps_leaves_what_came_after_the_first;
+                pause_recalls_prefetched_jobs
+                purge_deletes_only_waiting_jobs
+                purge_recalls_prefetched_jobs
+                stepwise_purge_spares_jobs_enqueued_after_its_first_step;
             operate::removal:
                 a_purge_unblocks_none_of_its_jobs;
             operate::ids:
                 an_id_is_its_jobs_until_some_time_after_its_end
                 a_job_whose_id_a_newer_one_has_is_found_by_its_record
-                an_id_without_a_record_is_told_and_freed
+                kept_id_without_a_record_is_listed_and_freed
                 a_chain_of_jobs_goes_on_under_its_ids
-                a_job_that_is_left_out_is_told_in_the_history
+                skipped_child_job_is_recorded_in_the_history
                 ids_that_clients_made_are_forgotten_before_chosen_ones
                 the_memory_of_ids_is_that_of_the_store;
             operate::list:
                 every_job_is_listed_once_whatever_the_page
-                filters_leave_out_what_does_not_fit
+                filters_exclude_nonmatching_jobs
                 waiting_jobs_are_listed_by_due_time_and_finished_ones_newest_first
                 a_listing_misses_nothing_that_stays
                 lanes_of_any_size_are_listed_in_one_order
@@ -344,40 +344,40 @@ macro_rules! conformance {
                 an_entry_without_a_record_goes_to_the_orphans
                 an_impossible_due_time_is_quarantined_and_never_run
                 foreign_data_under_our_names_stops_a_call_before_it_writes
-                a_lost_record_under_a_lease_harms_nobody_else
+                lost_record_under_a_lease_affects_no_other_job
                 an_entry_that_names_another_lane_s_job_is_set_aside_and_shown;
             work::keys_from:
                 a_job_that_is_claimed_for_its_key_has_not_started;
             work::lanes:
                 queues_at_rest_leave_the_way_and_are_found_all_the_same
-                a_claim_tells_what_it_has_left_in_each_lane;
+                claim_reports_the_remaining_work_of_each_lane;
             maintain::doctor:
                 a_store_in_use_has_no_findings
                 an_examination_measures_and_changes_nothing
-                what_moves_is_never_reported
+                concurrent_work_causes_no_findings
                 an_entry_without_a_record_is_found_and_mended
                 a_record_lost_under_a_lease_is_found_and_mended
-                what_an_operator_did_by_hand_is_no_damage;
+                operator_actions_cause_no_findings;
             maintain::copy:
-                a_copy_is_what_it_was
-                a_copy_there_and_back_is_what_it_was
-                a_repeated_copy_brings_only_what_is_missing
-                what_a_complete_copy_brought_does_not_come_back
-                a_copy_keeps_the_order_behind_what_is_there
+                copy_equals_its_source
+                round_trip_copy_equals_its_source
+                repeated_copy_imports_only_missing_items
+                jobs_removed_after_a_complete_copy_are_not_imported_again
+                copied_jobs_keep_their_order_behind_existing_jobs
                 an_id_that_exists_is_left_alone
-                what_a_lost_runner_had_is_taken_back
-                a_copy_writes_only_over_what_it_has_seen
+                copy_reclaims_jobs_of_a_lost_runner
+                copy_overwrites_only_items_unchanged_since_it_read_them
                 an_import_against_the_rules_is_refused;
             maintain::copy_again:
-                what_has_gone_on_in_the_source_goes_on_in_the_copy
-                what_was_done_elsewhere_comes_back
-                a_source_that_is_another_one_now_is_told_by_its_jobs
+                repeated_copy_applies_changes_from_the_source
+                copying_back_applies_changes_from_the_target
+                replaced_source_is_detected_by_its_jobs
                 an_id_that_its_job_has_left_is_free_for_one_that_comes
                 a_job_keeps_its_own_id_when_a_newer_one_has_it
-                what_a_backup_has_and_may_have_run_is_not_run_again;
+                backup_jobs_that_may_have_run_are_not_run_again;
             work::subscriber:
-                what_makes_a_job_claimable_earlier_wakes
-                a_backlog_wakes_nobody
+                making_a_job_claimable_earlier_sends_a_wake_signal
+                enqueue_behind_a_backlog_sends_no_wake_signal
                 a_recall_wakes_its_session;
             model:
                 every_step_agrees_with_the_model_1

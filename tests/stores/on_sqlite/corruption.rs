@@ -273,12 +273,12 @@ async fn entries_and_leases_without_their_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_hangs_on_jobs_and_what_counts_them() {
+async fn damaged_dependent_rows_and_counters_are_found_and_repaired() {
     each_is_found_and_mended(&REST).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_and_what_it_is_told_to_be() {
+async fn damaged_state_is_found_and_repaired() {
     each_is_found_and_mended(&STATE).await;
 }
 
@@ -294,7 +294,7 @@ const OTHERS: &str = "CREATE TABLE _litestream_seq (id INTEGER PRIMARY KEY, seq 
     CREATE TRIGGER sequence AFTER INSERT ON Songs BEGIN UPDATE _litestream_seq SET seq = seq + 1; END;";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_other_programs_have_in_the_file_is_left_alone() {
+async fn doctor_leaves_schema_objects_of_other_programs_alone() {
     let fixture = SqliteFixture::start().await;
     let store = fixture.store();
     populate(store).await;
@@ -354,7 +354,7 @@ async fn a_job_that_was_nowhere_goes_on_as_it_was() {
 const WRITTEN_BY_AT: u64 = 96;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_an_old_sqlite_wrote_is_told() {
+async fn file_written_by_an_old_sqlite_is_reported() {
     use std::os::unix::fs::FileExt;
     let fixture = SqliteFixture::start().await;
     let store = fixture.store();
@@ -387,7 +387,7 @@ async fn a_file_that_an_old_sqlite_wrote_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_file_is_told_and_not_mended() {
+async fn damaged_file_is_reported_and_not_repaired() {
     use std::os::unix::fs::FileExt;
     let fixture = SqliteFixture::start().await;
     populate(fixture.store()).await;

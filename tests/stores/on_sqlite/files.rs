@@ -52,7 +52,7 @@ async fn assert_refused(file: &Path, word: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_store_is_refused_and_left_as_it_is() {
+async fn foreign_file_is_rejected_and_left_unchanged() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str, content: &[u8]| {
         let file = folder.path().join(name);
@@ -233,7 +233,7 @@ pub(crate) fn powerless(file: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_or_folder_that_may_not_be_written_is_refused_with_what_is_needed() {
+async fn unwritable_file_or_directory_error_names_the_needed_permissions() {
     let folder = tempfile::tempdir().expect("a folder");
     let chmod = |path: &Path, mode: u32| {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("changed");
@@ -279,7 +279,7 @@ async fn a_file_or_folder_that_may_not_be_written_is_refused_with_what_is_needed
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_within_the_file_is_an_error_that_says_so() {
+async fn corrupt_file_returns_a_damage_error() {
     let folder = tempfile::tempdir().expect("a folder");
     let good = folder.path().join("good.db");
     let ours = quick_store(&good);
@@ -329,7 +329,7 @@ async fn damage_within_the_file_is_an_error_that_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_is_taken_away_costs_what_it_held_and_no_more() {
+async fn deleted_wal_loses_only_its_own_writes() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");
     let mut child = Child::start("worker", &file);

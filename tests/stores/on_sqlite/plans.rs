@@ -259,7 +259,7 @@ async fn hundred(store: &dyn Store, file: &Path) -> [Cost; 4] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backlog_of_scheduled_jobs_does_not_add_to_what_a_hundred_cost() {
+async fn scheduled_backlog_does_not_raise_the_cost_of_a_hundred_jobs() {
     let scheduled: usize = small_or_full(10_000, 200_000);
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("jobs.db");

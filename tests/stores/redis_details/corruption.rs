@@ -367,7 +367,7 @@ async fn jobs_that_are_nowhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_has_no_job() {
+async fn orphaned_entries_are_found_and_repaired() {
     each_is_found_and_mended(&ORPHANS).await;
 }
 
@@ -382,7 +382,7 @@ async fn ids_that_lead_astray() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_read() {
+async fn unreadable_entries_are_found_and_repaired() {
     each_is_found_and_mended(&UNREADABLE).await;
 }
 
@@ -397,12 +397,12 @@ async fn names_and_types() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn state_and_what_it_is_told_to_be() {
+async fn damaged_state_is_found_and_repaired() {
     each_is_found_and_mended(&STATE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_nothing_of_ours_is_told_and_left_alone() {
+async fn foreign_keys_are_reported_and_left_alone() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     populate(store).await;
@@ -458,7 +458,7 @@ async fn a_job_that_was_nowhere_goes_on_as_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_of_which_nobody_knows_whether_it_has_ended_is_not_run() {
+async fn job_with_an_unreadable_history_is_not_run() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     populate(store).await;

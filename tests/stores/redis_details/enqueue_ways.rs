@@ -154,7 +154,7 @@ fn signals(fixture: &RedisFixture) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_short_way_of_an_enqueue_answers_and_writes_what_the_long_way_does() {
+async fn enqueue_fast_path_matches_the_general_path() {
     let (one, other) = (RedisFixture::start().await, RedisFixture::start().await);
     let no_long_way = edit(
         "enqueue",

@@ -318,7 +318,7 @@ async fn a_refusal_after_a_lost_reply_does_not_say_that_nothing_was_done() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_number_that_somebody_has_overwritten_is_named_and_nothing_is_done() {
+async fn overwritten_counter_is_named_in_the_error_and_nothing_is_written() {
     let server = RedisServer::start();
     let store = connect(&server.url());
     store.enqueue(&[job("a")]).await.expect("taken");
@@ -351,7 +351,7 @@ async fn a_number_that_somebody_has_overwritten_is_named_and_nothing_is_done() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_job_no_lane_and_no_index_stops_none_of_the_others() {
+async fn damaged_job_lane_or_index_blocks_no_others() {
     let server = RedisServer::start();
     let store = connect(&server.url());
     let mut client = server.client();
@@ -488,7 +488,7 @@ pub(crate) fn runner() -> hourhand_store::RunnerInfo {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_keeps_what_was_acknowledged() {
+async fn restart_keeps_acknowledged_jobs() {
     let mut server = RedisServer::start_with_aof();
     let store = connect(&server.url());
     let mut wakes = store.wakes();

@@ -31,7 +31,7 @@ async fn heads(fixture: &RedisFixture, wakes: &mut Receiver<Wake>) -> Vec<(Lane,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn claims_tell_what_they_leave_where_that_is_wanted() {
+async fn claims_signal_remaining_jobs_only_on_request() {
     let fixture = RedisFixture::start().await;
     let store = fixture.store();
     let mut wakes = listen(store).await;

@@ -718,7 +718,7 @@ async fn data_of_a_newer_layout_is_refused_before_anything_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_look_for_names_among_the_keys_of_others_ends_and_says_so() {
+async fn scan_among_foreign_keys_is_bounded_and_reports_the_cutoff() {
     let fixture = RedisFixture::start().await;
     enqueue_all(fixture.store(), &[job("a"), job("b")]).await;
     let mut client = fixture.client();

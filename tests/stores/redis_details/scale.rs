@@ -224,7 +224,7 @@ async fn a_million_scheduled_jobs_slow_no_script() {
 /// What Redis spends on a claimed and settled job, in batches of 100.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: make scale"]
-async fn what_a_job_costs_redis() {
+async fn measure_redis_cpu_time_per_job() {
     let server = RedisServer::start();
     let namespace = Name::new("scale").expect("a name");
     let store =

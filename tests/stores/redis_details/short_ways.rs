@@ -104,7 +104,7 @@ fn random_job(random: &mut Random, may_have_key: bool) -> NewJob {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_short_ways_of_claims_and_completions_answer_and_write_what_the_long_ones_do() {
+async fn claim_and_completion_fast_paths_match_the_general_paths() {
     compare(false).await;
 }
 

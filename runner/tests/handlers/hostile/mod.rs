@@ -333,7 +333,7 @@ fn once_turned(bad: Vec<I<'static>>) -> Vec<I<'static>> {
 }
 
 #[test]
-fn every_export_withstands_what_a_module_returns_and_gives() {
+fn every_export_withstands_malformed_return_values() {
     let wit = wit();
     in_a_guest_runtime(async {
         let exports = wit.functions(false);

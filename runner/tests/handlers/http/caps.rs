@@ -27,7 +27,7 @@ async fn so_many_requests_and_no_more() {
 }
 
 #[tokio::test]
-async fn requests_beyond_the_limit_are_told_a_few_times_only() {
+async fn requests_over_the_limit_are_rejected_with_bounded_logging() {
     let server = Web::start(|_| Reply::text("ok"));
     let at = server.url("");
     let mut grants = grants(&[&at], LOOPBACK);
@@ -51,7 +51,7 @@ async fn requests_beyond_the_limit_are_told_a_few_times_only() {
 }
 
 #[tokio::test]
-async fn what_a_request_keeps_of_the_host_s_memory_has_a_length() {
+async fn oversized_request_fields_are_rejected() {
     let server = Web::start(|_| Reply::text("ok"));
     let at = server.url("");
     let grants = grants(&[&at], LOOPBACK);
@@ -244,7 +244,7 @@ async fn a_timeout_bounds_a_request_with_all_its_redirects() {
 }
 
 #[tokio::test]
-async fn no_time_at_all_is_refused_and_nobody_is_at_the_other_end() {
+async fn zero_timeout_and_unreachable_hosts_return_errors() {
     let closed = std::net::TcpListener::bind(("127.0.0.1", 0))
         .unwrap()
         .local_addr()

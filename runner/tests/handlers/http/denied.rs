@@ -191,7 +191,7 @@ async fn without_a_manifest_nothing_is_reached_and_the_missing_line_is_named() {
 }
 
 #[tokio::test]
-async fn the_missing_line_keeps_what_is_allowed_already() {
+async fn suggested_allow_line_keeps_existing_origins() {
     let ran = get(
         &grants(&["https://a.test", "http://b.test:81"], &[]),
         "https://c.test:8443/",
@@ -210,7 +210,7 @@ async fn a_denied_guest_that_is_still_writing_sees_the_denial() {
 }
 
 #[tokio::test]
-async fn a_name_that_changes_its_address_after_the_look_is_connected_to_as_it_was_looked_up() {
+async fn dns_rebinding_does_not_change_the_checked_address() {
     let server = Web::start(|_| Reply::text("hello"));
     name("rebinding.test", &[&["127.0.0.1"], &["127.0.0.2"]]);
     let origin = format!("http://rebinding.test:{}", server.port());
@@ -243,7 +243,7 @@ async fn of_several_addresses_only_the_allowed_ones_are_tried() {
 }
 
 #[tokio::test]
-async fn a_redirect_is_looked_at_like_a_request() {
+async fn redirect_targets_are_checked_like_requests() {
     let inside = untouched();
     for (to, error) in [
         (inside.url("/"), "Denied"),

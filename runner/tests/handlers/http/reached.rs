@@ -233,7 +233,7 @@ impl HttpAnswers for Fixture {
 }
 
 #[tokio::test]
-async fn answers_in_place_of_the_network_are_for_what_is_allowed() {
+async fn http_fixtures_answer_only_allowed_requests() {
     let fixture = Arc::new(Fixture::default());
     let answers: Arc<dyn HttpAnswers> = fixture.clone();
     let grants = Arc::new(grants(&["https://api.test"], &[]));

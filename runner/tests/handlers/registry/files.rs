@@ -120,7 +120,7 @@ async fn a_file_comes_by_rename_from_here_and_from_another_file_system_and_by_re
 }
 
 #[tokio::test]
-async fn what_editors_and_tools_leave_beside_a_module_is_not_looked_at() {
+async fn editor_and_temporary_files_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let bytes = version("good");
     fs::write(dir.path().join("k.wasm"), &bytes).unwrap();
@@ -261,7 +261,7 @@ async fn without_events_the_scan_finds_everything() {
 }
 
 #[tokio::test]
-async fn a_reload_tries_once_more_what_did_not_load() {
+async fn reload_retries_modules_that_failed_to_load() {
     let dir = tempfile::tempdir().unwrap();
     let config = RegistryConfig {
         events: false,

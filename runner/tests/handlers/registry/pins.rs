@@ -125,7 +125,7 @@ async fn a_runner_that_never_had_the_version_has_it_from_the_copy_beside_the_pin
 }
 
 #[tokio::test]
-async fn what_cannot_be_found_leaves_what_serves_and_lets_nothing_new_in() {
+async fn unresolvable_pin_keeps_the_serving_version_and_blocks_new_ones() {
     let (dir, cache) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let file = dir.path().join("k.wasm");
     let (one, two) = (version("one"), version("two"));
@@ -167,7 +167,7 @@ async fn what_cannot_be_found_leaves_what_serves_and_lets_nothing_new_in() {
 }
 
 #[tokio::test]
-async fn a_copy_that_is_not_what_the_pin_says_is_not_run() {
+async fn pinned_copy_with_the_wrong_hash_is_not_run() {
     let dir = tempfile::tempdir().unwrap();
     let (good, bad) = (version("good"), version("bad"));
     fs::write(dir.path().join("k.wasm"), version("folder")).unwrap();

@@ -80,7 +80,7 @@ async fn the_last_good_version_serves_after_a_restart_and_not_once_its_module_wa
 }
 
 #[tokio::test]
-async fn what_was_loaded_and_has_never_served_is_no_last_version() {
+async fn version_that_never_served_is_no_fallback_after_a_restart() {
     let (dir, cache) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (dir, cache) = (dir.path(), cache.path());
     put_old(dir, "k.toml", b"kinds = [\"other\", \"k\"]\ntimeout = 1");

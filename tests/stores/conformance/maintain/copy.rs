@@ -166,7 +166,7 @@ async fn populate_and_stop(store: &dyn Store) {
     drop(hand);
 }
 
-pub async fn a_copy_is_what_it_was<B: Fixture>(fixture: B) {
+pub async fn copy_equals_its_source<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     // First reclaims the leases of the lost runner: how a copy does that is another test.
@@ -201,7 +201,7 @@ pub async fn a_copy_is_what_it_was<B: Fixture>(fixture: B) {
     );
 }
 
-pub async fn a_copy_there_and_back_is_what_it_was<B: Fixture>(fixture: B) {
+pub async fn round_trip_copy_equals_its_source<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     let held = leases(from).await;
@@ -220,7 +220,7 @@ pub async fn a_copy_there_and_back_is_what_it_was<B: Fixture>(fixture: B) {
     assert_eq!(back.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn a_repeated_copy_brings_only_what_is_missing<B: Fixture>(fixture: B) {
+pub async fn repeated_copy_imports_only_missing_items<B: Fixture>(fixture: B) {
     let from = fixture.store();
     populate_and_stop(from).await;
     let to = fixture.open("target").await;
@@ -243,7 +243,7 @@ pub async fn a_repeated_copy_brings_only_what_is_missing<B: Fixture>(fixture: B)
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn what_a_complete_copy_brought_does_not_come_back<B: Fixture>(fixture: B) {
+pub async fn jobs_removed_after_a_complete_copy_are_not_imported_again<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let due = Due::In(3_600_000);
     let ids = enqueue_all(from, &vec![NewJob { due, ..job("a") }; 3]).await;
@@ -298,7 +298,7 @@ pub async fn what_a_complete_copy_brought_does_not_come_back<B: Fixture>(fixture
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn a_copy_keeps_the_order_behind_what_is_there<B: Fixture>(fixture: B) {
+pub async fn copied_jobs_keep_their_order_behind_existing_jobs<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
     let due = Due::At(4_000_000_000_000);
@@ -377,7 +377,7 @@ pub async fn an_id_that_exists_is_left_alone<B: Fixture>(fixture: B) {
     assert_eq!(other.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn what_a_lost_runner_had_is_taken_back<B: Fixture>(fixture: B) {
+pub async fn copy_reclaims_jobs_of_a_lost_runner<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let held = NewJob {
         due: Due::In(SOON_MS),
@@ -466,7 +466,7 @@ pub async fn what_a_lost_runner_had_is_taken_back<B: Fixture>(fixture: B) {
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn a_copy_writes_only_over_what_it_has_seen<B: Fixture>(fixture: B) {
+pub async fn copy_overwrites_only_items_unchanged_since_it_read_them<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let texts = ["runs", "moved", "same"];
     enqueue_all(store, &texts.map(|text| job_with_id("a", text))).await;

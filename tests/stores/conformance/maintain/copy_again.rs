@@ -8,7 +8,7 @@ use hourhand_store::{Exported, IdMemory, Imported, JobRef, ListQuery, Settlement
 use crate::fixture::*;
 use crate::maintain::copy::{begin, copy, export_all, import_all};
 
-pub async fn what_has_gone_on_in_the_source_goes_on_in_the_copy<B: Fixture>(fixture: B) {
+pub async fn repeated_copy_applies_changes_from_the_source<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
     let texts = [
@@ -145,7 +145,7 @@ pub async fn what_has_gone_on_in_the_source_goes_on_in_the_copy<B: Fixture>(fixt
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn what_was_done_elsewhere_comes_back<B: Fixture>(fixture: B) {
+pub async fn copying_back_applies_changes_from_the_target<B: Fixture>(fixture: B) {
     let (here, there) = (fixture.store(), fixture.open("there").await);
     enqueue_all(here, &[job_with_id("a", "ran"), job_with_id("a", "waits")]).await;
     for key in ["k", "mine"] {
@@ -182,7 +182,7 @@ pub async fn what_was_done_elsewhere_comes_back<B: Fixture>(fixture: B) {
     assert_eq!(here.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn a_source_that_is_another_one_now_is_told_by_its_jobs<B: Fixture>(fixture: B) {
+pub async fn replaced_source_is_detected_by_its_jobs<B: Fixture>(fixture: B) {
     let (from, to) = (fixture.store(), fixture.open("target").await);
     let later = || NewJob {
         due: Due::In(3_600_000),
@@ -293,7 +293,7 @@ pub async fn a_job_keeps_its_own_id_when_a_newer_one_has_it<B: Fixture>(fixture:
     assert_eq!(to.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn what_a_backup_has_and_may_have_run_is_not_run_again<B: Fixture>(fixture: B) {
+pub async fn backup_jobs_that_may_have_run_are_not_run_again<B: Fixture>(fixture: B) {
     let (backup, live) = (fixture.store(), fixture.open("live").await);
     enqueue_all(
         backup,

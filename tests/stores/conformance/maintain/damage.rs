@@ -64,7 +64,7 @@ pub async fn foreign_data_under_our_names_stops_a_call_before_it_writes<B: Fixtu
     drop(ids);
 }
 
-pub async fn a_lost_record_under_a_lease_harms_nobody_else<B: Fixture>(fixture: B) {
+pub async fn lost_record_under_a_lease_affects_no_other_job<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = enqueue_all(store, &vec![job("a"); 2]).await;
     let mut hand = Hand::new(store, "s");

@@ -216,7 +216,7 @@ pub async fn an_examination_measures_and_changes_nothing<B: Fixture>(fixture: B)
     );
 }
 
-pub async fn what_moves_is_never_reported<B: Fixture>(fixture: B) {
+pub async fn concurrent_work_causes_no_findings<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let over = AtomicBool::new(false);
     let work = async {
@@ -281,7 +281,7 @@ pub async fn a_record_lost_under_a_lease_is_found_and_mended<B: Fixture>(fixture
     assert_eq!(findings(store).await, []);
 }
 
-pub async fn what_an_operator_did_by_hand_is_no_damage<B: Fixture>(fixture: B) {
+pub async fn operator_actions_cause_no_findings<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hand = populate(store).await;
     fixture.lose_session(&hand.session).await;

@@ -49,7 +49,7 @@ pub async fn one_in_each_state(store: &dyn Store) -> Hand<'_> {
     hand
 }
 
-pub async fn cancel_ends_what_has_not_ended<B: Fixture>(fixture: B) {
+pub async fn cancel_ends_only_unfinished_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = one_in_each_state(store).await;
     for (text, verdict, after) in [
@@ -78,7 +78,7 @@ pub async fn cancel_ends_what_has_not_ended<B: Fixture>(fixture: B) {
     assert!(view.ended_us.is_some());
 }
 
-pub async fn requeue_brings_back_what_has_ended<B: Fixture>(fixture: B) {
+pub async fn requeue_makes_finished_and_scheduled_jobs_ready<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = one_in_each_state(store).await;
     for (text, verdict) in [
@@ -204,7 +204,7 @@ pub async fn requeue_of_many_leaves_none_in_limbo<B: Fixture>(fixture: B) {
     assert_eq!(hand.claim(&["a"], 250).await.len(), 250);
 }
 
-pub async fn reschedule_moves_what_waits<B: Fixture>(fixture: B) {
+pub async fn reschedule_moves_only_waiting_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = one_in_each_state(store).await;
     let at = |text: &str, due| (job_ref("a", text), due);
@@ -253,7 +253,7 @@ pub async fn a_rescheduled_retry_keeps_its_attempts<B: Fixture>(fixture: B) {
     assert_eq!(hand.claim_one("a").await.attempt, 2);
 }
 
-pub async fn delete_spares_what_runs<B: Fixture>(fixture: B) {
+pub async fn delete_spares_running_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     one_in_each_state(store).await;
     for (text, verdict) in [
@@ -326,7 +326,7 @@ pub async fn held_jobs_answer_to_operators<B: Fixture>(fixture: B) {
     );
 }
 
-pub async fn what_is_for_dead_letters_spares_what_was_requeued_since<B: Fixture>(fixture: B) {
+pub async fn dead_letter_actions_spare_jobs_requeued_since_the_listing<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let now_ms = || async { store.counts().await.expect("counted").now_ms };
     let before_ms = now_ms().await - 1;

@@ -194,7 +194,7 @@ pub async fn a_job_whose_id_a_newer_one_has_is_found_by_its_record<B: Fixture>(f
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub async fn an_id_without_a_record_is_told_and_freed<B: Fixture>(fixture: B) {
+pub async fn kept_id_without_a_record_is_listed_and_freed<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let told = async |text: &str| store.kept_ids(None, &id(text)).await.expect("answered");
     assert_eq!(told("x").await, []);
@@ -286,7 +286,7 @@ pub async fn a_chain_of_jobs_goes_on_under_its_ids<B: Fixture>(fixture: B) {
     assert_eq!(store.doctor(false).await, Ok(vec![]));
 }
 
-pub async fn a_job_that_is_left_out_is_told_in_the_history<B: Fixture>(fixture: B) {
+pub async fn skipped_child_job_is_recorded_in_the_history<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue(store, "done", Keep).await;
     end(store, completed(b""), NO_RECORD, 60_000).await;

@@ -76,7 +76,7 @@ pub async fn every_job_is_listed_once_whatever_the_page<B: Fixture>(fixture: B) 
     }
 }
 
-pub async fn filters_leave_out_what_does_not_fit<B: Fixture>(fixture: B) {
+pub async fn filters_exclude_nonmatching_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     populate(store).await;
     for state in State::ALL {

@@ -48,7 +48,7 @@ pub async fn a_paused_queue_is_left_alone<B: Fixture>(fixture: B) {
     assert!(!store.counts().await.expect("counts").queues[0].paused);
 }
 
-pub async fn pause_recalls_what_is_held<B: Fixture>(fixture: B) {
+pub async fn pause_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -81,7 +81,7 @@ pub async fn pause_recalls_what_is_held<B: Fixture>(fixture: B) {
     hand.complete(&running).await;
 }
 
-pub async fn purge_deletes_what_waits_and_nothing_else<B: Fixture>(fixture: B) {
+pub async fn purge_deletes_only_waiting_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hand = one_in_each_state(store).await;
     enqueue_all(store, &vec![job("a"); 1_300]).await;
@@ -137,7 +137,7 @@ pub async fn purge_deletes_what_waits_and_nothing_else<B: Fixture>(fixture: B) {
     drop(hand);
 }
 
-pub async fn purge_recalls_what_is_held<B: Fixture>(fixture: B) {
+pub async fn purge_recalls_prefetched_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(
         store,
@@ -164,7 +164,7 @@ pub async fn purge_recalls_what_is_held<B: Fixture>(fixture: B) {
     assert_eq!(store.purge(&name("a")).await, Ok((0, false)));
 }
 
-pub async fn a_purge_by_steps_leaves_what_came_after_the_first<B: Fixture>(fixture: B) {
+pub async fn stepwise_purge_spares_jobs_enqueued_after_its_first_step<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,

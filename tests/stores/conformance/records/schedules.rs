@@ -301,7 +301,7 @@ pub async fn a_prefetched_job_of_a_schedule_is_recalled_first<B: Fixture>(fixtur
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub async fn a_heartbeat_tells_when_a_schedule_wants_to_be_looked_after<B: Fixture>(fixture: B) {
+pub async fn heartbeat_returns_the_next_schedule_wake_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hand = Hand::new(store, "s");
     let beat = async || hand.beat().await.schedules_ms;

@@ -114,7 +114,7 @@ pub async fn buckets_of_two_namespaces_never_meet<B: Fixture>(fixture: B) {
     sound(&fixture).await;
 }
 
-pub async fn a_copy_brings_state_and_a_repeat_only_what_is_missing<B: Fixture>(fixture: B) {
+pub async fn copy_imports_state_and_a_repeat_only_new_entries<B: Fixture>(fixture: B) {
     let from = fixture.store();
     let to = fixture.open("target").await;
     for n in 0..120 {

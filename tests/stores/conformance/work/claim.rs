@@ -95,7 +95,7 @@ pub async fn nothing_is_claimed_before_its_due_time<B: Fixture>(fixture: B) {
     }
 }
 
-pub async fn looking_ahead_holds_only_what_falls_due_within_reach<B: Fixture>(fixture: B) {
+pub async fn prefetch_claims_only_jobs_due_within_the_look_ahead<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let jobs: Vec<NewJob> = [0, SOON_MS, SOON_MS + 1_000, 3_600_000]
         .map(|ms| NewJob {
@@ -416,7 +416,7 @@ pub async fn no_job_has_more_attempts_than_the_cap<B: Fixture>(fixture: B) {
     );
 }
 
-pub async fn a_lane_that_nobody_asks_for_is_left_alone<B: Fixture>(fixture: B) {
+pub async fn claim_ignores_unrequested_lanes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let other = enqueue_one(store, &job("other")).await;
     enqueue_one(

@@ -386,7 +386,7 @@ pub async fn delays_of_a_millisecond_to_a_century_are_exact<B: Fixture>(fixture:
     );
 }
 
-pub async fn what_was_accepted_a_while_ago_is_due_by_its_acceptance<B: Fixture>(fixture: B) {
+pub async fn delay_counts_from_the_acceptance_time<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let hour = 3_600_000;
     for (delay, age) in [
@@ -730,7 +730,7 @@ pub async fn an_enqueue_that_changes_nothing_makes_no_lane<B: Fixture>(fixture: 
     );
 }
 
-pub async fn what_a_call_does_to_a_job_twice_is_one_event<B: Fixture>(fixture: B) {
+pub async fn two_changes_to_a_job_in_one_call_record_one_event<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,
@@ -967,7 +967,7 @@ const ODD: [char; 24] = [
     '\u{10ffff}',
 ];
 
-pub async fn what_passes_the_check_is_taken<B: Fixture>(fixture: B) {
+pub async fn store_and_validation_agree_on_odd_characters<B: Fixture>(fixture: B) {
     let store = fixture.store();
     for odd in ODD {
         for text in [
@@ -1127,7 +1127,7 @@ pub async fn what_passes_the_check_is_taken<B: Fixture>(fixture: B) {
     .await;
 }
 
-pub async fn what_passes_the_check_is_taken_whatever_is_in_it<B: Fixture>(fixture: B) {
+pub async fn store_and_validation_agree_on_random_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut random = crate::random::Random::seeded();
     let text = |random: &mut crate::random::Random, max: usize| -> String {

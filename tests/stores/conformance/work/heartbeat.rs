@@ -67,7 +67,7 @@ pub async fn a_heartbeat_shows_every_session<B: Fixture>(fixture: B) {
     assert_eq!(store.sessions().await.expect("sessions").len(), 1);
 }
 
-pub async fn a_heartbeat_tells_when_its_lanes_have_something_to_do<B: Fixture>(fixture: B) {
+pub async fn heartbeat_returns_the_next_due_time_of_its_lanes<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let told = |pulse: hourhand_store::Pulse| (pulse.next_due_ms, pulse.leased, pulse.lanes);

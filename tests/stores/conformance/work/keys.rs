@@ -481,7 +481,7 @@ pub async fn a_rate_spreads_starts<B: Fixture>(fixture: B) {
     }
 }
 
-pub async fn what_leaves_a_line_frees_it<B: Fixture>(fixture: B) {
+pub async fn removing_the_first_job_of_a_key_unblocks_the_next<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let soon = |text: &str| NewJob {
@@ -553,7 +553,7 @@ pub async fn many_jobs_behind_a_key_are_in_nobodys_way<B: Fixture>(fixture: B) {
     assert_eq!(state(store, &first.job.id).await, State::Completed);
 }
 
-pub async fn a_blocked_job_says_who_goes_first<B: Fixture>(fixture: B) {
+pub async fn blocked_job_names_its_blocker<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_all(
         store,

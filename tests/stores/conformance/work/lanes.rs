@@ -153,7 +153,7 @@ pub async fn queues_at_rest_leave_the_way_and_are_found_all_the_same<B: Fixture>
     assert_eq!(hand.send(request).await.jobs.len(), 1);
 }
 
-pub async fn a_claim_tells_what_it_has_left_in_each_lane<B: Fixture>(fixture: B) {
+pub async fn claim_reports_the_remaining_work_of_each_lane<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let later = hourhand_core::job::Due::In(60_000);
     let due_ms = store

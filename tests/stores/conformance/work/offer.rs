@@ -71,7 +71,7 @@ fn facts(view: &JobView) -> impl PartialEq + std::fmt::Debug {
     (job, state, attempt, max_attempts, crashes, due_ms)
 }
 
-pub async fn a_beat_that_was_told_is_lost_only_when_the_store_went_back<B: Fixture>(fixture: B) {
+pub async fn acknowledged_beat_is_lost_only_in_a_store_rollback<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let name = store.identity().await.expect("a name");
     let (mut one, two) = (Hand::new(store, "one"), Hand::new(store, "two"));
@@ -570,7 +570,7 @@ pub async fn crashes_that_were_forgiven_do_not_come_back_with_old_data<B: Fixtur
     sound(&fixture).await;
 }
 
-pub async fn what_is_somebody_elses_by_now_stays_as_it_is<B: Fixture>(fixture: B) {
+pub async fn offer_leaves_jobs_taken_over_by_others_unchanged<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let ids = [
         "theirs",
@@ -668,7 +668,7 @@ pub async fn what_is_somebody_elses_by_now_stays_as_it_is<B: Fixture>(fixture: B
     sound(&fixture).await;
 }
 
-pub async fn what_was_restored_ends_like_any_other<B: Fixture>(fixture: B) {
+pub async fn restored_jobs_settle_like_other_jobs<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let kinds = ["fails", "snoozes", "released", "crashed", "cancelled"];
     let wanted: Vec<NewJob> = kinds.iter().map(|text| job_with_id("a", text)).collect();

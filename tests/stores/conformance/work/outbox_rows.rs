@@ -203,7 +203,7 @@ pub async fn the_rows_of_an_id_wait_together_for_a_prefetched_job<B: Fixture>(fi
     assert_eq!(fixture.audit().await, Vec::<String>::new());
 }
 
-pub async fn a_lost_row_takes_its_id_or_merges_as_it_is_told<B: Fixture>(fixture: B) {
+pub async fn lost_row_takes_its_id_or_merges_by_its_id_rule<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut hand = Hand::new(store, "s");
     let debounced = || job_with_id("a", "x").id_until(IdUntil::Started);

@@ -80,7 +80,7 @@ pub async fn a_crash_uses_an_attempt_and_keeps_the_place<B: Fixture>(fixture: B)
     );
 }
 
-pub async fn a_late_settle_counts_when_nobody_took_the_job_back<B: Fixture>(fixture: B) {
+pub async fn late_settle_counts_if_the_job_was_not_reclaimed<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(store, &job("a")).await;
     let mut hand = Hand::new(store, "s");

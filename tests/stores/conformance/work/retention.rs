@@ -176,7 +176,7 @@ pub async fn a_limit_in_bytes_keeps_the_newest<B: Fixture>(fixture: B) {
     );
 }
 
-pub async fn prune_removes_what_is_over_its_age_and_only_that<B: Fixture>(fixture: B) {
+pub async fn prune_removes_only_expired_records<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let short = Retention {
         age_ms: Some(1),
@@ -225,7 +225,7 @@ pub async fn prune_removes_what_is_over_its_age_and_only_that<B: Fixture>(fixtur
     );
 }
 
-pub async fn prune_says_when_there_will_be_something_to_remove<B: Fixture>(fixture: B) {
+pub async fn prune_returns_the_time_of_the_next_expiry<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let aged = |age_ms| Retention {
         age_ms: Some(age_ms),

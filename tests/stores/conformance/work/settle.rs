@@ -431,7 +431,7 @@ pub async fn history_keeps_the_first_ten_and_the_last_forty<B: Fixture>(fixture:
     }
 }
 
-pub async fn the_attempts_cap_is_told_to_whoever_asks<B: Fixture>(fixture: B) {
+pub async fn claim_and_job_view_include_max_attempts<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let id = enqueue_one(
         store,

@@ -36,7 +36,7 @@ async fn next_due(wakes: &mut Receiver<Wake>, kind: &str) -> u64 {
     }
 }
 
-pub async fn what_makes_a_job_claimable_earlier_wakes<B: Fixture>(fixture: B) {
+pub async fn making_a_job_claimable_earlier_sends_a_wake_signal<B: Fixture>(fixture: B) {
     let store = fixture.store();
     let mut wakes = listen(store).await;
     let mut hand = Hand::new(store, "s");
@@ -96,7 +96,7 @@ pub async fn what_makes_a_job_claimable_earlier_wakes<B: Fixture>(fixture: B) {
     next_due(&mut wakes, "a").await;
 }
 
-pub async fn a_backlog_wakes_nobody<B: Fixture>(fixture: B) {
+pub async fn enqueue_behind_a_backlog_sends_no_wake_signal<B: Fixture>(fixture: B) {
     let store = fixture.store();
     enqueue_one(store, &job("a")).await;
     let mut wakes = listen(store).await;
