@@ -1,7 +1,7 @@
-//! The HTTP API of a runner: programs enqueue through it, and people and monitoring look at jobs.
+//! The HTTP API of a runner, for enqueuing, inspecting and monitoring jobs.
 //!
-//! [`routes`] has every route once: who may call it, what it takes and answers, and what runs. The OpenAPI document
-//! follows from the same table. [`call`] checks each request before its route sees it. Nothing here delays a job:
+//! [`routes`] has the table of all routes, from which the router and the OpenAPI document are
+//! built. [`call`] checks each request before its route runs. Nothing here delays a job:
 //! connections have a thread of their own, and routes another one ([`dispatch`]).
 
 use std::collections::HashMap;
@@ -45,18 +45,18 @@ pub use problem::Problem;
 pub(crate) use routes::router;
 pub use tls::Certificate;
 
-/// Requests that are worked on at once. More are refused.
+/// Limits concurrent requests. Further ones are rejected.
 const REQUESTS_MAX: usize = 256;
-/// Requests that wait for a job at once, beside those. More are answered without waiting.
+/// Limits long polls, which don't count as requests. Further ones are answered without waiting.
 const WAITING_MAX: usize = 256;
-/// Pages of jobs that are made at once. More wait.
+/// Limits how many job lists are built at once. Further ones wait.
 const PAGES_MAX: usize = 4;
-/// Bytes of all bodies that are being read or worked on, and of all answers until they are sent, in KiB.
+/// The memory for all request bodies, and the same again for all unsent responses, in KiB.
 const BODIES_KIB_MAX: usize = 64 << 10;
 /// How long a request may take.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What all requests share.
+/// The state that all requests share.
 pub struct Api {
     pub status: RunnerStatus,
     /// The parts that need the store, once the runner has opened it.
@@ -67,19 +67,20 @@ pub struct Api {
     rate: limits::RateLimit,
     requests: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
-    /// By the name of a token. Each of its waiting requests has a reference.
+    /// Counts the long polls of each token name: each poll holds a reference.
     waiters: Mutex<HashMap<Arc<str>, Arc<()>>>,
-    /// Ends the waits for jobs.
+    /// Ends all long polls.
     stopping: watch::Sender<bool>,
     keys: idempotency::RecentKeys,
     refusals: refusals::Refusals,
+    /// One permit for each KiB.
     bodies: Arc<Semaphore>,
-    /// In KiB, as `bodies`.
+    /// One permit for each KiB.
     answers: Arc<Semaphore>,
-    /// Pages of jobs, each with megabytes of payload.
+    /// Limits how many job lists are built at once, as each can have megabytes of payloads.
     pub(crate) pages: Semaphore,
     pub(crate) bulks: bulks::Bulks,
-    /// Whether it serves TLS itself.
+    /// Whether this process terminates TLS itself.
     pub(crate) has_tls: bool,
     pub retention: RetentionSettings,
     pub deploy: DeploySettings,
@@ -127,10 +128,11 @@ impl Api {
         }
     }
 
-    /// The runner has opened its store. `client` enqueues into it.
+    /// Makes the store available to routes. `client` enqueues into that store.
     pub fn open(&self, view: Arc<StoreView>, client: Client) {
         let store = Arc::clone(view.store());
         self.tokens.read_ahead(&store);
+
         let verdicts = Verdicts::new(Arc::clone(&view), Some(Arc::clone(&self.status.claims)));
         let metrics = MetricsPage::new(self.status.clone(), verdicts.clone());
         *self.opened.write() = Some(Arc::new(OpenedStore {

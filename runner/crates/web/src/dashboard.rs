@@ -1,7 +1,8 @@
 //! The dashboard: pages for people, beside the HTTP API.
 //!
-//! [`visit`] checks each request and has the table of pages. Pages are complete without a script; with it, the overview
-//! stays live ([`live`]). What a page shows and does goes through the same functions as the API and the commands.
+//! [`visit`] checks each request and has the table of pages. Pages are complete without a script;
+//! with it, the overview stays live ([`live`]). What a page shows and does goes through the same
+//! functions as the API and the commands.
 
 use std::sync::Arc;
 
@@ -18,10 +19,10 @@ mod pages;
 mod parts;
 mod visit;
 
-/// Viewers of live pages. More see pages that stand still.
+/// Limits the viewers of live pages. Further viewers get no updates.
 const VIEWERS_MAX: usize = 100;
 
-/// What all pages share.
+/// The state that all pages share.
 struct Dashboard {
     api: Arc<Api>,
     outlooks: outlook::Outlooks,
@@ -31,7 +32,8 @@ struct Dashboard {
     store_flags: String,
 }
 
-/// The routes of the API, with the pages. `store_flags` are those with which commands use this store.
+/// The routes of the API, with the pages. `store_flags` are those with which commands use this
+/// store.
 pub fn router(api: &Arc<Api>, store_flags: String) -> Router {
     let dashboard = Dashboard {
         api: Arc::clone(api),

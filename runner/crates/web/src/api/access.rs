@@ -1,4 +1,4 @@
-//! Who may call: tokens, sign-in, origins and rate limits.
+//! Access control: tokens, sign-in, origins and rate limits.
 
 pub(crate) mod limits;
 pub(crate) mod origin;

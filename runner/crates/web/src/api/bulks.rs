@@ -1,4 +1,4 @@
-//! Changes of many jobs that run in this process, while the dashboard and the API show how far they are.
+//! Bulk operations: changes of many jobs, which run in the background and report their progress.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,19 +18,19 @@ use super::access::tokens::{Caller, Role};
 use super::query::Query;
 use super::routes::filter::Filter;
 use super::routes::page::{check_filter, hide};
-use super::{Api, Problem};
+use super::{Api, OpenedStore, Problem};
 
 /// How often the token that started a change is checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Those that run at once.
+/// Limits concurrent operations.
 const RUNNING_MAX: usize = 4;
-/// Those that are shown, with the ones that have ended.
+/// Limits the listed operations, including those that have ended.
 const SHOWN_MAX: usize = 10;
 
-/// What to do to which jobs.
+/// A change, and the jobs to apply it to.
 pub(crate) struct Order {
     pub(crate) change: Change,
-    /// The same in words.
+    /// The change and the filter, in words.
     pub(crate) which: String,
     pub(crate) filter: Filter,
     /// The store's time at which the jobs were shown or asked for.
@@ -42,27 +42,27 @@ pub(crate) struct Order {
 }
 
 impl Order {
-    /// For the jobs that the filter had at `until_ms`. `given` has the parameters of the filter.
+    /// Selects the jobs that matched at `until_ms`. `params` are those of the filter.
     ///
     /// # Errors
-    /// When the caller may not list these jobs and change each of them, the action applies to none of their states, or the
-    /// filter tells ready jobs from blocked ones.
+    /// When the caller may not list these jobs and change each of them, the action applies to none
+    /// of their states, or the filter tells ready jobs from blocked ones.
     pub(crate) fn new(
         api: &Api,
         caller: &Caller,
         action: Action,
         mut filter: Filter,
-        given: &Query,
+        params: &Query,
         until_ms: u64,
     ) -> Result<Self, Problem> {
-        let is_of_admins = matches!(action, Action::Retry | Action::Delete);
-        caller.check_role(if is_of_admins {
-            Role::Admin
-        } else {
-            Role::Cancel
-        })?;
+        let role = match action {
+            Action::Retry | Action::Delete => Role::Admin,
+            Action::RunNow | Action::Cancel => Role::Cancel,
+        };
+        caller.check_role(role)?;
         caller.check_role(Role::Read)?;
         check_filter(caller, &filter.query, &filter.wanted)?;
+
         let states = action.states(&filter.query.states);
         if states.is_empty() {
             return Err(Problem::wrong(format!(
@@ -78,6 +78,7 @@ impl Order {
                  batch becomes ready. Name both, or change the jobs by their ids",
             ));
         }
+
         let change = match (action, &states[..]) {
             (Action::Retry, [State::Dead]) => Change::RequeueDead(until_ms),
             (Action::Delete, [State::Dead]) => Change::DeleteDead(until_ms),
@@ -88,22 +89,25 @@ impl Order {
             cursor: None,
             ..filter.query
         };
-        let which = format!("{} ({})", action.of("all"), filter.words(given));
-        // Another failure moves a job only into a filter by error, by runner, or by one waiting state.
-        let follows_retries = action == Action::Cancel
-            && [State::Scheduled, State::Ready]
-                .iter()
-                .all(|state| states.contains(state))
-            && filter.query.error.is_none()
-            && filter.wanted.group.is_none()
-            && !filter.wanted.names_a_runner();
+        let description = format!("{} ({})", action.of("all"), filter.words(params));
+
+        // Another failure moves a job only into a filter by error, by runner, or by one waiting
+        // state.
+        let covers_waiting_states =
+            states.contains(&State::Scheduled) && states.contains(&State::Ready);
+        let filters_by_failure = filter.query.error.is_some()
+            || filter.wanted.group.is_some()
+            || filter.wanted.names_a_runner();
+        let follows_retries =
+            action == Action::Cancel && covers_waiting_states && !filters_by_failure;
         let was_there = Box::new(move |view: &JobView| {
             was_there(view, &states, until_ms)
                 || follows_retries && was_retrying(view, &states, until_ms)
         });
+
         Ok(Self {
             change,
-            which,
+            which: description,
             filter,
             until_ms,
             confirmed: 0,
@@ -112,7 +116,7 @@ impl Order {
     }
 }
 
-/// An order that runs or has ended.
+/// A bulk operation that is running or has ended.
 pub(crate) struct Bulk {
     /// Random: behind a load balancer, another process may get a request about it.
     pub(crate) id: u64,
@@ -120,16 +124,16 @@ pub(crate) struct Bulk {
     pub(crate) which: String,
     until_ms: u64,
     pub(crate) confirmed: u64,
-    /// Who has started it, and in which queues.
+    /// This caller's bounds also restrict the operation.
     by: Caller,
     pub(crate) began_ms: u64,
     counts: Mutex<Counts>,
     stopped: AtomicBool,
-    /// Once it has ended, an error if there was one.
+    /// `None` while the operation runs.
     ended: watch::Sender<Option<Result<(), Problem>>>,
 }
 
-/// Those of this process.
+/// The running and recent bulk operations of this process.
 #[derive(Default)]
 pub(crate) struct Bulks(Mutex<Vec<Arc<Bulk>>>);
 
@@ -142,21 +146,51 @@ impl Bulk {
         self.ended.borrow().clone()
     }
 
-    /// Waits for its end.
+    pub(crate) fn is_running(&self) -> bool {
+        self.ended().is_none()
+    }
+
     pub(crate) async fn end(&self) {
         _ = self.ended.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// Stops it after its current step.
+    /// Stops the operation after its current step.
     pub(crate) fn stop(&self) {
-        self.stopped.fetch_or(self.ended().is_none(), SeqCst);
+        self.stopped.fetch_or(self.is_running(), SeqCst);
     }
 
     pub(crate) fn was_stopped(&self) -> bool {
         self.stopped.load(SeqCst)
     }
 
-    /// Works through all jobs of the order, in each queue of a caller that is bound to some.
+    /// Runs the operation until it ends or its token is revoked, and publishes the outcome.
+    async fn supervise(&self, api: &Api, opened: &OpenedStore, order: Order) {
+        let revoked = async {
+            while api.still_counts(&self.by).await {
+                sleep(CHECK_EVERY).await;
+            }
+        };
+        let changes = async {
+            tokio::select! {
+                outcome = self.run(&*opened.store, order) => outcome,
+                () = revoked => Err(Problem::forbidden("its token was revoked")),
+            }
+        };
+        // This task outlives its request, so it records the fleet's event itself.
+        let outcome = actions::recorded(&*opened.store, &self.by.operator(), changes).await;
+
+        let Counts { done, .. } = self.counts();
+        tracing::info!(
+            token = %self.by.name,
+            done,
+            change = self.change.done(),
+            "jobs were changed over HTTP"
+        );
+        opened.view.forget().await;
+        self.ended.send_replace(Some(outcome));
+    }
+
+    /// Changes all selected jobs. For a bound caller, it goes through one queue after the other.
     async fn run(&self, store: &dyn Operate, order: Order) -> Result<(), Problem> {
         let Order {
             filter: Filter { query, mut wanted },
@@ -164,28 +198,35 @@ impl Bulk {
             ..
         } = order;
         wanted.without_payloads = !self.by.payloads;
-        let keeps = |view: &mut JobView| {
+        let is_selected = |view: &mut JobView| {
             hide(view, &self.by);
             self.by.reaches(&view.job.queue, &view.job.kind) && was_there(view)
         };
-        let mut before = Counts::default();
+
+        let mut total = Counts::default();
         for queue in self.by.queues_for(query.queue.as_ref()) {
-            let filter = (
-                ListQuery {
-                    queue,
-                    ..query.clone()
-                },
-                &wanted,
-            );
-            let shown = |counts: Counts| {
-                *self.counts.lock() = before.and(counts);
+            let queue_query = ListQuery {
+                queue,
+                ..query.clone()
+            };
+            let filter = (queue_query, &wanted);
+            let on_progress = |counts: Counts| {
+                *self.counts.lock() = total.and(counts);
                 !self.was_stopped()
             };
-            let (counts, ended) =
-                change_all(store, self.change, &self.by.source(), filter, keeps, shown).await;
-            before = before.and(counts);
-            *self.counts.lock() = before;
-            ended.map_err(|error| Problem::from(error).told(self.by.queues.is_some()))?;
+            let (counts, outcome) = change_all(
+                store,
+                self.change,
+                &self.by.source(),
+                filter,
+                is_selected,
+                on_progress,
+            )
+            .await;
+
+            total = total.and(counts);
+            *self.counts.lock() = total;
+            outcome.map_err(|error| Problem::from(error).told(self.by.is_bound()))?;
             if self.was_stopped() {
                 break;
             }
@@ -195,33 +236,37 @@ impl Bulk {
 }
 
 impl Bulks {
-    /// Starts an order. If the same token has given it before, returns that one, unless it has failed.
+    /// Starts an operation. A repeat by the same token returns the first one, unless that failed.
     ///
     /// # Errors
     /// When too many run, or the runner has no store yet.
     pub(crate) fn start(
         &self,
         api: &Arc<Api>,
-        by: Caller,
+        caller: Caller,
         order: Order,
     ) -> Result<Arc<Bulk>, Problem> {
-        let (api, opened) = (Arc::clone(api), api.store()?);
-        let mut all = self.0.lock();
-        let is_same = |one: &&Arc<Bulk>| {
-            let has_failed = matches!(one.ended(), Some(Err(_)));
-            one.by.is_same(&by)
-                && one.which == order.which
-                && one.until_ms == order.until_ms
+        let opened = api.store()?;
+        let mut operations = self.0.lock();
+
+        let is_repeated = |earlier: &&Arc<Bulk>| {
+            let has_failed = matches!(earlier.ended(), Some(Err(_)));
+            earlier.by.is_same(&caller)
+                && earlier.which == order.which
+                && earlier.until_ms == order.until_ms
                 && !has_failed
         };
-        if let Some(same) = all.iter().find(is_same) {
-            return Ok(Arc::clone(same));
+        if let Some(earlier) = operations.iter().find(is_repeated) {
+            return Ok(Arc::clone(earlier));
         }
-        if all.iter().filter(|other| other.ended().is_none()).count() >= RUNNING_MAX {
+
+        let running = operations.iter().filter(|bulk| bulk.is_running()).count();
+        if running >= RUNNING_MAX {
             return Err(Problem::unavailable(
                 "others are under way: wait for them, or stop one",
             ));
         }
+
         let bulk = Arc::new(Bulk {
             id: getrandom::u64()
                 .map_err(|error| Problem::unavailable(format!("no random numbers: {error}")))?,
@@ -229,42 +274,28 @@ impl Bulks {
             which: order.which.clone(),
             until_ms: order.until_ms,
             confirmed: order.confirmed,
-            by,
+            by: caller,
             began_ms: wall_ms(),
             counts: Mutex::default(),
             stopped: AtomicBool::new(false),
             ended: watch::Sender::new(None),
         });
-        let oldest =
-            (all.len() >= SHOWN_MAX).then(|| all.iter().position(|one| one.ended().is_some()));
-        oldest.flatten().map(|place| all.remove(place));
-        all.push(Arc::clone(&bulk));
+        if operations.len() >= SHOWN_MAX
+            && let Some(oldest_ended) = operations.iter().position(|bulk| !bulk.is_running())
+        {
+            operations.remove(oldest_ended);
+        }
+        operations.push(Arc::clone(&bulk));
+
         let started = Arc::clone(&bulk);
-        tokio::spawn(async move {
-            let revoked = async {
-                while api.still_counts(&bulk.by).await {
-                    sleep(CHECK_EVERY).await;
-                }
-            };
-            let changes = async {
-                tokio::select! {
-                    ended = bulk.run(&*opened.store, order) => ended,
-                    () = revoked => Err(Problem::forbidden("its token was revoked")),
-                }
-            };
-            // This task outlives the hook of its request.
-            let ended = actions::recorded(&*opened.store, &bulk.by.operator(), changes).await;
-            let Counts { done, .. } = bulk.counts();
-            tracing::info!(token = %bulk.by.name, done, change = bulk.change.done(), "jobs were changed over HTTP");
-            opened.view.forget().await;
-            bulk.ended.send_replace(Some(ended));
-        });
+        let api = Arc::clone(api);
+        tokio::spawn(async move { bulk.supervise(&api, &opened, order).await });
         Ok(started)
     }
 
-    /// Those that this caller may see, the newest first. Their filters may quote errors and payloads.
+    /// The operations that the caller may see, newest first. Filters may quote errors and payloads.
     pub(crate) fn seen_by(&self, caller: &Caller) -> Vec<Arc<Bulk>> {
-        let sees_all = caller.queues.is_none() && caller.payloads;
+        let sees_all = !caller.is_bound() && caller.payloads;
         self.0
             .lock()
             .iter()

@@ -1,10 +1,11 @@
-//! One request: checked, limited, and handed to its route.
+//! Authenticates, limits and reads a request, and runs its route.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use hourhand_admin::json::job_out::List;
 use hourhand_admin::operate::actions;
 use hourhand_core::clock::{Monotonic, monotonic};
 use http::header::CONTENT_TYPE;
@@ -27,27 +28,26 @@ const PROBE_WITHIN: Duration = Duration::from_millis(500);
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 
-/// A request that may be answered.
+/// A request that has passed all checks, as its route receives it.
 pub(crate) struct Call {
     pub(super) api: Arc<Api>,
     /// `None` for routes that need no token.
     caller: Option<Caller>,
     pub(super) headers: HeaderMap,
-    /// The last part of the path that names something.
+    /// The value of the path's parameter, such as a job id.
     pub(super) name: Option<String>,
     pub(super) query: Query,
     pub(super) body: Bytes,
-    /// The body's part of the shared memory.
     room: Option<OwnedSemaphorePermit>,
-    /// Its place among the requests. The answer keeps it until it is sent.
+    /// Counts towards the concurrent requests or long polls, until the response is sent.
     place: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
-    /// Counts it among the waiting requests of its token.
+    /// Counts this request among the long polls of its token.
     waiter: Option<Arc<()>>,
     pub(super) open: Option<Open>,
     pub(super) began: Monotonic,
 }
 
-/// An answer.
+/// The response of a route or page, with its whole body in memory.
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     pub(crate) content_type: &'static str,
@@ -57,15 +57,23 @@ pub(crate) struct Answer {
 
 impl Answer {
     pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Result<Self, Problem> {
-        let body = serde_json::to_vec(value);
-        let body =
-            body.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
+        let body = serde_json::to_vec(value)
+            .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         Ok(Self {
             status,
             content_type: "application/json",
             headers: Vec::new(),
             body,
         })
+    }
+
+    /// A list in JSON that has no further pages.
+    pub(super) fn complete_list<T: Serialize>(items: Vec<T>) -> Result<Self, Problem> {
+        let list = List {
+            items,
+            cursor: None,
+        };
+        Self::json(StatusCode::OK, &list)
     }
 
     pub(crate) fn text(content_type: &'static str, text: String) -> Self {
@@ -77,21 +85,22 @@ impl Answer {
         }
     }
 
-    /// The answer, with its part of what all answers may hold until they are sent.
+    /// Reserves memory for the body. The response holds that memory and `permit` until it is sent.
     pub(crate) fn response(
         self,
         api: &Api,
-        place: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Response<Body>, Problem> {
-        let size = (self.body.len() >> 10).min(BODIES_KIB_MAX) as u32;
-        let room = Arc::clone(&api.answers).try_acquire_many_owned(size);
-        let room =
-            room.map_err(|_| Problem::unavailable("too many large answers are being sent"))?;
+        let kib = (self.body.len() >> 10).min(BODIES_KIB_MAX) as u32;
+        let memory = Arc::clone(&api.answers)
+            .try_acquire_many_owned(kib)
+            .map_err(|_| Problem::unavailable("too many large answers are being sent"))?;
         let body = Bytes::from_owner(Sending {
             body: self.body,
-            _room: room,
-            _place: place,
+            _room: memory,
+            _place: permit,
         });
+
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = self.status;
         response
@@ -102,7 +111,7 @@ impl Answer {
     }
 }
 
-/// The body of an answer until it is sent, or its client is gone.
+/// A response body that holds its permits until it is sent, or its client disconnects.
 struct Sending {
     body: Vec<u8>,
     _room: OwnedSemaphorePermit,
@@ -116,7 +125,7 @@ impl AsRef<[u8]> for Sending {
 }
 
 impl Call {
-    /// Who calls.
+    /// The authenticated caller.
     ///
     /// # Errors
     /// Without a token.
@@ -128,10 +137,8 @@ impl Call {
 
     /// Whether a request that needs no token has a valid one.
     pub(super) async fn has_token(&self) -> bool {
-        matches!(
-            timeout(PROBE_WITHIN, caller_of(&self.api, &self.headers)).await,
-            Ok(Ok(_))
-        )
+        let caller = timeout(PROBE_WITHIN, caller_of(&self.api, &self.headers)).await;
+        matches!(caller, Ok(Ok(_)))
     }
 
     /// # Errors
@@ -140,10 +147,12 @@ impl Call {
         caller_of(&self.api, &self.headers).await.map(drop)
     }
 
-    /// Frees the body, and moves the request to a place among those that wait. False if there is none for its token,
-    /// which may not have more places than stay free for others.
+    /// Frees the body, and swaps the request's permit for that of a long poll. Returns false if
+    /// there is none for its token, which may not hold more permits than stay free for others.
     pub(super) fn begin_waiting(&mut self) -> bool {
-        (self.body, self.room) = (Bytes::new(), None);
+        self.body = Bytes::new();
+        self.room = None;
+
         let name = self
             .caller
             .as_ref()
@@ -153,19 +162,24 @@ impl Call {
             .waiter
             .insert(Arc::clone(self.api.waiters.lock().entry(name).or_default()));
         // The map has one reference.
-        if Arc::strong_count(waiter) - 1 > self.api.waiting.available_permits() {
+        let polls_of_token = Arc::strong_count(waiter) - 1;
+        if polls_of_token > self.api.waiting.available_permits() {
             self.waiter = None;
             return false;
         }
-        let place = Arc::clone(&self.api.waiting).try_acquire_owned();
-        place.map(|place| *self.place.lock() = Some(place)).is_ok()
+
+        let Ok(permit) = Arc::clone(&self.api.waiting).try_acquire_owned() else {
+            return false;
+        };
+        *self.place.lock() = Some(permit);
+        true
     }
 
     pub(super) fn store(&self) -> Result<Arc<OpenedStore>, Problem> {
         self.api.store()
     }
 
-    /// Most items of the page.
+    /// The parameter `limit`: the maximum number of items on a page.
     ///
     /// # Errors
     /// When it is out of bounds.
@@ -179,7 +193,7 @@ impl Call {
         )))
     }
 
-    /// The name in the path.
+    /// Parses the path's parameter.
     ///
     /// # Errors
     /// When it is not valid.
@@ -190,7 +204,7 @@ impl Call {
     }
 }
 
-/// Answers a request.
+/// Answers a request within the timeout, logs it, and counts it if it is a rejected enqueue.
 pub(super) async fn answer(
     api: Arc<Api>,
     route: &'static Route,
@@ -198,26 +212,28 @@ pub(super) async fn answer(
     request: Request<Body>,
 ) -> Response<Body> {
     let began = monotonic();
-    let answered = timeout(
-        REQUEST_TIMEOUT,
-        answer_in_time(Arc::clone(&api), route, name, request),
-    )
-    .await;
-    let late =
-        || Problem::unavailable("the request took too long: it may or may not have been done");
-    let response = answered
-        .unwrap_or_else(|_| Err(late()))
-        .unwrap_or_else(|problem| problem.response());
+    let answering = answer_in_time(Arc::clone(&api), route, name, request);
+    let result = match timeout(REQUEST_TIMEOUT, answering).await {
+        Ok(result) => result,
+        Err(_) => Err(Problem::timed_out()),
+    };
+    let response = result.unwrap_or_else(|problem| problem.response());
+
     let is_accepted = response.status().is_success() || response.status() == StatusCode::GONE;
     if route.needs == Needs::Role(Role::Enqueue) && !is_accepted {
         api.status.metrics.enqueue_rejected(response.status());
         super::refusals::count(&api, response.status());
     }
-    let (status, took) = (
-        response.status().as_u16(),
-        monotonic().saturating_duration_since(began),
+
+    let status = response.status().as_u16();
+    let took = monotonic().saturating_duration_since(began);
+    tracing::debug!(
+        method = %route.method,
+        route = route.path,
+        status,
+        ms = took.as_millis() as u64,
+        "answered a request"
     );
-    tracing::debug!(method = %route.method, route = route.path, status, ms = took.as_millis() as u64, "answered a request");
     response
 }
 
@@ -227,28 +243,28 @@ async fn answer_in_time(
     name: Option<String>,
     request: Request<Body>,
 ) -> Result<Response<Body>, Problem> {
-    let (began, (parts, mut body)) = (monotonic(), request.into_parts());
+    let began = monotonic();
+    let (parts, mut body) = request.into_parts();
+
     let read = async {
-        let (caller, place) = admit(&api, route, &parts.headers).await?;
+        let (caller, permit) = admit(&api, route, &parts.headers).await?;
         let query = Query::read(parts.uri.query().unwrap_or_default(), route.query)?;
-        let (body, room) = match route.body {
-            Some(_) => Some(read_json(&api, &parts.headers, &mut body).await?).unzip(),
-            None => (None, None),
+        let (body, memory) = if route.body.is_some() {
+            let (bytes, memory) = read_json(&api, &parts.headers, &mut body).await?;
+            (bytes, Some(memory))
+        } else {
+            (Bytes::new(), None)
         };
-        let (headers, body, place) = (
-            parts.headers,
-            body.unwrap_or_default(),
-            Arc::new(Mutex::new(place)),
-        );
+
         Ok::<_, Problem>(Call {
             api: Arc::clone(&api),
             caller,
-            headers,
+            headers: parts.headers,
             name,
             query,
             body,
-            room,
-            place,
+            room: memory,
+            place: Arc::new(Mutex::new(permit)),
             waiter: None,
             open: parts.extensions.get().cloned(),
             began,
@@ -258,38 +274,43 @@ async fn answer_in_time(
     // Also the `{}` that some clients send to a route without a body.
     discard(body).await;
     let call = call?;
-    let is_bound = call
-        .caller
-        .as_ref()
-        .is_some_and(|caller| caller.queues.is_some());
-    let place = Arc::clone(&call.place);
+
+    let is_bound = call.caller.as_ref().is_some_and(Caller::is_bound);
+    let permit = Arc::clone(&call.place);
     match run_recorded(route, call).await {
         Ok(answer) => {
-            let place = place.lock().take();
-            answer.response(&api, place)
+            let permit = permit.lock().take();
+            answer.response(&api, permit)
         }
         Err(problem) => {
             let mut response = problem.told(is_bound).response();
-            // An error keeps its place until it is sent too, or the API could stop before that.
-            response.extensions_mut().insert(place);
+            // An error holds its permit until it is sent too, or the API could stop before that.
+            response.extensions_mut().insert(permit);
             Ok(response)
         }
     }
 }
 
-/// Runs a route, and records its changes as events, unless applications call it all day.
+/// Runs a route, and records its changes as events. Enqueues and cancels are too frequent for that.
 async fn run_recorded(route: &Route, call: Call) -> Result<Answer, Problem> {
-    if route.method.is_safe() || matches!(route.needs, Needs::Role(Role::Enqueue | Role::Cancel)) {
+    let is_frequent = matches!(route.needs, Needs::Role(Role::Enqueue | Role::Cancel));
+    if route.method.is_safe() || is_frequent {
         return (route.run)(call).await;
     }
     let Ok(opened) = call.store() else {
         return (route.run)(call).await;
     };
-    let by = call.caller()?.operator();
-    Box::pin(actions::recorded(&*opened.store, &by, (route.run)(call))).await
+
+    let operator = call.caller()?.operator();
+    Box::pin(actions::recorded(
+        &*opened.store,
+        &operator,
+        (route.run)(call),
+    ))
+    .await
 }
 
-/// Checks where a request comes from and who sends it, and gives it a place among those that are worked on.
+/// Checks a request's origin and token, and takes a request permit. Probes need none of these.
 async fn admit(
     api: &Arc<Api>,
     route: &Route,
@@ -299,9 +320,10 @@ async fn admit(
         // Probes are answered however busy API and store are.
         return Ok((None, None));
     }
+
     api.origin.check(headers)?;
-    let (caller, place) = allowed(api, route.needs, caller_of(api, headers).await)?;
-    Ok((Some(caller), Some(place)))
+    let (caller, permit) = allowed(api, route.needs, caller_of(api, headers).await)?;
+    Ok((Some(caller), Some(permit)))
 }
 
 async fn caller_of(api: &Api, headers: &HeaderMap) -> Result<Caller, Problem> {
@@ -311,42 +333,32 @@ async fn caller_of(api: &Api, headers: &HeaderMap) -> Result<Caller, Problem> {
         .await
 }
 
-/// The caller, if it may have now what this needs, with its place among the requests.
+/// Checks the caller's rate limit, role and bounds, and takes a request permit.
 pub(crate) fn allowed(
     api: &Api,
     needs: Needs,
     caller: Result<Caller, Problem>,
 ) -> Result<(Caller, OwnedSemaphorePermit), Problem> {
-    let role = match needs {
-        Needs::Role(role) => role,
-        Needs::AllQueuesOrDeploy | Needs::ReadOrDeploy | Needs::AdminOrDeploy
-            if caller.as_ref().is_ok_and(|caller| caller.may(Role::Deploy)) =>
-        {
-            Role::Deploy
-        }
-        Needs::AdminOrDeploy => Role::Admin,
-        Needs::Nothing | Needs::AllQueues | Needs::AllQueuesOrDeploy | Needs::ReadOrDeploy => {
-            Role::Read
-        }
-    };
-    // Guesses have a limit of their own.
+    // All invalid tokens share one rate limit, which slows down guessing.
     let name = caller.as_ref().map_or("", |caller| &caller.name);
     if !api.rate.admits(name) {
         let detail = "more requests a second than http_rate allows: wait, or send several jobs in one request";
         return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, detail));
     }
+
     let caller = caller?;
-    caller.check_role(role)?;
-    if matches!(
-        needs,
-        Needs::AllQueues | Needs::AllQueuesOrDeploy | Needs::AdminOrDeploy
-    ) && caller.queues.is_some()
-    {
+    let is_allowed_as_deployer = needs.accepts_deploy_role() && caller.may(Role::Deploy);
+    if !is_allowed_as_deployer {
+        caller.check_role(needs.role())?;
+    }
+    if needs.requires_all_queues() && caller.is_bound() {
         return Err(Problem::forbidden(
             "this answer is about all queues, and the token is bound to some",
         ));
     }
-    let place = Arc::clone(&api.requests).try_acquire_owned();
-    let place = place.map_err(|_| Problem::unavailable("too many requests are being worked on"))?;
-    Ok((caller, place))
+
+    let permit = Arc::clone(&api.requests)
+        .try_acquire_owned()
+        .map_err(|_| Problem::unavailable("too many requests are being worked on"))?;
+    Ok((caller, permit))
 }

@@ -34,6 +34,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// The pause before another try to listen: an older runner may still have the port.
 const LISTEN_AGAIN: Duration = Duration::from_secs(2);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long requests may take to end after a stop.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
@@ -45,13 +46,14 @@ enum Listener {
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// Serves these routes until `stop` resolves, and lets requests end. Once it listens, `opened` gets the URL; without
-/// one, for a socket in the file system. The routes run on `requests`, which must be the runtime of another thread.
+/// Serves these routes until `stop` resolves, and then lets requests end. `on_listening` gets the
+/// URL, or `None` for a Unix socket. The routes run on `requests`, which must be the runtime of
+/// another thread.
 pub async fn serve(
     (api, router, requests): (Arc<Api>, Router, Handle),
     address: HttpAddress,
     certificate: Option<Certificate>,
-    opened: impl FnOnce(Option<String>),
+    on_listening: impl FnOnce(Option<String>),
     stop: impl Future<Output = ()>,
 ) {
     let mut stop = std::pin::pin!(stop);
@@ -59,15 +61,18 @@ pub async fn serve(
         listener = listen(&address) => listener,
         () = &mut stop => return,
     };
+
     let scheme = if certificate.is_some() {
         "https"
     } else {
         "http"
     };
     tracing::info!(address = %listener.address(&address), scheme, "the HTTP API is open");
-    opened(listener.reached_at().map(|at| format!("{scheme}://{at}")));
+    on_listening(listener.reached_at().map(|at| format!("{scheme}://{at}")));
+
     let certificate = certificate.map(Arc::new);
-    let (dispatch, mut places) = (Dispatch::new(router, requests), Places::new());
+    let dispatch = Dispatch::new(router, requests);
+    let mut slots = Places::new();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -79,14 +84,15 @@ pub async fn serve(
                 // Too many open files, most likely.
                 tracing::warn!(%error, "the HTTP API cannot accept a connection");
                 Trouble::Resources.recur("connections of the HTTP API", error);
-                sleep(Duration::from_millis(100)).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
-        let Some((place, expired)) = places.take() else {
+
+        let Some((slot, expired)) = slots.take() else {
             continue;
         };
-        let served = serve_connection(stream, certificate.clone(), place, dispatch.clone());
+        let served = serve_connection(stream, certificate.clone(), slot, dispatch.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = served => {}
@@ -94,36 +100,44 @@ pub async fn serve(
             }
         });
     }
+
+    drain_requests(&api).await;
+}
+
+/// Ends long polls, and waits a limited time for all requests to end.
+async fn drain_requests(api: &Api) {
     api.stopping.send_replace(true);
-    let all = async {
-        // In this order, because a request that begins to wait changes its place.
+
+    let all_permits = async {
+        // In this order, because a request that begins to wait swaps its permit.
         let requests = api.requests.acquire_many(REQUESTS_MAX as u32).await;
-        (requests, api.waiting.acquire_many(WAITING_MAX as u32).await)
+        let long_polls = api.waiting.acquire_many(WAITING_MAX as u32).await;
+        (requests, long_polls)
     };
-    let _ = timeout(STOP_WITHIN, all).await;
+    let _ = timeout(STOP_WITHIN, all_permits).await;
 }
 
 async fn serve_connection(
     stream: Box<dyn Stream>,
     certificate: Option<Arc<Certificate>>,
-    place: Place,
+    slot: Place,
     dispatch: Dispatch,
 ) {
     let stream: Box<dyn Stream> = match certificate {
         None => stream,
         Some(certificate) => {
-            let shaken = timeout(HANDSHAKE_WITHIN, certificate.acceptor().accept(stream)).await;
-            let Ok(Ok(stream)) = shaken else { return };
+            let handshake = timeout(HANDSHAKE_WITHIN, certificate.acceptor().accept(stream)).await;
+            let Ok(Ok(stream)) = handshake else { return };
             Box::new(stream)
         }
     };
-    let (stream, open) = Patient::new(stream, place.clone());
+
+    let (stream, disconnect) = Patient::new(stream, slot.clone());
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(open.clone());
-        let (busy, answer) = (
-            place.busy(),
-            dispatch.clone().answer(request.map(Body::new)),
-        );
+        request.extensions_mut().insert(disconnect.clone());
+        let busy = slot.busy();
+        let answer = dispatch.clone().answer(request.map(Body::new));
+
         // The body owns the guard, so that a streamed answer keeps its connection busy.
         let keep_busy = move |error: axum::Error| {
             let _busy = &busy;
@@ -131,17 +145,18 @@ async fn serve_connection(
         };
         async move { Ok::<_, Infallible>(answer.await.map(|body| body.map_err(keep_busy))) }
     });
+
     let mut http = http1::Builder::new();
     // hyper's timeout for a head would count the idle time before it.
     http.header_read_timeout(None).half_close(true);
     http.max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(HEAD_BYTES_MAX);
-    // A client that goes away is no fault of ours.
+    // A client that disconnects is not an error of the server.
     let _ = http.serve_connection(TokioIo::new(stream), service).await;
 }
 
 impl Listener {
-    /// Where it really listens: the system chooses port 0.
+    /// The bound address, with the port that the system has chosen for port 0.
     fn address(&self, wanted: &HttpAddress) -> String {
         match self {
             Self::Tcp(listener) => listener
@@ -182,24 +197,24 @@ pub fn reached_here(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// Tries until it has the address. The runner does not depend on that.
+/// Retries until the address is bound. Jobs run meanwhile.
 async fn listen(address: &HttpAddress) -> Listener {
     let mut warned = false;
     loop {
         let listened = try_listen(address).await;
         // The runners of one machine may share an address.
-        Trouble::Api.set(
-            "address",
-            listened
-                .as_ref()
-                .err()
-                .filter(|it| it.kind() != ErrorKind::AddrInUse),
-        );
+        let trouble = listened
+            .as_ref()
+            .err()
+            .filter(|error| error.kind() != ErrorKind::AddrInUse);
+        Trouble::Api.set("address", trouble);
         let error = match listened {
             Ok(listener) => return listener,
             Err(error) => error,
         };
-        if !std::mem::replace(&mut warned, true) {
+
+        if !warned {
+            warned = true;
             let hint = match error.kind() {
                 ErrorKind::AddrInUse => {
                     "another program has it: this runner takes it over once it is free, or choose another with --http"
@@ -226,11 +241,14 @@ async fn try_listen(address: &HttpAddress) -> io::Result<Listener> {
 async fn remove_unused(path: &Path) -> io::Result<()> {
     let is_socket =
         std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
-    if is_socket
-        && UnixStream::connect(path)
-            .await
-            .is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused)
-    {
+    if !is_socket {
+        return Ok(());
+    }
+
+    let is_stale = UnixStream::connect(path)
+        .await
+        .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+    if is_stale {
         std::fs::remove_file(path)?;
     }
     Ok(())

@@ -1,5 +1,6 @@
-//! Chooses the thread of a request. Probes are answered on the thread of the connections, and all other requests on a thread
-//! of their own. So no parser and no page can delay a probe, or an alert on the thread of the connections.
+//! Chooses the thread of a request. Probes are answered on the thread of the connections, and all
+//! other requests on a thread of their own. So no parser and no page can delay a probe, or an alert
+//! on the thread of the connections.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use super::Problem;
 use super::places::CONNECTIONS_MAX;
 use super::routes::{Needs, ROUTES};
 
-/// Requests that the other thread has, or that wait for it. The remaining connections are for probes and live pages.
+/// Limits the requests that run or wait on the routes' thread. The remaining connections are for
+/// probes and live pages.
 const HANDED_OVER_MAX: usize = CONNECTIONS_MAX * 3 / 4;
 
 /// The routes, and the thread on which they run.
@@ -48,16 +50,17 @@ impl Dispatch {
         if is_probe {
             return answer.await;
         }
-        let Ok(place) = self.handed_over.try_acquire_owned() else {
+
+        let Ok(permit) = self.handed_over.try_acquire_owned() else {
             return Problem::unavailable("too many requests are being worked on").response();
         };
-        let answered = self.requests.spawn(async move {
-            let _place = place;
+        let task = self.requests.spawn(async move {
+            let _permit = permit;
             answer.await
         });
+
         let failed = "the request failed: it may or may not have been done";
-        answered
-            .await
+        task.await
             .unwrap_or_else(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, failed).response())
     }
 }
@@ -90,15 +93,20 @@ mod tests {
                 .clone()
                 .answer(Request::get(path).body(Body::empty()).expect("a request"))
         };
+
         let mut blocked = Box::pin(ask("/blocks"));
         assert!(blocked.as_mut().now_or_never().is_none());
         barrier.wait();
-        (1..HANDED_OVER_MAX).for_each(|_| assert!(ask("/waits").now_or_never().is_none()));
+
+        for _ in 1..HANDED_OVER_MAX {
+            assert!(ask("/waits").now_or_never().is_none());
+        }
         assert_eq!(
             ask("/waits").await.status(),
             StatusCode::SERVICE_UNAVAILABLE
         );
         assert_eq!(ask("/healthz").await.status(), StatusCode::OK);
+
         barrier.wait();
         assert_eq!(blocked.await.status(), StatusCode::OK);
         requests.shutdown_background();

@@ -1,7 +1,8 @@
 //! The header `Idempotency-Key`, which makes an enqueue safe to repeat.
 //!
-//! The key gives each job without an id its id, so the store recognizes a repeat like any other. Each job also stores
-//! hashes of the key and of the jobs: they tell a repeat from another request with the same key.
+//! The key gives each job without an id its id, so the store recognizes a repeat like any other.
+//! Each job also stores hashes of the key and of the jobs: they tell a repeat from another request
+//! with the same key.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -28,14 +29,29 @@ const KEY_BYTES_MAX: usize = 255;
 /// A runner remembers between so many keys and twice as many, for this time.
 const RECENT_KEYS: usize = 10_000;
 const RECENT_FOR: Duration = Duration::from_secs(3_600);
+/// Lengths of hashes. Stored jobs have these hashes, so the lengths must not change.
+const KEY_HASH_BYTES: usize = 10;
+const JOBS_HASH_BYTES: usize = 6;
+const ID_HASH_BYTES: usize = 12;
+const PAYLOAD_HASH_BYTES: usize = 16;
 
-/// A request with a key.
+/// How a request compares with an earlier one that had the same key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IdempotencyMatch {
+    SameJobs,
+    OtherJobs,
+    /// No earlier request with this key was found.
+    Unknown,
+}
+
+/// An enqueue with an idempotency key.
 pub(super) struct Keyed {
     /// The hash of the token's name and the key.
     key: String,
     /// The hash of the jobs.
     jobs: String,
-    /// The job whose hashes are compared: the first one that has its id from the key, if there is one.
+    /// The job whose hashes are compared: the first one that has its id from the key, if there is
+    /// one.
     witness: usize,
 }
 
@@ -52,25 +68,29 @@ struct Recent {
     at: Monotonic,
 }
 
-/// Adds a warning to the answer if the request has the header, although its repeat can't be recognized. A refusal would break
-/// programs that send the header with every request.
+/// Adds a warning to the answer if the request has the header, although its repeat can't be
+/// recognized. A refusal would break programs that send the header with every request.
 pub(super) fn warned(headers: &HeaderMap, mut answer: Answer) -> Answer {
     const TEXT: &str = "299 hourhand \"Idempotency-Key cannot make this request safe to repeat: look at the jobs first\"";
-    answer.headers.extend(
-        matches!(key_of(headers), Ok(Some(_)) | Err(_))
-            .then_some((WARNING, HeaderValue::from_static(TEXT))),
-    );
+
+    let has_header = !matches!(key_of(headers), Ok(None));
+    if has_header {
+        answer
+            .headers
+            .push((WARNING, HeaderValue::from_static(TEXT)));
+    }
     answer
 }
 
-fn reused(done: &str) -> Problem {
+fn reused(consequence: &str) -> Problem {
     let detail = format!(
-        "this {HEADER} was used for other jobs: choose a new key for each new request; {done}"
+        "this {HEADER} was used for other jobs: choose a new key for each new request; {consequence}"
     );
     Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail)
 }
 
-/// The key of a request, without the quotes of a structured header (RFC 8941). An empty one is none.
+/// The key of a request, without the quotes of a structured header (RFC 8941). An empty one is
+/// none.
 fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let mut values = headers
         .get_all(HEADER)
@@ -79,11 +99,12 @@ fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(value) = values.next() else {
         return Ok(None);
     };
-    let key = value
-        .to_str()
-        .ok()
-        .filter(|_| values.next().is_none())
-        .unwrap_or_default();
+
+    // A repeated or malformed header becomes an empty key, which is rejected below.
+    let key = match value.to_str() {
+        Ok(key) if values.next().is_none() => key,
+        _ => "",
+    };
     let key = if key.starts_with('"') {
         serde_json::from_str(key).unwrap_or_default()
     } else {
@@ -92,6 +113,7 @@ fn key_of(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     if (1..=KEY_BYTES_MAX).contains(&key.len()) {
         return Ok(Some(key));
     }
+
     let expected = format!("one header with 1 to {KEY_BYTES_MAX} ASCII characters, such as a UUID");
     Err(Problem::wrong(format!(
         "{HEADER}: expected {expected}, in quotes or not"
@@ -106,13 +128,13 @@ fn hashed(bytes: usize, text: impl AsRef<[u8]>) -> String {
 /// The hash of a payload: of its value if it is JSON.
 fn payload_hash(payload: &[u8]) -> String {
     let Ok(mut value) = serde_json::from_slice::<serde_json::Value>(payload) else {
-        return hashed(16, payload);
+        return hashed(PAYLOAD_HASH_BYTES, payload);
     };
     value.sort_all_objects();
-    hashed(16, value.to_string())
+    hashed(PAYLOAD_HASH_BYTES, value.to_string())
 }
 
-/// What a repeat has in common with its request. It may have other spaces, another order of keys, and another `traceparent`.
+/// The parts of a job that a repeat must match. Whitespace, key order and `traceparent` may differ.
 fn content(job: &NewJob) -> serde_json::Value {
     let NewJob {
         id,
@@ -129,6 +151,7 @@ fn content(job: &NewJob) -> serde_json::Value {
         Due::At(ms) => ("at", ms),
     };
     let meta: BTreeMap<_, _> = job.meta.iter().map(|(key, value)| (key, value)).collect();
+
     json!([
         id,
         kind,
@@ -144,7 +167,7 @@ fn content(job: &NewJob) -> serde_json::Value {
 }
 
 impl Keyed {
-    /// Gives the jobs of a request with a key their ids.
+    /// Derives the missing job ids from the request's key. Returns `None` without a key.
     pub(super) fn give_ids(
         headers: &HeaderMap,
         caller: &Caller,
@@ -153,22 +176,19 @@ impl Keyed {
         let Some(key) = key_of(headers)? else {
             return Ok(None);
         };
+
         // Not the token's secret: a token that replaces another one must recognize its requests.
         let key = format!("{}\n{key}", caller.name);
+        let contents: serde_json::Value = jobs.iter().map(content).collect();
         let keyed = Self {
-            key: hashed(10, &key),
-            jobs: hashed(
-                6,
-                jobs.iter()
-                    .map(content)
-                    .collect::<serde_json::Value>()
-                    .to_string(),
-            ),
+            key: hashed(KEY_HASH_BYTES, &key),
+            jobs: hashed(JOBS_HASH_BYTES, contents.to_string()),
             witness: jobs.iter().position(|job| job.id.is_none()).unwrap_or(0),
         };
+
         for (index, job) in jobs.iter_mut().enumerate() {
             if job.id.is_none() {
-                let id = format!("key-{}", hashed(12, format!("{key}\n{index}")));
+                let id = format!("key-{}", hashed(ID_HASH_BYTES, format!("{key}\n{index}")));
                 job.id = Some(JobId::new(&id).expect("it is short and plain"));
             }
         }
@@ -187,24 +207,29 @@ impl Keyed {
         store: &dyn FindJobs,
         jobs: &[NewJob],
     ) -> Result<(), Problem> {
-        let is_same = match recent.get(&self.key) {
-            Some(first) => Some(first.jobs == self.jobs),
+        let comparison = match recent.get(&self.key) {
+            Some(earlier) => self.compare_jobs(&earlier.jobs),
             // The store keeps the job that it has, and `confirm` finds it.
-            None if jobs.len() == 1 => None,
-            // While the store is unavailable, the jobs go to the spool.
-            None => timeout(ANSWER_WITHIN, self.is_stored(store, &jobs[self.witness]))
-                .await
-                .ok()
-                .and_then(|found| found.ok()?),
+            None if jobs.len() == 1 => IdempotencyMatch::Unknown,
+            None => {
+                let lookup = self.is_stored(store, &jobs[self.witness]);
+                match timeout(ANSWER_WITHIN, lookup).await {
+                    Ok(Ok(comparison)) => comparison,
+                    // While the store is unavailable, the jobs go to the spool.
+                    _ => IdempotencyMatch::Unknown,
+                }
+            }
         };
-        if is_same == Some(false) {
-            Err(reused("nothing was enqueued"))
-        } else {
-            Ok(())
+
+        if comparison == IdempotencyMatch::OtherJobs {
+            return Err(reused("nothing was enqueued"));
         }
+        Ok(())
     }
 
-    /// Compares the request with the jobs that had its ids. A job that `reject` has met is `kept` if this request made it.
+    /// After the enqueue, compares the request with the stored jobs that already had its ids, and
+    /// remembers the key. A conflict becomes `kept` if an earlier try of this request made that
+    /// job.
     pub(super) async fn confirm(
         self,
         recent: &RecentKeys,
@@ -212,74 +237,96 @@ impl Keyed {
         jobs: &[NewJob],
         answers: &mut [Accepted],
     ) -> Result<(), Problem> {
-        let is_new = |answer: &Accepted| matches!(answer, Accepted::Stored(it) if it.disposition == Disposition::Created);
-        let (created, first) = (
-            answers.iter().filter(|answer| is_new(answer)).count(),
-            recent.get(&self.key),
-        );
-        let first = first.filter(|first| first.jobs == self.jobs);
-        let (mut is_accepted, mut is_own) = (created > 0, vec![false; jobs.len()]);
+        let created = answers.iter().filter(|answer| is_created(answer)).count();
+        let earlier = recent
+            .get(&self.key)
+            .filter(|earlier| earlier.jobs == self.jobs);
+
+        let mut is_accepted = created > 0;
+        let mut owns_id = vec![false; jobs.len()];
         for (index, (job, answer)) in jobs.iter().zip(answers).enumerate() {
-            is_own[index] = is_new(answer);
+            let is_witness = index == self.witness;
+            owns_id[index] = is_created(answer);
+
             if let Accepted::Stored(answer) = answer
                 && (answer.disposition == Disposition::Conflict
-                    || (answer.disposition == Disposition::Kept && index == self.witness))
+                    || (answer.disposition == Disposition::Kept && is_witness))
             {
-                // The id belongs to an earlier job of the same array.
-                if jobs[..index]
+                let is_duplicate_in_request = jobs[..index]
                     .iter()
-                    .any(|other| other.id == job.id && other.queue == job.queue)
-                {
+                    .any(|other| other.id == job.id && other.queue == job.queue);
+                if is_duplicate_in_request {
                     continue;
                 }
-                let is_known = first
+
+                let is_remembered = earlier
                     .as_ref()
-                    .is_some_and(|first| first.is_own.get(index) == Some(&true));
-                match if is_known {
-                    Some(true)
+                    .is_some_and(|earlier| earlier.is_own.get(index) == Some(&true));
+                let comparison = if is_remembered {
+                    IdempotencyMatch::SameJobs
                 } else {
                     self.is_stored(store, job).await?
-                } {
-                    Some(true) => (answer.disposition, is_own[index]) = (Disposition::Kept, true),
-                    Some(false) if created == 0 => return Err(reused("nothing was enqueued")),
-                    Some(false) => {
+                };
+                match comparison {
+                    IdempotencyMatch::SameJobs => {
+                        answer.disposition = Disposition::Kept;
+                        owns_id[index] = true;
+                    }
+                    IdempotencyMatch::OtherJobs if created == 0 => {
+                        return Err(reused("nothing was enqueued"));
+                    }
+                    IdempotencyMatch::OtherJobs => {
                         return Err(reused(&format!(
                             "{created} of these jobs were enqueued all the same"
                         )));
                     }
-                    None => continue,
+                    IdempotencyMatch::Unknown => continue,
                 }
             }
-            is_accepted |= index == self.witness;
+            is_accepted |= is_witness;
         }
-        if is_accepted && first.is_none() {
-            recent.add(
-                self.key,
-                Recent {
-                    jobs: self.jobs,
-                    is_own,
-                    at: monotonic(),
-                },
-            );
+
+        if is_accepted && earlier.is_none() {
+            let record = Recent {
+                jobs: self.jobs,
+                is_own: owns_id,
+                at: monotonic(),
+            };
+            recent.add(self.key, record);
         }
         Ok(())
     }
 
-    /// Whether the stored job with this job's id is of the same request. `None` if it has another key, or no record.
+    /// Compares the request with the hashes in the stored job that has this job's id.
     async fn is_stored(
         &self,
         store: &dyn FindJobs,
         job: &NewJob,
-    ) -> Result<Option<bool>, StoreError> {
-        let Some(id) = &job.id else { return Ok(None) };
-        let Some(view) = store.find(Some(&job.queue), id).await?.pop() else {
-            return Ok(None);
+    ) -> Result<IdempotencyMatch, StoreError> {
+        let Some(id) = &job.id else {
+            return Ok(IdempotencyMatch::Unknown);
         };
-        let hashes = view.job.request().and_then(|hashes| hashes.split_once('.'));
-        Ok(hashes
-            .filter(|(key, _)| *key == self.key)
-            .map(|(_, jobs)| jobs == self.jobs))
+        let Some(view) = store.find(Some(&job.queue), id).await?.pop() else {
+            return Ok(IdempotencyMatch::Unknown);
+        };
+
+        match view.job.request().and_then(|hashes| hashes.split_once('.')) {
+            Some((key_hash, jobs_hash)) if key_hash == self.key => Ok(self.compare_jobs(jobs_hash)),
+            _ => Ok(IdempotencyMatch::Unknown),
+        }
     }
+
+    fn compare_jobs(&self, earlier_hash: &str) -> IdempotencyMatch {
+        if earlier_hash == self.jobs {
+            IdempotencyMatch::SameJobs
+        } else {
+            IdempotencyMatch::OtherJobs
+        }
+    }
+}
+
+fn is_created(answer: &Accepted) -> bool {
+    matches!(answer, Accepted::Stored(stored) if stored.disposition == Disposition::Created)
 }
 
 impl RecentKeys {

@@ -13,8 +13,8 @@ use super::{Problem, idempotency};
 pub(super) mod choices;
 pub(super) mod schemas;
 
-/// The descriptions of routes and their statuses, and the parameters. After a change, `make reference` writes
-/// docs/reference/routes.md.
+/// The descriptions of routes and their statuses, and the parameters. After a change, `make
+/// reference` writes docs/reference/routes.md.
 const PARTS: &str = include_str!("openapi.json");
 
 pub(super) async fn show(_: Call) -> Result<Answer, Problem> {
@@ -25,6 +25,7 @@ fn document() -> Value {
     let mut parts: Value =
         serde_json::from_str(PARTS).expect("it is part of this program, and a test reads it");
     join_descriptions(&mut parts["routes"]);
+
     let mut schemas = Schemas::new();
     let mut paths: Map<String, Value> = Map::new();
     for route in ROUTES {
@@ -36,6 +37,7 @@ fn document() -> Value {
             &mut schemas,
         );
     }
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -52,16 +54,17 @@ fn document() -> Value {
 }
 
 /// JSON has no strings of several lines, so the file has long descriptions as lists of lines.
-fn join_descriptions(named: &mut Value) {
-    for part in named.as_object_mut().into_iter().flat_map(Map::values_mut) {
-        if let Some(lines) = part["description"].as_array() {
-            part["description"] =
-                json!(Vec::from_iter(lines.iter().filter_map(Value::as_str)).join("\n"));
+fn join_descriptions(routes: &mut Value) {
+    for route in routes.as_object_mut().into_iter().flat_map(Map::values_mut) {
+        if let Some(lines) = route["description"].as_array() {
+            let lines: Vec<&str> = lines.iter().filter_map(Value::as_str).collect();
+            route["description"] = json!(lines.join("\n"));
         }
     }
 }
 
-fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Schemas) -> Value {
+/// The parameters of a route in its path, query and headers. `parameters` defines them by name.
+fn parameter_objects(route: &Route, parameters: &Value) -> Vec<Value> {
     let in_path = route.path.split(['{', '}']).nth(1).map(|name| {
         let schema = match name {
             "id" => "JobId",
@@ -71,27 +74,42 @@ fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Sch
         };
         json!({"name": name, "in": "path", "required": true, "schema": reference(schema)})
     });
-    let named = |name: &str, place: &str| {
+
+    let describe = |name: &str, location: &str| {
         let Value::Object(mut parameter) = parameters[name].clone() else {
             return Value::Null;
         };
         parameter.insert("name".to_owned(), json!(name));
-        parameter.insert("in".to_owned(), json!(place));
+        parameter.insert("in".to_owned(), json!(location));
         Value::Object(parameter)
     };
-    let in_query = route.query.iter().map(|name| named(name, "query"));
-    let in_head =
-        (route.needs == Needs::Role(Role::Enqueue)).then(|| named(idempotency::HEADER, "header"));
-    let problem = schemas.answer(of::<ProblemOut>);
+    let in_query = route.query.iter().map(|name| describe(name, "query"));
+    let in_header = (route.needs == Needs::Role(Role::Enqueue))
+        .then(|| describe(idempotency::HEADER, "header"));
+
+    in_path
+        .into_iter()
+        .chain(in_query)
+        .chain(in_header)
+        .collect()
+}
+
+fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Schemas) -> Value {
+    let error_response = answer(
+        "An error. After a 503, the change may still have been made",
+        "application/problem+json",
+        schemas.answer(of::<ProblemOut>),
+    );
     let mut operation = json!({
         "operationId": route.id,
         "summary": route.summary,
-        "parameters": in_path.into_iter().chain(in_query).chain(in_head).collect::<Vec<_>>(),
-        "responses": {"default": answer("An error. After a 503, the change may still have been made", "application/problem+json", problem)},
+        "parameters": parameter_objects(route, parameters),
+        "responses": {"default": error_response},
     });
     if let Some(description) = texts.get("description") {
         operation["description"] = description.clone();
     }
+
     for (status, schema) in route.answers {
         let meaning = texts[status.to_string()].as_str().unwrap_or("Success");
         let schema = schemas.answer(*schema);
@@ -102,40 +120,36 @@ fn operation(route: &Route, texts: &Value, parameters: &Value, schemas: &mut Sch
         };
         operation["responses"][status.to_string()] = answer(meaning, content_type, schema);
     }
-    if route.path.ends_with('z') {
+    // `/healthz` and `/readyz`.
+    let is_probe = route.path.ends_with('z');
+    if is_probe {
         operation["responses"]["503"] = answer(
             "The check fails",
             "application/json",
             reference("Health").into(),
         );
     }
+
     if let Some(schema) = route.body {
         let content = json!({"application/json": {"schema": schemas.request(schema)}});
         operation["requestBody"] = json!({"required": true, "content": content});
     }
-    let role = match route.needs {
-        Needs::Nothing => return operation,
-        Needs::Role(role) => role.to_string(),
-        Needs::ReadOrDeploy => Role::Read.to_string(),
-        Needs::AllQueues | Needs::AllQueuesOrDeploy | Needs::AdminOrDeploy => {
-            operation["x-all-queues"] = json!(true);
-            if route.needs == Needs::AdminOrDeploy {
-                Role::Admin
-            } else {
-                Role::Read
-            }
-            .to_string()
-        }
-    };
-    operation["x-role"] = json!(role);
-    if matches!(
-        route.needs,
-        Needs::AllQueuesOrDeploy | Needs::ReadOrDeploy | Needs::AdminOrDeploy
-    ) {
+    if route.needs != Needs::Nothing {
+        add_security(&mut operation, route.needs);
+    }
+    operation
+}
+
+/// Documents which tokens may call an operation.
+fn add_security(operation: &mut Value, needs: Needs) {
+    if needs.requires_all_queues() {
+        operation["x-all-queues"] = json!(true);
+    }
+    operation["x-role"] = json!(needs.role().to_string());
+    if needs.accepts_deploy_role() {
         operation["x-other-role"] = json!(Role::Deploy);
     }
     operation["security"] = json!([{"token": []}]);
-    operation
 }
 
 fn answer(description: &str, content_type: &str, schema: Value) -> Value {
@@ -176,7 +190,8 @@ mod tests {
         );
     }
 
-    /// Generated clients name their types after the schemas. An object within another one is `#[schemars(inline)]`.
+    /// Generated clients name their types after the schemas. An object within another one is
+    /// `#[schemars(inline)]`.
     #[test]
     fn the_schemas_keep_their_names() {
         let document = document();

@@ -1,4 +1,4 @@
-//! Trust in one certificate: the one that this machine's runner serves its API with.
+//! Certificate pinning for clients of this machine's own API.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_rustls::TlsConnector;
 
-/// Connects to the server that has this certificate.
+/// A TLS connector that accepts only this certificate.
 ///
 /// # Errors
 /// When its file cannot be read.

@@ -1,4 +1,4 @@
-//! The places for connections: how long a connection may keep one, and which connection yields to a new one.
+//! Limits the number of connections, closes idle ones, and evicts one for a new connection.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use tokio::time::timeout;
 
 /// Connections at once.
 pub(super) const CONNECTIONS_MAX: usize = 1_024;
-/// How long a connection may be idle. A load balancer answers 502 if the server closes first, and Google's waits 600 s.
+/// How long a connection may be idle. A load balancer answers 502 if the server closes first, and
+/// Google's waits 600 s.
 const IDLE_FOR: Duration = Duration::from_secs(650);
 /// How long the head of a request may take, from its first byte.
 const HEAD_WITHIN: Duration = Duration::from_secs(30);
 
-/// What a connection does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// It waits for the first byte of a request.
@@ -24,22 +24,22 @@ enum Phase {
     Busy,
     /// The answer is complete, but not sent yet.
     Sending,
-    /// A new connection has its place.
+    /// A new connection has taken its slot.
     Evicted,
 }
 
-/// The places of one listener.
+/// The open connections of one listener.
 pub(super) struct Places {
     taken: Vec<Place>,
     max: usize,
     head_within: Duration,
 }
 
-/// The place of one connection: its phase, and since when.
+/// The phase of one connection, and when that phase began.
 #[derive(Clone)]
 pub(super) struct Place(watch::Sender<(Phase, Monotonic)>);
 
-/// Keeps a connection in its place while it is answered.
+/// Protects a connection from eviction and from the idle timeout while it is answered.
 pub(super) struct Busy(Place);
 
 impl Places {
@@ -51,33 +51,41 @@ impl Places {
         }
     }
 
-    /// A place for a new connection, and a future that resolves when the connection must close. Dropping that future frees the
-    /// place. If all places are taken, the connection that has waited longest for a request yields; `None` if all are busy.
+    /// A slot for a new connection, and a future that resolves when the connection must close.
+    /// Dropping that future frees the slot. If all slots are taken, evicts the connection that has
+    /// waited longest for a request. Returns `None` if all connections are busy.
     pub(super) fn take(&mut self) -> Option<(Place, impl Future<Output = ()> + use<>)> {
         if self.taken.len() >= self.max {
-            self.taken.retain(|place| !place.0.is_closed());
+            self.taken.retain(|slot| !slot.0.is_closed());
         }
         if self.taken.len() >= self.max {
-            let phases = self.taken.iter().map(|place| *place.0.borrow()).enumerate();
-            let waiting =
-                phases.filter(|(_, (phase, _))| matches!(phase, Phase::Idle | Phase::Head));
-            let (longest, _) = waiting.min_by_key(|(_, (_, since))| *since)?;
-            self.taken
-                .swap_remove(longest)
-                .turn(&[Phase::Idle, Phase::Head], Phase::Evicted);
+            let index = self.longest_waiting_index()?;
+            let evicted = self.taken.swap_remove(index);
+            evicted.turn(&[Phase::Idle, Phase::Head], Phase::Evicted);
         }
-        let (phase, phases) = watch::channel((Phase::Idle, monotonic()));
-        self.taken.push(Place(phase.clone()));
-        Some((Place(phase), expired(phases, self.head_within)))
+
+        let (sender, receiver) = watch::channel((Phase::Idle, monotonic()));
+        self.taken.push(Place(sender.clone()));
+        Some((Place(sender), expired(receiver, self.head_within)))
+    }
+
+    /// The index of the connection that has waited longest for a complete request head.
+    fn longest_waiting_index(&self) -> Option<usize> {
+        let waiting = self.taken.iter().enumerate().filter_map(|(index, slot)| {
+            let (phase, since) = *slot.0.borrow();
+            matches!(phase, Phase::Idle | Phase::Head).then_some((index, since))
+        });
+        let (index, _) = waiting.min_by_key(|(_, since)| *since)?;
+        Some(index)
     }
 }
 
-async fn expired(mut phases: watch::Receiver<(Phase, Monotonic)>, head_within: Duration) {
+async fn expired(mut phases: watch::Receiver<(Phase, Monotonic)>, head_timeout: Duration) {
     loop {
         let (phase, _) = *phases.borrow_and_update();
         let changed = match phase {
             Phase::Idle => timeout(IDLE_FOR, phases.changed()).await,
-            Phase::Head => timeout(head_within, phases.changed()).await,
+            Phase::Head => timeout(head_timeout, phases.changed()).await,
             // Requests and answers have timeouts of their own.
             Phase::Busy | Phase::Sending => Ok(phases.changed().await),
             Phase::Evicted => return,
@@ -108,13 +116,15 @@ impl Place {
         self.turn(&[Phase::Sending], Phase::Idle);
     }
 
+    /// Enters the phase `to`, if the current phase is among `from`.
     fn turn(&self, from: &[Phase], to: Phase) {
-        self.0.send_if_modified(|now| {
-            let turns = from.contains(&now.0);
-            if turns {
-                *now = (to, monotonic());
+        self.0.send_if_modified(|(phase, since)| {
+            let applies = from.contains(phase);
+            if applies {
+                *phase = to;
+                *since = monotonic();
             }
-            turns
+            applies
         });
     }
 }
@@ -136,16 +146,19 @@ mod tests {
     #[tokio::test]
     async fn only_a_head_that_has_begun_has_the_short_timeout() {
         assert!(IDLE_FOR > Duration::from_secs(620));
-        let mut places = Places {
+        let mut slots = Places {
             head_within: Duration::from_millis(10),
             ..Places::new()
         };
-        let ((answered, idle), (slow, late)) = (places.take().unwrap(), places.take().unwrap());
+        let (answered, idle) = slots.take().unwrap();
+        let (slow, late) = slots.take().unwrap();
+
         answered.received(b"GET / HTTP/1.1\r\n\r\n");
         drop(answered.busy());
         answered.flushed();
         answered.received(b"\r\n");
         slow.received(b"G");
+
         tokio::select! {
             biased;
             () = idle => panic!("the idle connection was closed"),
@@ -155,25 +168,30 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_connection_without_a_request_yields_its_place() {
-        let mut places = Places {
+        let mut slots = Places {
             max: 2,
             ..Places::new()
         };
-        let ((first, kept), (_, evicted)) = (places.take().unwrap(), places.take().unwrap());
-        let (busy, mut kept) = (first.busy(), pin!(kept));
-        let (third, closed) = places.take().expect("the place of the idle one");
+        let (first, kept) = slots.take().unwrap();
+        let (_, evicted) = slots.take().unwrap();
+        let busy = first.busy();
+        let mut kept = pin!(kept);
+
+        let (third, closed) = slots.take().expect("the place of the idle one");
         assert_eq!(
             (kept.as_mut().now_or_never(), evicted.now_or_never()),
             (None, Some(()))
         );
+
         let _busy = third.busy();
         drop(busy);
         assert!(
-            places.take().is_none(),
+            slots.take().is_none(),
             "one is answered, and the other one sends"
         );
+
         drop(closed);
-        assert!(places.take().is_some());
+        assert!(slots.take().is_some());
         assert_eq!(kept.now_or_never(), None);
     }
 }

@@ -10,10 +10,11 @@ use http::{HeaderValue, Response, StatusCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Bytes that stay of the start, and of the end, of a long detail. Errors quote their input, which may have megabytes.
+/// Bytes that stay of the start, and of the end, of a long detail. Errors quote their input, which
+/// may have megabytes.
 const DETAIL_ENDS: usize = 500;
 
-/// Why a request was not done.
+/// A failed request: its HTTP status, and the message for the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub(crate) status: StatusCode,
@@ -51,14 +52,9 @@ impl Problem {
     pub(crate) fn new(status: StatusCode, detail: impl Into<String>) -> Self {
         let mut detail: String = detail.into();
         if detail.len() > 2 * DETAIL_ENDS {
-            let start = (0..=DETAIL_ENDS).rev().find_map(|end| detail.get(..end));
-            let end = (detail.len() - DETAIL_ENDS..).find_map(|start| detail.get(start..));
-            detail = format!(
-                "{} … {}",
-                start.unwrap_or_default(),
-                end.unwrap_or_default()
-            );
+            detail = elide_middle(&detail);
         }
+
         Self {
             status,
             detail,
@@ -68,7 +64,7 @@ impl Problem {
         }
     }
 
-    /// With the words by which programs tell the causes of one status apart.
+    /// Adds a machine-readable cause, and the job's state.
     pub(crate) fn because(self, result: &'static str, state: Option<&'static str>) -> Self {
         Self {
             result: Some(result),
@@ -77,7 +73,6 @@ impl Problem {
         }
     }
 
-    /// The request is wrong.
     pub(crate) fn wrong(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
@@ -92,11 +87,16 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, detail)
     }
 
-    /// The problem as a caller may learn of it: a bound one learns nothing about the store.
+    pub(crate) fn timed_out() -> Self {
+        Self::unavailable("the request took too long: it may or may not have been done")
+    }
+
+    /// Hides the details of a store failure from a bound caller, and logs them instead.
     pub(crate) fn told(self, is_bound: bool) -> Self {
         if !(self.is_of_store && is_bound) {
             return self;
         }
+
         tracing::debug!(
             error = self.detail,
             "the store failed a request of a bound token"
@@ -116,6 +116,7 @@ impl Problem {
             result: self.result,
             state: self.state,
         };
+
         let mut response = Response::new(Body::from(serde_json::to_vec(&out).unwrap_or_default()));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
@@ -134,6 +135,17 @@ impl Problem {
         }
         response
     }
+}
+
+/// Keeps only the start and the end of a long detail, cut between characters.
+fn elide_middle(detail: &str) -> String {
+    let start = (0..=DETAIL_ENDS).rev().find_map(|end| detail.get(..end));
+    let end = (detail.len() - DETAIL_ENDS..).find_map(|start| detail.get(start..));
+    format!(
+        "{} … {}",
+        start.unwrap_or_default(),
+        end.unwrap_or_default()
+    )
 }
 
 impl From<ActionError> for Problem {

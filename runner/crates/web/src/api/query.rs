@@ -6,16 +6,16 @@ use url::form_urlencoded;
 
 use super::Problem;
 
-/// The parameters that were given, each once.
+/// The parameters of a URL's query string. Each name occurs once.
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Reads a query with these parameters.
+    /// Parses a query string that may have the `known` parameters.
     ///
     /// # Errors
-    /// When there is another one, or one twice.
+    /// When a parameter is unknown or repeated.
     pub(crate) fn read(text: &str, known: &[&str]) -> Result<Self, Problem> {
-        let mut given: Vec<(String, String)> = Vec::new();
+        let mut params: Vec<(String, String)> = Vec::new();
         for (name, value) in form_urlencoded::parse(text.as_bytes()) {
             if !known.contains(&&*name) {
                 let expected = match known {
@@ -26,32 +26,27 @@ impl Query {
                     "unknown parameter {name:?}: expected {expected}"
                 )));
             }
-            if given.iter().any(|(other, _)| *other == name) {
+            if params.iter().any(|(other, _)| *other == name) {
                 return Err(Problem::wrong(format!(
                     "{name}: expected once, got it twice"
                 )));
             }
-            given.push((name.into_owned(), value.into_owned()));
+            params.push((name.into_owned(), value.into_owned()));
         }
-        Ok(Self(given))
+        Ok(Self(params))
     }
 
-    /// The same with some parameters changed. An empty value removes its parameter.
+    /// A copy with some parameters changed. An empty value removes its parameter.
     pub(crate) fn with(&self, changed: &[(&str, &str)]) -> Self {
-        let kept = self
-            .pairs()
-            .into_iter()
-            .filter(|(name, _)| changed.iter().all(|(other, _)| other != name));
-        let all = kept.chain(
-            changed
-                .iter()
-                .copied()
-                .filter(|(_, value)| !value.is_empty()),
-        );
-        Self(
-            all.map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
-        )
+        let mut pairs = self.pairs();
+        pairs.retain(|(name, _)| changed.iter().all(|(other, _)| other != name));
+        let added = changed.iter().filter(|(_, value)| !value.is_empty());
+
+        let owned = pairs
+            .iter()
+            .chain(added)
+            .map(|&(name, value)| (name.to_owned(), value.to_owned()));
+        Self(owned.collect())
     }
 
     pub(crate) fn pairs(&self) -> Vec<(&str, &str)> {
@@ -68,7 +63,8 @@ impl Query {
             .map(|(_, value)| value.as_str())
     }
 
-    /// The parsed value. An empty one is an error and never means all: most likely a program's variable is not set.
+    /// The parsed value. An empty one is an error and never means all: most likely a program's
+    /// variable is not set.
     ///
     /// # Errors
     /// When it cannot be parsed.
@@ -84,6 +80,7 @@ impl Query {
                 "{name}: empty: leave it out for all"
             )));
         }
+
         text.parse()
             .map(Some)
             .map_err(|error| Problem::wrong(format!("{name}: {error}")))

@@ -21,12 +21,16 @@ pub(super) fn count(api: &Arc<Api>, status: StatusCode) {
     if status == StatusCode::CONFLICT {
         return;
     }
-    *api.refusals.0.lock().entry(status).or_insert_with(|| {
+
+    let mut unrecorded = api.refusals.0.lock();
+    let count = unrecorded.entry(status).or_insert_with(|| {
         tokio::spawn(record(Arc::clone(api), status));
         0
-    }) += 1;
+    });
+    *count += 1;
 }
 
+/// Periodically writes the count of this status as an event, until no new refusals have come.
 async fn record(api: Arc<Api>, status: StatusCode) {
     let text = format!(
         "the HTTP API refused enqueues with status {}: {}",
@@ -34,20 +38,22 @@ async fn record(api: Arc<Api>, status: StatusCode) {
         meaning(status)
     );
     let event = Event::new(Sort::EnqueuesRefused, status.as_str(), text);
+
     loop {
         tokio::time::sleep(RECORD_EVERY).await;
         let Ok(opened) = api.store() else { continue };
         let times = api.refusals.0.lock()[&status];
-        if events::record(&*opened.store, event.clone().times(times))
-            .await
-            .is_ok()
-        {
-            let mut waiting = api.refusals.0.lock();
-            let Some(all) = waiting.remove(&status).filter(|all| *all > times) else {
-                return;
-            };
-            waiting.insert(status, all - times);
+        let recorded = events::record(&*opened.store, event.clone().times(times)).await;
+        if recorded.is_err() {
+            continue;
         }
+
+        let mut unrecorded = api.refusals.0.lock();
+        let total = unrecorded.remove(&status).unwrap_or_default();
+        if total <= times {
+            return;
+        }
+        unrecorded.insert(status, total - times);
     }
 }
 

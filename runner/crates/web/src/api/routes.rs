@@ -1,4 +1,4 @@
-//! Every route, once.
+//! The table of all routes, and the router that is built from it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub(crate) mod result;
 pub(crate) mod runner;
 pub(crate) mod schedules;
 
-/// What a caller must have.
+/// The token that a route or page requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Needs {
     /// No token.
@@ -64,6 +64,35 @@ pub(crate) enum Needs {
     AdminOrDeploy,
 }
 
+impl Needs {
+    /// The role that a token needs, unless it is accepted for its role deploy.
+    pub(super) fn role(self) -> Role {
+        match self {
+            Self::Role(role) => role,
+            Self::AdminOrDeploy => Role::Admin,
+            Self::Nothing | Self::AllQueues | Self::AllQueuesOrDeploy | Self::ReadOrDeploy => {
+                Role::Read
+            }
+        }
+    }
+
+    /// Whether the role deploy can replace [`Self::role`].
+    pub(super) fn accepts_deploy_role(self) -> bool {
+        matches!(
+            self,
+            Self::AllQueuesOrDeploy | Self::ReadOrDeploy | Self::AdminOrDeploy
+        )
+    }
+
+    /// Whether bound tokens are rejected.
+    pub(super) fn requires_all_queues(self) -> bool {
+        matches!(
+            self,
+            Self::AllQueues | Self::AllQueuesOrDeploy | Self::AdminOrDeploy
+        )
+    }
+}
+
 type Running = Pin<Box<dyn Future<Output = Result<Answer, Problem>> + Send>>;
 
 /// A route, for the router and for the OpenAPI document.
@@ -78,7 +107,7 @@ pub(super) struct Route {
     pub(super) query: &'static [&'static str],
     /// The schema of its body.
     pub(super) body: Option<SchemaOf>,
-    /// Good answers: status and schema. A `String` is plain text.
+    /// Successful responses: status and schema. A `String` is plain text.
     pub(super) answers: &'static [(u16, SchemaOf)],
     pub(super) run: fn(Call) -> Running,
 }
@@ -110,76 +139,231 @@ macro_rules! routes {
     };
 }
 
+// Each entry has: id, method, path, access; summary; parameters, body, responses; function.
 routes! {
-    enqueueJobs: POST "/v1/jobs" Needs::Role(Role::Enqueue), "Enqueue a job, or several: all or none",
-        &["wait"], Some(of::<NewJobs>), &[(200, of::<EnqueueAnswer>), (201, of::<EnqueuedOut>), (202, of::<Unfinished>)], enqueue::enqueue;
-    listJobs: GET "/v1/jobs" READ, "List jobs", LIST, None, &[(200, page_of::<JobOut>)], jobs::list;
-    getJob: GET "/v1/jobs/{id}" READ, "Show a job, with what it waits for", JOB, None, &[(200, of::<JobOut>)], jobs::show;
-    deleteJob: DELETE "/v1/jobs/{id}" ADMIN, "Delete a job that is not running", JOB, None, &[(200, of::<act::Answer>)], jobs::delete;
-    getJobLogs: GET "/v1/jobs/{id}/logs" READ, "Get the logs of a job's attempts", JOB, None, &[(200, page_of::<LogOut>)], jobs::logs;
-    getJobResult: GET "/v1/jobs/{id}/result" Needs::Role(Role::Result), "Wait for the end of a job, and show it with its result or error",
-        &["queue", "job", "wait"], None, &[(200, of::<JobOut>), (202, of::<JobOut>)], result::show;
-    cancelJob: POST "/v1/jobs/{id}/cancel" CANCEL, "Cancel a waiting or running job", JOB, None, &[(200, of::<act::Answer>)], jobs::cancel;
-    retryJob: POST "/v1/jobs/{id}/retry" ADMIN, "Run a finished job again as new, or a scheduled one now",
-        JOB, None, &[(200, of::<act::Answer>)], jobs::retry;
-    rescheduleJob: POST "/v1/jobs/{id}/reschedule" CANCEL, "Change the due time of a waiting job",
-        &["queue", "job", "delay", "at"], None, &[(200, of::<JobOut>)], jobs::reschedule;
-    editJob: POST "/v1/jobs/{id}/edit" ADMIN, "Change the payload or deadline of a job that is not running: it keeps its id, its key and its place",
-        JOB, Some(of::<Edit>), &[(200, of::<act::Answer>)], jobs::edit;
-    changeJobs: POST "/v1/bulk" CANCEL, "Retry, run now, cancel or delete all jobs that match a filter. The roles depend on the action",
+    enqueueJobs: POST "/v1/jobs" Needs::Role(Role::Enqueue),
+        "Enqueue a job, or several: all or none",
+        &["wait"],
+        Some(of::<NewJobs>),
+        &[(200, of::<EnqueueAnswer>), (201, of::<EnqueuedOut>), (202, of::<Unfinished>)],
+        enqueue::enqueue;
+
+    listJobs: GET "/v1/jobs" READ,
+        "List jobs",
+        LIST, None, &[(200, page_of::<JobOut>)],
+        jobs::list;
+
+    getJob: GET "/v1/jobs/{id}" READ,
+        "Show a job, with what it waits for",
+        JOB, None, &[(200, of::<JobOut>)],
+        jobs::show;
+
+    deleteJob: DELETE "/v1/jobs/{id}" ADMIN,
+        "Delete a job that is not running",
+        JOB, None, &[(200, of::<act::Answer>)],
+        jobs::delete;
+
+    getJobLogs: GET "/v1/jobs/{id}/logs" READ,
+        "Get the logs of a job's attempts",
+        JOB, None, &[(200, page_of::<LogOut>)],
+        jobs::logs;
+
+    getJobResult: GET "/v1/jobs/{id}/result" Needs::Role(Role::Result),
+        "Wait for the end of a job, and show it with its result or error",
+        &["queue", "job", "wait"], None, &[(200, of::<JobOut>), (202, of::<JobOut>)],
+        result::show;
+
+    cancelJob: POST "/v1/jobs/{id}/cancel" CANCEL,
+        "Cancel a waiting or running job",
+        JOB, None, &[(200, of::<act::Answer>)],
+        jobs::cancel;
+
+    retryJob: POST "/v1/jobs/{id}/retry" ADMIN,
+        "Run a finished job again as new, or a scheduled one now",
+        JOB, None, &[(200, of::<act::Answer>)],
+        jobs::retry;
+
+    rescheduleJob: POST "/v1/jobs/{id}/reschedule" CANCEL,
+        "Change the due time of a waiting job",
+        &["queue", "job", "delay", "at"], None, &[(200, of::<JobOut>)],
+        jobs::reschedule;
+
+    editJob: POST "/v1/jobs/{id}/edit" ADMIN,
+        "Change the payload or deadline of a job that is not running: it keeps its id, its key and its place",
+        JOB, Some(of::<Edit>), &[(200, of::<act::Answer>)],
+        jobs::edit;
+
+    changeJobs: POST "/v1/bulk" CANCEL,
+        "Retry, run now, cancel or delete all jobs that match a filter. The roles depend on the action",
         &["action", "kind", "queue", "state", "retrying", "error", "since", "until", "wait"],
-        None, &[(200, of::<bulk::BulkOut>), (202, of::<bulk::BulkOut>)], bulk::change;
-    listBatches: GET "/v1/batches" READ, "List batches", &["limit", "cursor"], None, &[(200, page_of::<BatchOut>)], batches::list;
-    getBatch: GET "/v1/batches/{batch}" READ, "Show a batch", &[], None, &[(200, of::<BatchOut>)], batches::show;
-    deleteBatch: DELETE "/v1/batches/{batch}" ADMIN, "Delete the job counts of a batch whose jobs have all ended",
-        &[], None, &[(200, of::<DeletedOut>)], batches::delete;
-    listDeadLetters: GET "/v1/dead" READ, "List dead letters", DEAD, None, &[(200, page_of::<JobOut>)], dead::list;
-    listQueues: GET "/v1/queues" READ, "Count the jobs of the queues that are in use", &["limit", "cursor"], None, &[(200, page_of::<QueueDetails>)], queues::list;
-    getQueue: GET "/v1/queues/{queue}" READ, "Count the jobs of a queue", &[], None, &[(200, of::<QueueDetails>)], queues::show;
-    pauseQueue: POST "/v1/queues/{queue}/pause" ADMIN, "Pause a queue: runners take no jobs from it",
-        &[], None, &[(200, of::<PausedOut>)], queues::pause;
-    resumeQueue: POST "/v1/queues/{queue}/resume" ADMIN, "Resume a paused queue", &[], None, &[(200, of::<PausedOut>)], queues::resume;
-    listSchedules: GET "/v1/schedules" READ, "List schedules", &["limit", "cursor"], None, &[(200, of::<SchedulesOut>)], schedules::list;
-    setSchedule: POST "/v1/schedules" ADMIN, "Add a schedule, or change the one with this name",
-        &[], Some(of::<ScheduleIn>), &[(200, of::<ScheduleAnswer>)], schedules::add;
-    getSchedule: GET "/v1/schedules/{name}" READ, "Show a schedule, with its next times", &[], None, &[(200, of::<ScheduleDetails>)], schedules::show;
-    deleteSchedule: DELETE "/v1/schedules/{name}" ADMIN, "Remove a schedule, with its jobs that have not started",
-        &[], None, &[(200, of::<ScheduleAnswer>)], schedules::remove;
-    pauseSchedule: POST "/v1/schedules/{name}/pause" ADMIN, "Pause a schedule: its times are skipped until you resume it",
-        &[], None, &[(200, of::<ScheduleAnswer>)], schedules::pause;
-    resumeSchedule: POST "/v1/schedules/{name}/resume" ADMIN, "Resume a paused schedule",
-        &[], None, &[(200, of::<ScheduleAnswer>)], schedules::resume;
-    triggerSchedule: POST "/v1/schedules/{name}/trigger" ADMIN, "Enqueue an extra job of a schedule now",
-        &["force"], None, &[(200, of::<EnqueuedOut>)], schedules::trigger;
-    listHandlers: GET "/v1/handlers" Needs::AllQueues, "List the handlers of this runner", &[], None, &[(200, page_of::<HandlerOut>)], runner::handlers;
-    listRunners: GET "/v1/runners" Needs::AllQueues, "List the runners that the store knows", &[], None, &[(200, of::<RunnersOut>)], runner::runners;
-    listEvents: GET "/v1/events" Needs::AllQueues, "List the events of the fleet, the latest first", &[], None, &[(200, page_of::<EventOut>)], events::list;
-    acknowledgeEvent: POST "/v1/events/{event}/ack" ADMIN, "Acknowledge an event, which ends its problem. The token must be bound to no queues",
-        &[], None, &[(200, of::<EventOut>)], events::acknowledge;
-    listReleases: GET "/v1/releases" Needs::AllQueuesOrDeploy, "List the releases, the current one first",
-        &[], None, &[(200, of::<Listing>)], releases::list;
-    beginDeploy: POST "/v1/deploys" DEPLOY, "Begin a deploy or a rollback. Only one can be under way, and you must advance it at least every 10 s",
-        &[], Some(of::<Begin>), &[(200, of::<Begun>)], releases::begin;
-    advanceDeploy: POST "/v1/deploys/{deploy}/advance" DEPLOY, "Advance a deploy by one step, and show its progress",
-        &[], Some(of::<Advance>), &[(200, of::<Progress>)], releases::advance;
-    putDeployPart: POST "/v1/deploys/{deploy}/parts" DEPLOY, "Upload a part of a file that the deploy lacks",
-        &[], Some(of::<Part>), &[(200, of::<PartWritten>)], releases::put;
-    giveUpDeploy: DELETE "/v1/deploys/{deploy}" DEPLOY, "Abandon a deploy, unless its release is already current",
-        &[], None, &[(200, of::<GivenUp>)], releases::give_up;
-    listCanaries: GET "/v1/canaries" Needs::AllQueuesOrDeploy, "List the latest canary of each module",
-        &[], None, &[(200, page_of::<CanaryOut>)], canaries::list;
-    promoteCanary: POST "/v1/canaries/{kind}/promote" DEPLOY, "Make a candidate the stable version",
-        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)], canaries::promote;
-    abortCanary: POST "/v1/canaries/{kind}/abort" Needs::AdminOrDeploy, "Give a candidate no more jobs. Undoing a promotion needs the role deploy",
-        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)], canaries::abort;
-    restartCanary: POST "/v1/canaries/{kind}/restart" DEPLOY, "Discard the decisions about a candidate, so its ramp begins again",
-        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)], canaries::restart;
-    createSignInLink: POST "/v1/sign-in" READ, "Make a link to the dashboard, which signs one browser in with the rights of this token",
-        &[], None, &[(200, of::<sign_in::LinkOut>)], sign_in::link;
-    getMetrics: GET "/metrics" Needs::AllQueues, "Get the metrics for Prometheus", &[], None, &[(200, of::<String>)], runner::metrics;
-    getOpenApi: GET "/openapi.json" Needs::ReadOrDeploy, "Get the OpenAPI document of this API", &[], None, &[(200, of::<Document>)], openapi::show;
-    getLiveness: GET "/healthz" Needs::Nothing, "Check that the process responds", &[], None, &[(200, of::<health::HealthOut>)], health::live;
-    getReadiness: GET "/readyz" Needs::Nothing, "Check that the runner would start a due job now", &[], None, &[(200, of::<health::HealthOut>)], health::ready;
+        None,
+        &[(200, of::<bulk::BulkOut>), (202, of::<bulk::BulkOut>)],
+        bulk::change;
+
+    listBatches: GET "/v1/batches" READ,
+        "List batches",
+        &["limit", "cursor"], None, &[(200, page_of::<BatchOut>)],
+        batches::list;
+
+    getBatch: GET "/v1/batches/{batch}" READ,
+        "Show a batch",
+        &[], None, &[(200, of::<BatchOut>)],
+        batches::show;
+
+    deleteBatch: DELETE "/v1/batches/{batch}" ADMIN,
+        "Delete the job counts of a batch whose jobs have all ended",
+        &[], None, &[(200, of::<DeletedOut>)],
+        batches::delete;
+
+    listDeadLetters: GET "/v1/dead" READ,
+        "List dead letters",
+        DEAD, None, &[(200, page_of::<JobOut>)],
+        dead::list;
+
+    listQueues: GET "/v1/queues" READ,
+        "Count the jobs of the queues that are in use",
+        &["limit", "cursor"], None, &[(200, page_of::<QueueDetails>)],
+        queues::list;
+
+    getQueue: GET "/v1/queues/{queue}" READ,
+        "Count the jobs of a queue",
+        &[], None, &[(200, of::<QueueDetails>)],
+        queues::show;
+
+    pauseQueue: POST "/v1/queues/{queue}/pause" ADMIN,
+        "Pause a queue: runners take no jobs from it",
+        &[], None, &[(200, of::<PausedOut>)],
+        queues::pause;
+
+    resumeQueue: POST "/v1/queues/{queue}/resume" ADMIN,
+        "Resume a paused queue",
+        &[], None, &[(200, of::<PausedOut>)],
+        queues::resume;
+
+    listSchedules: GET "/v1/schedules" READ,
+        "List schedules",
+        &["limit", "cursor"], None, &[(200, of::<SchedulesOut>)],
+        schedules::list;
+
+    setSchedule: POST "/v1/schedules" ADMIN,
+        "Add a schedule, or change the one with this name",
+        &[], Some(of::<ScheduleIn>), &[(200, of::<ScheduleAnswer>)],
+        schedules::add;
+
+    getSchedule: GET "/v1/schedules/{name}" READ,
+        "Show a schedule, with its next times",
+        &[], None, &[(200, of::<ScheduleDetails>)],
+        schedules::show;
+
+    deleteSchedule: DELETE "/v1/schedules/{name}" ADMIN,
+        "Remove a schedule, with its jobs that have not started",
+        &[], None, &[(200, of::<ScheduleAnswer>)],
+        schedules::remove;
+
+    pauseSchedule: POST "/v1/schedules/{name}/pause" ADMIN,
+        "Pause a schedule: its times are skipped until you resume it",
+        &[], None, &[(200, of::<ScheduleAnswer>)],
+        schedules::pause;
+
+    resumeSchedule: POST "/v1/schedules/{name}/resume" ADMIN,
+        "Resume a paused schedule",
+        &[], None, &[(200, of::<ScheduleAnswer>)],
+        schedules::resume;
+
+    triggerSchedule: POST "/v1/schedules/{name}/trigger" ADMIN,
+        "Enqueue an extra job of a schedule now",
+        &["force"], None, &[(200, of::<EnqueuedOut>)],
+        schedules::trigger;
+
+    listHandlers: GET "/v1/handlers" Needs::AllQueues,
+        "List the handlers of this runner",
+        &[], None, &[(200, page_of::<HandlerOut>)],
+        runner::handlers;
+
+    listRunners: GET "/v1/runners" Needs::AllQueues,
+        "List the runners that the store knows",
+        &[], None, &[(200, of::<RunnersOut>)],
+        runner::runners;
+
+    listEvents: GET "/v1/events" Needs::AllQueues,
+        "List the events of the fleet, the latest first",
+        &[], None, &[(200, page_of::<EventOut>)],
+        events::list;
+
+    acknowledgeEvent: POST "/v1/events/{event}/ack" ADMIN,
+        "Acknowledge an event, which ends its problem. The token must be bound to no queues",
+        &[], None, &[(200, of::<EventOut>)],
+        events::acknowledge;
+
+    listReleases: GET "/v1/releases" Needs::AllQueuesOrDeploy,
+        "List the releases, the current one first",
+        &[], None, &[(200, of::<Listing>)],
+        releases::list;
+
+    beginDeploy: POST "/v1/deploys" DEPLOY,
+        "Begin a deploy or a rollback. Only one can be under way, and you must advance it at least every 10 s",
+        &[], Some(of::<Begin>), &[(200, of::<Begun>)],
+        releases::begin;
+
+    advanceDeploy: POST "/v1/deploys/{deploy}/advance" DEPLOY,
+        "Advance a deploy by one step, and show its progress",
+        &[], Some(of::<Advance>), &[(200, of::<Progress>)],
+        releases::advance;
+
+    putDeployPart: POST "/v1/deploys/{deploy}/parts" DEPLOY,
+        "Upload a part of a file that the deploy lacks",
+        &[], Some(of::<Part>), &[(200, of::<PartWritten>)],
+        releases::put;
+
+    giveUpDeploy: DELETE "/v1/deploys/{deploy}" DEPLOY,
+        "Abandon a deploy, unless its release is already current",
+        &[], None, &[(200, of::<GivenUp>)],
+        releases::give_up;
+
+    listCanaries: GET "/v1/canaries" Needs::AllQueuesOrDeploy,
+        "List the latest canary of each module",
+        &[], None, &[(200, page_of::<CanaryOut>)],
+        canaries::list;
+
+    promoteCanary: POST "/v1/canaries/{kind}/promote" DEPLOY,
+        "Make a candidate the stable version",
+        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)],
+        canaries::promote;
+
+    abortCanary: POST "/v1/canaries/{kind}/abort" Needs::AdminOrDeploy,
+        "Give a candidate no more jobs. Undoing a promotion needs the role deploy",
+        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)],
+        canaries::abort;
+
+    restartCanary: POST "/v1/canaries/{kind}/restart" DEPLOY,
+        "Discard the decisions about a candidate, so its ramp begins again",
+        &[], Some(of::<canaries::Seen>), &[(200, of::<canaries::Decided>)],
+        canaries::restart;
+
+    createSignInLink: POST "/v1/sign-in" READ,
+        "Make a link to the dashboard, which signs one browser in with the rights of this token",
+        &[], None, &[(200, of::<sign_in::LinkOut>)],
+        sign_in::link;
+
+    getMetrics: GET "/metrics" Needs::AllQueues,
+        "Get the metrics for Prometheus",
+        &[], None, &[(200, of::<String>)],
+        runner::metrics;
+
+    getOpenApi: GET "/openapi.json" Needs::ReadOrDeploy,
+        "Get the OpenAPI document of this API",
+        &[], None, &[(200, of::<Document>)],
+        openapi::show;
+
+    getLiveness: GET "/healthz" Needs::Nothing,
+        "Check that the process responds",
+        &[], None, &[(200, of::<health::HealthOut>)],
+        health::live;
+
+    getReadiness: GET "/readyz" Needs::Nothing,
+        "Check that the runner would start a due job now",
+        &[], None, &[(200, of::<health::HealthOut>)],
+        health::ready;
 }
 
 type PathParts = Result<Option<Path<Vec<(String, String)>>>, PathRejection>;
@@ -191,9 +375,9 @@ pub(crate) fn router(api: &Arc<Api>) -> Router {
         let api = Arc::clone(api);
         let run = move |path: PathParts, request: Request<Body>| async move {
             match path {
-                Ok(parts) => {
-                    let name = parts
-                        .and_then(|Path(parts)| parts.into_iter().next())
+                Ok(params) => {
+                    let name = params
+                        .and_then(|Path(params)| params.into_iter().next())
                         .map(|(_, value)| value);
                     answer(api, route, name, request).await
                 }
@@ -203,19 +387,22 @@ pub(crate) fn router(api: &Arc<Api>) -> Router {
         let method = MethodFilter::try_from(route.method.clone()).expect("a usual method");
         router = router.route(route.path, on(method, run));
     }
-    let unknown = || async {
+
+    let unknown_route = || async {
         Problem::new(
             StatusCode::NOT_FOUND,
             "there is no such route: GET /openapi.json lists all",
         )
         .response()
     };
-    let other = || async {
+    let wrong_method = || async {
         Problem::new(
             StatusCode::METHOD_NOT_ALLOWED,
             "this route has other methods: GET /openapi.json lists them",
         )
         .response()
     };
-    router.fallback(unknown).method_not_allowed_fallback(other)
+    router
+        .fallback(unknown_route)
+        .method_not_allowed_fallback(wrong_method)
 }

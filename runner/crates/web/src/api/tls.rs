@@ -14,7 +14,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
-/// The files are looked at again after so long.
+/// How often the files are checked for a renewed certificate.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
 /// A certificate with its key, from files.
@@ -48,54 +48,64 @@ impl Certificate {
         let mut loaded = self.loaded.lock();
         if monotonic().saturating_duration_since(loaded.looked) >= LOOK_EVERY {
             loaded.looked = monotonic();
-            let now = changed(&self.files);
-            if now == loaded.changed {
-                Trouble::Api.end("certificate");
-            } else {
-                let config = read(&self.files);
-                Trouble::Api.set("certificate", config.as_ref().err());
-                match config {
-                    Ok(config) => (loaded.config, loaded.changed) = (config, now),
-                    Err(error) => tracing::warn!(
-                        error,
-                        "the new certificate of the API cannot be used: the old one stays"
-                    ),
-                }
-            }
+            self.reload_if_modified(&mut loaded);
         }
         TlsAcceptor::from(Arc::clone(&loaded.config))
+    }
+
+    fn reload_if_modified(&self, loaded: &mut Loaded) {
+        let modified_at = changed(&self.files);
+        if modified_at == loaded.changed {
+            Trouble::Api.end("certificate");
+            return;
+        }
+
+        let config = read(&self.files);
+        Trouble::Api.set("certificate", config.as_ref().err());
+        match config {
+            Ok(config) => {
+                loaded.config = config;
+                loaded.changed = modified_at;
+            }
+            Err(error) => tracing::warn!(
+                error,
+                "the new certificate of the API cannot be used: the old one stays"
+            ),
+        }
     }
 }
 
 fn changed(files: &TlsFiles) -> Option<SystemTime> {
-    let of = |path: &Path| {
+    let modified_at = |path: &Path| {
         std::fs::metadata(path)
             .and_then(|metadata| metadata.modified())
             .ok()
     };
-    of(&files.certificate).max(of(&files.key))
+    modified_at(&files.certificate).max(modified_at(&files.key))
 }
 
 fn read(files: &TlsFiles) -> Result<Arc<ServerConfig>, String> {
     let TlsFiles { certificate, key } = files;
-    let wrong = |path: &Path, error: &dyn Display| format!("{}: {error}", path.display());
+    let file_error = |path: &Path, error: &dyn Display| format!("{}: {error}", path.display());
+
     let chain =
         CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|error| wrong(certificate, &error))?;
+    let chain = chain.map_err(|error| file_error(certificate, &error))?;
     if chain.is_empty() {
-        return Err(wrong(
+        return Err(file_error(
             certificate,
             &"expected a certificate in PEM, got none",
         ));
     }
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, &error))?;
+    let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| file_error(key, &error))?;
+
     let provider = hourhand_core::tls::provider();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .with_no_client_auth()
-        .with_single_cert(chain, secret)
-        .map_err(|error| wrong(certificate, &error))?;
+        .with_single_cert(chain, private_key)
+        .map_err(|error| file_error(certificate, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }

@@ -1,12 +1,11 @@
 //! Addresses that work behind a proxy, which may add a prefix and pick any runner.
 
-use http::header::CONNECTION;
+use http::header::{CONNECTION, LOCATION};
 use http::{HeaderValue, StatusCode, Uri};
 use maud::Markup;
 use url::form_urlencoded;
 
 use super::parts::text::link;
-use super::visit::lead_to;
 use crate::api::call::Answer;
 
 /// The parameter that counts how often a request was sent back to the load balancer.
@@ -22,21 +21,28 @@ pub(super) fn parameter(uri: &Uri, name: &str) -> Option<String> {
         .map(|(_, value)| value.into_owned())
 }
 
-/// Makes the browser repeat its request, so that a load balancer picks a runner again. `None` after too many tries.
+/// Makes the browser repeat its request, so that a load balancer picks a runner again. `None` after
+/// too many tries.
 pub(super) fn at_another_runner(uri: &Uri) -> Option<Answer> {
-    let hops = parameter(uri, HOP).map_or(Some(0), |hops| hops.parse().ok());
-    let next = (hops.filter(|hops| *hops < HOPS_MAX)? + 1).to_string();
-    let given = Vec::from_iter(form_urlencoded::parse(
-        uri.query().unwrap_or_default().as_bytes(),
-    ));
-    let kept = given
+    let hops: u8 = match parameter(uri, HOP) {
+        Some(text) => text.parse().ok()?,
+        None => 0,
+    };
+    if hops >= HOPS_MAX {
+        return None;
+    }
+
+    let query = uri.query().unwrap_or_default();
+    let decoded = Vec::from_iter(form_urlencoded::parse(query.as_bytes()));
+    let mut params: Vec<(&str, &str)> = decoded
         .iter()
         .map(|(name, value)| (&**name, &**value))
-        .filter(|(name, _)| *name != HOP);
-    let mut answer = lead_to(&link(
-        uri.path(),
-        &Vec::from_iter(kept.chain([(HOP, next.as_str())])),
-    ));
+        .filter(|(name, _)| *name != HOP)
+        .collect();
+    let next_hop = (hops + 1).to_string();
+    params.push((HOP, &next_hop));
+
+    let mut answer = lead_to(&link(uri.path(), &params));
     answer.status = StatusCode::TEMPORARY_REDIRECT;
     // Some load balancers pick a runner for each connection.
     answer
@@ -45,7 +51,17 @@ pub(super) fn at_another_runner(uri: &Uri) -> Option<Answer> {
     Some(answer)
 }
 
-/// The way from the page at this path to the overview.
+/// A 303 redirect to a path, or to a URL from [`link`].
+pub(super) fn lead_to(path: &str) -> Answer {
+    let mut answer = Answer::text("text/plain", String::new());
+    answer.status = StatusCode::SEE_OTHER;
+    if let Ok(location) = HeaderValue::from_str(&link(path, &[])) {
+        answer.headers.push((LOCATION, location));
+    }
+    answer
+}
+
+/// The relative URL of the overview, from the page at this path.
 pub(super) fn root_from(path: &str) -> String {
     match path.matches('/').count() {
         0 | 1 => "./".to_owned(),
@@ -53,7 +69,7 @@ pub(super) fn root_from(path: &str) -> String {
     }
 }
 
-/// A page as it must be at this path: [`link`] makes addresses for paths of one segment.
+/// Adjusts the relative links of a page to this path. [`link`] assumes a path of one segment.
 pub(super) fn moved_to(path: &str, page: &Markup) -> String {
     // Text has its quotes escaped, so this finds only attributes.
     page.0.replace("=\"./", &format!("=\"{}", root_from(path)))

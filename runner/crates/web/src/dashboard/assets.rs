@@ -11,24 +11,33 @@ use sha2::{Digest, Sha256};
 
 use super::visit::guarded;
 
-/// Name, type and content of each.
-const FILES: [(&str, &str, &str); 3] = [
-    (
-        "style.css",
-        "text/css; charset=utf-8",
-        include_str!("assets/style.css"),
-    ),
-    (
-        "script.js",
-        "text/javascript; charset=utf-8",
-        include_str!("assets/script.js"),
-    ),
-    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+struct StaticAsset {
+    name: &'static str,
+    content_type: &'static str,
+    content: &'static str,
+}
+
+const FILES: [StaticAsset; 3] = [
+    StaticAsset {
+        name: "style.css",
+        content_type: "text/css; charset=utf-8",
+        content: include_str!("assets/style.css"),
+    },
+    StaticAsset {
+        name: "script.js",
+        content_type: "text/javascript; charset=utf-8",
+        content: include_str!("assets/script.js"),
+    },
+    StaticAsset {
+        name: "icon.svg",
+        content_type: "image/svg+xml",
+        content: include_str!("assets/icon.svg"),
+    },
 ];
 
-/// Ends the address of each, so that browsers keep them until they change.
+/// A hash of all assets. It is in their URLs, so that browsers cache them until they change.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let all: Vec<&str> = FILES.iter().map(|(_, _, content)| *content).collect();
+    let all: Vec<&str> = FILES.iter().map(|asset| asset.content).collect();
     hex::encode(&Sha256::digest(all.concat())[..4])
 });
 
@@ -37,19 +46,21 @@ pub(super) fn address(name: &str) -> String {
 }
 
 pub(super) async fn serve(Path(name): Path<String>, RawQuery(query): RawQuery) -> Response<Body> {
-    let Some((_, kind, content)) = FILES.iter().find(|(file, _, _)| *file == name) else {
+    let Some(asset) = FILES.iter().find(|asset| asset.name == name) else {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_FOUND;
         return guarded(response);
     };
-    let mut response = Response::new(Body::from(*content));
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+
+    let mut response = Response::new(Body::from(asset.content));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(asset.content_type));
+
     // Behind a load balancer, the page may come from a runner of another version.
-    if query.is_some_and(|query| query.strip_prefix("v=") == Some(&VERSION)) {
-        let kept = HeaderValue::from_static("public, max-age=31536000, immutable");
-        response.headers_mut().insert(CACHE_CONTROL, kept);
+    let is_own_version = query.is_some_and(|query| query.strip_prefix("v=") == Some(&VERSION));
+    if is_own_version {
+        let cache_forever = HeaderValue::from_static("public, max-age=31536000, immutable");
+        headers.insert(CACHE_CONTROL, cache_forever);
     }
     guarded(response)
 }

@@ -1,4 +1,4 @@
-//! The fields of a form, and the marks by which a form names what its page showed.
+//! Submitted forms, and the fingerprints that detect a form from an outdated page.
 
 use std::hash::{Hash, Hasher};
 
@@ -8,7 +8,7 @@ use url::form_urlencoded;
 
 use crate::api::Problem;
 
-/// Most fields of a form. A list of jobs has two for each row.
+/// Limits the fields of a form. A list of jobs has two for each row.
 const FIELDS_MAX: usize = 2_000;
 /// Longest name or value of a field, in bytes. Only a payload may be longer.
 const FIELD_BYTES_MAX: usize = 4 << 10;
@@ -28,6 +28,7 @@ impl Form {
                     "expected a form with at most {FIELDS_MAX} fields, got more"
                 )));
             }
+
             let bytes = name.len().max(value.len());
             if bytes > FIELD_BYTES_MAX && name != "payload" {
                 let detail = format!(
@@ -35,6 +36,7 @@ impl Form {
                 );
                 return Err(Problem::wrong(detail));
             }
+
             fields.push((name.into_owned(), value.into_owned()));
         }
         Ok(Self(fields))
@@ -48,14 +50,14 @@ impl Form {
             .map(|(_, value)| value.as_str())
     }
 
-    /// Whether the page of this form showed a thing as it is now.
-    pub(super) fn has_seen(&self, mark: &Mark) -> bool {
-        self.all("seen").any(|seen| seen == mark.0)
+    /// Whether this form's page showed the job or schedule as it is now.
+    pub(super) fn has_seen(&self, fingerprint: &Mark) -> bool {
+        self.all("seen").any(|seen| seen == fingerprint.0)
     }
 }
 
-/// A hash of a job or schedule. A button acts only if its form has the current one. Unlike a time, it also tells apart two
-/// changes in one millisecond, and two jobs that had the same id.
+/// A hash of a job or schedule. A button acts only if its form has the current one. Unlike a time,
+/// it also tells apart two changes in one millisecond, and two jobs that had the same id.
 pub(super) struct Mark(String);
 
 impl Mark {
@@ -89,7 +91,6 @@ impl Mark {
         Self::of(&(Self::of_row(view).0, &view.job.payload))
     }
 
-    /// The field for a form.
     pub(super) fn field(&self) -> Markup {
         html! { input type="hidden" name="seen" value=(self.0); }
     }

@@ -1,4 +1,4 @@
-//! The verdict, with what the overview adds to it: the order of the queues, and their pace. Made once for all viewers.
+//! The order and the job rates of the overview's queues, computed once for all viewers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,26 +12,26 @@ use hourhand_store::QueueCounts;
 use hourhand_store::store_view::Seen;
 use parking_lot::Mutex;
 
-/// Readings are compared over at least this time, once pages have been open for so long.
+/// Rates cover at least this time, once pages have been open for so long.
 const COMPARED_AFTER: Duration = Duration::from_secs(30);
-/// The shortest time over which jobs are counted.
+/// A rate over a shorter time is not shown.
 const COUNTED_AFTER: Duration = Duration::from_secs(5);
 
 /// The queues and runners at one moment.
 #[derive(Debug)]
 pub(super) struct Outlook {
     pub(super) seen: Arc<Seen>,
-    /// The places of all queues, with those first that need attention.
+    /// The indexes of all queues, with those first that need attention.
     pub(super) order: Vec<usize>,
     earlier: Earlier,
-    /// How much later this was read.
     since: Duration,
 }
 
-/// The names of live runners by the module that they can't load, and its error. Runners often share their modules.
-pub(super) fn broken_modules(seen: &Seen) -> BTreeMap<(&str, &str), Vec<&str>> {
+/// The names of live runners by the module that they can't load, and its error. Runners often share
+/// their modules.
+pub(super) fn broken_modules(snapshot: &Seen) -> BTreeMap<(&str, &str), Vec<&str>> {
     let mut broken: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
-    for info in serving(&seen.sessions, seen.counts.now_ms) {
+    for info in serving(&snapshot.sessions, snapshot.counts.now_ms) {
         for module in &info.broken {
             broken
                 .entry((&module.kind, &module.error))
@@ -42,14 +42,14 @@ pub(super) fn broken_modules(seen: &Seen) -> BTreeMap<(&str, &str), Vec<&str>> {
     broken
 }
 
-/// An earlier reading, to which the current one is compared.
+/// A snapshot from which rates are measured.
 #[derive(Debug, Clone)]
 struct Earlier {
     at: Monotonic,
     seen: Arc<Seen>,
 }
 
-/// The last one, for all viewers.
+/// Keeps the latest [`Outlook`] for all viewers.
 #[derive(Default)]
 pub(super) struct Outlooks(Mutex<Known>);
 
@@ -61,61 +61,86 @@ struct Known {
 }
 
 impl Outlooks {
-    /// That of a verdict's reading; `None` if the store doesn't answer.
+    /// The overview for a verdict; `None` if the store is unavailable.
     pub(super) fn of(&self, verdict: &Verdict) -> Option<Arc<Outlook>> {
-        let (seen, mut known) = (verdict.seen.clone()?, self.0.lock());
-        let Known { last, earlier } = &mut *known;
-        if let Some(last) = last.as_ref().filter(|last| Arc::ptr_eq(&last.seen, &seen)) {
+        let snapshot = verdict.seen.clone()?;
+        let mut cache = self.0.lock();
+        if let Some(last) = &cache.last
+            && Arc::ptr_eq(&last.seen, &snapshot)
+        {
             return Some(Arc::clone(last));
         }
-        let now = Earlier {
-            at: monotonic(),
-            seen: Arc::clone(&seen),
-        };
-        let [old, new] = earlier.get_or_insert_with(|| [now.clone(), now.clone()]);
-        let age = now.at.saturating_duration_since(new.at);
-        if age >= COMPARED_AFTER * 2 {
-            // No page was open meanwhile.
-            (*old, *new) = (now.clone(), now);
-        } else if age >= COMPARED_AFTER {
-            *old = std::mem::replace(new, now);
-        }
-        let (queues, now_ms) = (&seen.counts.queues, seen.counts.now_ms);
-        // Problems come worst first.
-        let of_problems = verdict.problems.iter().enumerate().rev();
-        let ranks: BTreeMap<_, _> = of_problems
-            .filter_map(|(rank, one)| Some((one.queue.as_ref()?, rank)))
-            .collect();
-        let mut order: Vec<usize> = (0..queues.len()).collect();
-        order.sort_by_cached_key(|place| {
-            let queue = &queues[*place];
-            (
-                ranks.get(&queue.queue).copied().unwrap_or(usize::MAX),
-                attention(queue, &seen.sessions, now_ms),
-            )
+
+        let baseline = cache.advance_baselines(&snapshot);
+        let overview = Arc::new(Outlook {
+            order: order_by_urgency(verdict, &snapshot),
+            seen: snapshot,
+            since: monotonic().saturating_duration_since(baseline.at),
+            earlier: baseline,
         });
-        let since = monotonic().saturating_duration_since(old.at);
-        Some(Arc::clone(last.insert(Arc::new(Outlook {
-            seen,
-            order,
-            earlier: old.clone(),
-            since,
-        }))))
+        cache.last = Some(Arc::clone(&overview));
+        Some(overview)
     }
 }
 
+impl Known {
+    /// Keeps this snapshot as a future baseline if one is due, and returns the current baseline.
+    fn advance_baselines(&mut self, snapshot: &Arc<Seen>) -> Earlier {
+        let now = Earlier {
+            at: monotonic(),
+            seen: Arc::clone(snapshot),
+        };
+        let [older, newer] = self
+            .earlier
+            .get_or_insert_with(|| [now.clone(), now.clone()]);
+
+        let age = now.at.saturating_duration_since(newer.at);
+        if age >= COMPARED_AFTER * 2 {
+            // No page was open meanwhile.
+            *older = now.clone();
+            *newer = now;
+        } else if age >= COMPARED_AFTER {
+            *older = std::mem::replace(newer, now);
+        }
+        older.clone()
+    }
+}
+
+/// The indexes of the queues, sorted by their worst problem, and then by their need for attention.
+fn order_by_urgency(verdict: &Verdict, snapshot: &Seen) -> Vec<usize> {
+    // Problems come worst first.
+    let mut worst_ranks = BTreeMap::new();
+    for (rank, problem) in verdict.problems.iter().enumerate() {
+        if let Some(queue) = &problem.queue {
+            worst_ranks.entry(queue).or_insert(rank);
+        }
+    }
+
+    let queues = &snapshot.counts.queues;
+    let now_ms = snapshot.counts.now_ms;
+    let mut order: Vec<usize> = (0..queues.len()).collect();
+    order.sort_by_cached_key(|index| {
+        let queue = &queues[*index];
+        let rank = worst_ranks.get(&queue.queue).copied().unwrap_or(usize::MAX);
+        (rank, attention(queue, &snapshot.sessions, now_ms))
+    });
+    order
+}
+
 impl Outlook {
-    /// How much a total of a queue grows in a minute; `None` until it was counted for a moment.
-    pub(super) fn per_minute(&self, place: usize, total: fn(&QueueCounts) -> u64) -> Option<u64> {
-        let (queue, before) = (
-            &self.seen.counts.queues[place],
-            &self.earlier.seen.counts.queues,
-        );
-        let before = &before[before
+    /// How much a counter of a queue grows in a minute; `None` while the baseline is too recent.
+    pub(super) fn per_minute(&self, index: usize, total: fn(&QueueCounts) -> u64) -> Option<u64> {
+        if self.since < COUNTED_AFTER {
+            return None;
+        }
+
+        let queue = &self.seen.counts.queues[index];
+        let old_queues = &self.earlier.seen.counts.queues;
+        let old_index = old_queues
             .binary_search_by(|other| other.queue.cmp(&queue.queue))
-            .ok()?];
-        let growth = total(queue).saturating_sub(total(before));
-        (self.since >= COUNTED_AFTER)
-            .then(|| (growth as f64 * 60.0 / self.since.as_secs_f64()).round() as u64)
+            .ok()?;
+
+        let growth = total(queue).saturating_sub(total(&old_queues[old_index]));
+        Some((growth as f64 * 60.0 / self.since.as_secs_f64()).round() as u64)
     }
 }

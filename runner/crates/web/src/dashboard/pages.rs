@@ -1,4 +1,4 @@
-//! The pages, one a module.
+//! The pages, each in its own module.
 
 pub(crate) mod batches;
 pub(crate) mod bulk;

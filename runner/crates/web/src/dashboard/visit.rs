@@ -1,4 +1,4 @@
-//! One request of a browser: checked, handed to its page, and answered with HTML whatever happens.
+//! Checks a browser's request and runs its page. Errors are answered with HTML too.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,8 +12,7 @@ use hourhand_admin::operate::actions;
 use hourhand_core::names::{JobId, Name};
 use hourhand_store::JobRef;
 use http::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, LOCATION, REFERRER_POLICY,
-    X_CONTENT_TYPE_OPTIONS,
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
@@ -28,7 +27,6 @@ use super::pages::{
     overview, runner, schedule, schedules, sign_in,
 };
 use super::parts::frame::{self, Badges};
-use super::parts::text::link;
 use super::{Dashboard, assets};
 use crate::api::access::sign_in::SignedIn;
 use crate::api::access::tokens::{Caller, Role};
@@ -38,7 +36,7 @@ use crate::api::query::Query;
 use crate::api::routes::Needs;
 use crate::api::{OpenedStore, Problem, REQUEST_TIMEOUT};
 
-/// Nothing from elsewhere, and nothing inside the page that could be a script or a style.
+/// The content security policy: no resources from other origins, and no inline scripts or styles.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
@@ -54,7 +52,7 @@ pub(super) struct Visit {
 
 type Running = Pin<Box<dyn Future<Output = Result<Answer, Problem>> + Send>>;
 
-/// A page, and what its forms do.
+/// A page's path and parameters, with its functions for GET and POST.
 struct Page {
     path: &'static str,
     query: &'static [&'static str],
@@ -75,6 +73,7 @@ macro_rules! pages {
     };
 }
 
+// tests/e2e/web/dashboard.rs reads the paths from this table, so each must begin a line.
 pages! {
     "/" &[], overview::show, overview::act;
     "/jobs" jobs::QUERY, jobs::show, jobs::act;
@@ -109,35 +108,31 @@ pub(super) fn router(dashboard: &Arc<Dashboard>, mut router: Router) -> Router {
         };
         router = router.route(page.path, method);
     }
-    let (signing_in, out, streaming) = (
-        Arc::clone(dashboard),
-        Arc::clone(dashboard),
-        Arc::clone(dashboard),
-    );
-    let signing = get(sign_in::show)
-        .post(sign_in::with_token)
-        .with_state(signing_in);
-    let unknown = |request: Request<Body>| async move {
-        let what =
-            "there is no such page, and no such route: GET /openapi.json lists those of the API";
-        let problem = Problem::new(StatusCode::NOT_FOUND, what);
-        if wants_html(request.headers()) {
-            guarded(frame::message(request.uri().path(), None, &problem))
-        } else {
-            problem.response()
-        }
-    };
+
+    let state = || Arc::clone(dashboard);
+    let sign_in_methods = get(sign_in::show).post(sign_in::with_token);
+    let live_updates = get(live::stream)
+        .with_state(state())
+        .layer(map_response(unbuffered));
     router
-        .route("/sign-in", signing)
-        .route("/sign-out", post(sign_in::out).with_state(out))
-        .route(
-            "/live",
-            get(live::stream)
-                .with_state(streaming)
-                .layer(map_response(unbuffered)),
-        )
+        .route("/sign-in", sign_in_methods.with_state(state()))
+        .route("/sign-out", post(sign_in::out).with_state(state()))
+        .route("/live", live_updates)
         .route("/assets/{name}", get(assets::serve))
-        .fallback(unknown)
+        .fallback(not_found)
+}
+
+/// Answers 404: as a page for browsers, and as JSON for other clients.
+async fn not_found(request: Request<Body>) -> Response<Body> {
+    let detail =
+        "there is no such page, and no such route: GET /openapi.json lists those of the API";
+    let problem = Problem::new(StatusCode::NOT_FOUND, detail);
+
+    if wants_html(request.headers()) {
+        guarded(frame::message(request.uri().path(), None, &problem))
+    } else {
+        problem.response()
+    }
 }
 
 /// Makes nginx pass on each message at once.
@@ -159,7 +154,7 @@ fn wants_html(headers: &HeaderMap) -> bool {
         .is_some_and(|text| text.contains("text/html"))
 }
 
-/// With what keeps a page to itself.
+/// Adds the security headers, and forbids caching unless the response allows it.
 pub(super) fn guarded(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
@@ -176,23 +171,16 @@ async fn answer(
     page: &'static Page,
     request: Request<Body>,
 ) -> Response<Body> {
-    let late = || {
-        Err(Problem::unavailable(
-            "the request took too long: it may or may not have been done",
-        ))
-    };
     let (parts, mut body) = request.into_parts();
-    let answered = timeout(
-        REQUEST_TIMEOUT,
-        answer_in_time(dashboard, page, parts, &mut body),
-    )
-    .await;
+    let answering = answer_in_time(dashboard, page, parts, &mut body);
+    let result = match timeout(REQUEST_TIMEOUT, answering).await {
+        Ok(result) => result,
+        Err(_) => Err(Problem::timed_out()),
+    };
     discard(body).await;
-    guarded(
-        answered
-            .unwrap_or_else(|_| late())
-            .unwrap_or_else(|problem| frame::message(page.path, None, &problem)),
-    )
+
+    let response = result.unwrap_or_else(|problem| frame::message(page.path, None, &problem));
+    guarded(response)
 }
 
 async fn answer_in_time(
@@ -202,12 +190,13 @@ async fn answer_in_time(
     body: &mut Body,
 ) -> Result<Response<Body>, Problem> {
     let api = Arc::clone(&dashboard.api);
-    let acts = parts.method == Method::POST;
-    if acts {
-        api.origin.check_form(&parts.headers)
+    let is_post = parts.method == Method::POST;
+    if is_post {
+        api.origin.check_form(&parts.headers)?;
     } else {
-        api.origin.check_host(&parts.headers)
-    }?;
+        api.origin.check_host(&parts.headers)?;
+    }
+
     let viewer = match api.signed_in(&parts.headers).await {
         Ok(viewer) => viewer,
         Err(problem) if problem.status == StatusCode::UNAUTHORIZED => {
@@ -215,34 +204,21 @@ async fn answer_in_time(
         }
         Err(problem) => return Err(problem),
     };
-    // Which versions serve is the matter of the role deploy. Each button there checks what it needs.
-    let needs = match (acts, page.path) {
-        (false, _) => Needs::Role(Role::Read),
-        (true, "/handlers") => Needs::AdminOrDeploy,
-        (true, "/new-job") => Needs::Role(Role::Enqueue),
-        (true, _) => Needs::Role(Role::Admin),
+    let needs = if is_post {
+        page.access_to_submit()
+    } else {
+        Needs::Role(Role::Read)
     };
-    let (caller, place) = allowed(&api, needs, Ok(viewer.caller.clone()))?;
-    let (form, _room) = if acts {
-        let (bytes, room) = read(
-            &api,
-            &parts.headers,
-            body,
-            "application/x-www-form-urlencoded",
-        )
-        .await?;
-        (Form::read(&bytes)?, Some(room))
+    let (caller, permit) = allowed(&api, needs, Ok(viewer.caller.clone()))?;
+
+    let (form, _memory) = if is_post {
+        let content_type = "application/x-www-form-urlencoded";
+        let (bytes, memory) = read(&api, &parts.headers, body, content_type).await?;
+        (Form::read(&bytes)?, Some(memory))
     } else {
         (Form::default(), None)
     };
-    let query_text = parts.uri.query().unwrap_or_default().to_owned();
-    // A form that is sent with an empty field means all.
-    let given = form_urlencoded::parse(query_text.as_bytes())
-        .filter(|(name, value)| !value.is_empty() && name != HOP);
-    let given = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(given)
-        .finish();
-    let query = Query::read(&given, page.query)?;
+    let query = page.parse_query(&parts.uri)?;
     let badges = match api.store() {
         Ok(opened) => Badges::new(&*opened.verdicts.look().await, &caller),
         Err(_) => Badges::default(),
@@ -255,25 +231,46 @@ async fn answer_in_time(
         form,
         badges,
     };
+
     let answered = match page.act {
-        Some(act) if acts => match viewer.check_form(visit.field("form")) {
+        Some(act) if is_post => match viewer.check_form(visit.field("form")) {
             Ok(()) => actions::recorded(&*api.store()?.store, &caller.operator(), act(visit)).await,
             Err(problem) => Err(problem),
         },
         _ => (page.show)(visit).await,
     };
     match answered {
-        Ok(answer) => answer.response(&api, Some(place)),
-        Err(problem) => Ok(frame::message(
-            page.path,
-            Some(&caller),
-            &problem.told(caller.queues.is_some()),
-        )),
+        Ok(answer) => answer.response(&api, Some(permit)),
+        Err(problem) => {
+            let problem = problem.told(caller.is_bound());
+            Ok(frame::message(page.path, Some(&caller), &problem))
+        }
+    }
+}
+
+impl Page {
+    fn access_to_submit(&self) -> Needs {
+        match self.path {
+            // The role deploy decides which versions serve. Each button there has its own check.
+            "/handlers" => Needs::AdminOrDeploy,
+            "/new-job" => Needs::Role(Role::Enqueue),
+            _ => Needs::Role(Role::Admin),
+        }
+    }
+
+    /// Parses the URL's parameters. Drops empty ones, because an empty filter field means all.
+    fn parse_query(&self, uri: &Uri) -> Result<Query, Problem> {
+        let params = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+            .filter(|(name, value)| !value.is_empty() && name != HOP);
+        let text = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(params)
+            .finish();
+        Query::read(&text, self.query)
     }
 }
 
 impl Visit {
-    /// What every form that changes something has.
+    /// The hidden input with the CSRF token, for every form that changes something.
     pub(super) fn form_key(&self) -> Markup {
         html! { input type="hidden" name="form" value=(self.viewer.form_key); }
     }
@@ -282,14 +279,14 @@ impl Visit {
         &self.viewer.caller
     }
 
-    /// For a page about the whole fleet.
+    /// Rejects a bound token, for a page about the whole fleet.
     pub(super) fn check_unbound(&self) -> Result<(), Problem> {
-        match self.caller().queues {
-            Some(_) => Err(Problem::forbidden(
+        if self.caller().is_bound() {
+            return Err(Problem::forbidden(
                 "this page is about all queues, and the token is bound to some",
-            )),
-            None => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     /// Whether the buttons that change something are shown.
@@ -297,8 +294,8 @@ impl Visit {
         self.caller().may(Role::Admin)
     }
 
-    /// For a request about something that another runner has in its memory. `None` when the load balancer, if there is
-    /// one, has had enough tries to pick that runner.
+    /// For a request about something that another runner has in its memory. `None` when the load
+    /// balancer, if there is one, has had enough tries to pick that runner.
     pub(super) fn at_another_runner(&self) -> Option<Answer> {
         at_another_runner(&self.uri)
     }
@@ -336,8 +333,8 @@ impl Visit {
     }
 
     /// Whether the page of the form showed this job or schedule as it is now.
-    pub(super) fn has_seen(&self, mark: &Mark) -> bool {
-        self.form.has_seen(mark)
+    pub(super) fn has_seen(&self, fingerprint: &Mark) -> bool {
+        self.form.has_seen(fingerprint)
     }
 
     /// # Errors
@@ -349,16 +346,4 @@ impl Visit {
             id,
         })
     }
-}
-
-/// An answer that leads to another page: to a path, or to what [`link`] gave.
-pub(super) fn lead_to(path: &str) -> Answer {
-    let mut answer = Answer::text("text/plain", String::new());
-    answer.status = StatusCode::SEE_OTHER;
-    answer.headers.extend(
-        HeaderValue::from_str(&link(path, &[]))
-            .ok()
-            .map(|path| (LOCATION, path)),
-    );
-    answer
 }

@@ -1,11 +1,11 @@
-//! How many requests a second each token may send.
+//! Limits the request rate of each API token.
 
 use std::collections::HashMap;
 
 use hourhand_core::clock::{Monotonic, monotonic};
 use parking_lot::Mutex;
 
-/// A bucket for each name: a second's worth of requests may come at once.
+/// A token bucket for each name, which allows a burst of one second's requests.
 pub(crate) struct RateLimit {
     rate: f64,
     buckets: Mutex<HashMap<String, Bucket>>,
@@ -24,7 +24,7 @@ impl RateLimit {
         }
     }
 
-    /// Whether one more request of this name fits. Names are those of tokens, so that there are few.
+    /// Counts a request, if it is within the limit. Names are those of tokens, so there are few.
     pub(crate) fn admits(&self, name: &str) -> bool {
         self.admits_at(name, monotonic())
     }
@@ -32,20 +32,21 @@ impl RateLimit {
     fn admits_at(&self, name: &str, now: Monotonic) -> bool {
         let mut buckets = self.buckets.lock();
         if !buckets.contains_key(name) {
-            buckets.insert(
-                name.to_owned(),
-                Bucket {
-                    left: self.rate,
-                    filled: now,
-                },
-            );
+            let full = Bucket {
+                left: self.rate,
+                filled: now,
+            };
+            buckets.insert(name.to_owned(), full);
         }
         let Some(bucket) = buckets.get_mut(name) else {
             return true;
         };
-        let filled = now.saturating_duration_since(bucket.filled).as_secs_f64() * self.rate;
-        bucket.left = (bucket.left + filled).min(self.rate);
+
+        let elapsed = now.saturating_duration_since(bucket.filled);
+        let refill = elapsed.as_secs_f64() * self.rate;
+        bucket.left = (bucket.left + refill).min(self.rate);
         bucket.filled = now;
+
         let admitted = bucket.left >= 1.0;
         if admitted {
             bucket.left -= 1.0;
@@ -62,12 +63,14 @@ mod tests {
 
     #[test]
     fn each_name_has_its_own_requests_a_second() {
-        let (limit, start) = (RateLimit::new(10), monotonic());
+        let limit = RateLimit::new(10);
+        let start = monotonic();
         let admitted = |name: &str, ms: u64| {
             (0..50)
                 .filter(|_| limit.admits_at(name, start + Duration::from_millis(ms)))
                 .count()
         };
+
         assert_eq!((admitted("a", 0), admitted("b", 0)), (10, 10));
         assert_eq!((admitted("a", 500), admitted("a", 500)), (5, 0));
         assert_eq!(

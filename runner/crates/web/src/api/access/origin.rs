@@ -1,4 +1,4 @@
-//! Refuses requests that a web page sends through its reader's browser: to a name that leads here, or from another site.
+//! Rejects DNS rebinding and cross-site requests, which a web page can send through a browser.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use http::{HeaderMap, StatusCode};
 
 use crate::api::Problem;
 
-/// The names by which this API may be called.
+/// Checks the headers `Host`, `Origin` and `Sec-Fetch-Site`.
 pub struct OriginCheck {
     names: BTreeSet<String>,
 }
@@ -22,7 +22,7 @@ impl OriginCheck {
     }
 
     /// # Errors
-    /// When the request is addressed to a name that is not ours, or comes from another site.
+    /// When the host name is not allowed, or the request comes from another site.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         self.check_host(headers)?;
         if is_same_site(headers) && is_same_origin(headers) {
@@ -32,12 +32,13 @@ impl OriginCheck {
         }
     }
 
-    /// The same for a form of an own page. Browsers send no origin with those, because the pages ask them not to. So the
-    /// form must have a secret of its own besides.
+    /// Like [`Self::check`], for a form of the dashboard. Its referrer policy makes browsers send
+    /// `Origin: null`, so the form needs a CSRF token too.
     pub(crate) fn check_form(&self, headers: &HeaderMap) -> Result<(), Problem> {
         self.check_host(headers)?;
-        let has_none = text(headers, ORIGIN.as_str()) == Some("null");
-        if is_same_site(headers) && (has_none || is_same_origin(headers)) {
+
+        let is_null_origin = text(headers, ORIGIN.as_str()) == Some("null");
+        if is_same_site(headers) && (is_null_origin || is_same_origin(headers)) {
             Ok(())
         } else {
             Err(foreign())
@@ -45,11 +46,12 @@ impl OriginCheck {
     }
 
     /// # Errors
-    /// When the request is addressed to a name that is not ours.
+    /// When the host name is not allowed.
     pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), Problem> {
         let host = text(headers, HOST.as_str()).unwrap_or_default();
         let name = without_port(host).to_lowercase();
-        // An address cannot be made to lead elsewhere.
+
+        // DNS rebinding needs a name, so any IP address is safe.
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         if !is_address && !self.names.contains(&name) {
             return Err(Problem::new(
@@ -61,21 +63,23 @@ impl OriginCheck {
     }
 }
 
-/// Whether a proxy reports that the browser came by HTTPS. The first entry of a header is that of the first proxy.
-/// A client that forges it only makes its own cookie stricter.
+/// Whether a proxy reports that the browser came by HTTPS. The first entry of a header is that of
+/// the first proxy. A client that forges it only makes its own cookie stricter.
 pub(crate) fn is_forwarded_https(headers: &HeaderMap) -> bool {
-    let first = |name| {
+    let first_entry = |name| {
         text(headers, name)
             .and_then(|list| list.split(',').next())
             .unwrap_or_default()
     };
-    let pairs = first("forwarded")
+
+    let pairs = first_entry("forwarded")
         .split(';')
         .filter_map(|pair| pair.trim().split_once('='));
     let standard = pairs
         .filter(|(name, _)| name.eq_ignore_ascii_case("proto"))
         .map(|(_, value)| value);
-    let mut protocols = standard.chain([first("x-forwarded-proto")]);
+
+    let mut protocols = standard.chain([first_entry("x-forwarded-proto")]);
     protocols.any(|protocol| {
         protocol
             .trim()
@@ -131,6 +135,7 @@ mod tests {
             }
             check.check(&map).map_err(|problem| problem.status.as_u16())
         };
+
         for host in [
             "127.0.0.1:7676",
             "localhost",
@@ -149,6 +154,7 @@ mod tests {
         ] {
             assert_eq!(status(&[("host", host)]), Err(421), "{host}");
         }
+
         let from = |name, value| status(&[("host", "127.0.0.1:7676"), (name, value)]);
         assert_eq!(from("origin", "http://127.0.0.1:7676"), Ok(()));
         assert_eq!(from("origin", "http://127.0.0.1:3000"), Err(403));

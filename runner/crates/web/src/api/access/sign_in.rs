@@ -1,11 +1,13 @@
 //! How a browser signs in: with a link, whose code it exchanges once for a cookie.
 //!
-//! A cookie names a token and ends with it, and has its rights. It is signed with the token's own [`key`], so every runner
-//! of the store accepts it. The token `local` and tokens of version 0.2 have no key in the store. Their cookies are signed
-//! with the token of this machine's user, and work on this machine alone.
+//! A cookie names a token and ends with it, and has its rights. It is signed with the token's own
+//! [`key`], so every runner of the store accepts it. The token `local` and tokens of version 0.2
+//! have no key in the store. Their cookies are signed with the token of this machine's user, and
+//! work on this machine alone.
 //!
-//! A link waits in the [store](stored) if its cookie works on every runner. Other links wait in this process, and so do
-//! those that the store doesn't take: an operator needs the dashboard most when the store is full or unavailable.
+//! A link waits in the [store](stored) if its cookie works on every runner. Other links wait in
+//! this process, and so do those that the store doesn't take: an operator needs the dashboard most
+//! when the store is full or unavailable.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -27,19 +29,18 @@ use crate::api::{Api, Problem};
 
 mod stored;
 
-/// How long a link works.
 const LINK_FOR: Duration = Duration::from_secs(5 * 60);
-/// For a cookie that this runner can't check.
+/// The error for a cookie whose signature this runner can't verify.
 const ENDED: &str = "the sign-in of this browser has ended, or holds for another runner. Behind a load balancer, use a \
                      new token from `hourhand token add`";
-/// Links of one token that wait. More push out the oldest.
+/// Limits the unused links of one token. A further one evicts the oldest.
 const LINKS_MAX: usize = 20;
 /// How long a browser stays signed in.
 pub(crate) const SIGNED_IN_FOR: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// The links that wait in this process, by code.
+/// The unused sign-in links in this process's memory.
 pub(crate) struct Links {
-    /// Begins each code, and tells the links of this process from those of other runners.
+    /// Begins each code, to distinguish the links of this process from those of other runners.
     own: String,
     waiting: Mutex<HashMap<String, Link>>,
 }
@@ -51,11 +52,11 @@ struct Link {
     cookie: Option<String>,
 }
 
-/// Who looks at a page.
+/// A browser that is signed in to the dashboard.
 #[derive(Debug, Clone)]
 pub(crate) struct SignedIn {
     pub(crate) caller: Caller,
-    /// What every form of this browser must have.
+    /// Every form of this browser must send this value back.
     pub(crate) form_key: String,
 }
 
@@ -70,7 +71,7 @@ pub(crate) struct LinkOut {
     store: String,
 }
 
-/// Tells a store from others, as all processes of this machine name it: a copy of a store is another one.
+/// A hash of the store's address, equal in all processes of this machine. A copy has another one.
 pub fn mark_of(store: &dyn Store) -> String {
     hex::encode(Sha256::digest(store.address()))
 }
@@ -85,29 +86,31 @@ impl Default for Links {
 }
 
 impl Links {
+    /// Adds a link, and returns its code.
     fn add(&self, caller: Caller, cookie: Option<String>) -> std::io::Result<String> {
-        let (code, now) = (format!("{}-{}", self.own, secret()?), monotonic());
+        let code = format!("{}-{}", self.own, secret()?);
+        let now = monotonic();
         let mut links = self.waiting.lock();
         links.retain(|_, link| link.until > now);
-        let own = || {
+
+        let callers_links = || {
             links
                 .iter()
                 .filter(|(_, link)| link.caller.is_same(&caller))
         };
-        if own().count() >= LINKS_MAX {
-            let oldest = own()
-                .min_by_key(|(_, link)| link.until)
-                .map(|(code, _)| code.clone());
-            oldest.and_then(|code| links.remove(&code));
+        if callers_links().count() >= LINKS_MAX
+            && let Some((oldest_code, _)) = callers_links().min_by_key(|(_, link)| link.until)
+        {
+            let oldest_code = oldest_code.clone();
+            links.remove(&oldest_code);
         }
-        links.insert(
-            code.clone(),
-            Link {
-                until: now + LINK_FOR,
-                caller,
-                cookie,
-            },
-        );
+
+        let link = Link {
+            until: now + LINK_FOR,
+            caller,
+            cookie,
+        };
+        links.insert(code.clone(), link);
         Ok(code)
     }
 
@@ -121,7 +124,9 @@ impl Links {
 
 /// `POST /v1/sign-in`.
 pub(crate) async fn link(call: Call) -> Result<Answer, Problem> {
-    let (opened, caller) = (call.store()?, call.caller()?);
+    let opened = call.store()?;
+    let caller = call.caller()?;
+
     let cookie = cookie_of_token(caller, &call.headers);
     let code = if let Some(cookie) = &cookie
         && let Some(code) = stored::add(&*opened.store, &caller.name, cookie).await
@@ -131,15 +136,13 @@ pub(crate) async fn link(call: Call) -> Result<Answer, Problem> {
         let code = call.api.links.add(caller.clone(), cookie);
         code.map_err(|e| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?
     };
-    let (path, store) = (path_of(&code), mark_of(&*opened.store));
-    Answer::json(
-        StatusCode::OK,
-        &LinkOut {
-            path,
-            valid_seconds: LINK_FOR.as_secs(),
-            store,
-        },
-    )
+
+    let out = LinkOut {
+        path: path_of(&code),
+        valid_seconds: LINK_FOR.as_secs(),
+        store: mark_of(&*opened.store),
+    };
+    Answer::json(StatusCode::OK, &out)
 }
 
 fn path_of(code: &str) -> String {
@@ -147,12 +150,15 @@ fn path_of(code: &str) -> String {
 }
 
 impl Api {
-    /// The path of a link with all rights, for the user who has started this process. `None` if that user has no token.
+    /// The path of a link with all rights, for the user who has started this process. `None` if
+    /// that user has no token.
     pub fn own_sign_in_path(&self) -> Option<String> {
-        Some(path_of(&self.links.add(self.tokens.local()?, None).ok()?))
+        let caller = self.tokens.local()?;
+        let code = self.links.add(caller, None).ok()?;
+        Some(path_of(&code))
     }
 
-    /// The value of the cookie for a code, unless that was used before, or is too old.
+    /// Uses up a link's code, and returns the cookie. `None` if the code is used or expired.
     ///
     /// # Errors
     /// When the link can't be checked now.
@@ -162,29 +168,30 @@ impl Api {
             self.admit_try("all links")?;
             return stored::take(&*self.store()?.store, code).await;
         }
-        Ok(self
-            .links
-            .take(code)
-            .and_then(|link| link.cookie.or_else(|| self.cookie_of_machine(&link.caller))))
+
+        let Some(link) = self.links.take(code) else {
+            return Ok(None);
+        };
+        Ok(link.cookie.or_else(|| self.cookie_of_machine(&link.caller)))
     }
 
-    /// Whether this link waits in another process. Only that one can tell if it was used.
+    /// Whether this link is in the memory of another process, which alone can check it.
     pub(crate) fn is_foreign_link(&self, code: &str) -> bool {
         !code.starts_with(stored::PREFIX)
             && code
                 .split_once('-')
-                .is_some_and(|(maker, _)| maker != self.links.own)
+                .is_some_and(|(prefix, _)| prefix != self.links.own)
     }
 
     /// Counts a try to sign in against the rate limit of this name.
     fn admit_try(&self, name: &str) -> Result<(), Problem> {
-        let too_many = || {
-            Problem::new(
-                StatusCode::TOO_MANY_REQUESTS,
-                "too many tries: wait a second",
-            )
-        };
-        self.rate.admits(name).then_some(()).ok_or_else(too_many)
+        if self.rate.admits(name) {
+            return Ok(());
+        }
+        Err(Problem::new(
+            StatusCode::TOO_MANY_REQUESTS,
+            "too many tries: wait a second",
+        ))
     }
 
     /// The value of the cookie for a token that was typed.
@@ -195,12 +202,14 @@ impl Api {
             .caller(headers, Some(opened.store.clone()))
             .await;
         self.admit_try(caller.as_ref().map_or("", |caller| &caller.name))?;
+
         let caller = caller?;
         if !caller.may(Role::Read) {
             return Err(Problem::forbidden(
                 "this token may not look at jobs: it needs the role read",
             ));
         }
+
         let cookie = cookie_of_token(&caller, headers).or_else(|| self.cookie_of_machine(&caller));
         cookie.ok_or_else(|| {
             Problem::unavailable(
@@ -213,7 +222,7 @@ impl Api {
         cookie_of(caller, |text| self.sign(text))
     }
 
-    /// Who sends this request, by its cookie.
+    /// Verifies the request's cookie, which has the form `NAME:EXPIRY:SECRET_HASH:SIGNATURE`.
     ///
     /// # Errors
     /// When this browser is not signed in, or the store is unavailable.
@@ -222,31 +231,31 @@ impl Api {
         let cookie = cookie(headers).ok_or_else(|| refused("this browser is not signed in"))?;
         // Without a store there are no signatures.
         let opened = self.store()?;
+
         let (text, signature) = cookie.rsplit_once(':').unwrap_or_default();
-        let fields = text.rsplit_once(':').and_then(|(rest, mark)| {
-            let (name, until_s) = rest.rsplit_once(':')?;
-            (until_s.parse::<u64>().ok()? > wall_ms() / 1_000).then_some((name, mark))
-        });
-        let (name, mark) =
-            fields.ok_or_else(|| refused("the sign-in of this browser has ended"))?;
-        let is_of_machine = self
+        let Some((name, secret_hash)) = parse_unexpired_cookie(text) else {
+            return Err(refused("the sign-in of this browser has ended"));
+        };
+
+        let is_signed_by_machine = self
             .sign(text)
             .is_some_and(|expected| is_same(signature, &expected));
-        if name == LOCAL && !is_of_machine {
+        if name == LOCAL && !is_signed_by_machine {
             return Err(refused(ENDED));
         }
+
         let caller = self
             .tokens
-            .marked(name, mark.to_owned(), Some(opened.store.clone()))
+            .marked(name, secret_hash.to_owned(), Some(opened.store.clone()))
             .await?;
-        if !is_of_machine
-            && !caller
-                .public_key
-                .as_ref()
-                .is_some_and(|it| key::has_signed(it, text, signature))
-        {
+        let is_signed_by_token = || match &caller.public_key {
+            Some(public_key) => key::has_signed(public_key, text, signature),
+            None => false,
+        };
+        if !is_signed_by_machine && !is_signed_by_token() {
             return Err(refused(ENDED));
         }
+
         // Only this browser has the cookie, and no page can read it.
         let form_key = hex::encode(Sha256::digest(format!("form:{cookie}")));
         Ok(SignedIn { caller, form_key })
@@ -257,44 +266,48 @@ impl Api {
         // Another store may be served at this address later.
         let store = mark_of(&*self.store().ok()?.store);
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.tokens.own_secret()?.as_bytes());
-        Some(hex::encode(
-            hmac::sign(&key, format!("cookie:{store}:{text}").as_bytes()).as_ref(),
-        ))
-    }
-}
 
-impl Api {
+        let signature = hmac::sign(&key, format!("cookie:{store}:{text}").as_bytes());
+        Some(hex::encode(signature.as_ref()))
+    }
+
     /// Whether the token of this caller is still valid. While the store is unavailable, it is.
     pub(crate) async fn still_counts(&self, caller: &Caller) -> bool {
         let Ok(opened) = self.store() else {
             return true;
         };
-        let known = self
+
+        let secret_hash = caller.mark.clone();
+        let lookup = self
             .tokens
-            .marked(
-                &caller.name,
-                caller.mark.clone(),
-                Some(opened.store.clone()),
-            )
-            .await;
-        known
-            .err()
-            .is_none_or(|problem| problem.status != StatusCode::UNAUTHORIZED)
+            .marked(&caller.name, secret_hash, Some(opened.store.clone()));
+        match lookup.await {
+            Ok(_) => true,
+            Err(problem) => problem.status != StatusCode::UNAUTHORIZED,
+        }
     }
 }
 
 impl SignedIn {
     /// # Errors
     /// When a form does not come from a page that this browser got from here.
-    pub(crate) fn check_form(&self, key: Option<&str>) -> Result<(), Problem> {
-        let is_own = key.is_some_and(|key| is_same(key, &self.form_key));
-        let old = "this page is too old, or comes from another site: load it again";
-        if is_own {
-            Ok(())
-        } else {
-            Err(Problem::forbidden(old))
+    pub(crate) fn check_form(&self, sent: Option<&str>) -> Result<(), Problem> {
+        if sent.is_some_and(|sent| is_same(sent, &self.form_key)) {
+            return Ok(());
         }
+        Err(Problem::forbidden(
+            "this page is too old, or comes from another site: load it again",
+        ))
     }
+}
+
+/// The token's name and secret hash in the signed part of a cookie, unless the cookie has expired.
+fn parse_unexpired_cookie(text: &str) -> Option<(&str, &str)> {
+    let (rest, secret_hash) = text.rsplit_once(':')?;
+    let (name, until_s) = rest.rsplit_once(':')?;
+    let until_s: u64 = until_s.parse().ok()?;
+
+    (until_s > wall_ms() / 1_000).then_some((name, secret_hash))
 }
 
 /// A cookie with the signature that `sign` makes.
@@ -306,10 +319,12 @@ fn cookie_of(caller: &Caller, sign: impl Fn(&str) -> Option<String>) -> Option<S
 
 /// A cookie for all runners, if the token in these headers has a key.
 fn cookie_of_token(caller: &Caller, headers: &HeaderMap) -> Option<String> {
-    let (_, secret) = bearer(headers)
-        .ok()
-        .filter(|_| caller.public_key.is_some())?;
-    cookie_of(caller, |text| key::sign(secret, text))
+    let (_, secret) = bearer(headers).ok()?;
+    if caller.public_key.is_some() {
+        cookie_of(caller, |text| key::sign(secret, text))
+    } else {
+        None
+    }
 }
 
 /// The name of the cookie. Browsers send the cookies of one port to all ports of a machine.
@@ -328,11 +343,11 @@ pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
 
 fn cookie(headers: &HeaderMap) -> Option<&str> {
     let name = cookie_name(headers);
-    let all = headers
+    let cookie_headers = headers
         .get_all(COOKIE)
         .into_iter()
         .filter_map(|value| value.to_str().ok());
-    let mut pairs = all
+    let mut pairs = cookie_headers
         .flat_map(|value| value.split(';'))
         .filter_map(|pair| pair.trim().split_once('='));
     pairs

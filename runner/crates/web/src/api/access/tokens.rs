@@ -1,7 +1,8 @@
 //! Checks the token of a request to the API.
 //!
-//! A token is `hh_NAME_SECRET`. The store has the names with hashes of the secrets. The token `local` has the role `admin`.
-//! It is in a file that only the runner's user can read: `hourhand api` uses it.
+//! A token is `hh_NAME_SECRET`. The store has the names with hashes of the secrets. The token
+//! `local` has the role `admin`. It is in a file that only the runner's user can read: `hourhand
+//! api` uses it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,26 +28,25 @@ pub(crate) use caller::Caller;
 pub use local::LocalToken;
 pub use record::{NewToken, Rights, Role, StoredRecord, check_name, is_readable_token, secret};
 
-/// What every token begins with.
 const START: &str = "hh_";
 /// The name of the token in the file.
 pub(crate) const LOCAL: &str = "local";
-/// The list of tokens is read again after so long. A revoked token works until then.
+/// How long tokens are cached. A revoked token works until then.
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// For names that it does not have, it is read sooner, but not more often than that.
+/// An unknown token refreshes the cache early, but at most once in this time.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// How often the list is read without a request.
 const READ_IDLE_EVERY: Duration = Duration::from_secs(30);
 /// How long the request of a known token waits for a new list.
 const ANSWER_WITHIN: Duration = Duration::from_millis(200);
 
-/// The tokens that count now.
+/// Checks tokens against the store and the local token file, and caches both.
 pub(crate) struct Tokens {
     file: LocalToken,
-    /// What the file had last, and when it was read.
+    /// When the file was last read, and its content.
     local: Mutex<Option<(Monotonic, String)>>,
     stored: Mutex<Stored>,
-    /// Held while the store is asked.
+    /// Held while the store is read, so that concurrent requests share one read.
     reading: tokio::sync::Mutex<()>,
 }
 
@@ -61,38 +61,46 @@ struct Stored {
 
 impl Stored {
     /// The caller with this name and hash of a secret.
-    fn find(&self, name: &str, given: &str) -> Option<Caller> {
+    fn find(&self, name: &str, secret_hash: &str) -> Option<Caller> {
         let token = self.tokens.iter().find(|token| token.name.as_str() == name);
         let record = token.and_then(StoredRecord::read);
-        // The same work for names that do not exist.
-        let is_same = is_same(
-            given,
-            record.as_ref().map_or("", |record| record.sha256.as_str()),
-        );
-        Some(Caller::of(&token?.name, record.filter(|_| is_same)?))
+
+        // Compare for unknown names too, so that timing doesn't reveal which names exist.
+        let expected_hash = record.as_ref().map_or("", |record| record.sha256.as_str());
+        if !is_same(secret_hash, expected_hash) {
+            return None;
+        }
+        Some(Caller::of(&token?.name, record?))
     }
 
-    /// Whether it was read, or could not be read, less than this ago.
+    /// When the last read of the store ended, with or without success.
+    fn last_tried_at(&self) -> Option<Monotonic> {
+        let failed_at = self.failed.as_ref().map(|(at, _)| *at);
+        self.at.max(failed_at)
+    }
+
     fn is_newer_than(&self, age: Duration) -> bool {
-        let tried = self.at.max(self.failed.as_ref().map(|(at, _)| *at));
-        tried.is_some_and(|at| monotonic().saturating_duration_since(at) < age)
+        self.last_tried_at()
+            .is_some_and(|at| monotonic().saturating_duration_since(at) < age)
     }
 }
 
 impl Tokens {
     pub(crate) fn new(file: LocalToken) -> Self {
-        let reading = tokio::sync::Mutex::default();
         Self {
             file,
             local: Mutex::default(),
             stored: Mutex::default(),
-            reading,
+            reading: tokio::sync::Mutex::default(),
         }
     }
 
-    /// Keeps reading the tokens without a request, so that the list is recent when the store fails or is slow.
+    /// Keeps reading the tokens without a request, so that the list is recent when the store fails
+    /// or is slow.
     pub(crate) fn read_ahead(self: &Arc<Self>, store: &Arc<dyn Store>) {
-        let (tokens, store) = (Arc::downgrade(self), Arc::downgrade(store));
+        let tokens = Arc::downgrade(self);
+        let store = Arc::downgrade(store);
+
         tokio::spawn(async move {
             while let Some((tokens, store)) = tokens.upgrade().zip(store.upgrade()) {
                 tokens.read(store, monotonic()).await;
@@ -101,18 +109,17 @@ impl Tokens {
         });
     }
 
-    /// Finds out who calls. Without a store, only the token in the file counts.
+    /// Identifies the caller by its bearer token. Without a store, only the local token works.
     ///
     /// # Errors
-    /// When there is no valid token, or the store cannot say.
+    /// When there is no valid token, or the store is unavailable.
     pub(crate) async fn caller(
         self: &Arc<Self>,
         headers: &HeaderMap,
         store: Option<Arc<dyn ApiTokens>>,
     ) -> Result<Caller, Problem> {
         let (name, secret) = bearer(headers)?;
-        self.marked(name, hex::encode(Sha256::digest(secret)), store)
-            .await
+        self.marked(name, hash_secret(secret), store).await
     }
 
     /// The caller with this name and this hash of a secret.
@@ -122,82 +129,94 @@ impl Tokens {
     pub(crate) async fn marked(
         self: &Arc<Self>,
         name: &str,
-        given: String,
+        secret_hash: String,
         store: Option<Arc<dyn ApiTokens>>,
     ) -> Result<Caller, Problem> {
         let unknown =
             || refused("this token is not valid: it was revoked, or belongs to another store");
         if name == LOCAL {
-            return if self.is_local(&given) {
-                Ok(Caller::local(given))
+            return if self.is_local(&secret_hash) {
+                Ok(Caller::local(secret_hash))
             } else {
                 Err(unknown())
             };
         }
+
         let Some(store) = store else {
             return Err(Problem::unavailable(
                 "the runner starts, and cannot read its tokens yet",
             ));
         };
-        self.stored(name, &given, store).await?.ok_or_else(unknown)
+        self.stored(name, &secret_hash, store)
+            .await?
+            .ok_or_else(unknown)
     }
 
     /// The caller with the token in the file, if there is one.
     pub(crate) fn local(&self) -> Option<Caller> {
-        let text = self.file.read().ok()?.0;
-        Some(Caller::local(hex::encode(Sha256::digest(
-            text.rsplit_once('_')?.1,
-        ))))
+        let (token, _owner) = self.file.read().ok()?;
+        let (_, secret) = token.rsplit_once('_')?;
+        Some(Caller::local(hash_secret(secret)))
     }
 
     /// The token in the file, as it was within the last second.
     pub(crate) fn own_secret(&self) -> Option<String> {
         let mut local = self.local.lock();
         let now = monotonic();
-        if local
+        let is_stale = local
             .as_ref()
-            .is_none_or(|(at, _)| now.saturating_duration_since(*at) >= READ_EVERY)
-        {
-            *local = Some((now, self.file.read().unwrap_or_default().0));
+            .is_none_or(|(read_at, _)| now.saturating_duration_since(*read_at) >= READ_EVERY);
+        if is_stale {
+            *local = Some((now, self.read_file_or_empty()));
         }
-        local
-            .as_ref()
-            .map(|(_, text)| text.clone())
-            .filter(|text| !text.is_empty())
+
+        let (_, token) = local.as_ref()?;
+        (!token.is_empty()).then(|| token.clone())
     }
 
-    fn is_local(&self, given: &str) -> bool {
+    fn read_file_or_empty(&self) -> String {
+        let (token, _owner) = self.file.read().unwrap_or_default();
+        token
+    }
+
+    fn is_local(&self, secret_hash: &str) -> bool {
         let matches = |text: &str| {
             let secret = text.rsplit_once('_').map_or("", |(_, secret)| secret);
-            !secret.is_empty() && is_same(given, &hex::encode(Sha256::digest(secret)))
+            !secret.is_empty() && is_same(secret_hash, &hash_secret(secret))
         };
+
         let mut local = self.local.lock();
         let now = monotonic();
-        let known = local
-            .as_ref()
-            .filter(|(at, _)| now.saturating_duration_since(*at) < READ_EVERY);
-        if !known.is_some_and(|(_, text)| matches(text)) {
-            // Another runner may have made the file again.
-            *local = Some((now, self.file.read().unwrap_or_default().0));
+        let matches_cache = local.as_ref().is_some_and(|(read_at, text)| {
+            now.saturating_duration_since(*read_at) < READ_EVERY && matches(text)
+        });
+        if !matches_cache {
+            // Another runner may have recreated the file.
+            *local = Some((now, self.read_file_or_empty()));
         }
+
         local.as_ref().is_some_and(|(_, text)| matches(text))
     }
 
-    /// The caller with a token of the store. While that is unavailable, what was read last counts.
+    /// Looks up a token of the store. While the store is unavailable, the cache stays valid.
     async fn stored(
         self: &Arc<Self>,
         name: &str,
-        given: &str,
+        secret_hash: &str,
         store: Arc<dyn ApiTokens>,
     ) -> Result<Option<Caller>, Problem> {
-        let (found, is_new) = {
+        let (found, is_fresh) = {
             let stored = self.stored.lock();
-            (stored.find(name, given), stored.is_newer_than(READ_EVERY))
+            (
+                stored.find(name, secret_hash),
+                stored.is_newer_than(READ_EVERY),
+            )
         };
-        if found.is_some() && is_new {
+        if found.is_some() && is_fresh {
             return Ok(found);
         }
-        // It goes on when nobody waits for it any more.
+
+        // In a task, so that the read continues after this request has stopped waiting.
         let reading = tokio::spawn(Arc::clone(self).read(store, monotonic()));
         if found.is_some() {
             // A known token does not wait for a store that hangs.
@@ -205,8 +224,9 @@ impl Tokens {
         } else {
             let _ = reading.await;
         }
+
         let stored = self.stored.lock();
-        match (stored.find(name, given), &stored.failed) {
+        match (stored.find(name, secret_hash), &stored.failed) {
             // The caller is unknown, and the error can contain the address of the store.
             (None, Some(_)) => Err(Problem::unavailable(
                 "the store is unavailable, so this token can't be checked: try again",
@@ -215,20 +235,21 @@ impl Tokens {
         }
     }
 
-    /// Reads the tokens again, unless somebody has done so since `asked`.
-    async fn read(self: Arc<Self>, store: Arc<dyn ApiTokens>, asked: Monotonic) {
+    /// Reads the tokens again, unless another task has done so since `requested_at`.
+    async fn read(self: Arc<Self>, store: Arc<dyn ApiTokens>, requested_at: Monotonic) {
         let _reading = self.reading.lock().await;
-        let (is_done, is_young) = {
+        let (is_done, is_too_soon) = {
             let stored = self.stored.lock();
-            let tried = stored.at.max(stored.failed.as_ref().map(|(at, _)| *at));
-            (tried > Some(asked), stored.is_newer_than(PAUSE_MIN))
+            let is_done = stored.last_tried_at() > Some(requested_at);
+            (is_done, stored.is_newer_than(PAUSE_MIN))
         };
         if is_done {
             return;
         }
-        if is_young {
+        if is_too_soon {
             tokio::time::sleep(PAUSE_MIN).await;
         }
+
         let read = store.tokens().await;
         let mut stored = self.stored.lock();
         match read {
@@ -246,20 +267,30 @@ impl Tokens {
 
 /// The name and the secret of the token of a request.
 pub(super) fn bearer(headers: &HeaderMap) -> Result<(&str, &str), Problem> {
-    let given = headers
+    let header = headers
         .get(AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
-    let Some(given) = given else {
+    let Some(header) = header else {
         return Err(refused(
             "expected a token, as in `Authorization: Bearer hh_…`: `hourhand token add` makes one",
         ));
     };
-    let text = given
-        .split_once(' ')
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    let parts = text.and_then(|(_, text)| text.trim().strip_prefix(START)?.rsplit_once('_'));
-    parts
-        .ok_or_else(|| refused("expected `Authorization: Bearer` and a token that begins with hh_"))
+
+    if let Some((scheme, token)) = header.split_once(' ')
+        && scheme.eq_ignore_ascii_case("bearer")
+        && let Some(token) = token.trim().strip_prefix(START)
+        && let Some(name_and_secret) = token.rsplit_once('_')
+    {
+        return Ok(name_and_secret);
+    }
+    Err(refused(
+        "expected `Authorization: Bearer` and a token that begins with hh_",
+    ))
+}
+
+/// The SHA-256 of a token's secret, in hex.
+fn hash_secret(secret: &str) -> String {
+    hex::encode(Sha256::digest(secret))
 }
 
 fn refused(detail: &str) -> Problem {

@@ -1,4 +1,5 @@
-//! Derives the schemas of bodies and answers from their types, in forms that generators of clients turn into plain types.
+//! Derives the schemas of bodies and answers from their types, in forms that generators of clients
+//! turn into plain types.
 
 use hourhand_admin::json::job_out::List;
 use schemars::generate::SchemaSettings;
@@ -33,7 +34,8 @@ pub(super) fn reference(name: &str) -> Schema {
     Schema::new_ref(format!("#/components/schemas/{name}"))
 }
 
-/// Collects the named schemas. An `Option` is a key that a request may lack, but that an answer has with `null`.
+/// Collects the named schemas. An `Option` is a key that a request may lack, but that an answer has
+/// with `null`.
 pub(super) struct Schemas {
     requests: SchemaGenerator,
     answers: SchemaGenerator,
@@ -53,15 +55,15 @@ impl Schemas {
         }
     }
 
-    pub(super) fn request(&mut self, of: SchemaOf) -> Value {
-        of(&mut self.requests).into()
+    pub(super) fn request(&mut self, generate: SchemaOf) -> Value {
+        generate(&mut self.requests).into()
     }
 
-    pub(super) fn answer(&mut self, of: SchemaOf) -> Value {
-        of(&mut self.answers).into()
+    pub(super) fn answer(&mut self, generate: SchemaOf) -> Value {
+        generate(&mut self.answers).into()
     }
 
-    /// All of them. One that both sides use keeps the bounds of requests.
+    /// All named schemas. One that requests and responses share keeps the bounds of requests.
     pub(super) fn named(mut self) -> Object {
         let mut named = self.answers.take_definitions(true);
         named.extend(self.requests.take_definitions(true));
@@ -74,21 +76,23 @@ fn loosen(schema: &mut Schema) {
     let Some(schema) = schema.as_object_mut() else {
         return;
     };
-    schema.retain(|word, rule| match word.as_str() {
+    schema.retain(|keyword, rule| match keyword.as_str() {
         "minimum" | "maximum" | "default" => false,
         "additionalProperties" => *rule != false,
         _ => true,
     });
 }
 
+/// Rewrites a schema and its subschemas into the forms that client generators support.
 fn simplify(schema: &mut Schema) {
     transform_subschemas(&mut simplify, schema);
     let Some(schema) = schema.as_object_mut() else {
         return;
     };
+
     // Formats such as `uint32` are Rust's own.
-    schema.retain(|word, rule| {
-        if word == "format" {
+    schema.retain(|keyword, rule| {
+        if keyword == "format" {
             *rule == "date-time"
         } else {
             !rule.is_null()
@@ -99,35 +103,50 @@ fn simplify(schema: &mut Schema) {
     {
         *text = text.replace('\n', " ");
     }
+
     // An object has `allOf` if several enums are flattened into it.
     if let Some(Value::Array(variants)) = schema.remove("oneOf").or_else(|| schema.remove("allOf"))
     {
         join_variants(schema, &variants);
     }
     if let Some(Value::Array(choices)) = schema.remove("anyOf") {
-        let text_or_null = ["string", "null"];
-        let plain = match &choices[..] {
-            [.., last] if last["type"] != "null" => json!({"oneOf": choices}),
-            [one, _] if *one == reference("Time") => {
-                json!({"type": text_or_null, "format": "date-time"})
-            }
-            [one, _] if one["enum"].is_array() => {
-                json!({"type": text_or_null, "enum": one["enum"]})
-            }
-            _ => json!({"anyOf": choices}),
-        };
-        merge(schema, &plain);
+        merge(schema, &simplify_any_of(&choices));
     }
+
     if let Some(value) = schema.remove("const") {
         schema.insert("enum".to_owned(), json!([value]));
     }
+    // An enum needs no type. A list of types means that it is nullable.
     if schema.contains_key("enum") && schema.remove("type").is_some_and(|types| types.is_array()) {
         merge(schema, &json!({"enum": [null]}));
     }
 }
 
+/// Replaces `anyOf` by `oneOf`, or by a nullable string for an optional time or enum.
+fn simplify_any_of(choices: &[Value]) -> Value {
+    let text_or_null = ["string", "null"];
+    match choices {
+        [.., last] if last["type"] != "null" => json!({"oneOf": choices}),
+        [inner, _] if *inner == reference("Time") => {
+            json!({"type": text_or_null, "format": "date-time"})
+        }
+        [inner, _] if inner["enum"].is_array() => {
+            json!({"type": text_or_null, "enum": inner["enum"]})
+        }
+        _ => json!({"anyOf": choices}),
+    }
+}
+
 /// Turns the variants of an enum into one list of words, or into one object with the keys of all.
 fn join_variants(schema: &mut Object, variants: &[Value]) {
+    let is_required_by_all = |key: &Value| {
+        variants.iter().all(|variant| {
+            variant["required"]
+                .as_array()
+                .is_some_and(|required| required.contains(key))
+        })
+    };
+
     for mut variant in variants.iter().filter_map(Value::as_object).cloned() {
         if let Some(text) = variant.remove("description")
             && let Some(Value::Object(keys)) = variant.get_mut("properties")
@@ -135,15 +154,12 @@ fn join_variants(schema: &mut Object, variants: &[Value]) {
         {
             only["description"] = text;
         }
+
         if let Some(Value::Array(mut keys)) = variant.remove("required") {
-            keys.retain(|key| {
-                variants.iter().all(|other| {
-                    other["required"]
-                        .as_array()
-                        .is_some_and(|own| own.contains(key))
-                })
-            });
-            variant.extend((!keys.is_empty()).then(|| ("required".to_owned(), keys.into())));
+            keys.retain(is_required_by_all);
+            if !keys.is_empty() {
+                variant.insert("required".to_owned(), keys.into());
+            }
         }
         merge(schema, &variant.into());
     }
@@ -151,11 +167,11 @@ fn join_variants(schema: &mut Object, variants: &[Value]) {
 
 /// Adds the rules, keys and allowed values that `schema` lacks.
 fn merge(schema: &mut Object, other: &Value) {
-    for (word, rule) in other.as_object().into_iter().flatten() {
-        match (schema.get_mut(word), rule) {
-            (None, _) => drop(schema.insert(word.clone(), rule.clone())),
+    for (keyword, rule) in other.as_object().into_iter().flatten() {
+        match (schema.get_mut(keyword), rule) {
+            (None, _) => drop(schema.insert(keyword.clone(), rule.clone())),
             (Some(Value::Object(own)), _) => merge(own, rule),
-            (Some(Value::Array(own)), Value::Array(more)) if word == "enum" => {
+            (Some(Value::Array(own)), Value::Array(more)) if keyword == "enum" => {
                 own.extend_from_slice(more)
             }
             _ => {}

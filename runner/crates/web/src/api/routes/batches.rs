@@ -11,24 +11,27 @@ use crate::api::access::tokens::Caller;
 use crate::api::call::{Answer, Call};
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    let (caller, opened) = (call.caller()?, call.store()?);
+    let caller = call.caller()?;
+    let opened = call.store()?;
+
     let batches = Reach::new(&*opened.store, caller.batches().as_ref());
     let Page { mut items, cursor } = batches
         .page(call.limit()?, call.query.parsed("cursor")?)
         .await?;
     sort(&mut items);
-    items.iter_mut().for_each(|batch| hide(batch, caller));
-    Answer::json(
-        StatusCode::OK,
-        &List {
-            items: items.iter().map(BatchOut::from).collect(),
-            cursor,
-        },
-    )
+    for batch in &mut items {
+        hide(batch, caller);
+    }
+
+    let items = items.iter().map(BatchOut::from).collect();
+    Answer::json(StatusCode::OK, &List { items, cursor })
 }
 
 pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
-    let (caller, opened, name) = (call.caller()?, call.store()?, call.named::<String>()?);
+    let caller = call.caller()?;
+    let opened = call.store()?;
+    let name: String = call.named()?;
+
     let mut batch = Reach::new(&*opened.store, caller.batches().as_ref())
         .find(&name)
         .await?;
@@ -37,16 +40,20 @@ pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
 }
 
 pub(crate) async fn delete(call: Call) -> Result<Answer, Problem> {
-    let (caller, opened, name) = (call.caller()?, call.store()?, call.named::<String>()?);
+    let caller = call.caller()?;
+    let opened = call.store()?;
+    let name: String = call.named()?;
+
     Reach::new(&*opened.store, caller.batches().as_ref())
         .delete(&name)
         .await?;
     Answer::json(StatusCode::OK, &DeletedOut::new(&name))
 }
 
-/// Removes the last jobs in queues that the caller may not see. Handlers and operators can put them there.
+/// Removes the last jobs in queues that the caller may not see. Handlers and operators can put them
+/// there.
 pub(crate) fn hide(batch: &mut BatchSeen, caller: &Caller) {
     batch
         .last_jobs
-        .retain(|job| caller.check_queue(&job.queue).is_ok());
+        .retain(|job| caller.may_use_queue(&job.queue));
 }

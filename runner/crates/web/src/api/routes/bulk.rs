@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hourhand_admin::operate::bulk::cutoff_ms;
+use hourhand_store::Store;
 use hourhand_util::schema;
 use hourhand_util::units::{instant_ms, rfc3339};
 use http::StatusCode;
@@ -13,8 +14,9 @@ use tokio::time::sleep_until;
 use super::filter::Filter;
 use super::result;
 use crate::api::Problem;
-use crate::api::bulks::Order;
+use crate::api::bulks::{Bulk, Order};
 use crate::api::call::{Answer, Call};
+use crate::api::query::Query;
 
 /// How long a request waits for the end, unless it has `wait`.
 const WAIT: Duration = Duration::from_secs(20);
@@ -42,28 +44,22 @@ pub(crate) struct BulkOut {
 }
 
 pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
-    let (opened, caller, given) = (call.store()?, call.caller()?.clone(), &call.query);
-    let action = given.text("action").unwrap_or_default().parse();
+    let opened = call.store()?;
+    let caller = call.caller()?.clone();
+    let params = &call.query;
+
+    let action = params.text("action").unwrap_or_default().parse();
     let action = action.map_err(|error| Problem::wrong(format!("action: {error}")))?;
-    let filter = Filter::read(given, &*opened.store).await?;
+    let filter = Filter::read(params, &*opened.store).await?;
     if filter.query.states.is_empty() {
         return Err(Problem::wrong(
             "expected state or retrying=true: nothing selects the jobs",
         ));
     }
     let wait_until = result::until(&call)?.unwrap_or(call.began + WAIT);
-    let until = given.text("until").map(instant_ms).transpose();
-    let until = until.map_err(|error| Problem::wrong(format!("until: {error}")))?;
-    let now_ms = cutoff_ms(&*opened.store).await?;
-    let until_ms = until.unwrap_or(now_ms);
-    if until_ms > now_ms {
-        // A retry would never end, and a repeated request would change later jobs.
-        let (now, until) = (rfc3339(now_ms), rfc3339(until_ms));
-        return Err(Problem::wrong(format!(
-            "until: expected {now} or earlier, got {until}"
-        )));
-    }
-    let order = Order::new(&call.api, &caller, action, filter, given, until_ms)?;
+    let until_ms = parse_cutoff_ms(params, &*opened.store).await?;
+
+    let order = Order::new(&call.api, &caller, action, filter, params, until_ms)?;
     let bulk = call.api.bulks.start(&call.api, caller, order)?;
     if wait_until > call.began && call.begin_waiting() {
         let mut stopping = call.api.stopping.subscribe();
@@ -73,37 +69,55 @@ pub(crate) async fn change(mut call: Call) -> Result<Answer, Problem> {
             _ = stopping.wait_for(|stopping| *stopping) => {}
         }
     }
-    let (ended, counts, until) = (bulk.ended(), bulk.counts(), rfc3339(until_ms));
-    let (status, state) = match ended {
+
+    answer_with_progress(&bulk, until_ms)
+}
+
+/// The parameter `until`, by the store's clock. It defaults to now, and may not be in the future.
+async fn parse_cutoff_ms(params: &Query, store: &dyn Store) -> Result<u64, Problem> {
+    let until = params.text("until").map(instant_ms).transpose();
+    let until = until.map_err(|error| Problem::wrong(format!("until: {error}")))?;
+
+    let now_ms = cutoff_ms(store).await?;
+    let until_ms = until.unwrap_or(now_ms);
+    if until_ms > now_ms {
+        // A retry would never end, and a repeated request would change later jobs.
+        let now = rfc3339(now_ms);
+        let until = rfc3339(until_ms);
+        return Err(Problem::wrong(format!(
+            "until: expected {now} or earlier, got {until}"
+        )));
+    }
+    Ok(until_ms)
+}
+
+fn answer_with_progress(bulk: &Bulk, until_ms: u64) -> Result<Answer, Problem> {
+    let outcome = bulk.ended();
+    let counts = bulk.counts();
+    let until = rfc3339(until_ms);
+
+    let (status, state) = match outcome {
         None => (StatusCode::ACCEPTED, "running"),
-        Some(Ok(())) => (
-            StatusCode::OK,
-            if bulk.was_stopped() {
-                "stopped"
-            } else {
-                "done"
-            },
-        ),
+        Some(Ok(())) if bulk.was_stopped() => (StatusCode::OK, "stopped"),
+        Some(Ok(())) => (StatusCode::OK, "done"),
         Some(Err(error)) => {
-            let (done, what) = (counts.done, bulk.change.done());
+            let done = counts.done;
+            let verb = bulk.change.done();
             let detail = format!(
-                "{}: {done} {what} so far. Repeat it with until={until}",
+                "{}: {done} {verb} so far. Repeat it with until={until}",
                 error.detail
             );
             return Err(Problem::new(error.status, detail));
         }
     };
-    let (done, asked, skipped) = (counts.done, counts.asked, counts.skipped());
-    let warning = counts.warning();
-    Answer::json(
-        status,
-        &BulkOut {
-            state,
-            done,
-            asked,
-            skipped,
-            until,
-            warning,
-        },
-    )
+
+    let out = BulkOut {
+        state,
+        done: counts.done,
+        asked: counts.asked,
+        skipped: counts.skipped(),
+        until,
+        warning: counts.warning(),
+    };
+    Answer::json(status, &out)
 }

@@ -1,4 +1,4 @@
-//! Routes of canaries, and who may decide what.
+//! Routes of canaries, and the roles that each decision needs.
 
 use hourhand_admin::json::job_out::List;
 use hourhand_admin::operate::canaries::{self, Decision};
@@ -36,14 +36,13 @@ pub(crate) struct Decided {
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
     let items = canaries::all(&*call.store()?.store).await?;
+    let list = List {
+        items,
+        cursor: None,
+    };
+
     // `json!` sorts the keys, which is the released order of this answer.
-    Answer::json(
-        StatusCode::OK,
-        &json!(List {
-            items,
-            cursor: None
-        }),
-    )
+    Answer::json(StatusCode::OK, &json!(list))
 }
 
 pub(crate) async fn promote(call: Call) -> Result<Answer, Problem> {
@@ -59,27 +58,25 @@ pub(crate) async fn restart(call: Call) -> Result<Answer, Problem> {
 }
 
 async fn answer(call: Call, decision: Decision) -> Result<Answer, Problem> {
-    let (kind, Seen { mark }) = (call.named::<Name>()?, body(&call)?);
-    let notes = decide(
-        &*call.store()?.store,
-        call.caller()?,
-        &kind,
-        &decision,
-        &mark,
-    )
-    .await?;
+    let kind: Name = call.named()?;
+    let Seen { mark } = body(&call)?;
+    let opened = call.store()?;
+
+    let notes = decide(&*opened.store, call.caller()?, &kind, &decision, &mark).await?;
     Answer::json(StatusCode::OK, &Decided { kind, notes })
 }
 
-/// Whether a caller may make a decision about the canary with this mark. Choosing the code that serves is deploying. An
-/// administrator may only stop a trial, as that leaves the stable version as it is.
+/// Whether a caller may make a decision about the canary with this mark. Choosing the code that
+/// serves is deploying. An administrator may only stop a trial, as that leaves the stable version
+/// as it is.
 pub(crate) fn may_decide(caller: &Caller, decision: &Decision, mark: &str) -> bool {
     let stops_trial = *decision == Decision::Abort && !canaries::is_promoted(mark);
-    caller.may(Role::Deploy) || stops_trial && caller.may(Role::Admin) && caller.queues.is_none()
+    let is_fleet_admin = caller.may(Role::Admin) && !caller.is_bound();
+    caller.may(Role::Deploy) || (stops_trial && is_fleet_admin)
 }
 
-/// Makes a decision if the canary still has this mark, and waits for the runners. Returns lines about those that don't
-/// follow.
+/// Makes a decision if the canary still has this mark, and waits for the runners. Returns lines
+/// about those that don't follow.
 ///
 /// # Errors
 /// When the caller may not make it, the canary has changed, or the store is unavailable.
@@ -93,11 +90,13 @@ pub(crate) async fn decide(
     if !may_decide(caller, decision, mark) {
         caller.check_role(Role::Deploy)?;
     }
+
     let decided =
         canaries::decide(store, kind, decision, (&caller.source(), false), Some(mark)).await?;
     let Some(decided) = decided else {
         return Ok(Vec::new());
     };
+
     tracing::info!(token = %caller.name, %kind, ?decision, "a canary was changed over HTTP");
     Ok(canaries::followed(store, &decided).await?)
 }

@@ -8,7 +8,7 @@ use hourhand_store::{CountJobs, ListQuery};
 use crate::api::Problem;
 use crate::api::query::Query;
 
-/// Which jobs a request is about.
+/// Selects jobs: the store applies the query, and this process applies the other conditions.
 #[derive(Clone)]
 pub(crate) struct Filter {
     pub(crate) query: ListQuery,
@@ -18,49 +18,49 @@ pub(crate) struct Filter {
 impl Filter {
     /// # Errors
     /// When a parameter is wrong, or the store fails.
-    pub(crate) async fn read(given: &Query, store: &dyn CountJobs) -> Result<Self, Problem> {
-        let words = given.parsed::<String>("state")?.unwrap_or_default();
+    pub(crate) async fn read(params: &Query, store: &dyn CountJobs) -> Result<Self, Problem> {
+        let state_names = params.parsed::<String>("state")?.unwrap_or_default();
         let states =
-            ListQuery::default().in_states(words.split(',').filter(|word| !word.is_empty()));
-        let since = Since::read(given.text("since"))
+            ListQuery::default().in_states(state_names.split(',').filter(|word| !word.is_empty()));
+        let since = Since::read(params.text("since"))
             .map_err(|error| Problem::wrong(format!("since: {error}")))?;
         let mut query = ListQuery {
-            queue: given.parsed("queue")?,
-            kind: given.parsed("kind")?,
-            error: given.parsed("error")?,
+            queue: params.parsed("queue")?,
+            kind: params.parsed("kind")?,
+            error: params.parsed("error")?,
             since_ms: since.ms(store).await?,
-            cursor: given.parsed("cursor")?,
+            cursor: params.parsed("cursor")?,
             ..states.map_err(|error| Problem::wrong(format!("state: {error}")))?
         };
-        let (group, retrying) = (
-            given.parsed("group")?,
-            given.parsed("retrying")?.unwrap_or_default(),
-        );
+
+        let group = params.parsed("group")?;
+        let retrying = params.parsed("retrying")?.unwrap_or_default();
         if retrying && query.states.is_empty() {
             query.states = WAITING.to_vec();
         }
-        let (runner, failed_on) = (given.parsed("runner")?, given.parsed("failed_on")?);
+
         let wanted = Wanted {
             group,
             retrying,
-            runner,
-            failed_on,
+            runner: params.parsed("runner")?,
+            failed_on: params.parsed("failed_on")?,
             ..Wanted::default()
         };
         Ok(Self {
             query,
-            wanted: wanted.with_text(given.text("q")),
+            wanted: wanted.with_text(params.text("q")),
         })
     }
 
-    /// The filter in words, such as "scheduled jobs, kind mail". `given` has the parameters that it was read from.
-    pub(crate) fn words(&self, given: &Query) -> String {
-        let words = |state: &State| match (state, self.query.blocked) {
+    /// The filter in words, such as "scheduled jobs, kind mail". It was parsed from `params`.
+    pub(crate) fn words(&self, params: &Query) -> String {
+        let state_names = |state: &State| match (state, self.query.blocked) {
             (State::Ready, None) => vec![state.as_str(), BLOCKED],
             (State::Ready, Some(true)) => vec![BLOCKED],
             _ => vec![state.as_str()],
         };
-        let states: Vec<&str> = self.query.states.iter().flat_map(words).collect();
+        let states: Vec<&str> = self.query.states.iter().flat_map(state_names).collect();
+
         let mut text = match states.split_last() {
             Some((last, others)) if !others.is_empty() => {
                 format!("{} and {last} jobs", others.join(", "))
@@ -70,6 +70,7 @@ impl Filter {
         if self.wanted.retrying {
             text += " that wait for a retry";
         }
+
         for (name, label) in [
             ("kind", "kind"),
             ("queue", "queue"),
@@ -80,7 +81,9 @@ impl Filter {
             ("failed_on", "failed on"),
             ("q", "text"),
         ] {
-            text.extend(given.text(name).map(|value| format!(", {label} “{value}”")));
+            if let Some(value) = params.text(name) {
+                text += &format!(", {label} “{value}”");
+            }
         }
         text
     }

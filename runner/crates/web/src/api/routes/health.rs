@@ -1,4 +1,4 @@
-//! Whether the process goes on, and whether its runner would start a due job.
+//! The liveness and readiness probes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::api::Problem;
 use crate::api::call::{Answer, Call};
 
-/// How long a thread of the runner may take to turn to a new task.
+/// How long a thread of the runner may take to start a new task.
 const TURN_WITHIN: Duration = Duration::from_secs(5);
 
 /// The outcome of a health check.
@@ -35,22 +35,18 @@ async fn answer(call: &Call, problem: Option<&str>) -> Result<Answer, Problem> {
     } else {
         None
     };
-    Answer::json(
-        status,
-        &HealthOut {
-            ok: problem.is_none(),
-            reason,
-        },
-    )
+
+    let ok = problem.is_none();
+    Answer::json(status, &HealthOut { ok, reason })
 }
 
 /// Answers once a thread of the runner has taken a task.
 pub(crate) async fn live(call: Call) -> Result<Answer, Problem> {
-    let turned = match call.api.status.io() {
-        Some(io) => timeout(TURN_WITHIN, io.spawn(async {})).await.is_ok(),
-        None => true,
+    let is_stuck = match call.api.status.io() {
+        Some(io) => timeout(TURN_WITHIN, io.spawn(async {})).await.is_err(),
+        None => false,
     };
-    answer(&call, (!turned).then_some("the runner's threads are stuck")).await
+    answer(&call, is_stuck.then_some("the runner's threads are stuck")).await
 }
 
 pub(crate) async fn ready(call: Call) -> Result<Answer, Problem> {

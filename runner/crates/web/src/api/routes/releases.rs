@@ -11,14 +11,15 @@ use crate::api::Problem;
 use crate::api::call::{Answer, Call};
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    Answer::json(
-        StatusCode::OK,
-        &releases::list::all(&*call.store()?.store).await?,
-    )
+    let listing = releases::list::all(&*call.store()?.store).await?;
+    Answer::json(StatusCode::OK, &listing)
 }
 
 pub(crate) async fn begin(call: Call) -> Result<Answer, Problem> {
-    let (request, caller, opened) = (body::<Begin>(&call)?, call.caller()?, call.store()?);
+    let request: Begin = body(&call)?;
+    let caller = call.caller()?;
+    let opened = call.store()?;
+
     let begun =
         releases::begin(&*opened.store, &request, &caller.source(), &call.api.deploy).await?;
     if matches!(begun, Begun::Taken(_)) {
@@ -33,19 +34,18 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Problem> {
         offset,
         data_base64,
     } = body(&call)?;
-    let part = BASE64.decode(data_base64);
-    let part =
-        part.map_err(|error| Problem::wrong(format!("data_base64: expected base64: {error}")))?;
+    let part = BASE64
+        .decode(data_base64)
+        .map_err(|error| Problem::wrong(format!("data_base64: expected base64: {error}")))?;
+
     releases::put(&*call.store()?.store, id(&call)?, &hash, offset, &part).await?;
     Answer::json(StatusCode::OK, &PartWritten { bytes: part.len() })
 }
 
 pub(crate) async fn advance(call: Call) -> Result<Answer, Problem> {
     let terms: Advance = body(&call)?;
-    Answer::json(
-        StatusCode::OK,
-        &releases::advance(&*call.store()?.store, id(&call)?, &terms).await?,
-    )
+    let progress = releases::advance(&*call.store()?.store, id(&call)?, &terms).await?;
+    Answer::json(StatusCode::OK, &progress)
 }
 
 pub(crate) async fn give_up(call: Call) -> Result<Answer, Problem> {

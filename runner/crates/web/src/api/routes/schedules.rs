@@ -18,82 +18,77 @@ use crate::api::{Problem, idempotency};
 
 /// Schedules in order of name.
 pub(crate) async fn list(call: Call) -> Result<Answer, Problem> {
-    let (caller, limit) = (call.caller()?, call.limit()?);
+    let caller = call.caller()?;
+    let limit = call.limit()?;
     let after = call.query.parsed::<Name>("cursor")?;
     let Listed {
         schedules,
         broken,
         now_ms,
     } = within(caller, Listed::all(&*call.store()?.store).await?);
-    let mut wanted = schedules
+
+    let mut remaining = schedules
         .iter()
         .filter(|(name, _)| after.as_ref().is_none_or(|after| name > after));
-    let page: Vec<_> = wanted.by_ref().take(limit).collect();
-    let cursor = page
-        .last()
-        .filter(|_| wanted.next().is_some())
-        .map(|(name, _)| name.to_string());
-    let page = follow_next(
-        &*call.store()?.store,
-        page.into_iter().cloned().collect(),
-        now_ms,
-    )
-    .await?;
-    let shown = |(name, record): &(Name, Record)| {
+    let page: Vec<_> = remaining.by_ref().take(limit).collect();
+    let cursor = match page.last() {
+        Some((name, _)) if remaining.next().is_some() => Some(name.to_string()),
+        _ => None,
+    };
+    let page = page.into_iter().cloned().collect();
+    let page = follow_next(&*call.store()?.store, page, now_ms).await?;
+
+    let to_json = |(name, record): &(Name, Record)| {
         let mut out = ScheduleOut::new(name, &hidden(record, caller), now_ms);
-        out.payload = out.payload.filter(|_| caller.payloads);
+        if !caller.payloads {
+            out.payload = None;
+        }
         out
     };
-    Answer::json(
-        StatusCode::OK,
-        &SchedulesOut {
-            items: page.iter().map(shown).collect(),
-            cursor,
-            broken,
-        },
-    )
+    let out = SchedulesOut {
+        items: page.iter().map(to_json).collect(),
+        cursor,
+        broken,
+    };
+    Answer::json(StatusCode::OK, &out)
 }
 
 pub(crate) async fn show(call: Call) -> Result<Answer, Problem> {
     let name: Name = call.named()?;
-    let listed = within(
-        call.caller()?,
-        Listed::named(&*call.store()?.store, &name).await?,
-    );
-    let mut details = ScheduleDetails::new(
-        &name,
-        &hidden(listed.record(&name)?, call.caller()?),
-        listed.now_ms,
-    );
+    let caller = call.caller()?;
+    let listed = Listed::named(&*call.store()?.store, &name).await?;
+    let listed = within(caller, listed);
+    let record = hidden(listed.record(&name)?, caller);
+
+    let mut details = ScheduleDetails::new(&name, &record, listed.now_ms);
     details.broken = listed.broken;
-    Answer::json(
-        StatusCode::OK,
-        &if call.caller()?.payloads {
-            details
-        } else {
-            details.without_payload()
-        },
-    )
+    if !caller.payloads {
+        details = details.without_payload();
+    }
+    Answer::json(StatusCode::OK, &details)
 }
 
 pub(crate) async fn add(call: Call) -> Result<Answer, Problem> {
-    let (name, mut wanted) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
-    let quoted =
-        keep_shown_payload(&call, &name, wanted.parts.entry("payload").or_default()).await?;
-    let schedule = wanted
+    let (name, mut input) = schedule_out::parse(&call.body).map_err(Problem::wrong)?;
+    let payload = input.parts.entry("payload").or_default();
+    let payload_warning = keep_shown_payload(&call, &name, payload).await?;
+    let schedule = input
         .read(&name)
-        .map_err(|wrong| Problem::wrong(wrong.to_string()))?;
-    let (caller, opened) = (call.caller()?, call.store()?);
+        .map_err(|error| Problem::wrong(error.to_string()))?;
+
+    let caller = call.caller()?;
+    let opened = call.store()?;
     let schedule = of_caller(caller, schedule)?;
-    let guard = |known: &Record| own(caller, &name)(known).map_err(|_| taken(&name));
+    let guard = |existing: &Record| own(caller, &name)(existing).map_err(|_| taken(&name));
     let added = schedules::add(&*opened.store, &name, &schedule, &caller.source(), &guard).await?;
+
     let mut warnings = schedule.warnings(clock::wall_ms());
     warnings.extend(added.yielded);
-    warnings.extend(quoted.map(str::to_owned));
+    warnings.extend(payload_warning.map(str::to_owned));
     answer(&call, &name, added.result, warnings)
 }
 
-/// The schedule as the caller's.
+/// Gives a schedule the caller's batch scope.
 ///
 /// # Errors
 /// When it is outside the caller's bounds.
@@ -109,19 +104,22 @@ pub(crate) fn taken(name: &Name) -> ActionError {
     ActionError::conflict(format!("the name {name} is taken: choose another one"))
 }
 
-/// Answers have the payload as text, and requests as JSON. A payload that comes back as the answer had it stays as it is.
-/// Returns a warning for another text with JSON in it.
+/// Keeps a schedule's payload when a client sends back what it has read: responses have the payload
+/// as a string, but requests as JSON. Returns a warning for any other string that contains JSON.
 async fn keep_shown_payload(
     call: &Call,
     name: &Name,
     payload: &mut String,
 ) -> Result<Option<&'static str>, Problem> {
-    let shown = serde_json::from_str::<Option<String>>(payload).ok();
-    let Some(text) = shown.map(Option::unwrap_or_default) else {
+    let Ok(text) = serde_json::from_str::<Option<String>>(payload) else {
         return Ok(None);
     };
+    let text = text.unwrap_or_default();
+
     match schedules::find(&*call.store()?.store, name).await {
-        Ok((known, _)) if reaches(call.caller()?, &known) && known.schedule.payload == text => {
+        Ok((existing, _))
+            if reaches(call.caller()?, &existing) && existing.schedule.payload == text =>
+        {
             *payload = text
         }
         Err(error) if error.code != ExitCode::NotFound => return Err(error.into()),
@@ -137,58 +135,46 @@ async fn keep_shown_payload(
 
 pub(crate) async fn remove(call: Call) -> Result<Answer, Problem> {
     let name = found(&call).await?;
-    let (by, retention) = (call.caller()?.source(), call.api.retention.finished);
-    schedules::remove(
-        &*call.store()?.store,
-        &name,
-        &by,
-        retention,
-        &own(call.caller()?, &name),
-    )
-    .await?;
+    let source = call.caller()?.source();
+    let retention = call.api.retention.finished;
+    let guard = own(call.caller()?, &name);
+
+    schedules::remove(&*call.store()?.store, &name, &source, retention, &guard).await?;
     changed(&call, &name, "removed")
 }
 
 pub(crate) async fn pause(call: Call) -> Result<Answer, Problem> {
     let name = found(&call).await?;
-    schedules::pause(
-        &*call.store()?.store,
-        &name,
-        true,
-        &own(call.caller()?, &name),
-    )
-    .await?;
+    let guard = own(call.caller()?, &name);
+    schedules::pause(&*call.store()?.store, &name, true, &guard).await?;
     changed(&call, &name, "paused")
 }
 
 pub(crate) async fn resume(call: Call) -> Result<Answer, Problem> {
     let name = found(&call).await?;
-    schedules::pause(
-        &*call.store()?.store,
-        &name,
-        false,
-        &own(call.caller()?, &name),
-    )
-    .await?;
+    let guard = own(call.caller()?, &name);
+    schedules::pause(&*call.store()?.store, &name, false, &guard).await?;
     changed(&call, &name, "resumed")
 }
 
 pub(crate) async fn trigger(call: Call) -> Result<Answer, Problem> {
     let name = found(&call).await?;
-    let (caller, force) = (call.caller()?, call.query.parsed("force")?.unwrap_or(false));
-    let enqueued = schedules::trigger(
-        &*call.store()?.store,
-        &name,
-        force,
-        &caller.source(),
-        &own(caller, &name),
-    )
-    .await?;
-    tracing::info!(token = %caller.name, schedule = %name, id = %enqueued.id, "a schedule was triggered over HTTP");
-    Ok(idempotency::warned(
-        &call.headers,
-        Answer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))?,
-    ))
+    let caller = call.caller()?;
+    let force = call.query.parsed("force")?.unwrap_or(false);
+    let opened = call.store()?;
+    let guard = own(caller, &name);
+
+    let enqueued =
+        schedules::trigger(&*opened.store, &name, force, &caller.source(), &guard).await?;
+    tracing::info!(
+        token = %caller.name,
+        schedule = %name,
+        id = %enqueued.id,
+        "a schedule was triggered over HTTP"
+    );
+
+    let answer = Answer::json(StatusCode::OK, &EnqueuedOut::from(&enqueued))?;
+    Ok(idempotency::warned(&call.headers, answer))
 }
 
 fn changed(call: &Call, name: &Name, result: &'static str) -> Result<Answer, Problem> {
@@ -201,15 +187,19 @@ fn answer(
     result: &'static str,
     warnings: Vec<String>,
 ) -> Result<Answer, Problem> {
-    tracing::info!(token = %call.caller()?.name, schedule = %name, result, "a schedule was changed over HTTP");
-    Answer::json(
-        StatusCode::OK,
-        &ScheduleAnswer {
-            name: name.as_str(),
-            result,
-            warnings,
-        },
-    )
+    tracing::info!(
+        token = %call.caller()?.name,
+        schedule = %name,
+        result,
+        "a schedule was changed over HTTP"
+    );
+
+    let out = ScheduleAnswer {
+        name: name.as_str(),
+        result,
+        warnings,
+    };
+    Answer::json(StatusCode::OK, &out)
 }
 
 /// The name in the path, if the caller may see its schedule.
@@ -220,15 +210,18 @@ async fn found(call: &Call) -> Result<Name, Problem> {
     Ok(name)
 }
 
-/// What the caller may see. A bound caller sees nothing of the runners' files.
+/// Keeps the schedules that the caller may see. A bound caller sees no errors of runners' files.
 pub(crate) fn within(caller: &Caller, mut listed: Listed) -> Listed {
-    if caller.queues.is_some() {
+    if caller.is_bound() {
         let Listed {
             schedules, broken, ..
         } = &mut listed;
         schedules.retain(|(_, record)| reaches(caller, record));
-        broken.retain(|it| {
-            it.runner.is_none() && schedules.iter().any(|(name, _)| name.as_str() == it.name)
+        broken.retain(|entry| {
+            entry.runner.is_none()
+                && schedules
+                    .iter()
+                    .any(|(name, _)| name.as_str() == entry.name)
         });
     }
     listed
@@ -255,7 +248,9 @@ pub(crate) fn own(
 /// The record without the name of a runner, if the caller is bound.
 fn hidden(record: &Record, caller: &Caller) -> Record {
     let mut record = record.clone();
-    if let (Origin::Declared(declared), Some(_)) = (&mut record.origin, &caller.queues) {
+    if caller.is_bound()
+        && let Origin::Declared(declared) = &mut record.origin
+    {
         A_RUNNER.clone_into(&mut declared.runner);
     }
     record

@@ -15,7 +15,7 @@ use crate::api::routes::batches::hide;
 use crate::api::routes::page::found;
 use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::related::linked_job;
-use crate::dashboard::parts::text::{RETENTION, exact_time, from_now, jobs, link, number};
+use crate::dashboard::parts::text::{RETENTION, from_now, jobs, link, live_timestamp, number};
 use crate::dashboard::visit::Visit;
 
 pub(crate) const LIST: &[&str] = &["prefix", "cursor"];
@@ -27,37 +27,73 @@ const PAGE: usize = 50;
 const LAST_JOBS_LISTED: usize = 3;
 /// How long a page that loads itself again searches for jobs.
 const LIVE_SEARCH_FOR: Duration = Duration::from_millis(100);
-/// The lists of a batch's jobs: the value in the address, the words of the tab, and the states.
-const TABS: [(&str, &str, &str); 4] = [
-    ("open", "open", "scheduled,ready,blocked,running"),
-    ("completed", "completed", "completed"),
-    ("dead", "dead letters", "dead"),
-    ("cancelled", "cancelled", "cancelled"),
+
+/// A tab that lists the jobs of a batch in some states.
+struct BatchJobsTab {
+    /// The value of the parameter `jobs`.
+    name: &'static str,
+    label: &'static str,
+    states: &'static str,
+}
+
+const TABS: [BatchJobsTab; 4] = [
+    BatchJobsTab {
+        name: "open",
+        label: "open",
+        states: "scheduled,ready,blocked,running",
+    },
+    BatchJobsTab {
+        name: "completed",
+        label: "completed",
+        states: "completed",
+    },
+    BatchJobsTab {
+        name: "dead",
+        label: "dead letters",
+        states: "dead",
+    },
+    BatchJobsTab {
+        name: "cancelled",
+        label: "cancelled",
+        states: "cancelled",
+    },
 ];
 
 pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
-    let (opened, caller) = (visit.store()?, visit.caller());
+    let opened = visit.store()?;
+    let caller = visit.caller();
     let prefix = visit.query.text("prefix").unwrap_or_default();
-    let from: Option<String> = visit.query.parsed("cursor")?;
+    let start_cursor: Option<String> = visit.query.parsed("cursor")?;
     let now_ms = opened.view.look().await?.counts.now_ms;
-    let _turn = visit.dashboard.api.pages.acquire().await;
+
+    let _permit = visit.dashboard.api.pages.acquire().await;
     let reach = Reach::new(&*opened.store, caller.batches().as_ref());
-    let Page { mut items, cursor } = reach.search(prefix, PAGE, from.clone()).await?;
+    let Page { mut items, cursor } = reach.search(prefix, PAGE, start_cursor.clone()).await?;
     sort(&mut items);
     items.sort_by_key(|batch| batch.state != BatchState::Open);
-    items.iter_mut().for_each(|batch| hide(batch, caller));
+    for batch in &mut items {
+        hide(batch, caller);
+    }
+
     let content = html! {
         h1 { "Batches" }
         form.filters action=(link("/batches", &[])) aria-label="Filter" {
-            div { label for="f-prefix" { "Name begins with" } input #f-prefix name="prefix" value=(prefix); }
+            div {
+                label for="f-prefix" { "Name begins with" }
+                input #f-prefix name="prefix" value=(prefix);
+            }
             button.main { "Filter" } " " a.button href=(link("/batches", &[])) { "Reset" }
         }
         @if !items.is_empty() {
             table.cards.jobs {
                 thead {
                     tr {
-                        th scope="col" { "Batch" } th scope="col" { "State" } th scope="col" { "Progress" }
-                        @for title in ["Open", "Completed", "Dead", "Cancelled"] { th.n scope="col" { (title) } }
+                        th scope="col" { "Batch" }
+                        th scope="col" { "State" }
+                        th scope="col" { "Progress" }
+                        @for title in ["Open", "Completed", "Dead", "Cancelled"] {
+                            th.n scope="col" { (title) }
+                        }
                         th scope="col" { "Changed" } th scope="col" { "Last jobs" }
                     }
                 }
@@ -65,7 +101,15 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
             }
         } @else if cursor.is_none() {
             section {
-                h2 { @if from.is_some() { "No more batches" } @else if prefix.is_empty() { "No batches" } @else { "No batch matches" } }
+                h2 {
+                    @if start_cursor.is_some() {
+                        "No more batches"
+                    } @else if prefix.is_empty() {
+                        "No batches"
+                    } @else {
+                        "No batch matches"
+                    }
+                }
                 p.dim { "A batch without waiting or running jobs is forgotten after 12 hours." }
             }
         }
@@ -78,12 +122,8 @@ pub(crate) async fn list(visit: Visit) -> Result<Answer, Problem> {
             }
         }
     };
-    Ok(Frame {
-        title: "Batches",
-        place: "/batches",
-        ..Frame::default()
-    }
-    .around(&visit, &content))
+
+    Ok(Frame::new("Batches", "/batches").around(&visit, &content))
 }
 
 fn row(batch: &BatchSeen, now_ms: u64) -> Markup {
@@ -93,12 +133,18 @@ fn row(batch: &BatchSeen, now_ms: u64) -> Markup {
             th.long scope="row" { a href=(link("/batch", &[("name", name)])) { (name) } }
             td { (state(batch)) }
             td.when { span.slots { (bar(batch)) } (percent(batch)) " %" }
-            @for ((tab, words, _), count) in TABS.into_iter().zip(numbers(batch)) {
-                td.n.zero[count == 0].bad[count > 0 && tab == "dead"] data-label=(words) { (number(count)) }
+            @for (tab, count) in TABS.into_iter().zip(numbers(batch)) {
+                td.n.zero[count == 0].bad[count > 0 && tab.name == "dead"] data-label=(tab.label) {
+                    (number(count))
+                }
             }
-            td.when.dim { @if let Some(at_ms) = batch.changed_ms { (from_now(at_ms.min(now_ms), now_ms)) } }
+            td.when.dim {
+                @if let Some(at_ms) = batch.changed_ms { (from_now(at_ms.min(now_ms), now_ms)) }
+            }
             td data-label="then" {
-                @if !batch.last_jobs.is_empty() { span.cut { (last_jobs(batch, LAST_JOBS_LISTED)) } }
+                @if !batch.last_jobs.is_empty() {
+                    span.cut { (last_jobs(batch, LAST_JOBS_LISTED)) }
+                }
             }
         }
     }
@@ -115,9 +161,9 @@ fn members(batch: &BatchSeen) -> u64 {
 
 /// The share of members that have ended. It is 100 only if none is open.
 fn percent(batch: &BatchSeen) -> u64 {
-    ((members(batch) - batch.open) * 100)
-        .checked_div(members(batch))
-        .unwrap_or(100)
+    let total = members(batch);
+    let ended = total - batch.open;
+    (ended * 100).checked_div(total).unwrap_or(100)
 }
 
 fn bar(batch: &BatchSeen) -> Markup {
@@ -132,23 +178,25 @@ fn state(batch: &BatchSeen) -> Markup {
     }
 }
 
-fn last_jobs(batch: &BatchSeen, most: usize) -> Markup {
+fn last_jobs(batch: &BatchSeen, max: usize) -> Markup {
     html! {
-        @for (place, job) in batch.last_jobs.iter().take(most).enumerate() {
-            @if place > 0 { ", " }
+        @for (index, job) in batch.last_jobs.iter().take(max).enumerate() {
+            @if index > 0 { ", " }
             (linked_job(&job.queue, &job.id))
         }
-        @if batch.last_jobs.len() > most || batch.last_jobs.len() == LAST_JOBS_SHOWN { ", …" }
+        @if batch.last_jobs.len() > max || batch.last_jobs.len() == LAST_JOBS_SHOWN { ", …" }
     }
 }
 
 pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
-    let (opened, caller) = (visit.store()?, visit.caller());
+    let opened = visit.store()?;
+    let caller = visit.caller();
     let name = visit
         .query
         .text("name")
         .ok_or_else(|| Problem::wrong("name: expected that of a batch, got none"))?;
     let now_ms = opened.view.look().await?.counts.now_ms;
+
     // The jobs of a forgotten batch link here too, and may still be found.
     let mut batch = Reach::new(&*opened.store, caller.batches().as_ref())
         .look(name)
@@ -156,38 +204,43 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
     let has_last_job = batch
         .as_ref()
         .is_some_and(|batch| !batch.last_jobs.is_empty());
-    batch.iter_mut().for_each(|batch| hide(batch, caller));
+    if let Some(batch) = &mut batch {
+        hide(batch, caller);
+    }
+
     let reloads = batch
         .as_ref()
         .is_some_and(|batch| batch.open > 0 || batch.state == BatchState::Open);
-    let chosen = visit.query.text("jobs").unwrap_or(match &batch {
+    let default_tab = match &batch {
         Some(batch) if batch.open > 0 => "open",
         Some(batch) if batch.dead > 0 => "dead",
         _ => "completed",
-    });
-    let found = jobs_of(&visit, name, chosen, reloads).await?;
+    };
+    let chosen = visit.query.text("jobs").unwrap_or(default_tab);
+    let timeout = if reloads { LIVE_SEARCH_FOR } else { SEARCH_FOR };
+    let found = jobs_of(&visit, name, chosen, timeout).await?;
+
     let content = html! {
         div.job {
             div {
-                @if reloads {
-                    p.as-of {
-                        span { span #live-word { "As of" } " " span #as-of { (exact_time(now_ms * 1_000)) } }
-                        button #live-pause type="button" hidden { "Pause updates" }
-                    }
-                }
+                @if reloads { (live_timestamp(now_ms)) }
                 h1 { span.dim { "Batch" } " " code { (name) } }
                 @match &batch {
                     Some(batch) => (progress(batch, has_last_job)),
-                    None => p { "There is no such batch now. A batch without waiting or running jobs is forgotten after 12 hours." },
+                    None => p {
+                        "There is no such batch now. A batch without waiting or running jobs is forgotten after 12 hours."
+                    },
                 }
             }
         }
         section #members {
             h2 { "Its jobs" }
             nav.tabs aria-label="State" {
-                @for (place, (tab, words, _)) in TABS.into_iter().enumerate() {
-                    a href=(link("/batch", &[("name", name), ("jobs", tab)])) aria-current=[(tab == chosen).then_some("true")] {
-                        (words) @if let Some(batch) = &batch { " " (number(numbers(batch)[place])) }
+                @for (index, tab) in TABS.into_iter().enumerate() {
+                    a href=(link("/batch", &[("name", name), ("jobs", tab.name)]))
+                        aria-current=[(tab.name == chosen).then_some("true")] {
+                        (tab.label)
+                        @if let Some(batch) = &batch { " " (number(numbers(batch)[index])) }
                     }
                 }
             }
@@ -195,7 +248,8 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
             @if let Some(cursor) = &found.cursor {
                 nav.row.more aria-label="More jobs" {
                     @if found.is_cut_short { (searched(&found, now_ms)) " " }
-                    a.button href=(link("/batch", &[("name", name), ("jobs", chosen), ("cursor", cursor)])) {
+                    a.button
+                        href=(link("/batch", &[("name", name), ("jobs", chosen), ("cursor", cursor)])) {
                         @if found.is_cut_short { "Search further" } @else { "Show more" }
                     }
                 }
@@ -204,14 +258,15 @@ pub(crate) async fn one(visit: Visit) -> Result<Answer, Problem> {
             }
         }
     };
+
     let title = format!("Batch {name}");
-    Ok(Frame {
+    let frame = Frame {
         title: &title,
         place: "/batches",
         reloads,
         ..Frame::default()
-    }
-    .around(&visit, &content))
+    };
+    Ok(frame.around(&visit, &content))
 }
 
 fn progress(batch: &BatchSeen, has_last_job: bool) -> Markup {
@@ -227,12 +282,16 @@ fn progress(batch: &BatchSeen, has_last_job: bool) -> Markup {
             }
         }
         @if !batch.last_jobs.is_empty() {
-            p #last-jobs { @if batch.last_jobs.len() == 1 { "Last job: " } @else { "Last jobs: " } (last_jobs(batch, LAST_JOBS_SHOWN)) }
+            p #last-jobs {
+                @if batch.last_jobs.len() == 1 { "Last job: " } @else { "Last jobs: " }
+                (last_jobs(batch, LAST_JOBS_SHOWN))
+            }
         }
         section.progress #progress {
             (bar(batch))
             p {
-                b { (percent(batch)) " %" } " ended: " (number(members(batch) - batch.open)) " of " (jobs(members(batch)))
+                b { (percent(batch)) " %" }
+                " ended: " (number(members(batch) - batch.open)) " of " (jobs(members(batch)))
                 @if batch.dead > 0 { ", " span.bad { (number(batch.dead)) " dead" } }
             }
         }
@@ -244,29 +303,26 @@ async fn jobs_of(
     visit: &Visit,
     name: &str,
     tab: &str,
-    is_live: bool,
+    timeout: Duration,
 ) -> Result<FoundJobs, Problem> {
-    let wrong = || {
-        Problem::wrong(format!(
+    let Some(BatchJobsTab { states, .. }) = TABS.into_iter().find(|known| known.name == tab) else {
+        return Err(Problem::wrong(format!(
             "jobs: expected open, completed, dead or cancelled, got {tab:?}"
-        ))
+        )));
     };
-    let (.., states) = TABS
-        .into_iter()
-        .find(|(known, ..)| *known == tab)
-        .ok_or_else(wrong)?;
+
     let query = ListQuery {
         limit: PAGE,
         cursor: visit.query.parsed("cursor")?,
         ..ListQuery::default()
     };
     let query = query.in_states(states.split(',')).map_err(Problem::wrong)?;
-    let within = if is_live { LIVE_SEARCH_FOR } else { SEARCH_FOR };
+
     let batch = Reach::new(&*visit.store()?.store, visit.caller().batches().as_ref()).stored(name);
     let wanted = Wanted {
         batch: Some(batch),
         keeps_payloads: false,
-        within,
+        within: timeout,
         ..Wanted::default()
     };
     found(&visit.dashboard.api, visit.caller(), query, &wanted).await

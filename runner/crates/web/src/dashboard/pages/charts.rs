@@ -1,4 +1,5 @@
-//! Charts: what ran in the last hour, day or week, for all kinds, one kind, or the kinds of a queue.
+//! Charts: what ran in the last hour, day or week, for all kinds, one kind, or the kinds of a
+//! queue.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use hourhand_core::names::Name;
 use hourhand_fleet::run_history::RunHistory;
 use hourhand_store::records::minutes::OTHERS;
 use hourhand_store::store_view::Seen;
-use hourhand_store::{Counted, quantile_us};
+use hourhand_store::{Counted, Store, quantile_us};
 use hourhand_util::units::{instant_ms, rfc3339};
 use maud::{Markup, html};
 use tokio::sync::Mutex;
@@ -28,7 +29,7 @@ mod sums;
 
 pub(crate) const QUERY: &[&str] = &["kind", "queue", "range", "until"];
 
-/// How long a reading of the history serves. The last hour comes from the store's minutes, and is always fresh.
+/// How long the history is cached. The last hour comes from the store's minutes, and is fresh.
 const READ_EVERY: Duration = Duration::from_secs(60);
 /// Queues in the filter, and in the note about kinds in several queues.
 const QUEUES_MAX: usize = 1_000;
@@ -39,8 +40,9 @@ struct Range {
     name: &'static str,
     words: &'static str,
     minutes: u64,
-    /// The minutes of a bar, and the same in words.
-    bar: (u64, &'static str),
+    bar_minutes: u64,
+    /// The duration of a bar, in words.
+    bar_label: &'static str,
     /// The parts of the time axis.
     ticks: usize,
 }
@@ -49,37 +51,48 @@ const HOUR: Range = Range {
     name: "1h",
     words: "Last hour",
     minutes: 60,
-    bar: (1, "minute"),
+    bar_minutes: 1,
+    bar_label: "minute",
     ticks: 6,
 };
 const CLOSE: Range = Range {
     name: "6h",
     words: "6 hours",
     minutes: 360,
-    bar: (10, "10 minutes"),
+    bar_minutes: 10,
+    bar_label: "10 minutes",
     ticks: 6,
 };
 const DAY: Range = Range {
     name: "24h",
     words: "24 hours",
     minutes: 1_440,
-    bar: (30, "half hour"),
+    bar_minutes: 30,
+    bar_label: "half hour",
     ticks: 6,
 };
 const WEEK: Range = Range {
     name: "7d",
     words: "7 days",
     minutes: 10_080,
-    bar: (120, "2 hours"),
+    bar_minutes: 120,
+    bar_label: "2 hours",
     ticks: 7,
 };
 const RANGES: [&Range; 4] = [&HOUR, &CLOSE, &DAY, &WEEK];
 
-/// The last reading of the history, for all viewers. Its lock also lets one page at a time sum it.
+/// The history for all viewers. Its lock also lets only one page at a time sum the history.
 #[derive(Default)]
-pub(crate) struct Reading(Arc<Mutex<(Option<Monotonic>, RunHistory)>>);
+pub(crate) struct Reading(Arc<Mutex<CachedRunHistory>>);
 
-/// What the address asks for.
+#[derive(Default)]
+struct CachedRunHistory {
+    /// `None` before the first read.
+    expires_at: Option<Monotonic>,
+    history: RunHistory,
+}
+
+/// The parsed parameters of the page.
 struct Asked<'a> {
     kind: &'a str,
     queue: &'a str,
@@ -92,52 +105,52 @@ struct Asked<'a> {
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     visit.check_unbound()?;
     let opened = visit.store()?;
-    let (verdict, seen) = opened.verdicts.read().await?;
+    let (verdict, snapshot) = opened.verdicts.read().await?;
     let hour = opened.view.last_hour().await?;
-    let asked = Asked::new(&visit, hour.minute)?;
-    let mut only = visit
-        .query
-        .parsed::<Name>("kind")?
-        .map(|kind| BTreeSet::from([kind.to_string()]));
-    if let Some(queue) = visit.query.parsed::<Name>("queue")? {
-        let queues = opened.store.counts_of(Counted::One(&queue)).await?.queues;
-        let kinds = queues
-            .iter()
-            .flat_map(|queue| &queue.kinds)
-            .map(Name::to_string);
-        only = Some(
-            kinds
-                .filter(|kind| only.as_ref().is_none_or(|only| only.contains(kind)))
-                .collect(),
-        );
+    let request = Asked::new(&visit, hour.minute)?;
+    let kinds = selected_kinds(&visit, &*opened.store).await?;
+
+    let mut cache = Arc::clone(&visit.dashboard.history.0).lock_owned().await;
+    let needs_history = request.range.name != HOUR.name;
+    if needs_history && cache.expires_at.is_none_or(|at| at <= monotonic()) {
+        *cache = CachedRunHistory {
+            expires_at: Some(monotonic() + READ_EVERY),
+            history: RunHistory::read(&*opened.store).await?,
+        };
     }
-    let mut reading = Arc::clone(&visit.dashboard.history.0).lock_owned().await;
-    if asked.range.name != HOUR.name && reading.0.is_none_or(|until| until <= monotonic()) {
-        *reading = (
-            Some(monotonic() + READ_EVERY),
-            RunHistory::read(&*opened.store).await?,
-        );
-    }
-    let window = asked.window;
+
+    let window = request.window;
     // A full week takes long enough to delay other requests of this thread.
-    let summing =
-        tokio::task::spawn_blocking(move || Sums::new(window, &hour, &reading.1, only.as_ref()));
+    let summing = tokio::task::spawn_blocking(move || {
+        Sums::new(window, &hour, &cache.history, kinds.as_ref())
+    });
     let sums = summing
         .await
         .map_err(|_| Problem::unavailable("cannot sum the counts of runs"))?;
-    Ok(Frame {
-        title: "Charts",
-        place: "/charts",
-        ..Frame::default()
-    }
-    .around(
-        &visit,
-        &asked.page(
-            sums,
-            &seen,
-            &Marks::new(&verdict.events, window.from..window.until),
-        ),
-    ))
+
+    let marks = Marks::new(&verdict.events, window.from..window.until);
+    let content = request.page(sums, &snapshot, &marks);
+    Ok(Frame::new("Charts", "/charts").around(&visit, &content))
+}
+
+/// The kinds that match the parameters `kind` and `queue`; `None` for all.
+async fn selected_kinds(
+    visit: &Visit,
+    store: &dyn Store,
+) -> Result<Option<BTreeSet<String>>, Problem> {
+    let named_kind = visit.query.parsed::<Name>("kind")?;
+    let Some(queue) = visit.query.parsed::<Name>("queue")? else {
+        return Ok(named_kind.map(|kind| BTreeSet::from([kind.to_string()])));
+    };
+
+    let queues = store.counts_of(Counted::One(&queue)).await?.queues;
+    let kinds = queues
+        .iter()
+        .flat_map(|queue| &queue.kinds)
+        .filter(|kind| named_kind.as_ref().is_none_or(|named| named == *kind))
+        .map(Name::to_string)
+        .collect();
+    Ok(Some(kinds))
 }
 
 impl<'a> Asked<'a> {
@@ -147,6 +160,7 @@ impl<'a> Asked<'a> {
         let range = range.ok_or_else(|| {
             Problem::wrong(format!("range: expected 1h, 6h, 24h or 7d, got {name:?}"))
         })?;
+
         let until = match visit.query.text("until") {
             None => u64::MAX,
             Some(_) if range.name == HOUR.name => {
@@ -161,12 +175,13 @@ impl<'a> Asked<'a> {
         let until = until
             .min(now + 1)
             .max(range.minutes)
-            .next_multiple_of(range.bar.0);
+            .next_multiple_of(range.bar_minutes);
         let window = Window {
             from: until - range.minutes,
             until,
-            bar: range.bar.0,
+            bar: range.bar_minutes,
         };
+
         let text = |name| visit.query.text(name).unwrap_or_default();
         Ok(Self {
             kind: text("kind"),
@@ -177,7 +192,8 @@ impl<'a> Asked<'a> {
         })
     }
 
-    /// The end of a window in an address. It is empty for a window that ends now, and so moves on with the time.
+    /// The end of a window in an address. It is empty for a window that ends now, and so moves on
+    /// with the time.
     fn until(&self, minute: u64) -> String {
         if minute > self.now {
             String::new()
@@ -199,33 +215,35 @@ impl<'a> Asked<'a> {
         )
     }
 
-    fn page(&self, mut sums: Sums, seen: &Seen, marks: &Marks<'_>) -> Markup {
-        let (
-            Window {
-                from,
-                until,
-                bar: bar_minutes,
-            },
-            range,
-        ) = (self.window, self.range);
-        let has_closer = bar_minutes > CLOSE.bar.0;
-        for bar in sums.bars.iter_mut().filter(|_| has_closer) {
-            let middle = bar.counts.minute + bar_minutes / 2;
-            let until = (middle + CLOSE.minutes / 2).next_multiple_of(60);
-            bar.link = Some(self.link(self.kind, &CLOSE, until));
+    fn page(&self, mut sums: Sums, snapshot: &Seen, marks: &Marks<'_>) -> Markup {
+        let Window { from, until, .. } = self.window;
+        let range = self.range;
+
+        let can_zoom_in = range.bar_minutes > CLOSE.bar_minutes;
+        if can_zoom_in {
+            for bar in &mut sums.bars {
+                let middle = bar.counts.minute + range.bar_minutes / 2;
+                let until = (middle + CLOSE.minutes / 2).next_multiple_of(60);
+                bar.link = Some(self.link(self.kind, &CLOSE, until));
+            }
         }
+
         let has_gap = |gap| sums.bars.iter().any(|bar| bar.gap == Some(gap));
-        let (has_no_data, is_among_others) = (has_gap(NO_DATA), has_gap(AMONG_OTHERS));
-        let has_earlier =
-            range.name != HOUR.name && from > self.now.saturating_sub(WEEK.minutes - WEEK.bar.0);
+        let has_no_data = has_gap(NO_DATA);
+        let is_among_others = has_gap(AMONG_OTHERS);
+        let oldest_minute = self.now.saturating_sub(WEEK.minutes - WEEK.bar_minutes);
+        let has_earlier = range.name != HOUR.name && from > oldest_minute;
+
         html! {
             h1 { "Charts" }
-            (self.filter(&sums.kinds, seen))
+            (self.filter(&sums.kinds, snapshot))
             div.head {
                 nav.tabs aria-label="Range" {
                     @for other in RANGES {
                         a href=(self.link(self.kind, other, u64::MAX))
-                            aria-current=[(other.name == range.name).then_some("true")] { (other.words) }
+                            aria-current=[(other.name == range.name).then_some("true")] {
+                                (other.words)
+                            }
                     }
                 }
                 p.row {
@@ -234,24 +252,28 @@ impl<'a> Asked<'a> {
                         @if until > self.now { "now" } @else { (full_time(until * 60_000)) }
                     }
                     @if has_earlier { a href=(self.link(self.kind, range, from)) { "Earlier" } }
-                    @if until <= self.now { a href=(self.link(self.kind, range, until + range.minutes)) { "Later" } }
+                    @if until <= self.now {
+                        a href=(self.link(self.kind, range, until + range.minutes)) { "Later" }
+                    }
                 }
             }
-            @if !self.queue.is_empty() { (self.about_queue(&sums, seen)) }
+            @if !self.queue.is_empty() { (self.about_queue(&sums, snapshot)) }
             section.charts.pairs aria-label=(range.words) {
-                (of_range(std::mem::take(&mut sums.bars), range.ticks, range.bar.1, marks))
+                (of_range(std::mem::take(&mut sums.bars), range.ticks, range.bar_label, marks))
             }
-            (marks.legend(seen.counts.now_ms))
+            (marks.legend(snapshot.counts.now_ms))
             p.dim.more {
-                @if has_closer { "Click a bar for the six hours around it. " }
+                @if can_zoom_in { "Click a bar for the six hours around it. " }
                 @if has_no_data { "Shaded at the left: no data. " }
-                @if is_among_others { "Shaded: too many kinds ran to keep each one, so these counts may be too low." }
+                @if is_among_others {
+                    "Shaded: too many kinds ran to keep each one, so these counts may be too low."
+                }
             }
             (self.table(&sums))
         }
     }
 
-    fn filter(&self, kinds: &BTreeSet<String>, seen: &Seen) -> Markup {
+    fn filter(&self, kinds: &BTreeSet<String>, snapshot: &Seen) -> Markup {
         let choice = |name: &str, label: &str, chosen: &str, mut names: BTreeSet<String>| {
             names.extend([chosen.to_owned(), String::new()]);
             html! {
@@ -259,18 +281,21 @@ impl<'a> Asked<'a> {
                     label for={ "f-" (name) } { (label) }
                     select id={ "f-" (name) } name=(name) {
                         @for value in &names {
-                            option value=(value) selected[value == chosen] { @if value.is_empty() { "All" } (value) }
+                            option value=(value) selected[value == chosen] {
+                                @if value.is_empty() { "All" } (value)
+                            }
                         }
                     }
                 }
             }
         };
-        let queues = seen
+        let queues = snapshot
             .counts
             .queues
             .iter()
             .take(QUEUES_MAX)
             .map(|counts| counts.queue.to_string());
+
         html! {
             form.filters action=(link("/charts", &[])) {
                 (choice("kind", "Kind", self.kind, kinds.clone()))
@@ -282,23 +307,27 @@ impl<'a> Asked<'a> {
         }
     }
 
-    fn about_queue(&self, sums: &Sums, seen: &Seen) -> Markup {
-        let others = seen
+    fn about_queue(&self, sums: &Sums, snapshot: &Seen) -> Markup {
+        let others = snapshot
             .counts
             .queues
             .iter()
             .filter(|counts| counts.queue.as_str() != self.queue);
-        let sharing = others.filter(|it| {
-            it.kinds
+        let sharing = others.filter(|counts| {
+            counts
+                .kinds
                 .iter()
                 .any(|kind| sums.by_kind.contains_key(kind.as_str()))
         });
         let names: Vec<&str> = sharing.map(|counts| counts.queue.as_str()).collect();
+
         html! {
             p #about-queue {
-                "Runs are counted by kind. These are all runs of the kinds that have been in " b { (self.queue) }
+                "Runs are counted by kind. These are all runs of the kinds that have been in "
+                b { (self.queue) }
                 @if !names.is_empty() {
-                    ", also their runs in " b { (names[..names.len().min(QUEUES_NAMED)].join(", ")) }
+                    ", also their runs in "
+                    b { (names[..names.len().min(QUEUES_NAMED)].join(", ")) }
                     @if names.len() > QUEUES_NAMED { " and other queues" }
                 }
                 "."
@@ -315,6 +344,7 @@ impl<'a> Asked<'a> {
         ];
         let mut rows: Vec<_> = sums.by_kind.iter().collect();
         rows.sort_by_key(|(kind, counts)| (*kind == OTHERS, Reverse(counts.runs())));
+
         html! {
             section #kinds {
                 h2 { "By kind" }
@@ -325,34 +355,46 @@ impl<'a> Asked<'a> {
                         thead {
                             tr {
                                 th scope="col" { "Kind" }
-                                @for head in ["Runs", "Failed"].iter().chain(&TIMES) { th.n scope="col" { (head) } }
+                                @for head in ["Runs", "Failed"].iter().chain(&TIMES) {
+                                    th.n scope="col" { (head) }
+                                }
                             }
                         }
                         tbody {
                             @for (kind, counts) in rows {
-                                @let (runs, failed) = (counts.runs(), counts.failed());
-                                @let times = [&counts.run, &counts.start_delay].map(|of| [(of, 0.5), (of, 0.99)]);
+                                @let runs = counts.runs();
+                                @let failed = counts.failed();
+                                @let times = [&counts.run, &counts.start_delay].map(|buckets| [(buckets, 0.5), (buckets, 0.99)]);
                                 tr {
                                     th scope="row" {
                                         @if kind == OTHERS {
                                             "Not counted by kind"
                                         } @else {
-                                            a href=(self.link(kind, self.range, self.window.until)) { (kind) }
+                                            a href=(self.link(kind, self.range, self.window.until)) {
+                                                (kind)
+                                            }
                                         }
                                     }
-                                    td.n data-label=(if runs == 1 { "run" } else { "runs" }) { (number(runs)) }
-                                    td.n.zero[failed == 0].bad[failed * 2 > runs] data-label="failed" {
+                                    td.n data-label=(if runs == 1 { "run" } else { "runs" }) {
+                                        (number(runs))
+                                    }
+                                    td.n.zero[failed == 0].bad[failed * 2 > runs]
+                                        data-label="failed" {
                                         (number(failed))
                                         @if failed > 0 { " (" (share(failed, runs)) ")" }
                                     }
-                                    @for (head, (of, quantile)) in TIMES.iter().zip(times.into_iter().flatten()) {
-                                        td.n data-label=(head.to_lowercase()) { (within(quantile_us(of, quantile))) }
+                                    @for (head, (buckets, quantile)) in TIMES.iter().zip(times.into_iter().flatten()) {
+                                        td.n data-label=(head.to_lowercase()) {
+                                            (within(quantile_us(buckets, quantile)))
+                                        }
                                     }
                                 }
                             }
                         }
                     }
-                    p.dim.more { "Times are rounded up to the next limit of a histogram: 1, 2.5, 5, 10 ms and so on." }
+                    p.dim.more {
+                        "Times are rounded up to the next limit of a histogram: 1, 2.5, 5, 10 ms and so on."
+                    }
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! Dead letters by error, each group retried or deleted at once.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -19,15 +20,16 @@ use crate::api::bulks::Order;
 use crate::api::call::Answer;
 use crate::api::routes::filter::Filter;
 use crate::api::{OpenedStore, Problem};
+use crate::dashboard::address::lead_to;
 use crate::dashboard::parts::frame::{Frame, dead_letters};
 use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::related;
 use crate::dashboard::parts::text::{counted, cut_link, failure, job_link, link, number, time};
-use crate::dashboard::visit::{Visit, lead_to};
+use crate::dashboard::visit::Visit;
 
 pub(crate) const QUERY: &[&str] = &["queue", "kind", "bulk"];
 
-/// How long dead letters are looked through for one page.
+/// How long one page scans dead letters.
 const LOOK_FOR: Duration = Duration::from_millis(300);
 /// Groups on the page: the largest.
 const GROUPS_SHOWN: usize = 100;
@@ -47,54 +49,56 @@ struct Example {
     held: Vec<KeySeen>,
 }
 
+/// The dead letters of one kind that have a similar error.
+struct DeadLetterGroup {
+    stats: Group,
+    example: Example,
+}
+
 /// The groups of the newest dead letters.
 #[derive(Default)]
 struct Groups {
-    /// By kind and error, each with one of its jobs.
-    groups: HashMap<(Name, String), (Group, Example)>,
+    /// By kind and error.
+    groups: HashMap<(Name, String), DeadLetterGroup>,
     seen: u64,
     /// The store's clock before the first one was read. The buttons spare jobs that die later.
     until_ms: u64,
-    /// The oldest dead letter that was looked at, if there may be more.
+    /// When the oldest scanned dead letter ended, if the scan timed out.
     reached_ms: Option<u64>,
 }
 
 pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
     if !visit.caller().payloads {
         // Texts of errors may quote payloads.
-        return Ok(lead_to(&link(
-            "/jobs",
-            &visit.query.with(&[("state", "dead"), ("bulk", "")]).pairs(),
-        )));
+        let params = visit.query.with(&[("state", "dead"), ("bulk", "")]);
+        return Ok(lead_to(&link("/jobs", &params.pairs())));
     }
-    if let Some(elsewhere) = bulk::elsewhere(&visit) {
-        return Ok(elsewhere);
+    if let Some(redirect) = bulk::elsewhere(&visit) {
+        return Ok(redirect);
     }
+
     visit.query = trimmed(&visit.query);
     let mut bulks = visit.dashboard.api.bulks.seen_by(visit.caller());
     bulks.retain(|bulk| bulk.change.only_if_dead());
     // Before all reads: the page stops to reload only with numbers from after the end.
-    let is_under_way = bulks.iter().any(|bulk| bulk.ended().is_none());
+    let is_under_way = bulks.iter().any(|bulk| bulk.is_running());
+
     let opened = visit.store()?;
-    let seen = opened.view.look().await?;
-    visit.badges.dead = dead_letters(&seen.counts, visit.caller());
-    let (names, now_ms) = (
-        Names::new(visit.caller(), &seen.counts, &visit.query),
-        seen.counts.now_ms,
-    );
+    let snapshot = opened.view.look().await?;
+    visit.badges.dead = dead_letters(&snapshot.counts, visit.caller());
+    let names = Names::new(visit.caller(), &snapshot.counts, &visit.query);
+    let now_ms = snapshot.counts.now_ms;
     let groups = if names.can_list() {
         look(&visit, &opened).await?
     } else {
         Groups::default()
     };
+
     let mut sorted: Vec<_> = groups.groups.iter().collect();
-    sorted.sort_by(|((a_kind, a_error), (a, _)), ((b_kind, b_error), (b, _))| {
-        b.count
-            .cmp(&a.count)
-            .then_with(|| (a_kind, a_error).cmp(&(b_kind, b_error)))
-    });
+    sorted.sort_by_key(|&(kind_and_error, group)| (Reverse(group.stats.count), kind_and_error));
     let more = sorted.len().saturating_sub(GROUPS_SHOWN);
     let filter = visit.query.text("queue").or(visit.query.text("kind"));
+
     let content = html! {
         h1 {
             @match (filter, visit.badges.dead) {
@@ -106,13 +110,18 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
         @if sorted.is_empty() && groups.reached_ms.is_none() {
             p.dim { @if filter.is_some() { "None." } @else { "None: no job has failed for good." } }
         } @else {
-            p.dim { "They have failed for good, and wait for your decision. Each line is one error." }
+            p.dim {
+                "They have failed for good, and wait for your decision. Each line is one error."
+            }
         }
         @if filter.is_some() { p { a href=(link("/dead", &[])) { "Show all" } } }
         (names.offers("/dead"))
         (bulk::progress(&visit, &bulks, &here(&visit)))
         @if let Some(reached_ms) = groups.reached_ms {
-            p { "These are the newest " (number(groups.seen)) ", back to " (time(reached_ms, now_ms)) "." }
+            p {
+                "These are the newest " (number(groups.seen)) ", back to "
+                (time(reached_ms, now_ms)) "."
+            }
         }
         @if !sorted.is_empty() {
             section #groups {
@@ -120,14 +129,18 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
                 table.cards {
                     thead {
                         tr {
-                            th.n scope="col" { "Number" } th scope="col" { "Kind" } th scope="col" { "Error" }
-                            th scope="col" { "First" } th scope="col" { "Last" } th scope="col" { "Example" }
+                            th.n scope="col" { "Number" }
+                            th scope="col" { "Kind" }
+                            th scope="col" { "Error" }
+                            th scope="col" { "First" }
+                            th scope="col" { "Last" }
+                            th scope="col" { "Example" }
                             th scope="col" { span.sr { "Actions" } }
                         }
                     }
                     tbody {
-                        @for (place, ((kind, error), group)) in sorted.into_iter().take(GROUPS_SHOWN).enumerate() {
-                            (row(&visit, place, (kind, error), group, &groups, now_ms))
+                        @for (index, ((kind, error), group)) in sorted.into_iter().take(GROUPS_SHOWN).enumerate() {
+                            (row(&visit, index, kind, error, group, &groups, now_ms))
                         }
                     }
                 }
@@ -135,6 +148,7 @@ pub(crate) async fn show(mut visit: Visit) -> Result<Answer, Problem> {
             }
         }
     };
+
     let frame = Frame {
         title: "Dead letters",
         place: "/dead",
@@ -152,11 +166,12 @@ fn here(visit: &Visit) -> String {
 /// Groups the newest dead letters, for a bounded time.
 async fn look(visit: &Visit, opened: &OpenedStore) -> Result<Groups, Problem> {
     let filter = query(visit, |name| visit.query.text(name))?;
-    let _turn = visit.dashboard.api.pages.acquire().await;
+    let _permit = visit.dashboard.api.pages.acquire().await;
     let mut groups = Groups {
         until_ms: cutoff_ms(&*opened.store).await?,
         ..Groups::default()
     };
+
     let began = monotonic();
     for queue in visit.caller().queues_for(filter.queue.as_ref()) {
         let mut query = ListQuery {
@@ -176,6 +191,7 @@ async fn look(visit: &Visit, opened: &OpenedStore) -> Result<Groups, Problem> {
                 groups.seen += 1;
                 groups.add(&view, held.iter().find(|key| related::holds(&view, key)));
             }
+
             query.cursor = page.cursor;
             if query.cursor.is_none() {
                 break;
@@ -196,12 +212,13 @@ fn ended_ms(view: &JobView) -> u64 {
 
 impl Groups {
     fn add(&mut self, view: &JobView, held: Option<&KeySeen>) {
-        let (key, at_ms) = ((view.job.kind.clone(), error_group(view)), ended_ms(view));
+        let key = (view.job.kind.clone(), error_group(view));
+        let at_ms = ended_ms(view);
         let example = || {
-            let message = view
-                .error
-                .as_ref()
-                .map_or(OTHER.to_owned(), |error| headline(&error.message));
+            let message = match &view.error {
+                Some(error) => headline(&error.message),
+                None => OTHER.to_owned(),
+            };
             let job = JobRef {
                 queue: view.job.queue.clone(),
                 id: view.job.id.clone(),
@@ -212,13 +229,14 @@ impl Groups {
                 held: Vec::new(),
             }
         };
+
         if self.groups.len() < GROUPS_MAX || self.groups.contains_key(&key) {
-            let (group, example) = self
-                .groups
-                .entry(key)
-                .or_insert_with(|| (Group::from(at_ms), example()));
-            group.add(at_ms);
-            example.held.extend(held.cloned());
+            let group = self.groups.entry(key).or_insert_with(|| DeadLetterGroup {
+                stats: Group::from(at_ms),
+                example: example(),
+            });
+            group.stats.add(at_ms);
+            group.example.held.extend(held.cloned());
         }
     }
 }
@@ -226,20 +244,21 @@ impl Groups {
 /// The dead letters that the parameters or the fields of a form select.
 fn query<'a>(
     visit: &Visit,
-    text: impl Fn(&'static str) -> Option<&'a str>,
+    value_of: impl Fn(&'static str) -> Option<&'a str>,
 ) -> Result<ListQuery, Problem> {
-    let name = |name: &'static str| {
-        let given = text(name)
-            .filter(|text| !text.is_empty())
-            .map(str::parse::<Name>);
-        given
-            .transpose()
-            .map_err(|error| Problem::wrong(format!("{name}: {error}")))
+    let parse = |name: &'static str| match value_of(name) {
+        None | Some("") => Ok(None),
+        Some(text) => text
+            .parse::<Name>()
+            .map(Some)
+            .map_err(|error| Problem::wrong(format!("{name}: {error}"))),
     };
-    let (queue, kind) = (name("queue")?, name("kind")?);
-    queue
-        .as_ref()
-        .map_or(Ok(()), |queue| visit.caller().check_queue(queue))?;
+    let queue = parse("queue")?;
+    let kind = parse("kind")?;
+    if let Some(queue) = &queue {
+        visit.caller().check_queue(queue)?;
+    }
+
     Ok(ListQuery {
         queue,
         kind,
@@ -251,20 +270,25 @@ fn query<'a>(
 
 fn row(
     visit: &Visit,
-    place: usize,
-    (kind, error): (&Name, &str),
-    (group, example): &(Group, Example),
+    index: usize,
+    kind: &Name,
+    error: &str,
+    group: &DeadLetterGroup,
     all: &Groups,
     now_ms: u64,
 ) -> Markup {
+    let DeadLetterGroup { stats, example } = group;
     let queue = visit.query.text("queue").unwrap_or_default();
-    let (count, id) = (number(group.count), format!("ask-{place}"));
-    let how_many = match (group.count, all.reached_ms.is_none()) {
+    let count = number(stats.count);
+    let id = format!("ask-{index}");
+
+    let is_count_exact = all.reached_ms.is_none();
+    let how_many = match (stats.count, is_count_exact) {
         (1, true) => "it".to_owned(),
         (_, true) => format!("all {count}"),
         (_, false) => "all".to_owned(),
     };
-    let listed = link(
+    let jobs_url = link(
         "/jobs",
         &[
             ("state", "dead"),
@@ -279,18 +303,27 @@ fn row(
     } else {
         "Dead letters hold "
     };
+
     html! {
         tr id=(format!("group-{kind}-{error}")) {
-            td.n.big { a href=(listed) { (count) } }
+            td.n.big { a href=(jobs_url) { (count) } }
             th scope="row" { span.name { (kind) } }
             td.long {
-                @if reason.is_empty() { (example.message) } @else { (failure(reason, &example.message)) }
-                @if group.count > 1 && pattern.contains('#') { " " span.dim title=(pattern) { "and similar" } }
+                @if reason.is_empty() {
+                    (example.message)
+                } @else {
+                    (failure(reason, &example.message))
+                }
+                @if stats.count > 1 && pattern.contains('#') {
+                    " " span.dim title=(pattern) { "and similar" }
+                }
                 @if !example.held.is_empty() { p.bad { (holds) (related::held(&example.held)) } }
             }
-            td data-label="first" { (time(group.first_ms, now_ms)) }
-            td data-label="last" { (time(group.last_ms, now_ms)) }
-            td data-label="example" { (cut_link(&job_link("/job", &example.job), example.job.id.as_str())) }
+            td data-label="first" { (time(stats.first_ms, now_ms)) }
+            td data-label="last" { (time(stats.last_ms, now_ms)) }
+            td data-label="example" {
+                (cut_link(&job_link("/job", &example.job), example.job.id.as_str()))
+            }
             td.act {
                 @if visit.may_change() {
                     form method="post" action=(here(visit)) {
@@ -299,18 +332,29 @@ fn row(
                         input type="hidden" name="queue" value=(queue);
                         input type="hidden" name="group" value=(error);
                         input type="hidden" name="until" value=(all.until_ms);
-                        input type="hidden" name="last" value=(group.last_ms);
-                        @if all.reached_ms.is_none() { input type="hidden" name="count" value=(group.count); }
+                        input type="hidden" name="last" value=(stats.last_ms);
+                        @if is_count_exact { input type="hidden" name="count" value=(stats.count); }
                         button.small name="action" value="retry" { "Retry " (how_many) } " "
-                        button.small.bad type="button" popovertarget=(id) { "Delete " (how_many) "…" }
+                        button.small.bad type="button" popovertarget=(id) {
+                            "Delete " (how_many) "…"
+                        }
                         @let text = html! {
-                            p { "Payloads and logs of " b { (kind) } " with this error are deleted. This can’t be undone." }
+                            p {
+                                "Payloads and logs of "
+                                b { (kind) }
+                                " with this error are deleted. This can’t be undone."
+                            }
                             @if !example.held.is_empty() {
-                                p.bad { (holds) (related::held(&example.held)) " After the delete, waiting jobs start." }
+                                p.bad {
+                                    (holds) (related::held(&example.held))
+                                    " After the delete, waiting jobs start."
+                                }
                             }
                             p.dim { "Jobs that died after this page was loaded stay." }
                         };
-                        @let action = html! { button.bad name="action" value="delete" { "Delete " (how_many) } };
+                        @let action = html! {
+                            button.bad name="action" value="delete" { "Delete " (how_many) }
+                        };
                         (question(&id, &format!("Delete {how_many}?"), text, action, "Keep"))
                     }
                 }
@@ -319,37 +363,43 @@ fn row(
     }
 }
 
+/// Starts to retry or delete a group of dead letters, or stops such an operation.
 pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
-    let (action, to): (_, fn(u64) -> Change) = match visit.field("action").unwrap_or_default() {
-        "retry" => (Action::Retry, Change::RequeueDead),
-        "delete" => (Action::Delete, Change::DeleteDead),
-        "stop" => return bulk::stop(&visit, "/dead", &visit.query),
-        other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
-    };
+    let (action, change_until): (_, fn(u64) -> Change) =
+        match visit.field("action").unwrap_or_default() {
+            "retry" => (Action::Retry, Change::RequeueDead),
+            "delete" => (Action::Delete, Change::DeleteDead),
+            "stop" => return bulk::stop(&visit, "/dead", &visit.query),
+            other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
+        };
     let query = query(&visit, |name| visit.field(name))?;
     let group = visit.field("group").filter(|group| !group.is_empty());
     let group = group
         .ok_or_else(|| Problem::wrong("expected the error of the dead letters"))?
         .to_owned();
+
     let kind = query.kind.as_ref().map_or("all kinds", Name::as_str);
     let queue = query
         .queue
         .as_ref()
         .map(|queue| format!(" in {queue}"))
         .unwrap_or_default();
-    let error = group
-        .split_once(": ")
-        .map_or(group.clone(), |(reason, message)| failure(reason, message));
-    let which = action.of(&format!("dead letters of {kind}{queue} with “{error}”"));
-    let time = |name| visit.field(name).and_then(|text| text.parse::<u64>().ok());
-    let (Some(until_ms), Some(last_ms)) = (time("until"), time("last")) else {
+    let error = match group.split_once(": ") {
+        Some((reason, message)) => failure(reason, message),
+        None => group.clone(),
+    };
+    let description = action.of(&format!("dead letters of {kind}{queue} with “{error}”"));
+
+    let parse_ms = |name| visit.field(name).and_then(|text| text.parse::<u64>().ok());
+    let (Some(until_ms), Some(last_ms)) = (parse_ms("until"), parse_ms("last")) else {
         return Err(Problem::new(
             StatusCode::CONFLICT,
             "this page is too old: load it again",
         ));
     };
-    // The store checks `until_ms` as it changes a job. `last_ms` also spares a job that the page missed although the store
-    // has an earlier time for it: its write was under way, or the clock of its shard is behind.
+    // The store checks `until_ms` as it changes a job. `last_ms` also spares a job that the page
+    // missed although the store has an earlier time for it: its write was under way, or the clock
+    // of its shard is behind.
     let was_there = Box::new(move |view: &JobView| ended_ms(view) <= last_ms);
     let filter = Filter {
         query,
@@ -358,17 +408,14 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
             ..Wanted::default()
         },
     };
-    bulk::start(
-        &visit,
-        Order {
-            change: to(until_ms),
-            which,
-            filter,
-            until_ms,
-            confirmed: 0,
-            was_there,
-        },
-        "/dead",
-        &visit.query,
-    )
+
+    let order = Order {
+        change: change_until(until_ms),
+        which: description,
+        filter,
+        until_ms,
+        confirmed: 0,
+        was_there,
+    };
+    bulk::start(&visit, order, "/dead", &visit.query)
 }

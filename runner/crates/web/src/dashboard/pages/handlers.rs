@@ -12,7 +12,6 @@ use hourhand_fleet::report::{LiveRunner, live};
 use hourhand_handlers::canary::State;
 use hourhand_handlers::which_serves::Source;
 use hourhand_handlers::{HandlerStatus, Snapshot, Status, Trial};
-use hourhand_store::KindMinute;
 use hourhand_store::store_view::{LastHour, Seen};
 use hourhand_util::phrases::span;
 use maud::{Markup, html};
@@ -34,15 +33,22 @@ pub(crate) const QUERY: &[&str] = &["decided"];
 /// Kinds on the page.
 const KINDS_MAX: usize = 500;
 
-/// Runs and failures of one version of a kind.
-type Runs<'a> = BTreeMap<&'a str, (u64, u64)>;
+/// The runs of one kind, by version.
+type Runs<'a> = BTreeMap<&'a str, RunAndFailureCounts>;
+
+#[derive(Default)]
+struct RunAndFailureCounts {
+    total: u64,
+    failed: u64,
+}
 
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     visit.check_unbound()?;
-    let (verdict, seen) = visit.store()?.verdicts.read().await?;
-    let (seen, now_ms) = (&seen, seen.counts.now_ms);
-    let own = visit.dashboard.api.status.handlers();
-    let live = live(&seen.sessions, &seen.reports, now_ms);
+    let (verdict, snapshot) = visit.store()?.verdicts.read().await?;
+    let now_ms = snapshot.counts.now_ms;
+    let local = visit.dashboard.api.status.handlers();
+    let live = live(&snapshot.sessions, &snapshot.reports, now_ms);
+
     let store = &*visit.store()?.store;
     let canaries = canaries::all(store).await?;
     let is_open = |canary: &&CanaryOut| match canary.state {
@@ -51,31 +57,42 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         State::Promoted => false,
     };
     let (open, decided): (Vec<_>, Vec<_>) = canaries.iter().partition(is_open);
-    let (idle, served) = (idle(&live, &canaries), by_release(&live));
+    let idle = idle(&live, &canaries);
+
+    let served = by_release(&live);
     // Without a readable list, the rest of the page is still of use.
     let listing = list::all(store).await.ok();
-    let releases = listing
-        .as_ref()
-        .map_or(&[][..], |listing| &listing.releases);
-    let notes: Vec<&HandlerStatus> = files(own.as_deref())
+    let releases: &[ReleaseOut] = match &listing {
+        Some(listing) => &listing.releases,
+        None => &[],
+    };
+    let notes: Vec<&HandlerStatus> = files(local.as_deref())
         .filter(|file| !file.notes.is_empty())
         .collect();
+    let just_decided = canaries
+        .iter()
+        .find(|canary| visit.query.text("decided") == Some(canary.kind.as_str()));
+
     let content = html! {
         h1 { "Handlers" }
-        @if let Some(canary) = canaries.iter().find(|canary| visit.query.text("decided") == Some(canary.kind.as_str())) {
+        @if let Some(canary) = just_decided {
             p.said role="status" { (versions::decided(canary)) }
         }
         @for (release, runners) in &served {
             p { "Release " b { (release) } " serves on " (some_or_all(runners, live.len())) "." }
         }
-        @if let Some(listing) = listing.as_ref().filter(|_| !served.is_empty()) { (versions::release(&visit, listing, now_ms)) }
+        @if let Some(listing) = listing.as_ref().filter(|_| !served.is_empty()) {
+            (versions::release(&visit, listing, now_ms))
+        }
         @if !verdict.differences.is_empty() {
             section #differences {
                 h2 { "Differences" }
-                ul.problems { @for difference in &verdict.differences { li { span { (difference.message) } } } }
+                ul.problems {
+                    @for difference in &verdict.differences { li { span { (difference.message) } } }
+                }
             }
         }
-        (not_loaded(seen, &live, own.as_deref()))
+        (not_loaded(&snapshot, &live, local.as_deref()))
         @if !open.is_empty() || !idle.is_empty() {
             section #canaries {
                 h2 { "Canaries" }
@@ -93,36 +110,44 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
                 }
             }
         }
-        (serving(&live, own.as_deref(), &verdict.hour, releases, now_ms))
+        (serving(&live, local.as_deref(), &verdict.hour, releases, now_ms))
         @if !releases.is_empty() { (releases::table(releases, now_ms)) }
         @if !decided.is_empty() {
             section #earlier {
                 h2 { "Earlier canaries" }
-                ul.canaries { @for canary in decided { (versions::canary(&visit, canary, releases, now_ms)) } }
+                ul.canaries {
+                    @for canary in decided { (versions::canary(&visit, canary, releases, now_ms)) }
+                }
             }
         }
         @if !notes.is_empty() {
             section #notes {
                 h2 { "Notes" }
-                ul.problems { @for file in notes { @for note in &file.notes { li { span { b { (file.kind) } ": " (note) } } } } }
+                ul.problems {
+                    @for file in notes {
+                        @for note in &file.notes { li { span { b { (file.kind) } ": " (note) } } }
+                    }
+                }
             }
         }
     };
-    Ok(Frame {
-        title: "Handlers",
-        place: "/handlers",
-        ..Frame::default()
-    }
-    .around(&visit, &content))
+
+    Ok(Frame::new("Handlers", "/handlers").around(&visit, &content))
 }
 
-fn not_loaded(seen: &Seen, live: &[LiveRunner], own: Option<&Snapshot>) -> Markup {
-    let broken = broken_modules(seen);
+fn not_loaded(snapshot: &Seen, live: &[LiveRunner], local: Option<&Snapshot>) -> Markup {
+    let broken = broken_modules(snapshot);
     let serves = |runner: &str, kind: &str| {
-        live.iter().any(|it| {
-            it.info.name == runner && it.info.kinds.iter().any(|served| served.as_str() == kind)
+        live.iter().any(|other| {
+            other.info.name == runner
+                && other
+                    .info
+                    .kinds
+                    .iter()
+                    .any(|served| served.as_str() == kind)
         })
     };
+
     html! {
         @if !broken.is_empty() {
             section #broken {
@@ -132,8 +157,10 @@ fn not_loaded(seen: &Seen, live: &[LiveRunner], own: Option<&Snapshot>) -> Marku
                         li {
                             div {
                                 b { (kind) } " on " (runners.join(", "))
-                                @if runners.iter().all(|runner| serves(runner, kind)) { ": another version serves this kind" }
-                                pre.box { (full_error(own, kind).map_or(*error, String::as_str)) }
+                                @if runners.iter().all(|runner| serves(runner, kind)) {
+                                    ": another version serves this kind"
+                                }
+                                pre.box { (full_error(local, kind).map_or(*error, String::as_str)) }
                             }
                         }
                     }
@@ -145,18 +172,25 @@ fn not_loaded(seen: &Seen, live: &[LiveRunner], own: Option<&Snapshot>) -> Marku
 
 fn serving(
     live: &[LiveRunner],
-    own: Option<&Snapshot>,
+    local: Option<&Snapshot>,
     hour: &LastHour,
     releases: &[ReleaseOut],
     now_ms: u64,
 ) -> Markup {
-    let (kinds, runs) = (by_kind(live), runs(hour));
+    let kinds = by_kind(live);
+    let runs = runs(hour);
     let more = kinds.len().saturating_sub(KINDS_MAX);
+    let active_file = |kind: &Name| {
+        files(local).find(|file| file.kind == kind.as_str() && file.status == Status::Active)
+    };
+
     html! {
         section #handlers {
             h2 { "Serving" }
             @if kinds.is_empty() {
-                p.dim { "None. A runner serves each module in its handlers directory, or in the current release." }
+                p.dim {
+                    "None. A runner serves each module in its handlers directory, or in the current release."
+                }
             } @else {
                 table.cards {
                     thead {
@@ -168,8 +202,16 @@ fn serving(
                     }
                     tbody {
                         @for (kind, sides) in kinds.iter().take(KINDS_MAX) {
-                            @let file = files(own).find(|file| file.kind == kind.as_str() && file.status == Status::Active);
-                            (row(kind, file, runs.get(kind.as_str()), (sides, live), releases, now_ms))
+                            @let file = active_file(kind);
+                            (row(
+                                kind,
+                                file,
+                                runs.get(kind.as_str()),
+                                sides,
+                                live,
+                                releases,
+                                now_ms,
+                            ))
                         }
                     }
                 }
@@ -199,29 +241,25 @@ fn idle(live: &[LiveRunner], canaries: &[CanaryOut]) -> BTreeSet<(String, String
         .collect()
 }
 
-fn files(own: Option<&Snapshot>) -> impl Iterator<Item = &HandlerStatus> {
-    own.into_iter().flat_map(|snapshot| snapshot.files.iter())
+fn files(local: Option<&Snapshot>) -> impl Iterator<Item = &HandlerStatus> {
+    local.into_iter().flat_map(|snapshot| snapshot.files.iter())
 }
 
 /// The whole error of a module of this runner: heartbeats have its first line.
-fn full_error<'a>(own: Option<&'a Snapshot>, kind: &str) -> Option<&'a String> {
-    files(own)
+fn full_error<'a>(local: Option<&'a Snapshot>, kind: &str) -> Option<&'a String> {
+    files(local)
         .find(|file| file.kind == kind && file.error.is_some())?
         .error
         .as_ref()
 }
 
-/// What ran of each kind, by version.
 fn runs(hour: &LastHour) -> BTreeMap<&str, Runs<'_>> {
     let mut runs: BTreeMap<&str, Runs<'_>> = BTreeMap::new();
     for counts in hour.counts.iter().filter(|counts| counts.runs() > 0) {
-        let (all, failed) = runs
-            .entry(&counts.kind)
-            .or_default()
-            .entry(&counts.handler)
-            .or_default();
-        *all += KindMinute::runs(counts);
-        *failed += counts.failed();
+        let by_version = runs.entry(&counts.kind).or_default();
+        let sum = by_version.entry(&counts.handler).or_default();
+        sum.total += counts.runs();
+        sum.failed += counts.failed();
     }
     runs
 }
@@ -240,9 +278,9 @@ fn by_release(live: &[LiveRunner]) -> BTreeMap<u64, Vec<&String>> {
     releases
 }
 
-fn some_or_all(runners: &[&String], live: usize) -> String {
-    if live > 1 && runners.len() == live {
-        format!("all {live} runners")
+fn some_or_all(runners: &[&String], live_count: usize) -> String {
+    if live_count > 1 && runners.len() == live_count {
+        format!("all {live_count} runners")
     } else {
         some(runners)
     }
@@ -252,43 +290,49 @@ fn row(
     kind: &Name,
     file: Option<&HandlerStatus>,
     runs: Option<&Runs<'_>>,
-    (sides, live): (&Sides, &[LiveRunner]),
+    runners_by_version: &Sides,
+    live: &[LiveRunner],
     releases: &[ReleaseOut],
     now_ms: u64,
 ) -> Markup {
-    let mut runners: Vec<&String> = sides.values().flatten().collect();
+    let mut runners: Vec<&String> = runners_by_version.values().flatten().collect();
     runners.sort();
-    let own = file.and_then(|file| Some((file.version.as_ref()?.full_name(), file.since_ms)));
+    let local = file.and_then(|file| Some((file.version.as_ref()?.full_name(), file.since_ms)));
     let is_pinned = |version: &str| {
-        let mut all = live
+        let mut versions = live
             .iter()
             .filter_map(|runner| runner.report.as_ref()?.versions.get(kind));
-        all.any(|serving| serving.version == version && serving.source == Source::Pin)
+        versions.any(|serving| serving.version == version && serving.source == Source::Pin)
     };
+
     html! {
         tr id=(format!("handler-{kind}")) {
             th scope="row" { a.name href=(link("/jobs", &[("kind", kind.as_str())])) { (kind) } }
             td {
-                @for (version, runners) in sides {
+                @for (version, runners) in runners_by_version {
                     div {
                         (releases::version(releases, kind, version))
-                        @if let Some((_, since_ms)) = own.as_ref().filter(|(own, _)| own == version) {
+                        @if let Some((_, since_ms)) = local.as_ref().filter(|(local, _)| local == version) {
                             " " span.dim { "loaded " (from_now(now_ms.min(*since_ms), now_ms)) }
                         }
                         @if is_pinned(version) { " " span.late { "pinned" } }
-                        @if sides.len() > 1 { " on " (some(runners)) }
+                        @if runners_by_version.len() > 1 { " on " (some(runners)) }
                     }
                 }
             }
             td data-label="last hour" {
                 @if let Some(runs) = runs {
                     ul {
-                        @for (version, (all, failed)) in runs {
+                        @for (version, RunAndFailureCounts { total, failed }) in runs {
                             li {
-                                (counted(*all, "run")) ", "
-                                span.(if *failed > 0 { "bad" } else { "dim" }) { (number(*failed)) " failed" } " "
-                                @if runs.len() > 1 || !sides.keys().any(|serving| serving.starts_with(version)) {
-                                    span.dim { "with " (releases::version(releases, kind, version)) }
+                                (counted(*total, "run")) ", "
+                                span.(if *failed > 0 { "bad" } else { "dim" }) {
+                                    (number(*failed)) " failed"
+                                } " "
+                                @if runs.len() > 1 || !runners_by_version.keys().any(|serving| serving.starts_with(version)) {
+                                    span.dim {
+                                        "with " (releases::version(releases, kind, version))
+                                    }
                                 }
                             }
                         }
@@ -312,6 +356,6 @@ fn row(
 fn limits(file: &HandlerStatus) -> String {
     let timeout = span(Duration::from_millis(file.limits.timeout_ms));
     let mut limits = vec![timeout, size(file.limits.memory_bytes)];
-    limits.extend(file.concurrency.map(|most| format!("{most} at once")));
+    limits.extend(file.concurrency.map(|max| format!("{max} at once")));
     limits.join(", ")
 }

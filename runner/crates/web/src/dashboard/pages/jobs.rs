@@ -1,12 +1,14 @@
-//! The lists of jobs and of retries: filtered, searched, and kept up to date. The address of the page has the filter.
+//! The lists of jobs and of retries: filtered, searched, and kept up to date. The address of the
+//! page has the filter.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
-use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR, Wanted};
-use hourhand_core::job::{JobView, State};
+use hourhand_admin::operate::search::{FoundJobs, SEARCH_FOR};
+use hourhand_core::job::JobView;
 use hourhand_core::names::{JobId, Name};
+use hourhand_store::Counted;
 use hourhand_store::operate::listing::Phase;
-use hourhand_store::{Counted, ListQuery};
 use maud::{Markup, html};
 
 use super::bulk;
@@ -55,25 +57,56 @@ pub(crate) const RETRIES: &[&str] = &[
 /// Jobs on a page.
 const PAGE: usize = 100;
 pub(super) const FINISHED: &str = "completed,cancelled,dead";
-/// The sections of the first page of all jobs, with their states and sizes. They are read in the order in which a job moves,
-/// so that none is missed.
-const OF_ALL: &[(&str, &str, usize)] = &[
-    ("Scheduled, ready or blocked", "scheduled,ready,blocked", 40),
-    ("Running", "running", 20),
-    ("Finished", FINISHED, 40),
-];
 
-/// The word for the state of a job.
-pub(crate) fn state_of(view: &JobView) -> Markup {
-    if view.blocked.is_none() {
-        return state(view.state);
-    }
-    html! { span.state.ready { (view.state_word()) } }
+/// Defines a section of the list.
+#[derive(PartialEq)]
+struct JobListSectionSpec {
+    title: &'static str,
+    /// The value of the parameter `state`. Empty for the states of the page.
+    states: &'static str,
+    limit: usize,
 }
 
-/// The word for a state, as pages show it.
-pub(crate) fn state(state: State) -> Markup {
-    html! { span.state.(state.as_str()) { (state.as_str()) } }
+/// The first page of all jobs. The sections are read in the order in which a job moves through
+/// them, so that no job is missed.
+const OF_ALL: &[JobListSectionSpec] = &[
+    JobListSectionSpec {
+        title: "Scheduled, ready or blocked",
+        states: "scheduled,ready,blocked",
+        limit: 40,
+    },
+    JobListSectionSpec {
+        title: "Running",
+        states: "running",
+        limit: 20,
+    },
+    JobListSectionSpec {
+        title: "Finished",
+        states: FINISHED,
+        limit: 40,
+    },
+];
+
+/// The first page of a text search. A single search could time out before the finished jobs.
+const TEXT_SEARCH_SECTIONS: &[JobListSectionSpec] = &[
+    JobListSectionSpec {
+        title: "Unfinished",
+        states: "scheduled,ready,blocked,running",
+        limit: PAGE,
+    },
+    JobListSectionSpec {
+        title: "Finished",
+        states: FINISHED,
+        limit: PAGE,
+    },
+];
+
+/// The state of a job, in its colour.
+pub(crate) fn state_of(view: &JobView) -> Markup {
+    if view.blocked.is_some() {
+        return html! { span.state.ready { (view.state_word()) } };
+    }
+    html! { span.state.(view.state.as_str()) { (view.state.as_str()) } }
 }
 
 /// How far a search came.
@@ -81,15 +114,19 @@ pub(crate) fn searched(found: &FoundJobs, now_ms: u64) -> Markup {
     html! {
         span {
             @match found.reached {
-                Some((Phase::Waiting, ms)) => { "Searched the jobs that are due up to " (time(ms, now_ms)) "." }
-                Some((Phase::Finished, ms)) => { "Searched the jobs that ended since " (time(ms, now_ms)) "." }
+                Some((Phase::Waiting, ms)) => {
+                    "Searched the jobs that are due up to " (time(ms, now_ms)) "."
+                }
+                Some((Phase::Finished, ms)) => {
+                    "Searched the jobs that ended since " (time(ms, now_ms)) "."
+                }
                 _ => "Searched a part of the jobs.",
             }
         }
     }
 }
 
-/// A visit of one of the two lists.
+/// A request for the list of jobs or of retries.
 struct List {
     visit: Visit,
     path: &'static str,
@@ -103,6 +140,41 @@ struct Section {
     /// The states in it, as the filter names them. Empty for those of the page.
     states: &'static str,
     found: FoundJobs,
+}
+
+impl Section {
+    /// Whether the search has reached its end without a match.
+    fn is_exhausted_and_empty(&self) -> bool {
+        self.found.items.is_empty() && self.found.cursor.is_none()
+    }
+
+    /// The section for the jobs whose id equals the search text.
+    fn from_id_matches(mut items: Vec<JobView>) -> Self {
+        let title = if items.len() > PAGE {
+            "With this id, in some queues: choose a queue for the others"
+        } else {
+            "With this id"
+        };
+        items.truncate(PAGE);
+
+        Self {
+            title,
+            states: "",
+            found: FoundJobs {
+                items,
+                ..FoundJobs::default()
+            },
+        }
+    }
+}
+
+/// The parameters that continue a section at a cursor. Without `states`, the page's own stay.
+fn section_params<'a>(cursor: &'a str, states: &'a str) -> Vec<(&'static str, &'a str)> {
+    let mut params = vec![("cursor", cursor)];
+    if !states.is_empty() {
+        params.push(("state", states));
+    }
+    params
 }
 
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
@@ -123,8 +195,13 @@ pub(crate) async fn act_on_retries(visit: Visit) -> Result<Answer, Problem> {
 
 impl List {
     fn new(visit: Visit, path: &'static str) -> Self {
-        let given = names::trimmed(&visit.query).with(&[("cursor", ""), ("all", ""), ("bulk", "")]);
-        Self { visit, path, given }
+        let params =
+            names::trimmed(&visit.query).with(&[("cursor", ""), ("all", ""), ("bulk", "")]);
+        Self {
+            visit,
+            path,
+            given: params,
+        }
     }
 
     fn is_of_retries(&self) -> bool {
@@ -142,43 +219,46 @@ impl List {
 
     async fn filter(&self, changed: &[(&str, &str)]) -> Result<Filter, Problem> {
         let retrying = if self.is_of_retries() { "true" } else { "" };
-        let given = self.given.with(changed).with(&[("retrying", retrying)]);
-        Filter::read(&given, &*self.visit.store()?.store).await
+        let params = self.given.with(changed).with(&[("retrying", retrying)]);
+        Filter::read(&params, &*self.visit.store()?.store).await
     }
 
     async fn show(self) -> Result<Answer, Problem> {
-        match (
-            self.visit.query.parsed("all")?,
-            bulk::elsewhere(&self.visit),
-        ) {
-            (Some(action), _) => all::ask(&self, action).await,
-            (None, Some(elsewhere)) => Ok(elsewhere),
-            (None, None) => self.page("").await,
+        if let Some(action) = self.visit.query.parsed("all")? {
+            return all::ask(&self, action).await;
         }
+        if let Some(redirect) = bulk::elsewhere(&self.visit) {
+            return Ok(redirect);
+        }
+        self.page("").await
     }
 
+    /// Applies the form's action to all jobs of the filter, or to the selected ones.
     async fn act(self) -> Result<Answer, Problem> {
-        let action = match (
-            self.visit.query.parsed("all")?,
-            self.visit.field("action").unwrap_or("none"),
-        ) {
-            (Some(action), _) => return all::start(&self, action).await,
+        if let Some(action) = self.visit.query.parsed("all")? {
+            return all::start(&self, action).await;
+        }
+
+        let action = match self.visit.field("action").unwrap_or("none") {
             // The first button of the form: Enter in a check box presses it.
-            (None, "none") => return self.page("").await,
-            (None, "stop") => return bulk::stop(&self.visit, self.path, &self.given),
-            (None, action) => action
+            "none" => return self.page("").await,
+            "stop" => return bulk::stop(&self.visit, self.path, &self.given),
+            action => action
                 .parse()
                 .map_err(|error| Problem::wrong(format!("action: {error}")))?,
         };
-        let said = selected::change(&self.visit, action).await?;
+
+        let notice = selected::change(&self.visit, action).await?;
         self.visit.store()?.view.forget().await;
-        self.page(&said).await
+        self.page(&notice).await
     }
 
-    async fn page(&self, said: &str) -> Result<Answer, Problem> {
-        let (visit, opened) = (&self.visit, self.visit.store()?);
-        let seen = opened.view.look().await?;
-        let names = names::Names::new(visit.caller(), &seen.counts, &self.given);
+    async fn page(&self, notice: &str) -> Result<Answer, Problem> {
+        let visit = &self.visit;
+        let opened = visit.store()?;
+        let snapshot = opened.view.look().await?;
+        let names = names::Names::new(visit.caller(), &snapshot.counts, &self.given);
+
         let filter = if names.can_list() {
             Some(self.filter(&[]).await?)
         } else {
@@ -190,24 +270,25 @@ impl List {
             Vec::new()
         };
         let now_ms = opened.store.counts_of(Counted::None).await?.now_ms;
-        let is_empty = sections
-            .iter()
-            .all(|section| section.found.items.is_empty() && section.found.cursor.is_none());
+        let is_empty = sections.iter().all(Section::is_exhausted_and_empty);
+
         let mut bulks = visit.dashboard.api.bulks.seen_by(visit.caller());
         bulks.retain(|bulk| {
-            bulk.ended().is_none() || visit.query.text("bulk") == Some(&bulk.id.to_string())
+            bulk.is_running() || visit.query.text("bulk") == Some(&bulk.id.to_string())
         });
-        // A search for a text or a runner reads every job: it is repeated only for a change that is under way.
+        // A search for a text or a runner reads every job: it is repeated only for a change that is
+        // under way.
         let is_search = ["q", "runner", "failed_on"]
             .iter()
             .any(|name| !self.value(name).is_empty());
-        let reloads = !is_search || bulks.iter().any(|bulk| bulk.ended().is_none());
+        let reloads = !is_search || bulks.iter().any(|bulk| bulk.is_running());
+
         let title = if self.is_of_retries() {
             "Retries"
         } else {
             "Jobs"
         };
-        let here = self.link(&[("cursor", visit.query.text("cursor").unwrap_or_default())]);
+        let page_url = self.link(&[("cursor", visit.query.text("cursor").unwrap_or_default())]);
         let content = html! {
             div.head.of-list {
                 h1 { (title) }
@@ -216,21 +297,28 @@ impl List {
                     @if reloads { button #live-pause type="button" hidden { "Pause updates" } }
                 }
                 @if visit.may_change() && !self.is_of_retries() {
-                    a.button href=(link("/new-job", &[("kind", self.value("kind")), ("queue", self.value("queue"))])) { "New job…" }
+                    a.button
+                        href=(link("/new-job", &[("kind", self.value("kind")), ("queue", self.value("queue"))])) {
+                        "New job…"
+                    }
                 }
             }
-            @if self.is_of_retries() { p.dim { "These jobs have failed, and wait for another attempt." } }
+            @if self.is_of_retries() {
+                p.dim { "These jobs have failed, and wait for another attempt." }
+            }
             (filters::form(self))
             (names.suggestions())
-            @if !self.is_of_retries() { (filters::tabs(self, filter.as_ref(), &seen.counts)) }
-            (bulk::progress(visit, &bulks, &here))
-            p.said role="status" data-keep { (said) }
+            @if !self.is_of_retries() { (filters::tabs(self, filter.as_ref(), &snapshot.counts)) }
+            (bulk::progress(visit, &bulks, &page_url))
+            p.said role="status" data-keep { (notice) }
             div #offers { (names.offers(self.path)) }
             div #list {
                 @if let Some(filter) = filter.as_ref().filter(|_| !is_empty) {
-                    form method="post" action=(here) data-pick {
+                    form method="post" action=(page_url) data-pick {
                         (visit.form_key())
-                        @if visit.may_change() { (selected::buttons(self, &all::links(self, filter))) }
+                        @if visit.may_change() {
+                            (selected::buttons(self, &all::links(self, filter)))
+                        }
                         (table::table(self, &sections, now_ms))
                     }
                 } @else {
@@ -238,20 +326,27 @@ impl List {
                 }
             }
         };
-        Ok(Frame {
+
+        let frame = Frame {
             title,
             place: self.path,
             reloads,
             ..Frame::default()
-        }
-        .around(visit, &content))
+        };
+        Ok(frame.around(visit, &content))
     }
 
     fn none(&self) -> Markup {
         html! {
             section.none {
                 @if self.is_of_retries() {
-                    h2 { @if self.given.pairs().is_empty() { "No job waits for a retry" } @else { "No retry matches" } }
+                    h2 {
+                        @if self.given.pairs().is_empty() {
+                            "No job waits for a retry"
+                        } @else {
+                            "No retry matches"
+                        }
+                    }
                 } @else {
                     h2 { "No job matches" }
                     @if !self.value("state").is_empty() && !self.value("q").is_empty() {
@@ -264,67 +359,42 @@ impl List {
     }
 
     async fn sections(&self) -> Result<Vec<Section>, Problem> {
-        let (visit, text) = (&self.visit, self.value("q"));
-        let cursor = visit.query.text("cursor").unwrap_or_default();
-        let is_first = cursor.is_empty() && !self.is_of_retries();
-        let with_id = if is_first {
+        let text = self.value("q");
+        let cursor = self.visit.query.text("cursor").unwrap_or_default();
+        let is_first_jobs_page = cursor.is_empty() && !self.is_of_retries();
+        let id_matches = if is_first_jobs_page {
             self.with_id(text).await?
         } else {
             Vec::new()
         };
-        let parts = match (is_first && self.value("state").is_empty(), text.is_empty()) {
-            (true, true) => OF_ALL,
-            // Both ends of the list: a search may stop before the finished jobs.
-            (true, false) => &[
-                ("Unfinished", "scheduled,ready,blocked,running", PAGE),
-                ("Finished", FINISHED, PAGE),
-            ],
-            (false, _) if with_id.is_empty() => &[("", "", PAGE)][..],
-            (false, _) => &[("With this text", "", PAGE)],
-        };
-        let mut sections = Vec::new();
-        for &(title, states, limit) in parts {
-            let changed = [("cursor", cursor), ("state", states)];
-            let Filter { query, wanted } = self
-                .filter(&changed[..if states.is_empty() { 1 } else { 2 }])
-                .await?;
-            let wanted = Wanted {
-                keeps_payloads: false,
-                within: SEARCH_FOR / parts.len() as u32,
-                ..wanted
-            };
-            let found = found(
-                &visit.dashboard.api,
-                visit.caller(),
-                ListQuery { limit, ..query },
-                &wanted,
-            )
-            .await?;
-            sections.push(Section {
-                title,
-                states,
-                found,
-            });
-        }
-        if !with_id.is_empty() {
-            let title = if with_id.len() > PAGE {
-                "With this id, in some queues: choose a queue for the others"
+
+        let single_section = [JobListSectionSpec {
+            title: if id_matches.is_empty() {
+                ""
             } else {
-                "With this id"
-            };
-            let found = FoundJobs {
-                items: with_id.into_iter().take(PAGE).collect(),
-                ..FoundJobs::default()
-            };
-            sections.insert(
-                0,
-                Section {
-                    title,
-                    states: "",
-                    found,
-                },
-            );
+                "With this text"
+            },
+            states: "",
+            limit: PAGE,
+        }];
+        let splits_by_state = is_first_jobs_page && self.value("state").is_empty();
+        let specs = if !splits_by_state {
+            &single_section[..]
+        } else if text.is_empty() {
+            OF_ALL
+        } else {
+            TEXT_SEARCH_SECTIONS
+        };
+
+        let mut sections = Vec::new();
+        if !id_matches.is_empty() {
+            sections.push(Section::from_id_matches(id_matches));
         }
+        let timeout = SEARCH_FOR / specs.len() as u32;
+        for spec in specs {
+            sections.push(self.load_section(spec, cursor, timeout).await?);
+        }
+
         // A job that moves during the reads is found twice.
         let mut shown = HashSet::new();
         for section in &mut sections {
@@ -333,38 +403,59 @@ impl List {
                 .items
                 .retain(|view| shown.insert((view.job.queue.clone(), view.job.id.clone())));
         }
-        if parts == OF_ALL {
-            sections.retain(|section| {
-                !section.found.items.is_empty() || section.found.cursor.is_some()
-            });
+        if specs == OF_ALL {
+            sections.retain(|section| !section.is_exhausted_and_empty());
         }
         Ok(sections)
     }
 
+    async fn load_section(
+        &self,
+        spec: &JobListSectionSpec,
+        cursor: &str,
+        timeout: Duration,
+    ) -> Result<Section, Problem> {
+        let params = section_params(cursor, spec.states);
+        let Filter {
+            mut query,
+            mut wanted,
+        } = self.filter(&params).await?;
+        query.limit = spec.limit;
+        wanted.keeps_payloads = false;
+        wanted.within = timeout;
+
+        let api = &self.visit.dashboard.api;
+        Ok(Section {
+            title: spec.title,
+            states: spec.states,
+            found: found(api, self.visit.caller(), query, &wanted).await?,
+        })
+    }
+
     /// The jobs that have exactly this id: they are found however many others there are.
     async fn with_id(&self, text: &str) -> Result<Vec<JobView>, Problem> {
-        let (queue, caller): (Option<Name>, _) = (self.given.parsed("queue")?, self.visit.caller());
+        let queue: Option<Name> = self.given.parsed("queue")?;
         let Ok(id) = JobId::new(text) else {
             return Ok(Vec::new());
         };
+
+        let caller = self.visit.caller();
         let mut items = self.visit.store()?.store.find(queue.as_ref(), &id).await?;
         items.retain(|view| caller.reaches(&view.job.queue, &view.job.kind));
-        items.iter_mut().for_each(|view| hide(view, caller));
+        for view in &mut items {
+            hide(view, caller);
+        }
         Ok(items)
     }
 
-    /// Where a section goes on, and how far a search came.
+    /// The link to a section's next page, with how far its search came.
     fn more(&self, section: &Section, now_ms: u64) -> Option<Markup> {
         let found = &section.found;
         let Some(cursor) = &found.cursor else {
             return found.items.is_empty().then(|| html! { p.dim { "None." } });
         };
-        let changed = [("cursor", cursor.as_str()), ("state", section.states)];
-        let next = self.link(if section.states.is_empty() {
-            &changed[..1]
-        } else {
-            &changed
-        });
+        let next = self.link(&section_params(cursor, section.states));
+
         Some(html! {
             p.row {
                 @if found.is_cut_short {

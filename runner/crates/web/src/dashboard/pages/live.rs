@@ -1,4 +1,4 @@
-//! The overview as it changes: one stream of events for each viewer, from what is read once for all.
+//! Streams updates of the overview as server-sent events. The store is read once for all viewers.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,13 +21,12 @@ use crate::api::access::tokens::Role;
 use crate::dashboard::Dashboard;
 use crate::dashboard::visit::guarded;
 
-/// The pause between two messages.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// One viewer.
+/// The state of one event stream.
 struct Viewer {
     dashboard: Arc<Dashboard>,
-    /// What its browser sends: the sign-in may end while it looks.
+    /// Checked again for each update, because the session may end while the page is open.
     headers: HeaderMap,
     signed_in: SignedIn,
     is_first: bool,
@@ -44,22 +43,26 @@ pub(crate) async fn stream(
         Ok(signed_in) => signed_in,
         Err(problem) => return guarded(problem.response()),
     };
-    let Ok(place) = Arc::clone(&dashboard.viewers).try_acquire_owned() else {
-        let many = "too many pages are live: this one stays as it is until it is loaded again";
-        return guarded(Problem::unavailable(many).response());
+    let Ok(permit) = Arc::clone(&dashboard.viewers).try_acquire_owned() else {
+        let detail = "too many pages are live: this one stays as it is until it is loaded again";
+        return guarded(Problem::unavailable(detail).response());
     };
+
     let viewer = Viewer {
         dashboard,
         headers: head.headers,
         signed_in,
         is_first: true,
-        _place: place,
+        _place: permit,
     };
     // The thread of the connections polls the body, and must not render pages.
-    let requests = Handle::current();
+    let route_runtime = Handle::current();
     let messages = stream::unfold(viewer, move |viewer| {
-        requests.spawn(next(viewer)).map(|next| next.ok().flatten())
+        route_runtime
+            .spawn(next(viewer))
+            .map(|next| next.ok().flatten())
     });
+
     let mut response = Response::new(Body::from_stream(messages));
     response
         .headers_mut()
@@ -72,7 +75,9 @@ async fn next(mut viewer: Viewer) -> Option<(Result<Bytes, Infallible>, Viewer)>
     if !std::mem::take(&mut viewer.is_first) {
         sleep(EVERY).await;
     }
-    Some((Ok(message(&mut viewer).await?.into()), viewer))
+
+    let update = message(&mut viewer).await?;
+    Some((Ok(update.into()), viewer))
 }
 
 async fn signed_in(dashboard: &Dashboard, headers: &HeaderMap) -> Result<SignedIn, Problem> {
@@ -88,26 +93,26 @@ async fn signed_in(dashboard: &Dashboard, headers: &HeaderMap) -> Result<SignedI
 async fn message(viewer: &mut Viewer) -> Option<String> {
     let opened = viewer.dashboard.api.store().ok()?;
     let verdict = opened.verdicts.look().await;
-    // Without the store, a token can't be checked again, and the message has nothing but that.
+
+    // Without the store, the token can't be checked. The update then only reports the outage.
     if verdict.seen.is_some() {
         match signed_in(&viewer.dashboard, &viewer.headers).await {
             Ok(signed_in) => viewer.signed_in = signed_in,
             Err(problem) if problem.status.is_client_error() => return None,
+            // An empty comment keeps the stream open.
             Err(_) => return Some(":\n\n".to_owned()),
         }
     }
+
     let outlook = viewer.dashboard.outlooks.of(&verdict);
-    Some(event(
-        &parts(&verdict, outlook.as_deref(), &viewer.signed_in).into_string(),
-    ))
+    let html = parts(&verdict, outlook.as_deref(), &viewer.signed_in);
+    Some(event(&html.into_string()))
 }
 
 /// HTML as one event. A line end would end its field.
 fn event(html: &str) -> String {
-    format!(
-        "data: {}\n\n",
-        html.replace('\r', "&#13;").replace('\n', "\ndata: ")
-    )
+    let data = html.replace('\r', "&#13;").replace('\n', "\ndata: ");
+    format!("data: {data}\n\n")
 }
 
 #[cfg(test)]

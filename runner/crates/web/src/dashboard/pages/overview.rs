@@ -1,4 +1,5 @@
-//! The overview: first whether everything is on time, and if not, why; then the last hour, queues and runners.
+//! The overview: first whether everything is on time, and if not, why; then the last hour, queues
+//! and runners.
 
 use hourhand_admin::operate::queues;
 use hourhand_core::clock::wall_ms;
@@ -18,12 +19,13 @@ use crate::api::access::sign_in::SignedIn;
 use crate::api::access::tokens::{Caller, Role};
 use crate::api::call::Answer;
 use crate::api::routes::page::A_RUNNER;
+use crate::dashboard::address::lead_to;
 use crate::dashboard::outlook::Outlook;
 use crate::dashboard::parts::charts;
 use crate::dashboard::parts::frame::{Badges, Frame, title};
 use crate::dashboard::parts::marks::Marks;
 use crate::dashboard::parts::text::{clock_time, from_now, link, number, retries, runner_link};
-use crate::dashboard::visit::{Visit, lead_to};
+use crate::dashboard::visit::Visit;
 
 mod problems;
 
@@ -40,10 +42,11 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let verdict = visit.store()?.verdicts.look().await;
     let problems = Problems::new(&verdict, visit.caller());
     let outlook = visit.dashboard.outlooks.of(&verdict);
-    let is_new = outlook
+
+    let has_no_queues = outlook
         .as_ref()
         .is_some_and(|outlook| outlook.seen.counts.queues.is_empty());
-    if is_new && verdict.problems.is_empty() && visit.caller().queues.is_none() {
+    if has_no_queues && verdict.problems.is_empty() && !visit.caller().is_bound() {
         let frame = Frame {
             title: "No jobs yet",
             place: "/",
@@ -52,6 +55,7 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         };
         return Ok(frame.around(&visit, &first_steps(&visit.dashboard.store_flags)));
     }
+
     let view = outlook.as_deref().map(|outlook| View {
         outlook,
         problems: &problems,
@@ -66,28 +70,30 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         (last_hour(&verdict, visit.caller()))
         div.beside { (tables(view.as_ref())) }
     };
-    let mut answer = Frame {
-        title: &problems.title(),
-        place: "/",
+
+    let page_title = problems.title();
+    let frame = Frame {
         is_live: true,
-        ..Frame::default()
-    }
-    .around(&visit, &content);
+        ..Frame::new(&page_title, "/")
+    };
+    let mut answer = frame.around(&visit, &content);
     if outlook.is_none() {
         answer.status = StatusCode::SERVICE_UNAVAILABLE;
     }
     Ok(answer)
 }
 
-/// Everything that changes, for pages that are open.
+/// The elements of the overview that a live update replaces.
 pub(crate) fn parts(verdict: &Verdict, outlook: Option<&Outlook>, viewer: &SignedIn) -> Markup {
-    let (caller, problems) = (&viewer.caller, Problems::new(verdict, &viewer.caller));
+    let caller = &viewer.caller;
+    let problems = Problems::new(verdict, caller);
     let view = outlook.map(|outlook| View {
         outlook,
         problems: &problems,
         viewer,
     });
     let badges = Badges::new(verdict, caller);
+
     html! {
         (title(&problems.title()))
         (badges.retries())
@@ -100,66 +106,80 @@ pub(crate) fn parts(verdict: &Verdict, outlook: Option<&Outlook>, viewer: &Signe
 }
 
 fn as_of(verdict: &Verdict) -> Markup {
-    html! { span #as-of { (clock_time(verdict.seen.as_ref().map_or_else(wall_ms, |seen| seen.counts.now_ms))) } }
+    let now_ms = match &verdict.seen {
+        Some(snapshot) => snapshot.counts.now_ms,
+        None => wall_ms(),
+    };
+    html! { span #as-of { (clock_time(now_ms)) } }
 }
 
-/// Without the store, the charts and the tables are empty: old numbers would mislead, and so would zeros.
+/// Without the store, the charts and the tables are empty: old numbers would mislead, and so would
+/// zeros.
 fn last_hour(verdict: &Verdict, caller: &Caller) -> Markup {
     let at_limits = verdict
         .shown()
         .iter()
-        .filter(|one| [Delay::Rate, Delay::FleetLimit].contains(&one.cause));
-    let waiting: Vec<&str> = at_limits
+        .filter(|problem| [Delay::Rate, Delay::FleetLimit].contains(&problem.cause));
+    let throttled_kinds: Vec<&str> = at_limits
         .flat_map(|problem| &problem.kinds)
         .map(Name::as_str)
         .collect();
+
     let is_known = verdict
         .problems
         .first()
         .is_none_or(|problem| problem.state != State::Unknown);
-    let until = verdict.hour.minute + 1;
+    let until_minute = verdict.hour.minute + 1;
     let marks = Marks::new(
         &verdict.events,
-        until.saturating_sub(charts::MINUTES)..until,
+        until_minute.saturating_sub(charts::MINUTES)..until_minute,
     );
+
     html! {
-        @if caller.queues.is_none() {
-            section.charts #charts aria-label="The last 60 minutes" { @if is_known { (charts::all(&verdict.hour, &waiting, &marks)) } }
-            (marks.legend(until * 60_000))
+        @if !caller.is_bound() {
+            section.charts #charts aria-label="The last 60 minutes" {
+                @if is_known { (charts::all(&verdict.hour, &throttled_kinds, &marks)) }
+            }
+            (marks.legend(until_minute * 60_000))
         }
     }
 }
 
-/// Queues and runners.
+/// The tables of queues and runners, or placeholders while the store is unavailable.
 fn tables(view: Option<&View<'_>>) -> Markup {
-    view.map_or_else(
-        || html! { section #queues {} section #runners {} },
-        |view| html! { (view.queues()) (view.runners()) },
-    )
+    match view {
+        Some(view) => html! { (view.queues()) (view.runners()) },
+        None => html! { section #queues {} section #runners {} },
+    }
 }
 
 /// Pauses or resumes a queue.
 pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
-    let (opened, queue) = (
-        visit.store()?,
-        visit.queue(visit.field("queue").unwrap_or_default())?,
-    );
+    let opened = visit.store()?;
+    let queue = visit.queue(visit.field("queue").unwrap_or_default())?;
     let pauses = match visit.field("action") {
         Some("pause") => true,
         Some("resume") => false,
         _ => return Err(Problem::wrong("expected the action pause or resume")),
     };
+
     if pauses {
         queues::pause(&*opened.store, &queue).await?;
     } else {
         queues::resume(&*opened.store, &queue).await?;
     }
-    tracing::info!(token = %visit.caller().name, %queue, paused = pauses, "a queue was changed over HTTP");
+
+    tracing::info!(
+        token = %visit.caller().name,
+        %queue,
+        paused = pauses,
+        "a queue was changed over HTTP"
+    );
     opened.view.forget().await;
     Ok(lead_to(&format!("/#queue-{queue}")))
 }
 
-/// What one viewer sees.
+/// Renders the tables of queues and runners for one viewer.
 struct View<'a> {
     outlook: &'a Outlook,
     problems: &'a Problems<'a>,
@@ -175,27 +195,24 @@ impl View<'_> {
         self.outlook.seen.counts.now_ms
     }
 
-    /// The dead letters of a queue or kind: by error, if the token may read errors.
-    fn dead_link(&self, by: &str, name: &str) -> String {
+    /// The dead letters of a queue: grouped by error, if the token may read errors.
+    fn dead_link(&self, queue: &str) -> String {
         if self.caller().payloads {
-            link("/dead", &[(by, name)])
+            link("/dead", &[("queue", queue)])
         } else {
-            link("/jobs", &[("state", "dead"), (by, name)])
+            link("/jobs", &[("state", "dead"), ("queue", queue)])
         }
     }
 
     fn queues(&self) -> Markup {
         let counts = &self.outlook.seen.counts;
-        let own = |place: &&usize| {
-            self.caller()
-                .check_queue(&counts.queues[**place].queue)
-                .is_ok()
-        };
-        let mut places: Vec<usize> = self.outlook.order.iter().filter(own).copied().collect();
-        let more = places.len().saturating_sub(QUEUES_MAX);
-        places.truncate(QUEUES_MAX);
+        let mut indexes = self.outlook.order.clone();
+        indexes.retain(|index| self.caller().may_use_queue(&counts.queues[*index].queue));
+        let more = indexes.len().saturating_sub(QUEUES_MAX);
+        indexes.truncate(QUEUES_MAX);
         // In order of name: a button stays where it is.
-        places.sort_unstable();
+        indexes.sort_unstable();
+
         html! {
             section #queues {
                 h2 { "Queues" }
@@ -203,18 +220,25 @@ impl View<'_> {
                     thead {
                         tr {
                             th scope="col" { "Queue" } th scope="col" { "State" }
-                            th.n scope="col" { "Scheduled" } th.n scope="col" { "Ready" } th.n scope="col" { "Blocked" }
-                            th.n scope="col" { "Running" } th.n scope="col" { "Retrying" } th.n scope="col" { "Dead" }
-                            th.n scope="col" { "Completed" wbr; "/min" } th.n scope="col" { "Failed" wbr; "/min" }
+                            th.n scope="col" { "Scheduled" }
+                            th.n scope="col" { "Ready" }
+                            th.n scope="col" { "Blocked" }
+                            th.n scope="col" { "Running" }
+                            th.n scope="col" { "Retrying" }
+                            th.n scope="col" { "Dead" }
+                            th.n scope="col" { "Completed" wbr; "/min" }
+                            th.n scope="col" { "Failed" wbr; "/min" }
                             th scope="col" { "First due" }
                             th scope="col" { span.sr { "Actions" } }
                         }
                     }
-                    tbody { @for place in places { (self.queue(place)) } }
+                    tbody { @for index in indexes { (self.queue(index)) } }
                 }
                 @if more > 0 || counts.left_out {
                     p.dim {
-                        @if more > 0 { "And " (number(more as u64)) " more, which need less attention. " }
+                        @if more > 0 {
+                            "And " (number(more as u64)) " more, which need less attention. "
+                        }
                         code { "hourhand queue list" } " lists all."
                     }
                 }
@@ -222,31 +246,34 @@ impl View<'_> {
         }
     }
 
-    fn queue(&self, place: usize) -> Markup {
-        let counts = &self.outlook.seen.counts.queues[place];
-        let (queue, name) = (&counts.queue, counts.queue.as_str());
+    fn queue(&self, index: usize) -> Markup {
+        let counts = &self.outlook.seen.counts.queues[index];
+        let queue = &counts.queue;
+        let name = queue.as_str();
         let problem = self.problems.of_queue(counts);
         let retrying = self.problems.retries.count(|other| other == queue);
-        let (class, state) = match problem.map(|problem| (problem.state, problem)) {
+
+        let (class, state) = match problem {
             _ if counts.paused => ("late", "paused".to_owned()),
-            Some((State::Late, problem)) => (
-                "late",
-                format!("late by {}", span(problem.age.unwrap_or_default())),
-            ),
-            Some((state, problem)) => (problems::class(problem), state.as_str().to_owned()),
+            Some(problem) if problem.state == State::Late => {
+                let age = span(problem.age.unwrap_or_default());
+                ("late", format!("late by {age}"))
+            }
+            Some(problem) => (problems::class(problem), problem.state.as_str().to_owned()),
             None if retrying.jobs > 0 => ("late", "retrying".to_owned()),
             None => ("dim", "on time".to_owned()),
         };
+
         let due = counts.oldest_due_ms.map(|due_ms| {
-            let what = if due_ms > self.now_ms() {
+            let prefix = if due_ms > self.now_ms() {
                 "next"
             } else {
                 "oldest"
             };
-            format!("{what} {}", from_now(due_ms, self.now_ms()))
+            format!("{prefix} {}", from_now(due_ms, self.now_ms()))
         });
         let per_minute =
-            |label, total: fn(&QueueCounts) -> u64| match self.outlook.per_minute(place, total) {
+            |label, total: fn(&QueueCounts) -> u64| match self.outlook.per_minute(index, total) {
                 Some(per_minute) => count(label, per_minute),
                 None => html! { td.n.zero { "–" } },
             };
@@ -255,6 +282,7 @@ impl View<'_> {
         } else {
             ("pause", "Pause")
         };
+
         html! {
             tr id=(format!("queue-{queue}")) {
                 th scope="row" { a.name href=(link("/jobs", &[("queue", name)])) { (queue) } }
@@ -264,12 +292,16 @@ impl View<'_> {
                 (count("blocked", counts.blocked))
                 (count("running", counts.running))
                 @if retrying.jobs > 0 || retrying.is_partial {
-                    td.n data-label="retrying" { a href=(link("/retries", &[("queue", name)])) { (retries(retrying)) } }
+                    td.n data-label="retrying" {
+                        a href=(link("/retries", &[("queue", name)])) { (retries(retrying)) }
+                    }
                 } @else {
                     (count("retrying", 0))
                 }
                 @if counts.dead > 0 {
-                    td.n.bad data-label="dead" { a href=(self.dead_link("queue", name)) { (number(counts.dead)) } }
+                    td.n.bad data-label="dead" {
+                        a href=(self.dead_link(name)) { (number(counts.dead)) }
+                    }
                 } @else {
                     (count("dead", 0))
                 }
@@ -281,7 +313,10 @@ impl View<'_> {
                         form method="post" action=(link("/", &[])) {
                             input type="hidden" name="form" value=(self.viewer.form_key);
                             input type="hidden" name="queue" value=(name);
-                            button.small name="action" value=(action) aria-label=(format!("{label} {queue}")) { (label) }
+                            button.small name="action" value=(action)
+                                aria-label=(format!("{label} {queue}")) {
+                                (label)
+                            }
                         }
                     }
                 }
@@ -290,22 +325,26 @@ impl View<'_> {
     }
 
     fn runners(&self) -> Markup {
-        let (seen, now_ms) = (&self.outlook.seen, self.now_ms());
-        let takes = |session: &&SessionSeen| {
+        let snapshot = &self.outlook.seen;
+        let now_ms = self.now_ms();
+
+        let serves_caller = |session: &&SessionSeen| {
             let (Some(own), Some(info)) = (&self.caller().queues, &session.info) else {
                 return true;
             };
             info.queues.is_empty() || info.queues.iter().any(|queue| own.contains(queue))
         };
-        let mut sessions: Vec<&SessionSeen> = seen.sessions.iter().filter(takes).collect();
+        let mut sessions: Vec<&SessionSeen> =
+            snapshot.sessions.iter().filter(serves_caller).collect();
         sessions.sort_by_key(|session| {
             (
                 session.info.as_ref().map(|info| &info.name),
                 &session.session,
             )
         });
+
         let more = sessions.len().saturating_sub(RUNNERS_MAX);
-        let is_bound = self.caller().queues.is_some();
+        let is_bound = self.caller().is_bound();
         html! {
             section #runners {
                 h2 { "Runners" }
@@ -317,11 +356,18 @@ impl View<'_> {
                             tr {
                                 th scope="col" { "Runner" } th scope="col" { "Heartbeat" }
                                 th scope="col" { "Slots in use" }
-                                @if !is_bound { th scope="col" { "Failed in " (LATELY) " min" } th scope="col" { "Kinds" } }
+                                @if !is_bound {
+                                    th scope="col" { "Failed in " (LATELY) " min" }
+                                    th scope="col" { "Kinds" }
+                                }
                                 th scope="col" { "Version" }
                             }
                         }
-                        tbody { @for session in sessions.iter().take(RUNNERS_MAX) { (runner(session, &seen.reports, now_ms, is_bound)) } }
+                        tbody {
+                            @for session in sessions.iter().take(RUNNERS_MAX) {
+                                (runner(session, &snapshot.reports, now_ms, is_bound))
+                            }
+                        }
                     }
                     @if more > 0 { p.dim { "And " (more) " more." } }
                 }
@@ -336,15 +382,16 @@ fn count(label: &str, count: u64) -> Markup {
 }
 
 /// The colour and the words for the last heartbeat of a runner.
-pub(super) fn heartbeat(seen: &SessionSeen, now_ms: u64) -> (&'static str, String) {
-    let beat = from_now(seen.beat_ms.min(now_ms), now_ms);
-    match (
-        is_live(seen, now_ms),
-        seen.info.as_ref().is_some_and(|info| info.stopping),
-    ) {
-        (false, _) => ("late", format!("lost, {beat}")),
-        (true, true) => ("late", format!("stopping, {beat}")),
-        (true, false) => ("dim", beat),
+pub(super) fn heartbeat(session: &SessionSeen, now_ms: u64) -> (&'static str, String) {
+    let beat = from_now(session.beat_ms.min(now_ms), now_ms);
+    let is_stopping = session.info.as_ref().is_some_and(|info| info.stopping);
+
+    if !is_live(session, now_ms) {
+        ("late", format!("lost, {beat}"))
+    } else if is_stopping {
+        ("late", format!("stopping, {beat}"))
+    } else {
+        ("dim", beat)
     }
 }
 
@@ -352,11 +399,11 @@ pub(super) fn failed_runs(runs: Runs) -> Markup {
     html! { span.bad[runs.failed > 0] { (number(runs.failed)) " of " (number(runs.all)) } }
 }
 
-fn runner(seen: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool) -> Markup {
-    let Some(info) = &seen.info else {
+fn runner(session: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool) -> Markup {
+    let Some(info) = &session.info else {
         return html! {};
     };
-    let (class, beat) = heartbeat(seen, now_ms);
+    let (class, beat) = heartbeat(session, now_ms);
     let kinds: Vec<&str> = info
         .kinds
         .iter()
@@ -367,25 +414,32 @@ fn runner(seen: &SessionSeen, reports: &Reports, now_ms: u64, is_bound: bool) ->
     // Names of runners are for those who may see all queues.
     let name = if is_bound { A_RUNNER } else { &info.name };
     let slots = format!("Slots of {name} in use");
+
     html! {
-        tr id=(format!("runner-{}", seen.session)) {
+        tr id=(format!("runner-{}", session.session)) {
             th scope="row" { span.name { (runner_link(name)) } }
             td.when.(class) { (beat) }
             td.when data-label="slots" {
-                span.slots { progress value=(info.running) max=(info.concurrency.max(1)) aria-label=(slots) {} }
+                span.slots {
+                    progress value=(info.running) max=(info.concurrency.max(1)) aria-label=(slots) {}
+                }
                 (info.running) " of " (info.concurrency)
             }
             @if !is_bound {
-                @let work = Report::read(seen, reports).and_then(|report| report.work);
-                td.when data-label="failed" { @if let Some(work) = work { (failed_runs(work.runs)) } }
-                td.long data-label="serves" { (kinds.join(", ")) @if more > 0 { " and " (more) " more" } }
+                @let work = Report::read(session, reports).and_then(|report| report.work);
+                td.when data-label="failed" {
+                    @if let Some(work) = work { (failed_runs(work.runs)) }
+                }
+                td.long data-label="serves" {
+                    (kinds.join(", ")) @if more > 0 { " and " (more) " more" }
+                }
             }
             td.dim data-label="version" { (info.version) }
         }
     }
 }
 
-/// What to do with an empty store. The commands use the same one.
+/// The instructions for an empty store. `store_flags` make the commands use that store.
 fn first_steps(store_flags: &str) -> Markup {
     let steps = [
         (
@@ -406,13 +460,13 @@ fn first_steps(store_flags: &str) -> Markup {
             h1 { "No jobs yet" }
             p { "Three commands lead to the first one:" }
             ol.steps {
-                @for (place, (what, command)) in (1..).zip(steps) {
+                @for (step, (instruction, command)) in (1..).zip(steps) {
                     li {
-                        p { (what) }
+                        p { (instruction) }
                         div.command {
-                            pre.box id=(format!("command-{place}")) { (command) }
-                            button type="button" data-copy=(format!("#command-{place}"))
-                                aria-label=(format!("Copy command {place}")) hidden { "Copy" }
+                            pre.box id=(format!("command-{step}")) { (command) }
+                            button type="button" data-copy=(format!("#command-{step}"))
+                                aria-label=(format!("Copy command {step}")) hidden { "Copy" }
                         }
                     }
                 }

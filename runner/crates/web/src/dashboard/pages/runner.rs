@@ -29,11 +29,13 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
         .query
         .text("name")
         .ok_or_else(|| Problem::wrong("name: expected that of a runner"))?;
-    let seen = visit.store()?.view.look().await?;
+
+    let snapshot = visit.store()?.view.look().await?;
     let has_name =
         |session: &&SessionSeen| session.info.as_ref().is_some_and(|info| info.name == name);
-    let sessions: Vec<_> = seen.sessions.iter().filter(has_name).collect();
-    let now_ms = seen.counts.now_ms;
+    let sessions: Vec<_> = snapshot.sessions.iter().filter(has_name).collect();
+    let now_ms = snapshot.counts.now_ms;
+
     let lists = [
         ("Running", "/jobs", [("runner", name), ("state", "running")]),
         (
@@ -53,48 +55,62 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             a.button href=(link("/jobs", &[("runner", name)])) { "Show its jobs" }
         }
         @if sessions.is_empty() { p.late { "No runner with this name is registered now." } }
-        @for session in sessions { (facts(session, &seen)) }
+        @for session in sessions { (facts(session, &snapshot)) }
         @for (title, path, filter) in lists {
             section { h2 { (title) } (first_jobs(&visit, path, &filter, now_ms).await?) }
         }
     };
-    Ok(Frame {
+
+    let frame = Frame {
         title: &format!("Runner {name}"),
         ..Frame::default()
-    }
-    .around(&visit, &content))
+    };
+    Ok(frame.around(&visit, &content))
 }
 
-fn facts(session: &SessionSeen, seen: &Seen) -> Markup {
+fn facts(session: &SessionSeen, snapshot: &Seen) -> Markup {
     let Some(info) = &session.info else {
         return html! {};
     };
-    let report = Report::read(session, &seen.reports).unwrap_or_default();
-    let (class, beat) = heartbeat(session, seen.counts.now_ms);
-    let listed = |names: &[Name]| Vec::from_iter(names.iter().map(Name::as_str)).join(", ");
+    let report = Report::read(session, &snapshot.reports).unwrap_or_default();
+    let (class, beat) = heartbeat(session, snapshot.counts.now_ms);
+    let join_names = |names: &[Name]| Vec::from_iter(names.iter().map(Name::as_str)).join(", ");
+
     html! {
         dl.facts.more {
             dt { "Heartbeat" } dd.(class) { (beat) }
             dt { "Process" } dd { (info.pid) " on " (info.host) ", Hourhand " (info.version) }
-            @if info.started_ms > 0 { dt { "Started" } dd { (time(info.started_ms, seen.counts.now_ms)) } }
-            @if let Some(number) = report.release.and_then(|release| release.serves) { dt { "Release" } dd { (number) } }
-            dt { "Kinds" } dd { (listed(&info.kinds)) }
-            @if !info.queues.is_empty() { dt { "Queues" } dd { (listed(&info.queues)) } }
+            @if info.started_ms > 0 {
+                dt { "Started" } dd { (time(info.started_ms, snapshot.counts.now_ms)) }
+            }
+            @if let Some(number) = report.release.and_then(|release| release.serves) {
+                dt { "Release" } dd { (number) }
+            }
+            dt { "Kinds" } dd { (join_names(&info.kinds)) }
+            @if !info.queues.is_empty() { dt { "Queues" } dd { (join_names(&info.queues)) } }
             dt { "Slots in use" }
             dd {
                 (info.running) " of " (info.concurrency)
                 @for (kind, used) in report.work.iter().flat_map(|work| &work.slots) {
-                    p { b { (kind) } ": " (used.jobs) ", the oldest for " (span(Duration::from_secs(used.oldest_seconds))) }
+                    p {
+                        b { (kind) }
+                        ": " (used.jobs) ", the oldest for "
+                        (span(Duration::from_secs(used.oldest_seconds)))
+                    }
                 }
             }
             @if let Some(work) = &report.work {
                 dt { "Failed in " (LATELY) " min" }
                 dd {
                     (failed_runs(work.runs)) " attempts"
-                    @for (kind, runs) in &work.failing { p { b { (kind) } ": " (failed_runs(*runs)) } }
+                    @for (kind, runs) in &work.failing {
+                        p { b { (kind) } ": " (failed_runs(*runs)) }
+                    }
                 }
             }
-            @for (trouble, error) in &report.troubles { dt { "Problem" } dd.bad { (trouble) ": " (error) } }
+            @for (trouble, error) in &report.troubles {
+                dt { "Problem" } dd.bad { (trouble) ": " (error) }
+            }
         }
     }
 }
@@ -107,19 +123,27 @@ async fn first_jobs(
     now_ms: u64,
 ) -> Result<Markup, Problem> {
     let retrying = if path == "/retries" { "true" } else { "" };
-    let given = visit.query.with(filter).with(&[("retrying", retrying)]);
+    let params = visit.query.with(filter).with(&[("retrying", retrying)]);
     let Filter {
         mut query,
         mut wanted,
-    } = Filter::read(&given, &*visit.store()?.store).await?;
+    } = Filter::read(&params, &*visit.store()?.store).await?;
     query.limit = SHOWN;
     wanted.keeps_payloads = false;
+
     let found = found(&visit.dashboard.api, visit.caller(), query, &wanted).await?;
     let (shown, rest) = found.items.split_at(found.items.len().min(SHOWN));
     Ok(html! {
-        @if shown.is_empty() { p.dim { "None found." } } @else { (table::plain(visit.caller(), shown, now_ms)) }
+        @if shown.is_empty() {
+            p.dim { "None found." }
+        } @else {
+            (table::plain(visit.caller(), shown, now_ms))
+        }
         @if found.cursor.is_some() || !rest.is_empty() {
-            p.row.more { @if found.is_cut_short { (searched(&found, now_ms)) } a.button href=(link(path, filter)) { "Show more" } }
+            p.row.more {
+                @if found.is_cut_short { (searched(&found, now_ms)) }
+                a.button href=(link(path, filter)) { "Show more" }
+            }
         }
     })
 }

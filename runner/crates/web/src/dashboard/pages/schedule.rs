@@ -32,42 +32,42 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
     let Some(name) = visit.query.parsed::<Name>("name")? else {
         return schedules::show(visit).await;
     };
-    let listed = within(
-        visit.caller(),
-        Listed::named(&*visit.store()?.store, &name).await?,
-    );
-    let frame = Frame {
-        title: name.as_str(),
-        place: "/schedules",
-        ..Frame::default()
-    };
-    if listed.schedules.is_empty()
-        && listed
-            .broken
-            .iter()
-            .any(|broken| broken.name == name.as_str())
-    {
-        return Ok(frame.around(
-            &visit,
-            &html! { h1 { (name) } (broken_list(&listed.broken)) },
-        ));
+    let listed = Listed::named(&*visit.store()?.store, &name).await?;
+    let listed = within(visit.caller(), listed);
+    let frame = Frame::new(name.as_str(), "/schedules");
+
+    let is_broken = listed
+        .broken
+        .iter()
+        .any(|broken| broken.name == name.as_str());
+    if listed.schedules.is_empty() && is_broken {
+        let content = html! { h1 { (name) } (broken_list(&listed.broken)) };
+        return Ok(frame.around(&visit, &content));
     }
-    let (record, now_ms) = (listed.record(&name)?, listed.now_ms);
-    let (schedule, times) = (&record.schedule, record.schedule.times().ok());
+
+    let record = listed.record(&name)?;
+    let now_ms = listed.now_ms;
+    let schedule = &record.schedule;
+    let times = schedule.times().ok();
     let runs = match &times {
         Some(times) => runs(&visit, &name, record, times, now_ms).await?,
         None => Markup::default(),
     };
     let warnings = warnings(&visit, schedule, now_ms).await;
     let coming = ScheduleDetails::new(&name, record, now_ms).next;
+
     let content = html! {
         div.job {
             div {
                 h1 { span.dim { "Schedule" } " " (name) }
-                @if let Some(times) = &times { p { "Fires " (in_words(times)) " (" (schedule.tz) ")." } }
+                @if let Some(times) = &times {
+                    p { "Fires " (in_words(times)) " (" (schedule.tz) ")." }
+                }
                 (warnings)
             }
-            @if visit.may_change() { (actions(&visit, &link("/schedule", &[("name", name.as_str())]), &name, record)) }
+            @if visit.may_change() {
+                (actions(&visit, &link("/schedule", &[("name", name.as_str())]), &name, record))
+            }
         }
         (broken_list(&listed.broken))
         div.pair {
@@ -75,11 +75,20 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             div {
                 section #next {
                     h2 { "Next times" }
-                    @if coming.is_empty() { p { (next(record, times.as_ref(), now_ms)) } } @else { (next_times(&coming)) }
+                    @if coming.is_empty() {
+                        p { (next(record, times.as_ref(), now_ms)) }
+                    } @else {
+                        (next_times(&coming))
+                    }
                 }
                 (settings(record, times.as_ref()))
                 @if visit.caller().payloads && !schedule.payload.is_empty() {
-                    section { h2 { "Payload" } pre.box tabindex="0" role="region" aria-label="Payload" { "\n" (exact(&schedule.payload)) } }
+                    section {
+                        h2 { "Payload" }
+                        pre.box tabindex="0" role="region" aria-label="Payload" {
+                            "\n" (exact(&schedule.payload))
+                        }
+                    }
                 }
             }
         }
@@ -94,32 +103,35 @@ pub(super) fn next_times(slots: &[SlotOut]) -> Markup {
 
 /// The warnings of `cron add`.
 pub(super) async fn warnings(visit: &Visit, schedule: &Schedule, now_ms: u64) -> Markup {
-    let (Schedule { kind, queue, .. }, mut warnings) = (schedule, schedule.warnings(now_ms));
-    warnings.extend(obstacles(visit, kind, queue).await);
+    let mut warnings = schedule.warnings(now_ms);
+    warnings.extend(obstacles(visit, &schedule.kind, &schedule.queue).await);
     html! { @for warning in warnings { p.late { "Warning: " (warning) "." } } }
 }
 
 /// Why jobs of this kind and queue would not start.
 pub(super) async fn obstacles(visit: &Visit, kind: &Name, queue: &Name) -> Vec<String> {
+    let Ok(opened) = visit.store() else {
+        return Vec::new();
+    };
+    let Ok(snapshot) = opened.view.look().await else {
+        return Vec::new();
+    };
+
     let mut warnings = Vec::new();
-    if let Ok(opened) = visit.store()
-        && let Ok(seen) = opened.view.look().await
+    let is_paused = snapshot
+        .counts
+        .queues
+        .iter()
+        .any(|counts| counts.queue == *queue && counts.paused);
+    if is_paused {
+        warnings.push(format!("queue {queue} is paused, so its jobs wait"));
+    }
+    if !visit.caller().is_bound()
+        && !is_lane_served(kind, queue, &snapshot.sessions, snapshot.counts.now_ms)
     {
-        if seen
-            .counts
-            .queues
-            .iter()
-            .any(|counts| counts.queue == *queue && counts.paused)
-        {
-            warnings.push(format!("queue {queue} is paused, so its jobs wait"));
-        }
-        if visit.caller().queues.is_none()
-            && !is_lane_served(kind, queue, &seen.sessions, seen.counts.now_ms)
-        {
-            warnings.push(format!(
-                "no live runner serves kind {kind} in queue {queue}"
-            ));
-        }
+        warnings.push(format!(
+            "no live runner serves kind {kind} in queue {queue}"
+        ));
     }
     warnings
 }
@@ -135,17 +147,30 @@ fn settings(record: &Record, times: Option<&Times>) -> Markup {
         Overlap::Allow => "jobs may run at the same time",
         Overlap::Skip => "a time is left out while the job before has not ended",
     };
+
     html! {
         section #settings {
             h2 { "Settings" }
             dl.facts {
                 dt { "When" } dd { code { (schedule.cron) } " " (schedule.tz) }
-                dt { "Kind" } dd { a href=(link("/jobs", &[("kind", schedule.kind.as_str())])) { (schedule.kind) } }
-                dt { "Queue" } dd { a href=(link("/jobs", &[("queue", schedule.queue.as_str())])) { (schedule.queue) } }
+                dt { "Kind" }
+                dd {
+                    a href=(link("/jobs", &[("kind", schedule.kind.as_str())])) { (schedule.kind) }
+                }
+                dt { "Queue" }
+                dd {
+                    a href=(link("/jobs", &[("queue", schedule.queue.as_str())])) {
+                        (schedule.queue)
+                    }
+                }
                 dt { "Missed times" } dd { (schedule.missed.as_str()) ": " span.dim { (missed) } }
                 dt { "Overlap" } dd { (schedule.overlap.as_str()) ": " span.dim { (overlap) } }
-                @if schedule.jitter_ms > 0 { dt { "Jitter" } dd { (units_of_ms(schedule.jitter_ms)) } }
-                @if let Some((ms, times)) = schedule.until_ms.zip(times) { dt { "Until" } dd { (times.local(ms)) } }
+                @if schedule.jitter_ms > 0 {
+                    dt { "Jitter" } dd { (units_of_ms(schedule.jitter_ms)) }
+                }
+                @if let Some((ms, times)) = schedule.until_ms.zip(times) {
+                    dt { "Until" } dd { (times.local(ms)) }
+                }
                 @if let Some(job) = schedule.job.in_words() { dt { "Jobs" } dd { (job) } }
                 dt { "From" } dd { (source(record)) }
             }
@@ -153,7 +178,23 @@ fn settings(record: &Record, times: Option<&Times>) -> Markup {
     }
 }
 
-/// The jobs of the last times, newest first. Their ids follow from the times, so no list is searched.
+/// The latest times of a schedule that may have a job, in milliseconds since 1970.
+fn past_slots(record: &Record, times: &Times, now_ms: u64) -> BTreeSet<u64> {
+    // The store has no job for a time that passed during a pause, or after the end.
+    let until_ms = record.schedule.until_ms.unwrap_or(u64::MAX);
+    let end_ms = now_ms.min(record.settled_ms).min(until_ms);
+    let newest_first = std::iter::successors(times.until(end_ms), |slot| {
+        times.until(slot.checked_sub(1)?)
+    });
+
+    let mut slots: BTreeSet<u64> = newest_first.take(RUNS).collect();
+    slots.extend(record.last.as_ref().map(|last| last.slot_ms));
+    slots.extend(record.unfinished_ms());
+    slots
+}
+
+/// The jobs of the last times, newest first. Their ids follow from the times, so no list is
+/// searched.
 async fn runs(
     visit: &Visit,
     name: &Name,
@@ -161,47 +202,26 @@ async fn runs(
     times: &Times,
     now_ms: u64,
 ) -> Result<Markup, Problem> {
-    let (
-        opened,
-        Schedule {
-            queue,
-            kind,
-            until_ms,
-            ..
-        },
-    ) = (visit.store()?, &record.schedule);
-    // The store has no job for a time that passed during a pause, or after the end.
-    let end_ms = now_ms
-        .min(record.settled_ms)
-        .min(until_ms.unwrap_or(u64::MAX));
-    let past = std::iter::successors(times.until(end_ms), |slot| {
-        times.until(slot.checked_sub(1)?)
-    });
-    let known = record
-        .last
-        .as_ref()
-        .map(|last| last.slot_ms)
-        .into_iter()
-        .chain(record.unfinished_ms());
-    let slots: BTreeSet<u64> = past.take(RUNS).chain(known).collect();
-    let ids: Vec<_> = slots
+    let opened = visit.store()?;
+    let Schedule { queue, kind, .. } = &record.schedule;
+    let ids: Vec<_> = past_slots(record, times, now_ms)
         .into_iter()
         .rev()
         .filter_map(|slot| Some((slot, slot_id(name, slot)?)))
         .collect();
     let found = try_join_all(ids.iter().map(|(_, id)| opened.store.find(Some(queue), id))).await?;
+
     let mut rows = Vec::new();
     for ((slot, _), mut views) in ids.iter().zip(found) {
-        let Some(mut view) = views
-            .pop()
-            .filter(|view| check_job(view, visit.caller()).is_ok())
-        else {
-            continue;
-        };
-        hide(&mut view, visit.caller());
-        rows.push(run(visit, &times.local(*slot), &view));
+        if let Some(mut view) = views.pop()
+            && check_job(&view, visit.caller()).is_ok()
+        {
+            hide(&mut view, visit.caller());
+            rows.push(run(visit, &times.local(*slot), &view));
+        }
     }
-    let all = link(
+
+    let all_jobs_url = link(
         "/jobs",
         &[("queue", queue.as_str()), ("kind", kind.as_str())],
     );
@@ -213,23 +233,33 @@ async fn runs(
             }
             @if !rows.is_empty() {
                 table.cards {
-                    thead { tr { th scope="col" { "Time" } th scope="col" { "State" } th.n scope="col" { "Ran" } th scope="col" { "Error" } } }
+                    thead {
+                        tr {
+                            th scope="col" { "Time" }
+                            th scope="col" { "State" }
+                            th.n scope="col" { "Ran" }
+                            th scope="col" { "Error" }
+                        }
+                    }
                     tbody { @for row in rows { (row) } }
                 }
             }
-            p.dim.more { "Older runs and those of “Run now” are among " a href=(all) { "the jobs of its kind" } "." }
+            p.dim.more {
+                "Older runs and those of “Run now” are among "
+                a href=(all_jobs_url) { "the jobs of its kind" } "."
+            }
         }
     })
 }
 
 fn run(visit: &Visit, time: &str, view: &JobView) -> Markup {
-    let place = JobRef {
+    let job_ref = JobRef {
         queue: view.job.queue.clone(),
         id: view.job.id.clone(),
     };
     html! {
         tr {
-            td.when { a href=(job_link("/job", &place)) { (time) } }
+            td.when { a href=(job_link("/job", &job_ref)) { (time) } }
             td { (state_of(view)) }
             td.n { @if let Some(us) = ran_for(view) { (duration_us(us)) } }
             td.long { @if let Some(error) = last_error(view, visit.caller()) { (error) } }

@@ -1,4 +1,5 @@
-//! The page of schedules: when each fires in plain words, how it ended last, and buttons to run, pause or remove it.
+//! The page of schedules: when each fires in plain words, how it ended last, and buttons to run,
+//! pause or remove it.
 
 use hourhand_admin::json::schedule_out::{BrokenSchedule, left_out_words};
 use hourhand_admin::operate::exit::ActionError;
@@ -13,11 +14,12 @@ use maud::{Markup, html};
 use crate::api::Problem;
 use crate::api::call::Answer;
 use crate::api::routes::schedules::{own, within};
+use crate::dashboard::address::lead_to;
 use crate::dashboard::form::Mark;
 use crate::dashboard::parts::frame::Frame;
 use crate::dashboard::parts::question::question;
 use crate::dashboard::parts::text::{full_time, job_link, link, number};
-use crate::dashboard::visit::{Visit, lead_to};
+use crate::dashboard::visit::Visit;
 
 pub(crate) const QUERY: &[&str] = &["name"];
 /// Schedules on the page. A search finds the others.
@@ -26,36 +28,43 @@ const SHOWN: usize = 500;
 const BROKEN_SHOWN: usize = 20;
 
 pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
-    let wanted = visit.query.text("name").unwrap_or_default().to_lowercase();
+    let search_text = visit.query.text("name").unwrap_or_default().to_lowercase();
     let listed = within(visit.caller(), Listed::all(&*visit.store()?.store).await?);
     let Listed {
         schedules: all,
         broken,
         now_ms,
     } = listed;
+
     let found: Vec<&(Name, Record)> = all
         .iter()
         .filter(|(name, record)| {
             let texts = [name.as_str(), record.schedule.kind.as_str()];
             texts
                 .iter()
-                .any(|text| text.to_lowercase().contains(&wanted))
+                .any(|text| text.to_lowercase().contains(&search_text))
         })
         .collect();
     let shown = found.iter().take(SHOWN).copied().cloned().collect();
     let shown = follow_next(&*visit.store()?.store, shown, now_ms).await?;
+
     let content = html! {
         div.head {
             h1 { "Schedules" @if found.len() > 1 { " (" (number(found.len() as u64)) ")" } }
-            @if visit.may_change() { a.button href=(link("/new-schedule", &[])) { "New schedule…" } }
+            @if visit.may_change() {
+                a.button href=(link("/new-schedule", &[])) { "New schedule…" }
+            }
         }
         (broken_list(&broken))
-        @if found.is_empty() && wanted.is_empty() {
-            p { "No schedule yet. Add one with " code { "hourhand cron add nightly \"0 2 * * *\" KIND" } "." }
+        @if found.is_empty() && search_text.is_empty() {
+            p {
+                "No schedule yet. Add one with "
+                code { "hourhand cron add nightly \"0 2 * * *\" KIND" } "."
+            }
         } @else {
             form.filter role="search" aria-label="Schedules" action=(link("/schedules", &[])) {
                 label for="name" { "Name or kind" } " "
-                input #name name="name" value=(wanted) maxlength="128" autocomplete="off"; " "
+                input #name name="name" value=(search_text) maxlength="128" autocomplete="off"; " "
                 button { "Filter" }
             }
             @if found.is_empty() { p.dim { "No schedule has this in its name or kind." } }
@@ -64,22 +73,22 @@ pub(crate) async fn show(visit: Visit) -> Result<Answer, Problem> {
             table.cards {
                 thead {
                     tr {
-                        th scope="col" { "Schedule" } th scope="col" { "Fires" } th scope="col" { "Next" }
+                        th scope="col" { "Schedule" }
+                        th scope="col" { "Fires" }
+                        th scope="col" { "Next" }
                         th scope="col" { "Last" }
                         th scope="col" { span.sr { "Actions" } }
                     }
                 }
                 tbody { @for (name, record) in &shown { (row(&visit, name, record, now_ms)) } }
             }
-            @if found.len() > SHOWN { p.dim { "And " (number((found.len() - SHOWN) as u64)) " more: filter them." } }
+            @if found.len() > SHOWN {
+                p.dim { "And " (number((found.len() - SHOWN) as u64)) " more: filter them." }
+            }
         }
     };
-    Ok(Frame {
-        title: "Schedules",
-        place: "/schedules",
-        ..Frame::default()
-    }
-    .around(&visit, &content))
+
+    Ok(Frame::new("Schedules", "/schedules").around(&visit, &content))
 }
 
 /// The broken schedules, each with its error.
@@ -87,10 +96,15 @@ pub(super) fn broken_list(broken: &[BrokenSchedule]) -> Markup {
     html! {
         @if !broken.is_empty() {
             ul.broken #broken {
-                @for it in broken.iter().take(BROKEN_SHOWN) {
-                    li { p.bad { b { (it.name) } " " (it.consequence()) "." } p { code { (it.error) } } }
+                @for entry in broken.iter().take(BROKEN_SHOWN) {
+                    li {
+                        p.bad { b { (entry.name) } " " (entry.consequence()) "." }
+                        p { code { (entry.error) } }
+                    }
                 }
-                @if broken.len() > BROKEN_SHOWN { li.dim { "There are more: " code { "hourhand cron list" } " has all." } }
+                @if broken.len() > BROKEN_SHOWN {
+                    li.dim { "There are more: " code { "hourhand cron list" } " has all." }
+                }
             }
         }
     }
@@ -103,7 +117,9 @@ fn row(visit: &Visit, name: &Name, record: &Record, now_ms: u64) -> Markup {
         tr id=(format!("schedule-{name}")) {
             th scope="row" {
                 a.name href=(link("/schedule", &[("name", name.as_str())])) { (name) }
-                small.name.dim.about { "kind " (schedule.kind) ", " span.whole-words { "from " (source(record)) } }
+                small.name.dim.about {
+                    "kind " (schedule.kind) ", " span.whole-words { "from " (source(record)) }
+                }
             }
             td.long data-label="fires" {
                 @if let Some(times) = &times { (in_words(times)) " " }
@@ -111,7 +127,9 @@ fn row(visit: &Visit, name: &Name, record: &Record, now_ms: u64) -> Markup {
             }
             td.when data-label="next" { (next(record, times.as_ref(), now_ms)) }
             td data-label="last run" { (last(name, record, times.as_ref(), now_ms)) }
-            td.act { @if visit.may_change() { (actions(visit, &link("/schedules", &[]), name, record)) } }
+            td.act {
+                @if visit.may_change() { (actions(visit, &link("/schedules", &[]), name, record)) }
+            }
         }
     }
 }
@@ -140,10 +158,10 @@ pub(super) fn in_words(times: &Times) -> String {
 
 /// A time in the zone of a schedule, if that is known.
 fn local(times: Option<&Times>, at_ms: u64) -> Markup {
-    times.map_or_else(
-        || full_time(at_ms),
-        |times| html! { span.whole-words { (times.local(at_ms)) } },
-    )
+    match times {
+        Some(times) => html! { span.whole-words { (times.local(at_ms)) } },
+        None => full_time(at_ms),
+    }
 }
 
 /// When a schedule fires next.
@@ -157,7 +175,8 @@ pub(super) fn next(record: &Record, times: Option<&Times>, now_ms: u64) -> Marku
     }
 }
 
-/// How the last job of a schedule ended, and how many times are left out since the last one started.
+/// How the last job of a schedule ended, and how many times are left out since the last one
+/// started.
 pub(super) fn last(name: &Name, record: &Record, times: Option<&Times>, now_ms: u64) -> Markup {
     let left_out =
         times.and_then(|times| left_out_words(record.count_left_out(name, times, now_ms)));
@@ -166,12 +185,18 @@ pub(super) fn last(name: &Name, record: &Record, times: Option<&Times>, now_ms: 
             queue: record.schedule.queue.clone(),
             id,
         });
-        html! { a.whole-words.bad[word == "dead"] href=[job.map(|job| job_link("/job", &job))] { (word) } }
+        html! {
+            a.whole-words.bad[word == "dead"] href=[job.map(|job| job_link("/job", &job))] {
+                (word)
+            }
+        }
     };
+
     html! {
         @match (record.unfinished_ms(), &record.last) {
             (Some(slot_ms), _) => { (job(slot_ms, "started")) " " (local(times, slot_ms)) }
-            (None, Some(last)) => { (job(last.slot_ms, &last.state)) " " (local(times, last.ended_ms)) }
+            (None, Some(last))
+            => { (job(last.slot_ms, &last.state)) " " (local(times, last.ended_ms)) }
             (None, None) => { @if left_out.is_none() { span.dim.whole-words { "none yet" } } }
         }
         @if let Some(left_out) = &left_out {
@@ -181,7 +206,7 @@ pub(super) fn last(name: &Name, record: &Record, times: Option<&Times>, now_ms: 
     }
 }
 
-/// The definition of a schedule. Its runs do not change it.
+/// A hash of a schedule's definition. Its runs don't change the hash.
 pub(super) fn mark(name: &Name, schedule: &Schedule) -> Mark {
     Mark::of(&(name, serde_json::to_string(schedule).unwrap_or_default()))
 }
@@ -190,6 +215,7 @@ pub(super) fn mark(name: &Name, schedule: &Schedule) -> Mark {
 pub(super) fn actions(visit: &Visit, address: &str, name: &Name, record: &Record) -> Markup {
     let id = format!("remove-{name}");
     let is_added = matches!(record.origin, Origin::Added { .. });
+
     html! {
         form method="post" action=(address) {
             (visit.form_key())
@@ -206,18 +232,28 @@ pub(super) fn actions(visit: &Visit, address: &str, name: &Name, record: &Record
             }
             @if is_added {
                 button.small.bad type="button" popovertarget=(id) { "Remove…" }
-                @let text = html! { p { "Its due and rescheduled jobs are cancelled. This can’t be undone." } };
-                (question(&id, &format!("Remove {name}?"), text, html! { button.bad name="action" value="remove" { "Remove" } }, "Keep"))
+                @let text = html! {
+                    p { "Its due and rescheduled jobs are cancelled. This can’t be undone." }
+                };
+                (question(
+                    &id,
+                    &format!("Remove {name}?"),
+                    text,
+                    html! { button.bad name="action" value="remove" { "Remove" } },
+                    "Keep",
+                ))
             }
         }
     }
 }
 
+/// Triggers, pauses, resumes or removes a schedule, unless it changed since the page was loaded.
 pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
     let opened = visit.store()?;
     let store = &*opened.store;
     let name = visit.field("schedule").unwrap_or_default().parse::<Name>();
     let name = name.map_err(|error| Problem::wrong(error.to_string()))?;
+
     let (record, _) = schedules::find(store, &name).await?;
     let guard = |record: &Record| {
         own(visit.caller(), &name)(record)?;
@@ -229,11 +265,13 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         )))
     };
     guard(&record)?;
+
     let action = visit.field("action").unwrap_or_default();
     match action {
         "trigger" => {
+            let force = false;
             let enqueued =
-                schedules::trigger(store, &name, false, &visit.caller().source(), &guard).await?;
+                schedules::trigger(store, &name, force, &visit.caller().source(), &guard).await?;
             let job = JobRef {
                 queue: record.schedule.queue,
                 id: enqueued.id,
@@ -247,11 +285,16 @@ pub(crate) async fn act(visit: Visit) -> Result<Answer, Problem> {
         }
         other => return Err(Problem::wrong(format!("unknown action {other:?}"))),
     }
-    tracing::info!(token = %visit.caller().name, schedule = %name, action, "a schedule was changed over HTTP");
+    tracing::info!(
+        token = %visit.caller().name,
+        schedule = %name,
+        action,
+        "a schedule was changed over HTTP"
+    );
+
     // Only the buttons of a schedule's own page have a name in their address.
-    let own_page = visit.query.text("name").filter(|_| action != "remove");
-    Ok(lead_to(&own_page.map_or_else(
-        || "/schedules".to_owned(),
-        |name| link("/schedule", &[("name", name)]),
-    )))
+    match visit.query.text("name") {
+        Some(name) if action != "remove" => Ok(lead_to(&link("/schedule", &[("name", name)]))),
+        _ => Ok(lead_to("/schedules")),
+    }
 }

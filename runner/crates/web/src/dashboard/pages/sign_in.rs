@@ -1,6 +1,7 @@
 //! Signing in and out.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -21,7 +22,8 @@ use crate::dashboard::parts::frame;
 use crate::dashboard::visit::{guarded, is_page};
 
 const PATH: &str = "/sign-in";
-/// Longest address that is kept over a sign-in, in bytes. Escaped, it must fit the limits of proxies.
+/// Longest address that is kept over a sign-in, in bytes. Escaped, it must fit the limits of
+/// proxies.
 const TO_BYTES_MAX: usize = 2_000;
 /// Largest form with a token, in bytes.
 const FORM_BYTES_MAX: usize = 4 << 10;
@@ -35,41 +37,33 @@ pub(crate) async fn show(
     if let Err(problem) = dashboard.api.origin.check_host(headers) {
         return guarded(frame::message(PATH, None, &problem));
     }
-    let (api, uri) = (&dashboard.api, &request.uri);
+
+    let api = &dashboard.api;
+    let uri = &request.uri;
     let to = wanted(uri);
-    // Programs that look at links ask for the head alone: that leaves the link as it is.
-    let Some(code) = parameter(uri, "code").filter(|_| request.method == Method::GET) else {
-        return guarded(frame::signed_out(headers, PATH, &to, StatusCode::OK, None));
+    let form = |status, error| guarded(frame::signed_out(headers, PATH, &to, status, error));
+
+    // Link previews send HEAD, which must not use up the link.
+    let code = match parameter(uri, "code") {
+        Some(code) if request.method == Method::GET => code,
+        _ => return form(StatusCode::OK, None),
     };
     match api.exchange(&code).await {
         Ok(Some(cookie)) => return guarded(signed_in(&dashboard, headers, &cookie, &to)),
         Ok(None) => {}
-        Err(problem) => {
-            return guarded(frame::signed_out(
-                headers,
-                PATH,
-                &to,
-                problem.status,
-                Some(&problem.detail),
-            ));
-        }
+        Err(problem) => return form(problem.status, Some(&problem.detail)),
     }
-    let why = match (api.is_foreign_link(&code), at_another_runner(uri)) {
-        (false, _) => "This link was used before, or is older than 5 minutes: make a new one.",
-        (true, None) => {
-            "The runner that made this link has restarted, or was not reached: open the link again, or make a new one."
+
+    let reason = if api.is_foreign_link(&code) {
+        if let Some(redirect) = at_another_runner(uri) {
+            let response = redirect.response(api, None);
+            return guarded(response.unwrap_or_else(|problem| problem.response()));
         }
-        (true, Some(again)) => {
-            return guarded(again.response(api, None).unwrap_or_else(|it| it.response()));
-        }
+        "The runner that made this link has restarted, or was not reached: open the link again, or make a new one."
+    } else {
+        "This link was used before, or is older than 5 minutes: make a new one."
     };
-    guarded(frame::signed_out(
-        headers,
-        PATH,
-        &to,
-        StatusCode::GONE,
-        Some(why),
-    ))
+    form(StatusCode::GONE, Some(reason))
 }
 
 /// The page that was asked for before the sign-in; empty for the overview.
@@ -95,6 +89,7 @@ pub(crate) async fn with_token(
     let (parts, mut body) = request.into_parts();
     let exchanged = exchange(&dashboard, &parts.headers, &mut body).await;
     discard(body).await;
+
     let to = wanted(&parts.uri);
     guarded(match exchanged {
         Ok(cookie) => signed_in(&dashboard, &parts.headers, &cookie, &to),
@@ -115,12 +110,14 @@ async fn exchange(
 ) -> Result<String, Problem> {
     let api = &dashboard.api;
     api.origin.check_form(headers)?;
-    // The caller is unknown yet, so this uses no room of the API's requests.
+
+    // The caller is still unknown, so this body takes none of the memory of the API's requests.
     let bytes = collect(headers, body, FORM_BYTES_MAX, |_| Ok(())).await;
     let bytes = bytes.map_err(|_| Problem::wrong("expected a form with a token"))?;
     let token = form_urlencoded::parse(&bytes)
         .find(|(name, _)| name == "token")
         .map(|(_, token)| token);
+
     let bearer = format!("Bearer {}", token.unwrap_or_default().trim());
     let bearer =
         HeaderValue::from_str(&bearer).map_err(|_| Problem::wrong("expected a token, as hh_…"))?;
@@ -137,26 +134,21 @@ pub(crate) async fn out(
     if let Err(problem) = dashboard.api.origin.check_form(headers) {
         return guarded(frame::message(PATH, None, &problem));
     }
+
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;
     response
         .headers_mut()
         .insert(LOCATION, HeaderValue::from_static("./sign-in"));
-    set_cookie(&mut response, &dashboard, headers, "", 0);
+    set_cookie(&mut response, &dashboard, headers, "", Duration::ZERO);
     guarded(response)
 }
 
-/// Sets the cookie, and leads to the page `to`, or else to the overview. Not by a redirect: after a link in another page,
-/// the browser would not send the cookie with that.
+/// Sets the cookie, and forwards to the page `to`, or else to the overview. An HTTP redirect won't
+/// do: after a link from another site, the browser would not send a `SameSite=Strict` cookie.
 fn signed_in(dashboard: &Dashboard, headers: &HeaderMap, cookie: &str, to: &str) -> Response<Body> {
     let mut response = lead_on(PATH, to);
-    set_cookie(
-        &mut response,
-        dashboard,
-        headers,
-        cookie,
-        SIGNED_IN_FOR.as_secs(),
-    );
+    set_cookie(&mut response, dashboard, headers, cookie, SIGNED_IN_FOR);
     response
 }
 
@@ -165,7 +157,7 @@ fn set_cookie(
     dashboard: &Dashboard,
     headers: &HeaderMap,
     value: &str,
-    seconds: u64,
+    max_age: Duration,
 ) {
     let secure = if dashboard.api.has_tls || is_forwarded_https(headers) {
         "; Secure"
@@ -173,34 +165,37 @@ fn set_cookie(
         ""
     };
     let name = cookie_name(headers);
-    // Without `Path`, the browser takes the directory of /sign-in as it sees it, so each prefix has a cookie of its own.
+    let seconds = max_age.as_secs();
+
+    // Without `Path`, the browser takes the directory of /sign-in as it sees it, so each prefix has
+    // a cookie of its own.
     let cookie = format!("{name}={value}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
-    response.headers_mut().extend(
-        HeaderValue::from_str(&cookie)
-            .ok()
-            .map(|cookie| (SET_COOKIE, cookie)),
-    );
+    if let Ok(cookie) = HeaderValue::from_str(&cookie) {
+        response.headers_mut().insert(SET_COOKIE, cookie);
+    }
 }
 
-/// The answer to a browser that is not signed in. After a link in a page of another site the browser has not sent its cookie:
-/// it does when the page leads to itself.
+/// The sign-in form, in place of a page. After a link from another site, the browser withholds its
+/// cookie, so the page first reloads itself.
 pub(crate) fn instead(headers: &HeaderMap, uri: &Uri, problem: &Problem) -> Response<Body> {
-    let (path, whole) = (
-        uri.path(),
-        uri.path_and_query().map_or("/", |whole| whole.as_str()),
-    );
-    let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    if text("sec-fetch-site") == Some("cross-site") && text("sec-fetch-mode") == Some("navigate") {
-        return lead_on(path, whole);
+    let path = uri.path();
+    let target = uri.path_and_query().map_or("/", |target| target.as_str());
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+
+    let is_cross_site_link = header("sec-fetch-site") == Some("cross-site")
+        && header("sec-fetch-mode") == Some("navigate");
+    if is_cross_site_link {
+        return lead_on(path, target);
     }
-    let has_cookie = text("cookie").is_some_and(|all| all.contains(&cookie_name(headers)));
-    let why = has_cookie.then_some(problem.detail.as_str());
+
+    let has_cookie = header("cookie").is_some_and(|all| all.contains(&cookie_name(headers)));
+    let reason = has_cookie.then_some(problem.detail.as_str());
     frame::signed_out(
         headers,
         path,
-        own_page(whole),
+        own_page(target),
         StatusCode::UNAUTHORIZED,
-        why,
+        reason,
     )
 }
 
@@ -220,6 +215,7 @@ fn lead_on(from: &str, to: &str) -> Response<Body> {
             body { p { a href=(format!("./{to}")) { "Go on" } } }
         }
     };
+
     let mut response = Response::new(Body::from(moved_to(from, &page)));
     response.headers_mut().insert(
         CONTENT_TYPE,

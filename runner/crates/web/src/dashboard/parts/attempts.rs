@@ -16,7 +16,7 @@ const ERROR_MAX: usize = 600;
 /// Bytes of a log that the page shows: the last ones.
 const LOG_SHOWN: usize = 64 << 10;
 
-/// One attempt.
+/// An attempt, as reconstructed from a job's history.
 pub(crate) struct Attempt<'a> {
     pub(crate) number: u32,
     /// `None` if its runner was lost: then the store knows only the end.
@@ -47,22 +47,24 @@ impl Attempt<'_> {
     }
 }
 
-/// All that are known, oldest first. Long histories have a gap.
+/// A job's attempts, oldest first. Long histories have a gap.
 pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
     let mut attempts: Vec<Attempt<'_>> = Vec::new();
     let mut started = None;
     for event in &view.history {
         match event_word(event) {
             "started" => started = Some(event),
-            "requeued" => attempts
-                .iter_mut()
-                .for_each(|attempt| attempt.is_current = false),
+            "requeued" => {
+                for attempt in &mut attempts {
+                    attempt.is_current = false;
+                }
+            }
             "enqueued" | "edited" | "rescheduled" | "restored" | "cancelling" => {}
             outcome => {
                 let start = started
                     .take()
                     .filter(|start| start.attempt == event.attempt);
-                // Of a job that ended without running there is no attempt.
+                // A job that ended without running has no attempt.
                 if start.is_none() && outcome != "reclaimed" {
                     continue;
                 }
@@ -80,7 +82,8 @@ pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
             }
         }
     }
-    // The history gets it at its end.
+
+    // The history records an attempt only when it ends.
     if view.state == State::Running {
         attempts.push(Attempt {
             number: view.attempt,
@@ -97,63 +100,80 @@ pub(crate) fn of(view: &JobView) -> Vec<Attempt<'_>> {
     attempts
 }
 
-/// The list, newest first. `logs` are those of [`marked_logs`](hourhand_store::JobLogs::marked_logs).
+/// The list, newest first. `logs` are those of
+/// [`marked_logs`](hourhand_store::JobLogs::marked_logs).
 pub(crate) fn show(view: &JobView, logs: &[AttemptLog], sees_logs: bool) -> Markup {
     let attempts = of(view);
-    let life = logs.iter().map(|log| log.life).max().unwrap_or(1);
-    let mut shown: BTreeSet<u32> = BTreeSet::new();
+    let current_life = logs.iter().map(|log| log.life).max().unwrap_or(1);
+
+    let mut shown_logs: BTreeSet<u32> = BTreeSet::new();
     let mut rows = Vec::new();
-    for (place, attempt) in attempts.iter().enumerate().rev() {
-        let is_last = place + 1 == attempts.len();
-        let own = logs
+    for (index, attempt) in attempts.iter().enumerate().rev() {
+        let is_last = index + 1 == attempts.len();
+        let own_log = logs
             .iter()
-            .find(|log| log.life == life && log.attempt == attempt.number);
-        let own = own.filter(|_| attempt.is_current);
-        shown.extend(own.map(|log| log.attempt));
+            .find(|log| log.life == current_life && log.attempt == attempt.number);
+        let own_log = own_log.filter(|_| attempt.is_current);
+        shown_logs.extend(own_log.map(|log| log.attempt));
         let key = attempt.ended_us.or(attempt.started_us).unwrap_or_default();
         rows.push(html! {
             li id=(format!("attempt-{}-{key}", attempt.number)) {
                 (one(attempt, view.lateness_us.filter(|_| is_last)))
-                (log(own, attempt.number, is_last, sees_logs))
+                (log(own_log, attempt.number, is_last, sees_logs))
             }
         });
-        let before = place
-            .checked_sub(1)
-            .map_or(0, |before| attempts[before].number);
-        if attempt.is_current && before + 1 < attempt.number {
-            let (first, last) = (before + 1, attempt.number - 1);
-            rows.push(html! { li { p.dim { "Attempts " (first) " to " (last) " are not in the history any more." } } });
+
+        let previous_number = match index.checked_sub(1) {
+            Some(previous) => attempts[previous].number,
+            None => 0,
+        };
+        if attempt.is_current && previous_number + 1 < attempt.number {
+            let first = previous_number + 1;
+            let last = attempt.number - 1;
+            rows.push(html! {
+                li {
+                    p.dim { "Attempts " (first) " to " (last) " are not in the history any more." }
+                }
+            });
         }
     }
-    let others = logs
+
+    let is_shown = |log: &AttemptLog| log.life == current_life && shown_logs.contains(&log.attempt);
+    let other_logs = logs
         .iter()
-        .filter(|log| !(log.text.is_empty() || log.life == life && shown.contains(&log.attempt)));
+        .filter(|log| !log.text.is_empty() && !is_shown(log));
     html! {
         section #attempts {
             h2 { "Attempts" }
             @if rows.is_empty() { p.dim { "None yet." } }
             ol.attempts reversed { @for row in &rows { (row) } }
-            @for log in others {
+            @for log in other_logs {
                 details {
-                    summary { "Log of attempt " (log.attempt) @if log.life < life { ", before the job was retried by hand" } }
-                    pre.box tabindex="0" role="region" aria-label="Another log" { (tail(&log.text)) }
+                    summary {
+                        "Log of attempt " (log.attempt)
+                        @if log.life < current_life { ", before the job was retried by hand" }
+                    }
+                    pre.box tabindex="0" role="region" aria-label="Another log" {
+                        (tail(&log.text))
+                    }
                 }
             }
         }
     }
 }
 
-fn one(attempt: &Attempt<'_>, late_us: Option<u64>) -> Markup {
+fn one(attempt: &Attempt<'_>, start_delay_us: Option<u64>) -> Markup {
     let (class, word) = attempt.shown();
-    let ran = attempt
+    let ran_us = attempt
         .ended_us
         .zip(attempt.started_us)
         .map(|(end, start)| end.saturating_sub(start));
     let facts = [
-        late_us.map(|us| format!("started {} late", duration_us(us))),
-        ran.map(|us| format!("ran {}", duration_us(us))),
+        start_delay_us.map(|us| format!("started {} late", duration_us(us))),
+        ran_us.map(|us| format!("ran {}", duration_us(us))),
         attempt.handler.map(|handler| format!("handler {handler}")),
     ];
+
     html! {
         div.head {
             h3 { "Attempt " (attempt.number) " " span.state.(class) { (word) } } " "
@@ -163,7 +183,8 @@ fn one(attempt: &Attempt<'_>, late_us: Option<u64>) -> Markup {
             @match attempt.message {
                 Some(message) if message.len() > ERROR_MAX => {
                     p.bad { (reason) ":" }
-                    pre.box.bad tabindex="0" role="region" aria-label=(format!("Error of attempt {}", attempt.number)) {
+                    pre.box.bad tabindex="0" role="region"
+                        aria-label=(format!("Error of attempt {}", attempt.number)) {
                         "\n" (exact(message))
                     }
                 }
@@ -188,7 +209,9 @@ fn log(log: Option<&AttemptLog>, number: u32, open: bool, sees_logs: bool) -> Ma
     html! {
         details open[open] {
             summary { "Log " span.dim { (lines) @if lines == 1 { " line" } @else { " lines" } } }
-            pre.box tabindex="0" role="region" aria-label=(format!("Log of attempt {number}")) { (tail(&log.text)) }
+            pre.box tabindex="0" role="region" aria-label=(format!("Log of attempt {number}")) {
+                (tail(&log.text))
+            }
         }
     }
 }
@@ -199,7 +222,10 @@ pub(super) fn tail(text: &str) -> Markup {
     while !text.is_char_boundary(from) {
         from += 1;
     }
-    html! { @if from > 0 { "… the beginning is left out: hourhand job logs has all\n" } (exact(&text[from..])) }
+    html! {
+        @if from > 0 { "… the beginning is left out: hourhand job logs has all\n" }
+        (exact(&text[from..]))
+    }
 }
 
 #[cfg(test)]
@@ -210,15 +236,14 @@ mod tests {
     use super::*;
 
     fn event(at_us: u64, event: &str, attempt: u32) -> HistoryEvent {
-        let (runner, handler, reason, message) = (None, None, None, None);
         HistoryEvent {
             at_us,
             event: event.to_owned(),
             attempt,
-            runner,
-            handler,
-            reason,
-            message,
+            runner: None,
+            handler: None,
+            reason: None,
+            message: None,
         }
     }
 
@@ -251,13 +276,11 @@ mod tests {
     #[test]
     fn a_cancelled_job_that_never_ran_has_no_attempt() {
         let history = vec![event(1, "enqueued", 0), event(2, "cancelled", 0)];
-        assert!(
-            of(&JobView {
-                state: State::Cancelled,
-                history,
-                ..sample()
-            })
-            .is_empty()
-        );
+        let view = JobView {
+            state: State::Cancelled,
+            history,
+            ..sample()
+        };
+        assert!(of(&view).is_empty());
     }
 }

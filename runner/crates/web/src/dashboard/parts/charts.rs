@@ -13,11 +13,13 @@ use super::text::{duration_us, number};
 pub(crate) const MINUTES: u64 = 60;
 /// Width of a bar, in the units of a chart.
 const WIDTH: usize = 10;
-/// The lowest top of a chart with bars: a single failure is no tower.
+/// The lowest maximum of a bar chart's axis, so that a single failure doesn't fill the chart.
 const TOP_MIN: u64 = 10;
 /// A duration at the bottom of a chart with lines, in microseconds.
 const BOTTOM_US: f64 = 100.0;
-/// Marks of durations.
+/// Above this start delay, the overview highlights the 99th percentile.
+const LATE_US: u64 = 1_000_000;
+/// Labels, with their durations in microseconds.
 const MARKS: [(&str, f64); 4] = [
     ("1 ms", 1e3),
     ("100 ms", 1e5),
@@ -35,57 +37,94 @@ pub(crate) struct Bar {
     pub(crate) counts: KindMinute,
     /// Why the counts may be too low.
     pub(crate) gap: Option<&'static str>,
-    /// The address of a closer look.
+    /// The URL that zooms in on this bar.
     pub(crate) link: Option<String>,
 }
 
 /// The bars of which all charts of a page are drawn.
 pub(crate) struct Plot {
     bars: Vec<Bar>,
-    /// The parts of its time axis. Without any, it is the overview's last hour, and times are relative.
+    /// The parts of its time axis. Without any, it is the overview's last hour, and times are
+    /// relative.
     ticks: usize,
-    /// How many times ten lead from the bottom of a chart with lines to its top.
+    /// The powers of ten on the logarithmic axis of a line chart.
     decades: f64,
     /// The marks of events.
     events: Markup,
 }
 
-/// One layer of bars: its class, its word, and its number.
-type Layer = (&'static str, &'static str, fn(&KindMinute) -> u64);
-const COMPLETED: Layer = ("done", "completed", |counts| counts.outcomes[0]);
-const STEPS: Layer = ("steps", "steps", |counts| counts.steps_and_events()[0]);
-const EVENTS: Layer = ("events", "events", |counts| counts.steps_and_events()[1]);
-const FAILED: Layer = ("fail", "failed", KindMinute::failed);
+/// One layer of a stacked bar chart.
+struct Layer {
+    class: &'static str,
+    label: &'static str,
+    count: fn(&KindMinute) -> u64,
+}
+
+const COMPLETED: Layer = Layer {
+    class: "done",
+    label: "completed",
+    count: |counts| counts.outcomes[0],
+};
+const STEPS: Layer = Layer {
+    class: "steps",
+    label: "steps",
+    count: |counts| counts.steps_and_events()[0],
+};
+const EVENTS: Layer = Layer {
+    class: "events",
+    label: "events",
+    count: |counts| counts.steps_and_events()[1],
+};
+const FAILED: Layer = Layer {
+    class: "fail",
+    label: "failed",
+    count: KindMinute::failed,
+};
+
+/// The texts that identify and summarize a chart.
+struct ChartLabels<'a> {
+    id: &'a str,
+    title: &'a str,
+    caption: &'a Markup,
+    /// For screen readers.
+    description: &'a str,
+}
 
 type Histogram = fn(&KindMinute) -> &[u64; BUCKETS];
 const DELAY: Histogram = |counts| &counts.start_delay;
 const DURATION: Histogram = |counts| &counts.run;
 
-/// The charts of the overview. The start delay leaves out the kinds that wait on purpose: they would hide all others.
-pub(crate) fn all(hour: &LastHour, waiting: &[&str], marks: &Marks<'_>) -> Markup {
-    let (plot, others) = (
-        Plot::of_hour(hour, &[], marks),
-        Plot::of_hour(hour, waiting, marks),
-    );
-    // The current minute has only begun: it comes second.
+/// The charts of the overview. The start delay leaves out the kinds that wait on purpose: they
+/// would hide all others.
+pub(crate) fn all(hour: &LastHour, throttled_kinds: &[&str], marks: &Marks<'_>) -> Markup {
+    let plot = Plot::of_hour(hour, &[], marks);
+    let unthrottled = Plot::of_hour(hour, throttled_kinds, marks);
+
+    // The captions prefer the last full minute, because the current one has only begun.
     let last_full = plot.bars.len() - 2;
     let last = &plot.bars[last_full].counts;
-    let mut ran = others.bars[last_full..]
+    let mut candidates = unthrottled.bars[last_full..]
         .iter()
-        .chain(others.bars.iter().rev())
+        .chain(unthrottled.bars.iter().rev())
         .map(|bar| &bar.counts);
-    let delay = ran
+    let delay = candidates
         .find(|counts| quantile_us(DELAY(counts), 0.5).is_some())
-        .unwrap_or(&others.bars[last_full].counts);
-    let of_delay = if waiting.is_empty() {
+        .unwrap_or(&unthrottled.bars[last_full].counts);
+
+    let delay_title = if throttled_kinds.is_empty() {
         "Start delay"
     } else {
         "Start delay, without kinds at a limit"
     };
     let failures = html! { (LAST) b { (number(last.failed())) } };
     html! {
-        (plot.bars("chart-jobs", "Attempts per minute", &ended(LAST, last), &[COMPLETED, STEPS, EVENTS, FAILED]))
-        (others.lines("chart-delay", of_delay, DELAY, delay, 1_000_000))
+        (plot.bars(
+            "chart-jobs",
+            "Attempts per minute",
+            &ended(LAST, last),
+            &[COMPLETED, STEPS, EVENTS, FAILED],
+        ))
+        (unthrottled.lines("chart-delay", delay_title, DELAY, delay, LATE_US))
         (plot.bars("chart-failed", "Failed attempts per minute", &failures, &[FAILED]))
     }
 }
@@ -93,16 +132,24 @@ pub(crate) fn all(hour: &LastHour, waiting: &[&str], marks: &Marks<'_>) -> Marku
 /// The charts of a longer time, with its sums in the captions. `per` is the time of a bar in words.
 pub(crate) fn of_range(bars: Vec<Bar>, ticks: usize, per: &str, marks: &Marks<'_>) -> Markup {
     let mut sum = KindMinute::default();
-    bars.iter().for_each(|bar| sum.add(&bar.counts));
+    for bar in &bars {
+        sum.add(&bar.counts);
+    }
     let plot = Plot {
         bars,
         ticks,
         decades: 7.5,
         events: marks.drawn(),
     };
+
     let failures = html! { (TOTAL) b { (number(sum.failed())) } };
     html! {
-        (plot.bars("chart-jobs", &format!("Attempts per {per}"), &ended(TOTAL, &sum), &[COMPLETED, STEPS, EVENTS, FAILED]))
+        (plot.bars(
+            "chart-jobs",
+            &format!("Attempts per {per}"),
+            &ended(TOTAL, &sum),
+            &[COMPLETED, STEPS, EVENTS, FAILED],
+        ))
         (plot.bars("chart-failed", &format!("Failed attempts per {per}"), &failures, &[FAILED]))
         (plot.lines("chart-delay", "Start delay", DELAY, &sum, u64::MAX))
         (plot.lines("chart-duration", "Duration", DURATION, &sum, u64::MAX))
@@ -111,13 +158,20 @@ pub(crate) fn of_range(bars: Vec<Bar>, ticks: usize, per: &str, marks: &Marks<'_
 
 fn ended(when: &str, counts: &KindMinute) -> Markup {
     let layers = named(&[COMPLETED, STEPS, EVENTS], counts);
-    html! { (when) @for (word, count) in layers { b { (number(count)) } " " (word) ", " } b { (number(counts.failed())) } " failed" }
+    html! {
+        (when)
+        @for (word, count) in layers { b { (number(count)) } " " (word) ", " }
+        b { (number(counts.failed())) }
+        " failed"
+    }
 }
 
 /// The words and numbers of layers. Steps and events are named only if there are any.
 fn named(layers: &[Layer], counts: &KindMinute) -> impl Iterator<Item = (&'static str, u64)> {
-    let all = layers.iter().map(|(_, word, count)| (*word, count(counts)));
-    all.filter(|(word, count)| *count > 0 || ![STEPS.1, EVENTS.1].contains(word))
+    layers
+        .iter()
+        .map(|layer| (layer.label, (layer.count)(counts)))
+        .filter(|(label, count)| *count > 0 || ![STEPS.label, EVENTS.label].contains(label))
 }
 
 /// The upper limit of a quantile.
@@ -131,23 +185,23 @@ pub(crate) fn within(us: Option<u64>) -> String {
 }
 
 impl Plot {
-    fn of_hour(hour: &LastHour, without: &[&str], marks: &Marks<'_>) -> Self {
+    fn of_hour(hour: &LastHour, excluded_kinds: &[&str], markers: &Marks<'_>) -> Self {
         let mut bars: Vec<Bar> = (0..MINUTES).map(|_| Bar::default()).collect();
-        for counts in hour
-            .counts
-            .iter()
-            .filter(|counts| !without.contains(&counts.kind.as_str()))
-        {
-            let place = (counts.minute + MINUTES - 1).checked_sub(hour.minute);
-            if let Some(bar) = place.and_then(|place| bars.get_mut(place as usize)) {
+        for counts in &hour.counts {
+            if excluded_kinds.contains(&counts.kind.as_str()) {
+                continue;
+            }
+            let index = (counts.minute + MINUTES - 1).checked_sub(hour.minute);
+            if let Some(bar) = index.and_then(|index| bars.get_mut(index as usize)) {
                 bar.counts.add(counts);
             }
         }
+
         Self {
             bars,
             ticks: 0,
             decades: 6.0,
-            events: marks.drawn(),
+            events: markers.drawn(),
         }
     }
 
@@ -155,74 +209,85 @@ impl Plot {
         let sum = |bar: &Bar| {
             layers
                 .iter()
-                .map(|(.., count)| count(&bar.counts))
+                .map(|layer| (layer.count)(&bar.counts))
                 .sum::<u64>()
         };
-        let most = self.bars.iter().map(sum).max().unwrap_or_default();
-        let top = top_of(most.max(TOP_MIN));
-        let spoken = match self.bars.iter().position(|bar| sum(bar) == most) {
-            Some(busiest) if most > 0 => {
+        let highest = self.bars.iter().map(sum).max().unwrap_or_default();
+        let top = top_of(highest.max(TOP_MIN));
+        let description = match self.bars.iter().position(|bar| sum(bar) == highest) {
+            Some(busiest) if highest > 0 => {
                 let total = number(self.bars.iter().map(sum).sum());
                 format!(
                     "{total} in all, most with {} {}",
-                    number(most),
+                    number(highest),
                     self.when(busiest)
                 )
             }
             _ => "none".to_owned(),
         };
-        let drawn = html! {
-            @for (place, bar) in self.bars.iter().enumerate() {
+
+        let shapes = html! {
+            @for (index, bar) in self.bars.iter().enumerate() {
                 @let mut y = 100.0;
-                @for (class, _, count) in layers.iter().filter(|(.., count)| count(&bar.counts) > 0) {
-                    // The smallest bar still shows, but a few failures put no red cap on a large one.
+                @for Layer { class, count, .. } in layers.iter().filter(|layer| (layer.count)(&bar.counts) > 0) {
+                    // The smallest bar still shows, but a few failures put no red cap on a large
+                    // one.
                     @let height = (count(&bar.counts) as f64 * 100.0 / top as f64).max(y - 99.0);
                     @let () = y -= height;
-                    rect class=(class) x=(place * WIDTH + 1) y=(format!("{y:.1}")) width=(WIDTH - 2)
+                    rect class=(class) x=(index * WIDTH + 1) y=(format!("{y:.1}")) width=(WIDTH - 2)
                         height=(format!("{height:.1}")) {}
                 }
             }
         };
-        let tip = |counts: &KindMinute| {
+
+        let tooltip = |counts: &KindMinute| {
             let layers =
                 named(layers, counts).map(|(word, count)| format!("{} {word}", number(count)));
             layers.collect::<Vec<_>>().join(", ")
         };
-        let marks = [(number(top), 0.0), (String::new(), 50.0)];
-        self.figure((id, title), caption, &spoken, &marks, &drawn, tip)
+        let grid = [(number(top), 0.0), (String::new(), 50.0)];
+        let labels = ChartLabels {
+            id,
+            title,
+            caption,
+            description: &description,
+        };
+        self.figure(labels, &grid, &shapes, tooltip)
     }
 
-    /// The caption has the quantiles of `summary`. Its 99th percentile gets a colour above `late_us`.
+    /// Lines for the median and the 99th percentile. The caption has those of `summary`, and
+    /// highlights a 99th percentile above `late_us`.
     fn lines(
         &self,
         id: &str,
         title: &str,
-        of: Histogram,
+        histogram: Histogram,
         summary: &KindMinute,
         late_us: u64,
     ) -> Markup {
         let quantiles =
-            |counts: &KindMinute| [0.5, 0.99].map(|share| quantile_us(of(counts), share));
-        let [half, most] = quantiles(summary);
-        let spoken = match self
+            |counts: &KindMinute| [0.5, 0.99].map(|share| quantile_us(histogram(counts), share));
+        let [median, p99] = quantiles(summary);
+        let worst_p99 = self
             .bars
             .iter()
             .filter_map(|bar| quantiles(&bar.counts)[1])
-            .max()
-        {
+            .max();
+        let description = match worst_p99 {
             None => "no job ran".to_owned(),
             worst => format!(
                 "99 % within {}, and within {} at the worst time",
-                within(most),
+                within(p99),
                 within(worst)
             ),
         };
-        let class = if most.is_some_and(|us| us > late_us) {
+
+        let class = if p99.is_some_and(|us| us > late_us) {
             "late"
         } else {
             ""
         };
-        let word = |us| {
+        let preposition = |us| {
             if us == Some(u64::MAX) {
                 "after "
             } else {
@@ -230,49 +295,66 @@ impl Plot {
             }
         };
         let caption = html! {
-            @if most.is_some() {
-                span.p50 { "half " (word(half)) b { (within(half)) } "," } " "
-                span.p99 { "99 % " (word(most)) b.(class) { (within(most)) } }
+            @if p99.is_some() {
+                span.p50 { "half " (preposition(median)) b { (within(median)) } "," } " "
+                span.p99 { "99 % " (preposition(p99)) b.(class) { (within(p99)) } }
             } @else {
                 "no job ran"
             }
         };
-        let drawn = html! {
+
+        let shapes = html! {
             path.p50 d=(self.path(|counts| quantiles(counts)[0])) {}
             path.p99 d=(self.path(|counts| quantiles(counts)[1])) {}
         };
-        let tip = |counts: &KindMinute| match quantiles(counts) {
+        let tooltip = |counts: &KindMinute| match quantiles(counts) {
             [None, _] => "no job ran".to_owned(),
-            [half, most] => format!("half within {}, 99 % within {}", within(half), within(most)),
+            [median, p99] => format!(
+                "half within {}, 99 % within {}",
+                within(median),
+                within(p99)
+            ),
         };
-        let marks = MARKS.map(|(mark, us)| (mark.to_owned(), self.depth(us)));
-        let marks: Vec<_> = marks
-            .into_iter()
-            .filter(|(_, depth)| *depth > 0.0)
-            .collect();
-        self.figure((id, title), &caption, &spoken, &marks, &drawn, tip)
+        let grid = MARKS.map(|(mark, us)| (mark.to_owned(), self.depth(us)));
+        let grid: Vec<_> = grid.into_iter().filter(|(_, depth)| *depth > 0.0).collect();
+        let labels = ChartLabels {
+            id,
+            title,
+            caption: &caption,
+            description: &description,
+        };
+        self.figure(labels, &grid, &shapes, tooltip)
     }
 
-    /// What surrounds the bars or lines. `marks` are the lines of the grid: a text, and how far down in percent.
+    /// Adds the caption, axes and tooltips to a chart's shapes. Each line of `grid` has a label and
+    /// a distance from the top, in percent.
     fn figure(
         &self,
-        (id, title): (&str, &str),
-        caption: &Markup,
-        spoken: &str,
-        marks: &[(String, f64)],
-        drawn: &Markup,
-        tip: impl Fn(&KindMinute) -> String,
+        labels: ChartLabels<'_>,
+        grid: &[(String, f64)],
+        shapes: &Markup,
+        tooltip: impl Fn(&KindMinute) -> String,
     ) -> Markup {
-        let spot = |place: usize, bar: &Bar| {
+        let ChartLabels {
+            id,
+            title,
+            caption,
+            description,
+        } = labels;
+        let hover_area = |index: usize, bar: &Bar| {
             html! {
-                rect.spot.gap[bar.gap.is_some()] x=(place * WIDTH) y="0" width=(WIDTH) height="100" {
+                rect.spot.gap[bar.gap.is_some()] x=(index * WIDTH) y="0" width=(WIDTH) height="100" {
                     title {
-                        @if self.ticks == 0 { (self.when(place)) } @else { "From " (short_time(bar.counts.minute)) }
+                        @if self.ticks == 0 {
+                            (self.when(index))
+                        } @else {
+                            "From " (short_time(bar.counts.minute))
+                        }
                         ": "
                         @match bar.gap {
                             Some(gap) if bar.counts.runs() == 0 => (gap),
-                            Some(gap) => { (tip(&bar.counts)) "; partly " (gap) }
-                            None => (tip(&bar.counts)),
+                            Some(gap) => { (tooltip(&bar.counts)) "; partly " (gap) }
+                            None => (tooltip(&bar.counts)),
                         }
                     }
                 }
@@ -283,34 +365,43 @@ impl Plot {
         } else {
             ("group", "")
         };
+
         html! {
             figure.chart id=(id) {
                 figcaption { h2 { (title) } p { (caption) } }
-                svg role=(role) aria-label=(format!("{title}{time}: {spoken}")) width="100%" height="96" {
-                    @for depth in marks.iter().map(|(_, depth)| *depth).chain([100.0]) {
+                svg role=(role) aria-label=(format!("{title}{time}: {description}")) width="100%"
+                    height="96" {
+                    @for depth in grid.iter().map(|(_, depth)| *depth).chain([100.0]) {
                         @let y = format!("{depth:.1}%");
                         line.grid x1="0" x2="100%" y1=(y) y2=(y) {}
                     }
                     (self.events)
-                    svg viewBox=(format!("0 0 {} 100", self.bars.len() * WIDTH)) preserveAspectRatio="none"
+                    svg viewBox=(format!("0 0 {} 100", self.bars.len() * WIDTH))
+                        preserveAspectRatio="none"
                         width="100%" height="100%" aria-hidden="true" {
-                        (drawn)
-                        @for (place, bar) in self.bars.iter().enumerate() {
+                        (shapes)
+                        @for (index, bar) in self.bars.iter().enumerate() {
                             @match &bar.link {
                                 // A keyboard uses the links above the charts.
-                                Some(link) => a href=(link) tabindex="-1" { (spot(place, bar)) },
-                                None => (spot(place, bar)),
+                                Some(link) => a href=(link) tabindex="-1" {
+                                    (hover_area(index, bar))
+                                },
+                                None => (hover_area(index, bar)),
                             }
                         }
                     }
                     // Over the lines, which would cross them out.
-                    @for (mark, depth) in marks.iter().filter(|(mark, _)| !mark.is_empty()) {
+                    @for (mark, depth) in grid.iter().filter(|(mark, _)| !mark.is_empty()) {
                         text x="0" y=(format!("{depth:.1}%")) dy="-4" { (mark) }
                     }
                 }
                 div.ends.ticks[self.ticks > 0] aria-hidden="true" {
                     @match self.bars.len().checked_div(self.ticks) {
-                        Some(apart) => { @for bar in self.bars.iter().step_by(apart) { (short_time(bar.counts.minute)) } }
+                        Some(bars_per_tick) => {
+                            @for bar in self.bars.iter().step_by(bars_per_tick) {
+                                (short_time(bar.counts.minute))
+                            }
+                        }
                         None => { span { "60 min ago" } span { "now" } }
                     }
                 }
@@ -319,11 +410,11 @@ impl Plot {
     }
 
     /// The time of a bar in words.
-    fn when(&self, place: usize) -> String {
-        match (self.ticks, self.bars.len() - 1 - place) {
+    fn when(&self, index: usize) -> String {
+        match (self.ticks, self.bars.len() - 1 - index) {
             (0, 0) => "this minute".to_owned(),
             (0, ago) => format!("{ago} min ago"),
-            _ => format!("from {}", day_and_clock(self.bars[place].counts.minute)),
+            _ => format!("from {}", day_and_clock(self.bars[index].counts.minute)),
         }
     }
 
@@ -335,22 +426,20 @@ impl Plot {
     /// A line through the bars that have a value. A single one gets the width of its bar.
     fn path(&self, value: impl Fn(&KindMinute) -> Option<u64>) -> String {
         let mut path = String::new();
-        let mut before = false;
-        for (place, bar) in self.bars.iter().enumerate() {
-            let x = place * WIDTH + WIDTH / 2;
+        let mut is_drawing = false;
+        for (index, bar) in self.bars.iter().enumerate() {
+            let x = index * WIDTH + WIDTH / 2;
             let y = value(&bar.counts).map(|us| format!("{:.1}", self.depth(us as f64)));
-            if let Some(y) = &y {
-                path += &if before {
-                    format!("L{x} {y}")
-                } else {
-                    format!("M{} {y}H{x}", x - WIDTH / 2)
-                };
-            } else if before {
-                path += &format!("H{}", place * WIDTH);
+            match &y {
+                Some(y) if is_drawing => path += &format!("L{x} {y}"),
+                Some(y) => path += &format!("M{} {y}H{x}", x - WIDTH / 2),
+                None if is_drawing => path += &format!("H{}", index * WIDTH),
+                None => {}
             }
-            before = y.is_some();
+            is_drawing = y.is_some();
         }
-        if before {
+
+        if is_drawing {
             path += &format!("H{}", self.bars.len() * WIDTH);
         }
         path
@@ -358,26 +447,30 @@ impl Plot {
 }
 
 /// The next number above the highest bar that is easy to read.
-fn top_of(most: u64) -> u64 {
+fn top_of(highest: u64) -> u64 {
     let mut unit = 1;
     loop {
         for step in [1, 2, 4, 5, 8] {
-            if u64::saturating_mul(step, unit) >= most {
-                return u64::saturating_mul(step, unit);
+            let candidate = u64::saturating_mul(step, unit);
+            if candidate >= highest {
+                return candidate;
             }
         }
         unit = u64::saturating_mul(unit, 10);
     }
 }
 
-/// A minute since 1970 by weekday and clock. The script shows it in the viewer's zone; with a title, it keeps this short form.
+/// A minute since 1970 by weekday and clock. The script shows it in the viewer's zone; with a
+/// title, it keeps this short form.
 fn short_time(minute: u64) -> Markup {
     let text = day_and_clock(minute);
     html! { time datetime=(rfc3339(minute * 60_000)) title=(text) data-short { (text) } }
 }
 
 fn day_and_clock(minute: u64) -> String {
-    let day = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"][(minute / (24 * 60) % 7) as usize];
+    // 1 January 1970 was a Thursday.
+    let weekdays = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
+    let day = weekdays[(minute / (24 * 60) % 7) as usize];
     format!("{day} {:02}:{:02} UTC", minute / 60 % 24, minute % 60)
 }
 
@@ -406,6 +499,7 @@ mod tests {
             counts: vec![older, counts],
         };
         let plot = Plot::of_hour(&hour, &[], &Marks::new(&[], 0..1));
+
         assert_eq!(
             [0, 1, 59].map(|place| plot.bars[place].counts.outcomes[0]),
             [7, 0, 7]

@@ -14,7 +14,6 @@ const TEXT_SHOWN: usize = 64 << 10;
 const COPIED_MAX: usize = 256 << 10;
 /// Bytes that are shown as hex.
 const HEX_SHOWN: usize = 2 << 10;
-/// Bytes in one line of them.
 const HEX_LINE: usize = 16;
 
 /// The type of a picture that browsers show and that cannot hold a script, by its first bytes.
@@ -23,21 +22,7 @@ pub(crate) fn picture(bytes: &[u8]) -> Option<&'static str> {
         [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..] => Some("image/png"),
         [0xff, 0xd8, 0xff, ..] => Some("image/jpeg"),
         [b'G', b'I', b'F', b'8', b'7' | b'9', b'a', ..] => Some("image/gif"),
-        [
-            b'R',
-            b'I',
-            b'F',
-            b'F',
-            _,
-            _,
-            _,
-            _,
-            b'W',
-            b'E',
-            b'B',
-            b'P',
-            ..,
-        ] => Some("image/webp"),
+        _ if bytes.starts_with(b"RIFF") && bytes.get(8..12) == Some(b"WEBP") => Some("image/webp"),
         _ => None,
     }
 }
@@ -53,7 +38,7 @@ pub(crate) fn plain_text(bytes: &[u8]) -> Option<&str> {
 spelled! {
     /// How to show bytes.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    enum Form {
+    enum PayloadDisplayFormat {
         Picture = "picture",
         Json = "JSON",
         Text = "text",
@@ -61,77 +46,97 @@ spelled! {
     }
 }
 
-/// Shows the payload or the result of a job.
-pub(crate) fn show(visit: &Visit, job: &JobRef, what: &str, bytes: &[u8]) -> Markup {
-    let title = if what == "payload" {
+/// Shows the payload or the result of a job. `part` is `payload` or `result`.
+pub(crate) fn show(visit: &Visit, job: &JobRef, part: &str, bytes: &[u8]) -> Markup {
+    let title = if part == "payload" {
         "Payload"
     } else {
         "Result"
     };
-    let path = job_link(&format!("/job/{what}"), job);
-    let page = job_link("/job", job);
-    let copied = plain_text(bytes).filter(|text| text.len() <= COPIED_MAX);
+    let download_url = job_link(&format!("/job/{part}"), job);
+    let page_url = job_link("/job", job);
+    let copyable = plain_text(bytes).filter(|text| text.len() <= COPIED_MAX);
+
     html! {
-        section id=(what) {
+        section id=(part) {
             div.head {
                 h2 { (title) " " small.dim { (size(bytes.len() as u64)) } }
                 @if !bytes.is_empty() {
                     span.row {
-                        @if copied.is_some() {
-                            button.small type="button" data-copy=(format!("#{what}-text"))
-                                aria-label=(format!("Copy the {what}")) hidden { "Copy" } " "
+                        @if copyable.is_some() {
+                            button.small type="button" data-copy=(format!("#{part}-text"))
+                                aria-label=(format!("Copy the {part}")) hidden { "Copy" } " "
                         }
-                        a href=(path) download { "Download" }
+                        a href=(download_url) download { "Download" }
                     }
                 }
             }
-            @if bytes.is_empty() { p.dim { "Empty" } } @else { (forms(bytes, what, &page, &path, visit.query.text(what))) }
+            @if bytes.is_empty() {
+                p.dim { "Empty" }
+            } @else {
+                (forms(bytes, part, &page_url, &download_url, visit.query.text(part)))
+            }
             // The browser drops the first line end.
-            @if let Some(text) = copied { pre id=(format!("{what}-text")) hidden { "\n" (exact(text)) } }
+            @if let Some(text) = copyable {
+                pre id=(format!("{part}-text")) hidden { "\n" (exact(text)) }
+            }
         }
     }
 }
 
-/// The bytes in the form that was chosen, or in the first that fits, with links to the others.
-fn forms(bytes: &[u8], what: &str, page: &str, path: &str, chosen: Option<&str>) -> Markup {
+/// The bytes in the chosen format, or else in the first that applies, with tabs for the others.
+fn forms(
+    bytes: &[u8],
+    part: &str,
+    page_url: &str,
+    download_url: &str,
+    chosen: Option<&str>,
+) -> Markup {
     let text = plain_text(bytes);
     let shown = text.map(cut);
     let tree = shown
         .filter(|shown| shown.len() == bytes.len())
         .and_then(json_tree::show);
-    let fits = [
-        (Form::Picture, picture(bytes).is_some()),
-        (Form::Json, tree.is_some()),
-        (Form::Text, text.is_some()),
-        (Form::Hex, true),
+
+    let applies = [
+        (PayloadDisplayFormat::Picture, picture(bytes).is_some()),
+        (PayloadDisplayFormat::Json, tree.is_some()),
+        (PayloadDisplayFormat::Text, text.is_some()),
+        (PayloadDisplayFormat::Hex, true),
     ];
-    let fitting: Vec<Form> = fits
+    let applicable: Vec<PayloadDisplayFormat> = applies
         .into_iter()
-        .filter(|(_, fits)| *fits)
-        .map(|(form, _)| form)
+        .filter(|(_, applies)| *applies)
+        .map(|(format, _)| format)
         .collect();
-    let form = fitting
+    let format = applicable
         .iter()
         .copied()
-        .find(|form| Some(form.as_str()) == chosen)
-        .unwrap_or(fitting[0]);
-    let label = format!("The {what} as {form}");
+        .find(|format| Some(format.as_str()) == chosen)
+        .unwrap_or(applicable[0]);
+    let label = format!("The {part} as {format}");
+
     html! {
-        nav.tabs aria-label=(format!("Show the {what} as")) {
-            @for other in &fitting {
-                a href=(format!("{page}&{what}={other}#{what}")) aria-current=[(*other == form).then_some("true")] {
+        nav.tabs aria-label=(format!("Show the {part} as")) {
+            @for other in &applicable {
+                a href=(format!("{page_url}&{part}={other}#{part}"))
+                    aria-current=[(*other == format).then_some("true")] {
                     (other)
                 }
             }
         }
-        @match form {
-            Form::Picture => img src=(format!("{path}&view=picture")) alt=(format!("The {what}"));,
-            Form::Json => div.box tabindex="0" role="region" aria-label=(label) { (tree.unwrap_or_default()) },
-            Form::Text => {
-                pre.box tabindex="0" role="region" aria-label=(label) { "\n" (exact(shown.unwrap_or_default())) }
+        @match format {
+            PayloadDisplayFormat::Picture => img src=(format!("{download_url}&view=picture")) alt=(format!("The {part}"));,
+            PayloadDisplayFormat::Json => div.box tabindex="0" role="region" aria-label=(label) {
+                (tree.unwrap_or_default())
+            },
+            PayloadDisplayFormat::Text => {
+                pre.box tabindex="0" role="region" aria-label=(label) {
+                    "\n" (exact(shown.unwrap_or_default()))
+                }
                 (rest(shown.unwrap_or_default().len(), bytes))
             }
-            Form::Hex => {
+            PayloadDisplayFormat::Hex => {
                 pre.box.wide tabindex="0" role="region" aria-label=(label) { (hex_dump(bytes)) }
                 (rest(HEX_SHOWN.min(bytes.len()), bytes))
             }
@@ -139,14 +144,15 @@ fn forms(bytes: &[u8], what: &str, page: &str, path: &str, chosen: Option<&str>)
     }
 }
 
-/// Says that there is more.
 fn rest(shown: usize, bytes: &[u8]) -> Markup {
     html! {
-        @if shown < bytes.len() { p.dim { "These are the first " (size(shown as u64)) ". The download has all." } }
+        @if shown < bytes.len() {
+            p.dim { "These are the first " (size(shown as u64)) ". The download has all." }
+        }
     }
 }
 
-/// A text that stays the same when a browser reads it: that turns CR into LF otherwise.
+/// Escapes a text for HTML, including CR, which a browser would turn into LF.
 pub(crate) fn exact(text: &str) -> PreEscaped<String> {
     PreEscaped(html! { (text) }.into_string().replace('\r', "&#13;"))
 }
@@ -161,11 +167,10 @@ fn cut(text: &str) -> &str {
 }
 
 fn hex_dump(bytes: &[u8]) -> String {
+    let shown = &bytes[..bytes.len().min(HEX_SHOWN)];
+
     let mut dump = String::new();
-    for (line, part) in bytes[..bytes.len().min(HEX_SHOWN)]
-        .chunks(HEX_LINE)
-        .enumerate()
-    {
+    for (line, part) in shown.chunks(HEX_LINE).enumerate() {
         let digits: String = part.iter().map(|byte| format!("{byte:02x} ")).collect();
         let letter = |byte: &u8| {
             if (0x20..0x7f).contains(byte) {

@@ -1,4 +1,4 @@
-//! The fields of a form that people fill in. After a wrong input they keep what was typed, with the error beside it.
+//! Renders and reads form fields. After invalid input, a field keeps its text and shows the error.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,15 @@ use crate::api::Problem;
 use crate::api::call::Answer;
 use crate::dashboard::visit::Visit;
 
-/// Most kinds that a field suggests.
 const SUGGESTED: usize = 500;
+const DAY_MS: u64 = 86_400_000;
+
+/// When an input gets the focus as its page or dialog opens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Autofocus {
+    Always,
+    OnError,
+}
 
 /// Why a form was not accepted.
 pub(crate) struct Wrong {
@@ -46,33 +53,30 @@ impl<T: Into<Problem>> From<T> for Wrong {
     }
 }
 
-/// A form as it was sent, or as the address fills it in.
+/// Renders fields with the values of the submitted form, or else with those of the URL.
 pub(crate) struct Fields<'a> {
     visit: &'a Visit,
     wrong: Option<Wrong>,
 }
 
 impl<'a> Fields<'a> {
-    pub(crate) fn new(visit: &'a Visit, wrong: Option<Wrong>) -> Self {
-        let is_bound = visit.caller().queues.is_some();
+    pub(crate) fn new(visit: &'a Visit, error: Option<Wrong>) -> Self {
+        let is_bound = visit.caller().is_bound();
         Self {
             visit,
-            wrong: wrong.map(|wrong| Wrong {
-                problem: wrong.problem.told(is_bound),
-                ..wrong
+            wrong: error.map(|error| Wrong {
+                problem: error.problem.told(is_bound),
+                ..error
             }),
         }
     }
 
     /// The page, with the status of the error.
-    pub(crate) fn answer(&self, page: Answer) -> Answer {
-        Answer {
-            status: self
-                .wrong
-                .as_ref()
-                .map_or(page.status, |wrong| wrong.problem.status),
-            ..page
+    pub(crate) fn answer(&self, mut page: Answer) -> Answer {
+        if let Some(error) = &self.wrong {
+            page.status = error.problem.status;
         }
+        page
     }
 
     pub(crate) fn is_wrong(&self) -> bool {
@@ -85,15 +89,20 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn input(&self, name: &'static str, label: &str, hint: &str) -> Markup {
-        self.line(name, label, hint, false)
+        self.line(name, label, hint, Autofocus::OnError)
     }
 
-    fn line(&self, name: &'static str, label: &str, hint: &str, has_focus: bool) -> Markup {
-        let is_wrong = self.error_of(Some(name)).is_some();
+    fn line(&self, name: &'static str, label: &str, hint: &str, focus: Autofocus) -> Markup {
+        let is_invalid = self.error_of(Some(name)).is_some();
+        let has_focus = is_invalid || focus == Autofocus::Always;
+
         let input = html! {
-            input id=(name) name=(name) value=(self.value(name)) list=[(name == "kind").then_some("kinds")]
-                maxlength="1000" autocomplete="off" autocapitalize="off" spellcheck="false" autofocus[is_wrong || has_focus]
-                aria-invalid=[is_wrong.then_some("true")] aria-describedby=(format!("{name}-hint"));
+            input id=(name) name=(name) value=(self.value(name))
+                list=[(name == "kind").then_some("kinds")]
+                maxlength="1000" autocomplete="off" autocapitalize="off" spellcheck="false"
+                autofocus[has_focus]
+                aria-invalid=[is_invalid.then_some("true")]
+                aria-describedby=(format!("{name}-hint"));
         };
         self.field(name, label, &input, hint)
     }
@@ -114,54 +123,67 @@ impl<'a> Fields<'a> {
         self.field(name, label, &select, hint)
     }
 
-    /// The field `kind`. It suggests the kinds that runners serve, as far as the viewer may use them.
+    /// The field `kind`. It suggests the kinds that runners serve, as far as the viewer may use
+    /// them.
     pub(crate) async fn kind(&self, hint: &str) -> Markup {
-        let (caller, mut kinds) = (self.visit.caller(), BTreeSet::<Name>::new());
+        let caller = self.visit.caller();
+        let mut kinds = BTreeSet::<Name>::new();
         if let Ok(opened) = self.visit.store()
-            && let Ok(seen) = opened.view.look().await
+            && let Ok(snapshot) = opened.view.look().await
         {
-            if caller.queues.is_none() {
-                kinds.extend(
-                    serving(&seen.sessions, seen.counts.now_ms)
-                        .flat_map(|info| &info.kinds)
-                        .cloned(),
-                );
+            if !caller.is_bound() {
+                let runners = serving(&snapshot.sessions, snapshot.counts.now_ms);
+                kinds.extend(runners.flat_map(|info| &info.kinds).cloned());
             } else {
-                let own = seen
+                let queues = snapshot
                     .counts
                     .queues
                     .iter()
-                    .filter(|counts| caller.check_queue(&counts.queue).is_ok());
-                kinds.extend(own.flat_map(|counts| &counts.kinds).cloned());
+                    .filter(|counts| caller.may_use_queue(&counts.queue));
+                kinds.extend(queues.flat_map(|counts| &counts.kinds).cloned());
             }
         }
+
         html! {
             (self.input("kind", "Kind", hint))
             datalist #kinds {
-                @for kind in caller.kinds.as_ref().unwrap_or(&kinds).iter().take(SUGGESTED) { option value=(kind) {} }
+                @for kind in caller.kinds.as_ref().unwrap_or(&kinds).iter().take(SUGGESTED) {
+                    option value=(kind) {}
+                }
             }
         }
     }
 
-    /// The field `payload`, which [`payload`] reads.
+    /// The text area for the field `payload`.
     pub(crate) fn payload(&self) -> Markup {
-        let is_wrong = self.error_of(Some("payload")).is_some();
+        let is_invalid = self.error_of(Some("payload")).is_some();
         let area = html! {
             // The browser drops the first line end.
-            textarea #payload name="payload" rows="5" spellcheck="false" autofocus[is_wrong]
-                aria-invalid=[is_wrong.then_some("true")] aria-describedby="payload-hint" { "\n" (self.value("payload")) }
+            textarea #payload name="payload" rows="5" spellcheck="false" autofocus[is_invalid]
+                aria-invalid=[is_invalid.then_some("true")] aria-describedby="payload-hint" {
+                    "\n" (self.value("payload"))
+                }
         };
-        html! { div.whole { (self.field("payload", "Payload", &area, "JSON or any text. The handler gets it as it is.")) } }
+        html! {
+            div.whole {
+                (self.field(
+                    "payload",
+                    "Payload",
+                    &area,
+                    "JSON or any text. The handler gets it as it is.",
+                ))
+            }
+        }
     }
 
-    /// The field `due`, which [`due`] reads. `more` ends its hint.
-    pub(crate) fn due(&self, more: &str, has_focus: bool) -> Markup {
-        let day = units::rfc3339(clock::wall_ms() + 86_400_000);
-        let day = day.get(..10).unwrap_or_default();
+    /// The input for the field `due`, with tomorrow's date as an example.
+    pub(crate) fn due(&self, hint_suffix: &str, focus: Autofocus) -> Markup {
+        let tomorrow = units::rfc3339(clock::wall_ms() + DAY_MS);
+        let day = tomorrow.get(..10).unwrap_or_default();
         let hint = format!(
-            "A delay such as 10m, or a time with its zone: {day} 09:00 UTC, or {day} 09:00 +01:00. {more}"
+            "A delay such as 10m, or a time with its zone: {day} 09:00 UTC, or {day} 09:00 +01:00. {hint_suffix}"
         );
-        html! { div.whole { (self.line("due", "Due", &hint, has_focus)) } }
+        html! { div.whole { (self.line("due", "Due", &hint, focus)) } }
     }
 
     fn field(&self, name: &'static str, label: &str, control: &Markup, hint: &str) -> Markup {
@@ -170,7 +192,9 @@ impl<'a> Fields<'a> {
                 label for=(name) { (label) }
                 (control)
                 div id=(format!("{name}-hint")) {
-                    @if let Some(error) = self.error_of(Some(name)) { p.bad role="alert" { (error) } }
+                    @if let Some(error) = self.error_of(Some(name)) {
+                        p.bad role="alert" { (error) }
+                    }
                     small.dim { (hint) }
                 }
             }
@@ -185,10 +209,8 @@ impl<'a> Fields<'a> {
     }
 
     fn error_of(&self, field: Option<&str>) -> Option<&str> {
-        self.wrong
-            .as_ref()
-            .filter(|wrong| wrong.field == field)
-            .map(|wrong| wrong.problem.detail.as_str())
+        let error = self.wrong.as_ref()?;
+        (error.field == field).then_some(error.problem.detail.as_str())
     }
 }
 
@@ -208,30 +230,31 @@ pub(crate) fn payload(visit: &Visit) -> String {
         .replace("\r\n", "\n")
 }
 
-/// A delay, or a time with its offset. A page shows times in the browser's zone or in UTC, so a time without one is wrong.
+/// A delay, or a time with its offset. A page shows times in the browser's zone or in UTC, so a
+/// time without one is wrong.
 pub(crate) fn due(visit: &Visit) -> Result<Option<Due>, Wrong> {
-    let (Some(text), now_ms) = (typed(visit, "due"), clock::wall_ms()) else {
+    let Some(text) = typed(visit, "due") else {
         return Ok(None);
     };
-    // The error has the format of the hint.
+
+    // Rewrites the error's example into the format of the field's hint.
     let as_hinted = |error: String| {
         error
             .replacen("2026-12-01T09:00:00Z", "2026-12-01 09:00 UTC", 1)
             .replace("Z for UTC", "UTC")
     };
-    when(text, now_ms)
+    when(text, clock::wall_ms())
         .map(Some)
         .map_err(|error| Wrong::input("due", as_hinted(error)))
 }
 
 /// Checks the fields `queue` and `kind` against the viewer's bounds.
 pub(crate) fn check_bounds(visit: &Visit, queue: &Name, kind: &Name) -> Result<(), Wrong> {
-    visit
-        .caller()
+    let caller = visit.caller();
+    caller
         .check_kind(kind)
         .map_err(|problem| Wrong::of("kind", problem))?;
-    visit
-        .caller()
+    caller
         .check_queue(queue)
         .map_err(|problem| Wrong::of("queue", problem))
 }

@@ -1,6 +1,9 @@
-//! What surrounds each page, and pages that only say something.
+//! The layout around each page, and the pages for notices, errors and signing in.
+
+use std::collections::BTreeSet;
 
 use axum::body::Body;
+use hourhand_core::names::Name;
 use hourhand_monitor::snapshot::retries::Retrying;
 use hourhand_monitor::verdict::Verdict;
 use hourhand_store::Counts;
@@ -18,7 +21,7 @@ use crate::dashboard::visit::Visit;
 
 const HTML: &str = "text/html; charset=utf-8";
 
-/// A page, but for its content.
+/// The title, navigation entry and update mode of a page.
 #[derive(Default)]
 pub(crate) struct Frame<'a> {
     pub(crate) title: &'a str,
@@ -30,7 +33,7 @@ pub(crate) struct Frame<'a> {
     pub(crate) reloads: bool,
 }
 
-/// Who looks, and what else the frame shows.
+/// The viewer and the other values that the header and the footer show.
 struct Around<'a> {
     caller: Option<&'a Caller>,
     badges: Badges,
@@ -38,24 +41,34 @@ struct Around<'a> {
     store: Option<String>,
 }
 
-impl Frame<'_> {
-    /// The page with its content.
+impl<'a> Frame<'a> {
+    /// The layout of a page without updates.
+    pub(crate) fn new(title: &'a str, nav_path: &'a str) -> Self {
+        Self {
+            title,
+            place: nav_path,
+            ..Self::default()
+        }
+    }
+
+    /// The whole page with this content.
     pub(crate) fn around(self, visit: &Visit, content: &Markup) -> Answer {
-        let around = Around {
+        let store = match visit.store() {
+            Ok(opened) if !visit.caller().is_bound() => Some(opened.store.describe()),
+            _ => None,
+        };
+        let context = Around {
             caller: Some(visit.caller()),
             badges: visit.badges,
             search: visit.query.text("q").unwrap_or_default(),
-            store: visit
-                .store()
-                .ok()
-                .filter(|_| visit.caller().queues.is_none())
-                .map(|opened| opened.store.describe()),
+            store,
         };
-        Answer::text(HTML, page(&self, &around, content).into_string())
+
+        Answer::text(HTML, page(&self, &context, content).into_string())
     }
 }
 
-fn page(frame: &Frame<'_>, around: &Around<'_>, content: &Markup) -> Markup {
+fn page(frame: &Frame<'_>, context: &Around<'_>, content: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -67,23 +80,27 @@ fn page(frame: &Frame<'_>, around: &Around<'_>, content: &Markup) -> Markup {
                 link rel="stylesheet" href=(address("style.css"));
                 script src=(address("script.js")) defer {}
             }
-            body data-live=[frame.is_live.then(|| link("/live", &[]))] data-reload=[frame.reloads.then_some("2")] {
+            body data-live=[frame.is_live.then(|| link("/live", &[]))]
+                data-reload=[frame.reloads.then_some("2")] {
                 a.skip href="#main" { "Skip to the content" }
                 header.top {
-                    a.brand href=(link("/", &[])) { img src=(address("icon.svg")) alt="" width="24" height="24"; span { "Hourhand" } }
-                    @if let Some(caller) = around.caller { (navigation(frame, around, caller)) }
+                    a.brand href=(link("/", &[])) {
+                        img src=(address("icon.svg")) alt="" width="24" height="24";
+                        span { "Hourhand" }
+                    }
+                    @if let Some(caller) = context.caller { (navigation(frame, context, caller)) }
                 }
                 main #main tabindex="-1" { (content) }
                 footer.foot {
                     span { "Hourhand " (env!("CARGO_PKG_VERSION")) }
-                    @if let Some(store) = &around.store { span { "Store: " code { (store) } } }
+                    @if let Some(store) = &context.store { span { "Store: " code { (store) } } }
                 }
             }
         }
     }
 }
 
-fn navigation(frame: &Frame<'_>, around: &Around<'_>, caller: &Caller) -> Markup {
+fn navigation(frame: &Frame<'_>, context: &Around<'_>, caller: &Caller) -> Markup {
     let role = if caller.may(Role::Admin) {
         "admin"
     } else {
@@ -94,38 +111,51 @@ fn navigation(frame: &Frame<'_>, around: &Around<'_>, caller: &Caller) -> Markup
     } else {
         role.to_owned()
     };
-    let place = |path: &str, content: Markup| {
-        html! { a href=(link(path, &[])) aria-current=[(frame.place == path).then_some("page")] { (content) } }
+    let nav_link = |path: &str, content: Markup| {
+        html! {
+            a href=(link(path, &[])) aria-current=[(frame.place == path).then_some("page")] {
+                (content)
+            }
+        }
     };
+    // Only a token that may read errors gets the page that groups by error.
+    let dead_path = if caller.payloads {
+        "/dead"
+    } else {
+        "/jobs?state=dead"
+    };
+    let join_names =
+        |names: &BTreeSet<Name>| Vec::from_iter(names.iter().map(Name::as_str)).join(", ");
+
     html! {
         nav aria-label="Pages" {
-            (place("/", html! { "Overview" }))
-            (place("/jobs", html! { "Jobs" }))
-            (place("/retries", html! { "Retries " (around.badges.retries()) }))
-            // Only what the token may see.
-            (place(if caller.payloads { "/dead" } else { "/jobs?state=dead" }, html! { "Dead letters " (around.badges.dead()) }))
-            (place("/keys", html! { "Keys" }))
-            (place("/batches", html! { "Batches" }))
-            (place("/schedules", html! { "Schedules" }))
-            @if caller.queues.is_none() {
-                (place("/handlers", html! { "Handlers" }))
-                (place("/charts", html! { "Charts" }))
-                (place("/events", html! { "Events" }))
+            (nav_link("/", html! { "Overview" }))
+            (nav_link("/jobs", html! { "Jobs" }))
+            (nav_link("/retries", html! { "Retries " (context.badges.retries()) }))
+            (nav_link(dead_path, html! { "Dead letters " (context.badges.dead()) }))
+            (nav_link("/keys", html! { "Keys" }))
+            (nav_link("/batches", html! { "Batches" }))
+            (nav_link("/schedules", html! { "Schedules" }))
+            @if !caller.is_bound() {
+                (nav_link("/handlers", html! { "Handlers" }))
+                (nav_link("/charts", html! { "Charts" }))
+                (nav_link("/events", html! { "Events" }))
             }
         }
         form.search role="search" aria-label="Jobs" action=(link("/jobs", &[])) {
             label.sr for="search" { "Search jobs by id, part of an id, metadata or payload" }
-            input #search name="q" type="search" placeholder="Find a job" title="By id, metadata or payload"
-                value=(around.search) maxlength="1000" autocomplete="off";
+            input #search name="q" type="search" placeholder="Find a job"
+                title="By id, metadata or payload"
+                value=(context.search) maxlength="1000" autocomplete="off";
         }
         button.who type="button" popovertarget="me" { (caller.name) " " small.dim { (role) } }
         div.menu #me popover {
             p { "Signed in with the token " b { (caller.name) } ", role " b { (role) } "." }
             @if let Some(queues) = &caller.queues {
-                p { "It sees the queues " b { (queues.iter().map(AsRef::as_ref).collect::<Vec<&str>>().join(", ")) } "." }
+                p { "It sees the queues " b { (join_names(queues)) } "." }
             }
             @if let Some(kinds) = &caller.kinds {
-                p { "It sees jobs of the kinds " b { (kinds.iter().map(AsRef::as_ref).collect::<Vec<&str>>().join(", ")) } "." }
+                p { "It sees jobs of the kinds " b { (join_names(kinds)) } "." }
             }
             form method="post" action=(link("/sign-out", &[])) { button { "Sign out" } }
         }
@@ -149,14 +179,14 @@ impl Badges {
             .seen
             .as_ref()
             .map_or(0, |seen| dead_letters(&seen.counts, caller));
-        let retrying = verdict
-            .retries
-            .count(|queue| caller.check_queue(queue).is_ok());
+        let retrying = verdict.retries.count(|queue| caller.may_use_queue(queue));
         Self { retrying, dead }
     }
 
     pub(crate) fn retries(self) -> Markup {
-        html! { span.badge.late #retry-count { @if self.retrying.jobs > 0 { (retries(self.retrying)) } } }
+        html! {
+            span.badge.late #retry-count { @if self.retrying.jobs > 0 { (retries(self.retrying)) } }
+        }
     }
 
     pub(crate) fn dead(self) -> Markup {
@@ -166,20 +196,20 @@ impl Badges {
 
 /// The number of dead letters in the viewer's queues.
 pub(crate) fn dead_letters(counts: &Counts, caller: &Caller) -> u64 {
-    let own = counts
+    let visible_queues = counts
         .queues
         .iter()
-        .filter(|counts| caller.check_queue(&counts.queue).is_ok());
-    own.map(|counts| counts.dead).sum()
+        .filter(|counts| caller.may_use_queue(&counts.queue));
+    visible_queues.map(|counts| counts.dead).sum()
 }
 
-/// A page that says something about what was done.
+/// A page that reports the result of an action.
 pub(crate) fn note(visit: &Visit, title: &str, text: &str) -> Answer {
-    Frame {
+    let frame = Frame {
         title,
         ..Frame::default()
-    }
-    .around(visit, &plain(title, text))
+    };
+    frame.around(visit, &plain(title, text))
 }
 
 fn plain(title: &str, text: &str) -> Markup {
@@ -187,12 +217,15 @@ fn plain(title: &str, text: &str) -> Markup {
         section.plain {
             h1 { (title) }
             p { (text) }
-            p.row { a.button href=(link("/jobs", &[])) { "Go to the jobs" } " " a.button href=(link("/", &[])) { "Go to the overview" } }
+            p.row {
+                a.button href=(link("/jobs", &[])) { "Go to the jobs" } " "
+                a.button href=(link("/", &[])) { "Go to the overview" }
+            }
         }
     }
 }
 
-/// The answer to a request for this path that was not done.
+/// The page for a failed request to this path.
 pub(crate) fn message(path: &str, caller: Option<&Caller>, problem: &Problem) -> Response<Body> {
     let title = match problem.status {
         StatusCode::NOT_FOUND => "Not found",
@@ -201,31 +234,29 @@ pub(crate) fn message(path: &str, caller: Option<&Caller>, problem: &Problem) ->
         status if status.is_server_error() => "The store or the runner doesn’t answer",
         _ => "This request is wrong",
     };
-    alone(
-        path,
-        problem.status,
-        title,
-        caller,
-        &plain(title, &problem.detail),
-    )
+
+    let content = plain(title, &problem.detail);
+    alone(path, problem.status, title, caller, &content)
 }
 
-/// The page for a browser that is not signed in, at this path. After the sign-in, it goes on to the page `to`.
+/// The page for a browser that is not signed in, at this path. After the sign-in, it goes on to the
+/// page `to`.
 pub(crate) fn signed_out(
     headers: &HeaderMap,
     path: &str,
     to: &str,
     status: StatusCode,
-    why: Option<&str>,
+    error: Option<&str>,
 ) -> Response<Body> {
-    // The link of the command leads past a proxy.
+    // The link that `hourhand dashboard` prints would bypass a proxy.
     let is_proxied = ["forwarded", "x-forwarded-for", "x-forwarded-proto"]
         .iter()
         .any(|name| headers.contains_key(*name));
+
     let content = html! {
         section.plain {
             h1 { "Sign in" }
-            @if let Some(why) = why { p.bad role="alert" { (why) } }
+            @if let Some(error) = error { p.bad role="alert" { (error) } }
             @if !is_proxied {
                 p { "On the machine of the runner, this command prints a link that signs you in:" }
                 div.command {
@@ -234,20 +265,27 @@ pub(crate) fn signed_out(
                 }
             }
             form method="post" action=(link("/sign-in", &[("to", to)])) {
-                label for="token" { @if is_proxied { "Paste an API token" } @else { "Or paste an API token" } }
+                label for="token" {
+                    @if is_proxied { "Paste an API token" } @else { "Or paste an API token" }
+                }
                 div.command {
                     // Password managers keep the token under this name.
                     input type="text" name="username" value="token" autocomplete="username" hidden;
-                    input #token name="token" type="password" autocomplete="current-password" required;
+                    input #token name="token" type="password" autocomplete="current-password"
+                        required;
                     " " button.main { "Sign in" }
                 }
             }
-            p.dim { "An administrator makes tokens with " code { "hourhand token add NAME --role read" } "." }
+            p.dim {
+                "An administrator makes tokens with "
+                code { "hourhand token add NAME --role read" } "."
+            }
         }
     };
     alone(path, status, "Sign in", None, &content)
 }
 
+/// A page that needs neither a session nor the store.
 fn alone(
     path: &str,
     status: StatusCode,
@@ -255,20 +293,18 @@ fn alone(
     caller: Option<&Caller>,
     content: &Markup,
 ) -> Response<Body> {
-    let around = Around {
+    let context = Around {
         caller,
         badges: Badges::default(),
         search: "",
         store: None,
     };
-    let page = page(
-        &Frame {
-            title,
-            ..Frame::default()
-        },
-        &around,
-        content,
-    );
+    let frame = Frame {
+        title,
+        ..Frame::default()
+    };
+    let page = page(&frame, &context, content);
+
     let mut response = Response::new(Body::from(moved_to(path, &page)));
     *response.status_mut() = status;
     response

@@ -1,4 +1,4 @@
-//! JSON that folds. Numbers, and the order of keys, stay as they were written.
+//! A collapsible tree of JSON. Numbers, and the order of keys, stay as they were written.
 
 use std::fmt;
 
@@ -45,6 +45,7 @@ impl<'de> Deserialize<'de> for Entries<'de> {
                 Ok(Entries::Array(entries))
             }
         }
+
         deserializer.deserialize_any(Reader)
     }
 }
@@ -52,40 +53,43 @@ impl<'de> Deserialize<'de> for Entries<'de> {
 /// The tree of an object or an array; `None` for other texts, and for large ones.
 pub(crate) fn show(text: &str) -> Option<Markup> {
     let entries = serde_json::from_str::<Entries<'_>>(text).ok()?;
-    let mut left = ENTRIES_MAX;
-    let rows = rows(&entries, DEPTH_MAX, &mut left)?;
+    let mut entries_left = ENTRIES_MAX;
+    let rows = rows(&entries, DEPTH_MAX, &mut entries_left)?;
     Some(html! { ul.json { (rows) } })
 }
 
-fn rows(entries: &Entries<'_>, depth: usize, left: &mut usize) -> Option<Markup> {
+/// The list items for an object or an array; `None` once `entries_left` is used up.
+fn rows(entries: &Entries<'_>, depth_left: usize, entries_left: &mut usize) -> Option<Markup> {
     let mut rows = Vec::new();
     let mut add = |key: &str, value: &RawValue| {
-        *left = left.checked_sub(1)?;
-        rows.push(row(key, value, depth, left)?);
+        *entries_left = entries_left.checked_sub(1)?;
+        rows.push(row(key, value, depth_left, entries_left)?);
         Some(())
     };
+
     match entries {
-        Entries::Object(entries) => entries
-            .iter()
-            .try_for_each(|(key, value)| add(key, value))?,
+        Entries::Object(entries) => {
+            for (key, value) in entries {
+                add(key, value)?;
+            }
+        }
         Entries::Array(entries) => {
-            entries
-                .iter()
-                .enumerate()
-                .try_for_each(|(place, value)| add(&place.to_string(), value))?;
+            for (index, value) in entries.iter().enumerate() {
+                add(&index.to_string(), value)?;
+            }
         }
     }
     Some(html! { @for row in &rows { (row) } })
 }
 
-fn row(key: &str, value: &RawValue, depth: usize, left: &mut usize) -> Option<Markup> {
+fn row(key: &str, value: &RawValue, depth_left: usize, entries_left: &mut usize) -> Option<Markup> {
     let text = value.get();
-    let inner = if depth > 0 {
+    let inner = if depth_left > 0 {
         serde_json::from_str::<Entries<'_>>(text).ok()
     } else {
         None
     };
-    let (count, what) = match &inner {
+    let (count, noun) = match &inner {
         Some(Entries::Object(entries)) => (entries.len(), "keys"),
         Some(Entries::Array(entries)) => (entries.len(), "items"),
         None => (0, ""),
@@ -93,11 +97,12 @@ fn row(key: &str, value: &RawValue, depth: usize, left: &mut usize) -> Option<Ma
     let Some(inner) = inner.filter(|_| count > 0) else {
         return Some(html! { li { b { (key) } " " (text) } });
     };
-    let inner = rows(&inner, depth - 1, left)?;
+
+    let inner = rows(&inner, depth_left - 1, entries_left)?;
     Some(html! {
         li {
             details open[count <= OPEN_MAX] {
-                summary { b { (key) } " " span.dim { (count) " " (what) } }
+                summary { b { (key) } " " span.dim { (count) " " (noun) } }
                 ul { (inner) }
             }
         }
@@ -112,11 +117,11 @@ mod tests {
     fn numbers_keys_and_their_order_stay_as_they_were_written() {
         let text = r#"{"z":12345678901234567890123,"a":1.10,"z":[1e400,{"x":"A\u00e9"}],"e":{}}"#;
         let page = show(text).expect("a tree").0;
-        let places: Vec<usize> = ["12345678901234567890123", "1.10", "1e400", r"A\u00e9", "{}"]
+        let offsets: Vec<usize> = ["12345678901234567890123", "1.10", "1e400", r"A\u00e9", "{}"]
             .iter()
             .map(|part| page.find(part).unwrap_or_else(|| panic!("{part}: {page}")))
             .collect();
-        assert!(places.is_sorted(), "{page}");
+        assert!(offsets.is_sorted(), "{page}");
     }
 
     #[test]
@@ -130,6 +135,10 @@ mod tests {
         ] {
             assert!(show(text).is_none());
         }
+    }
+
+    #[test]
+    fn deeply_nested_json_is_shown_as_written() {
         let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));
         assert!(show(&deep).is_some_and(|tree| tree.0.contains("[[[")));
     }

@@ -1,4 +1,4 @@
-//! The marks of events in charts, and their legend.
+//! The markers of the fleet's events in charts, and their legend.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -9,7 +9,6 @@ use maud::{Markup, html};
 
 use super::text::{link, time};
 
-/// Most marks in a chart, and in its legend.
 const DRAWN: usize = 50;
 const LISTED: usize = 3;
 
@@ -29,12 +28,13 @@ impl<'a> Marks<'a> {
             let times = BTreeSet::from([event.first_ms, event.last_ms]);
             events.extend(times.range(range_ms.clone()).map(|at_ms| (*at_ms, event)));
         }
+
         events.sort_by_key(|(at_ms, event)| (event.sort == Sort::Action, Reverse(*at_ms)));
         events.truncate(DRAWN);
         Self { range_ms, events }
     }
 
-    /// The marks, for an SVG as wide as the time.
+    /// The markers, for an SVG whose width spans the time range.
     pub(crate) fn drawn(&self) -> Markup {
         let Range { start, end } = self.range_ms;
         html! {
@@ -57,7 +57,9 @@ impl<'a> Marks<'a> {
                 @for (at_ms, event) in listed {
                     li.cut.event.(event.sort.as_str()) { (time(*at_ms, now_ms)) " " (event.text) }
                 }
-                @if !self.events.is_empty() { li { a href=(link("/events", &[])) { "All events" } } }
+                @if !self.events.is_empty() {
+                    li { a href=(link("/events", &[])) { "All events" } }
+                }
             }
         }
     }

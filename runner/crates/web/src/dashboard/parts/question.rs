@@ -1,16 +1,28 @@
-//! Asks before an action that cannot be undone.
+//! The dialog that confirms an action that cannot be undone.
 
 use maud::{Markup, html};
 
-/// The dialog that a button with `popovertarget=(id)` opens. `keep` is the label that closes it without `action`.
-pub(crate) fn question(id: &str, title: &str, text: Markup, action: Markup, keep: &str) -> Markup {
-    // A prefix, because `id` can end with a user's name, and any suffix could make it that of another dialog.
+/// The dialog that a button with `popovertarget=(id)` opens. `action` is its confirming button.
+pub(crate) fn question(
+    id: &str,
+    title: &str,
+    text: Markup,
+    action: Markup,
+    close_label: &str,
+) -> Markup {
+    // A prefix, because `id` can end with a user's name, and any suffix could make it that of
+    // another dialog.
     let title_id = format!("title-{id}");
     html! {
         div id=(id) popover role="dialog" aria-labelledby=(title_id) {
             h2 id=(title_id) { (title) }
             (text)
-            p.row { (action) " " button type="button" popovertarget=(id) popovertargetaction="hide" autofocus { (keep) } }
+            p.row {
+                (action) " "
+                button type="button" popovertarget=(id) popovertargetaction="hide" autofocus {
+                    (close_label)
+                }
+            }
         }
     }
 }

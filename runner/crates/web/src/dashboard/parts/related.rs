@@ -1,4 +1,5 @@
-//! Links from a job to what it belongs to: its key, its batch, its parent, and the job that goes before it.
+//! Links from a job to what it belongs to: its key, its batch, its parent, and the job that goes
+//! before it.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +30,7 @@ pub(crate) fn key_link(queue: &Name, kind: Option<&Name>, key: &str) -> String {
 
 /// The ordering keys that these dead letters hold.
 pub(crate) async fn held_by(store: &dyn Operate, views: &[JobView]) -> Vec<KeySeen> {
-    let name = |view: &JobView| match (view.state, view.job.key()?) {
+    let key_of_dead_letter = |view: &JobView| match (view.state, view.job.key()?) {
         (State::Dead, Key::Ordering(key)) => Some(KeyRef {
             queue: view.job.queue.clone(),
             kind: None,
@@ -37,10 +38,13 @@ pub(crate) async fn held_by(store: &dyn Operate, views: &[JobView]) -> Vec<KeySe
         }),
         _ => None,
     };
-    let names = Vec::from_iter(BTreeSet::from_iter(views.iter().filter_map(name)));
+    let names = Vec::from_iter(BTreeSet::from_iter(
+        views.iter().filter_map(key_of_dead_letter),
+    ));
     if names.is_empty() {
         return Vec::new();
     }
+
     // The store's user may lack the permission for keys.
     let mut keys = store.keys(&names).await.unwrap_or_default();
     keys.retain(|key| views.iter().any(|view| holds(view, key)));
@@ -70,7 +74,8 @@ pub(crate) fn linked_job(queue: &Name, id: &JobId) -> Markup {
     html! { a href=(link("/job", &[("queue", queue.as_str()), ("id", id.as_str())])) { (id) } }
 }
 
-/// Where a value of a job's metadata leads: to the page of the thing that it names, or else to a search for it.
+/// Where a value of a job's metadata leads: to the page of the thing that it names, or else to a
+/// search for it.
 pub(crate) fn meta_link(job: &Job, name: &str, value: &str) -> String {
     match (name, value.split_once('/')) {
         (META_ORDERING_KEY, _) => key_link(&job.queue, None, value),
@@ -84,44 +89,65 @@ pub(crate) fn meta_link(job: &Job, name: &str, value: &str) -> String {
 
 /// What a job waits for, with links to the key or batch, and to the job that it names.
 pub(crate) fn linked_wait(view: &JobView, wait: &WaitOut) -> Markup {
-    let (job, text) = (&view.job, wait.message.as_str());
+    let job = &view.job;
+    let text = wait.message.as_str();
     let Some(key) = job.key().filter(|_| wait.reason == Delay::Key) else {
         return html! { (text) };
     };
+
     let name = key.as_str();
-    let of_key = match key {
-        Key::Ordering(_) => ("key ", name, key_link(&job.queue, None, name)),
-        Key::Limit(_) => ("key ", name, key_link(&job.queue, Some(&job.kind), name)),
-        Key::AfterBatch(_) => ("batch ", name, link("/batch", &[("name", name)])),
+    let (prefix, url) = match key {
+        Key::Ordering(_) => ("key ", key_link(&job.queue, None, name)),
+        Key::Limit(_) => ("key ", key_link(&job.queue, Some(&job.kind), name)),
+        Key::AfterBatch(_) => ("batch ", link("/batch", &[("name", name)])),
     };
-    let by = view
-        .blocked
-        .as_ref()
-        .and_then(|blocked| blocked.by.as_ref())
-        .map(JobId::as_str);
-    let of_job = by.map(|id| match key {
-        // The members of a batch can be in any queue.
-        Key::AfterBatch(_) => ("such as ", id, link("/jobs", &[("q", id)])),
-        _ => (
-            ": ",
-            id,
-            link("/job", &[("queue", job.queue.as_str()), ("id", id)]),
-        ),
-    });
-    let mut links: Vec<_> = [Some(of_key), of_job].into_iter().flatten().collect();
+    let mut links = vec![InlineLink {
+        prefix,
+        label: name,
+        url,
+    }];
+
+    if let Some(blocked) = &view.blocked
+        && let Some(blocker) = &blocked.by
+    {
+        let id = blocker.as_str();
+        let (prefix, url) = match key {
+            // The members of a batch can be in any queue.
+            Key::AfterBatch(_) => ("such as ", link("/jobs", &[("q", id)])),
+            _ => (
+                ": ",
+                link("/job", &[("queue", job.queue.as_str()), ("id", id)]),
+            ),
+        };
+        links.push(InlineLink {
+            prefix,
+            label: id,
+            url,
+        });
+    }
+
+    // The message about a limit key names the job before the key.
     if matches!(key, Key::Limit(_)) {
         links.reverse();
     }
     with_links(text, &links)
 }
 
-/// A text with links in the given order. Each is the words before it, its own words, and its address.
-fn with_links(text: &str, links: &[(&str, &str, String)]) -> Markup {
-    let Some(((lead, words, address), others)) = links.split_first() else {
+/// Words in a text that become a link.
+struct InlineLink<'a> {
+    /// The text just before the label, which identifies the right occurrence.
+    prefix: &'a str,
+    label: &'a str,
+    url: String,
+}
+
+/// Inserts links into a text, in the given order. Skips a link whose words the text lacks.
+fn with_links(text: &str, links: &[InlineLink<'_>]) -> Markup {
+    let Some((InlineLink { prefix, label, url }, others)) = links.split_first() else {
         return html! { (text) };
     };
-    let Some((before, after)) = text.split_once(&format!("{lead}{words}")) else {
+    let Some((before, after)) = text.split_once(&format!("{prefix}{label}")) else {
         return with_links(text, others);
     };
-    html! { (before) (lead) a href=(address) { (words) } (with_links(after, others)) }
+    html! { (before) (prefix) a href=(url) { (label) } (with_links(after, others)) }
 }

@@ -14,45 +14,70 @@ use super::text::{counted, duration_us, time};
 const TEXT_SHOWN: usize = 400;
 
 pub(crate) fn show(steps: &[StepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
-    let logs_of = |number: Option<usize>| {
-        html! {
-            @for log in logs.iter().filter(|log| !log.text.is_empty()) {
-                @let (_, step, text) = of_log(steps, &log.text).unwrap_or((0, None, &log.text));
-                @if step.map(|step| step.number) == number {
-                    @let label = format!("Log of {}, attempt {}", step.map_or("the code after these steps".into(), StepOut::title), log.attempt);
-                    details { summary { (label) } pre.box tabindex="0" role="region" aria-label=(label) { (tail(text)) } }
-                }
-            }
-        }
-    };
     html! {
         section #steps {
             h2 { "Steps" }
             @if let Some(advice) = advice(steps) { p.dim { "Note: " (advice) "." } }
             table.cards {
-                thead { tr { @for head in ["Step", "State", "Started", "Duration", "Attempts", "Value and log"] { th scope="col" { (head) } } } }
-                tbody { @for step in steps { tr {
-                    th scope="row" { span.name { span.dim { (step.number) } " " (step.title()) } }
-                    td { span.state.(step.state) { (step.state.replace('_', " ")) } }
-                    td { @if let Some(ms) = step.started_ms { (time(ms, now_ms)) } }
-                    td.when {
-                        @if let Some(ms) = step.duration_ms() { @if ms == 0 { "< 1 ms" } @else { (duration_us(ms * 1_000)) } }
-                        @else if let Some(ms) = step.until_ms { "until " (time(ms, now_ms)) }
+                thead {
+                    tr {
+                        @for head in ["Step", "State", "Started", "Duration", "Attempts", "Value and log"] {
+                            th scope="col" { (head) }
+                        }
                     }
-                    td data-label="attempts" { (step.attempts) }
-                    td.long {
-                        @if let Some(value) = step.value_text() { code { (capped(value, TEXT_SHOWN)) } }
-                        @for warning in &step.warnings { p.late { "Warning: " (warning) "." } }
-                        @if let Some(error) = &step.error { p.bad[step.state != "timed_out"] { (capped(error.clone(), TEXT_SHOWN)) } }
-                        @if !step.children.is_empty() { details {
-                            summary { (counted(step.children.len() as u64, "child job")) }
-                            ul { @for (queue, id) in &step.children { li { (linked_job(queue, id)) } } }
-                        } }
-                        (logs_of(Some(step.number)))
-                    }
-                } } }
+                }
+                tbody { @for step in steps { (step_row(step, steps, logs, now_ms)) } }
             }
-            (logs_of(None))
+            (step_logs(steps, logs, None))
+        }
+    }
+}
+
+fn step_row(step: &StepOut, steps: &[StepOut], logs: &[AttemptLog], now_ms: u64) -> Markup {
+    html! {
+        tr {
+            th scope="row" { span.name { span.dim { (step.number) } " " (step.title()) } }
+            td { span.state.(step.state) { (step.state.replace('_', " ")) } }
+            td { @if let Some(ms) = step.started_ms { (time(ms, now_ms)) } }
+            td.when {
+                @if let Some(ms) = step.duration_ms() {
+                    @if ms == 0 { "< 1 ms" } @else { (duration_us(ms * 1_000)) }
+                } @else if let Some(ms) = step.until_ms {
+                    "until " (time(ms, now_ms))
+                }
+            }
+            td data-label="attempts" { (step.attempts) }
+            td.long {
+                @if let Some(value) = step.value_text() { code { (capped(value, TEXT_SHOWN)) } }
+                @for warning in &step.warnings { p.late { "Warning: " (warning) "." } }
+                @if let Some(error) = &step.error {
+                    p.bad[step.state != "timed_out"] { (capped(error.clone(), TEXT_SHOWN)) }
+                }
+                @if !step.children.is_empty() {
+                    details {
+                        summary { (counted(step.children.len() as u64, "child job")) }
+                        ul { @for (queue, id) in &step.children { li { (linked_job(queue, id)) } } }
+                    }
+                }
+                (step_logs(steps, logs, Some(step.number)))
+            }
+        }
+    }
+}
+
+/// The logs of the step with this number. `None` selects those of the code after the last step.
+fn step_logs(steps: &[StepOut], logs: &[AttemptLog], number: Option<usize>) -> Markup {
+    html! {
+        @for log in logs.iter().filter(|log| !log.text.is_empty()) {
+            @let (_, step, text) = of_log(steps, &log.text).unwrap_or((0, None, &log.text));
+            @if step.map(|step| step.number) == number {
+                @let title = step.map_or("the code after these steps".into(), StepOut::title);
+                @let label = format!("Log of {title}, attempt {}", log.attempt);
+                details {
+                    summary { (label) }
+                    pre.box tabindex="0" role="region" aria-label=(label) { (tail(text)) }
+                }
+            }
         }
     }
 }

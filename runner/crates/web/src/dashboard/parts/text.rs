@@ -1,6 +1,7 @@
 //! Numbers, times and durations, as pages show them.
 
 use std::fmt::Display;
+use std::ops::Range;
 use std::time::Duration;
 
 use hourhand_admin::operate::dead::headline;
@@ -15,7 +16,12 @@ use url::form_urlencoded;
 use crate::api::access::tokens::Caller;
 use crate::api::routes::page::A_RUNNER;
 
-/// Times that are longer ago have their date.
+/// The parts of an RFC 3339 timestamp.
+const DATE: Range<usize> = 0..10;
+const CLOCK: Range<usize> = 11..19;
+const CLOCK_WITH_MS: Range<usize> = 11..23;
+
+/// A time that is further from now is shown with its date.
 const CLOCK_ALONE_MS: u64 = 12 * 3_600_000;
 /// Characters at the end of a long id that are never cut.
 const END_KEPT: usize = 8;
@@ -29,8 +35,8 @@ pub(crate) const RETENTION: &str = "Old finished jobs are deleted. The settings 
 pub(crate) fn number(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (place, digit) in digits.char_indices() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.char_indices() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push('\u{202f}');
         }
         text.push(digit);
@@ -40,11 +46,8 @@ pub(crate) fn number(number: u64) -> String {
 
 /// A number with its noun, such as "1 run" or "2 runs".
 pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!(
-        "{} {noun}{}",
-        number(count),
-        if count == 1 { "" } else { "s" }
-    )
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{} {noun}{plural}", number(count))
 }
 
 /// A number of jobs, with the word for them.
@@ -57,7 +60,8 @@ pub(crate) fn retries(retrying: Retrying) -> String {
     number(retrying.jobs) + if retrying.is_partial { "+" } else { "" }
 }
 
-/// An id or a key as a link on one line. A long one is cut before its end, where similar ones differ.
+/// An id or a key as a link on one line. A long one is cut before its end, where similar ones
+/// differ.
 pub(crate) fn cut_link(address: &str, name: &str) -> Markup {
     let end = name
         .char_indices()
@@ -75,10 +79,13 @@ pub(crate) fn cut_link(address: &str, name: &str) -> Markup {
 
 /// An error after its reason, unless it begins with that word, as "exit code 7" does.
 pub(crate) fn failure(reason: impl Display, message: &str) -> String {
-    match (reason.to_string(), message) {
-        (reason, "") => reason,
-        (reason, _) if message.starts_with(&format!("{reason} code ")) => message.to_owned(),
-        (reason, _) => format!("{reason}: {message}"),
+    let reason = reason.to_string();
+    if message.is_empty() {
+        reason
+    } else if message.starts_with(&format!("{reason} code ")) {
+        message.to_owned()
+    } else {
+        format!("{reason}: {message}")
     }
 }
 
@@ -91,26 +98,23 @@ pub(crate) fn last_error(view: &JobView, caller: &Caller) -> Option<String> {
             error.reason
         ));
     }
-    Some(
-        failure(error.reason, &cause_first(headline(&error.message)))
-            .chars()
-            .take(ERROR_SHOWN)
-            .collect(),
-    )
+
+    let message = cause_first(headline(&error.message));
+    let line = failure(error.reason, &message);
+    Some(line.chars().take(ERROR_SHOWN).collect())
 }
 
 /// Moves a leading request with its URL to the end, because lists cut their lines.
 fn cause_first(line: String) -> String {
-    match line.split_once(": ") {
-        Some((request, cause))
-            if request
-                .rsplit(' ')
-                .next()
-                .is_some_and(|word| word.contains("://")) =>
-        {
-            format!("{cause} ({request})")
-        }
-        _ => line,
+    let Some((request, cause)) = line.split_once(": ") else {
+        return line;
+    };
+
+    let last_word = request.rsplit(' ').next().unwrap_or_default();
+    if last_word.contains("://") {
+        format!("{cause} ({request})")
+    } else {
+        line
     }
 }
 
@@ -126,8 +130,8 @@ pub(crate) fn size(bytes: u64) -> String {
 /// A measured duration, with two or three digits.
 pub(crate) fn duration_us(us: u64) -> String {
     match us {
-        0..100_000 if us < 10_000 => format!("{:.2} ms", us as f64 / 1e3),
-        0..1_000_000 => format!("{} ms", us / 1_000),
+        0..10_000 => format!("{:.2} ms", us as f64 / 1e3),
+        10_000..1_000_000 => format!("{} ms", us / 1_000),
         1_000_000..10_000_000 => format!("{:.1} s", us as f64 / 1e6),
         _ => span(Duration::from_micros(us)),
     }
@@ -144,18 +148,17 @@ pub(crate) fn from_now(at_ms: u64, now_ms: u64) -> String {
 
 /// A time of today by the clock, any other with its date. The script shows it in the viewer's zone.
 pub(crate) fn time(at_ms: u64, now_ms: u64) -> Markup {
+    let at = rfc3339(at_ms);
     if at_ms.abs_diff(now_ms) > CLOCK_ALONE_MS {
-        let at = rfc3339(at_ms);
         return html! { time datetime=(at) { (date_and_clock(&at)) } };
     }
-    let at = rfc3339(at_ms);
-    html! { time datetime=(at) { (at.get(11..19).unwrap_or(&at)) " UTC" } }
+    html! { time datetime=(at) { (at.get(CLOCK).unwrap_or(&at)) " UTC" } }
 }
 
 /// A time by the clock, and UTC beside it.
 pub(crate) fn clock_time(at_ms: u64) -> Markup {
     let at = rfc3339(at_ms);
-    html! { time datetime=(at) data-utc { (at.get(11..19).unwrap_or(&at)) " UTC" } }
+    html! { time datetime=(at) data-utc { (at.get(CLOCK).unwrap_or(&at)) " UTC" } }
 }
 
 /// A time with its date, and UTC beside it.
@@ -167,27 +170,38 @@ pub(crate) fn full_time(at_ms: u64) -> Markup {
 /// A time to the millisecond, and UTC beside it.
 pub(crate) fn exact_time(at_us: u64) -> Markup {
     let at = rfc3339(at_us / 1_000);
-    html! { time datetime=(at) data-utc { (at.get(11..23).unwrap_or(&at)) " UTC" } }
+    html! { time datetime=(at) data-utc { (at.get(CLOCK_WITH_MS).unwrap_or(&at)) " UTC" } }
+}
+
+/// The time of a page that reloads itself, with the button that pauses the reloads.
+pub(crate) fn live_timestamp(now_ms: u64) -> Markup {
+    html! {
+        p.as-of {
+            span { span #live-word { "As of" } " " span #as-of { (exact_time(now_ms * 1_000)) } }
+            button #live-pause type="button" hidden { "Pause updates" }
+        }
+    }
 }
 
 fn date_and_clock(at: &str) -> String {
-    match (at.get(..10), at.get(11..19)) {
+    match (at.get(DATE), at.get(CLOCK)) {
         (Some(date), Some(clock)) => format!("{date} {clock} UTC"),
         _ => at.to_owned(),
     }
 }
 
-/// The address of a path with these parameters, as any page leads to it. It is relative, so a proxy may put any prefix
-/// before the pages. Ids are never a part of the path: browsers change `..` there.
+/// The URL of a page with these parameters, without the empty ones. It is relative, so a proxy may
+/// add any prefix. Ids are never a part of the path, because browsers resolve `..` there.
 pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
     let path = if path.starts_with('/') {
         format!(".{path}")
     } else {
         path.to_owned()
     };
-    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
+
+    let non_empty = parameters.iter().filter(|(_, value)| !value.is_empty());
     let query = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(given)
+        .extend_pairs(non_empty)
         .finish();
     if query.is_empty() {
         path
@@ -198,7 +212,13 @@ pub(crate) fn link(path: &str, parameters: &[(&str, &str)]) -> String {
 
 /// The name of a runner as a link to its page, unless the name is hidden.
 pub(crate) fn runner_link(name: &str) -> Markup {
-    html! { @if name == A_RUNNER { (name) } @else { a href=(link("/runner", &[("name", name)])) { (name) } } }
+    html! {
+        @if name == A_RUNNER {
+            (name)
+        } @else {
+            a href=(link("/runner", &[("name", name)])) { (name) }
+        }
+    }
 }
 
 /// The path of a page about a job.

@@ -1,6 +1,7 @@
 //! Sign-in links that wait in the store, so that any runner can take them.
 //!
-//! The store has a hash of each code, and the cookie encrypted with the code. So a reader of the store can't sign in.
+//! The store has a hash of each code, and the cookie encrypted with the code. So a reader of the
+//! store can't sign in.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,37 +46,38 @@ pub(super) async fn add(store: &dyn Store, token: &str, cookie: &str) -> Option<
         let _adding = ADDING.lock().await;
         let now_ms = store.counts_of(Counted::None).await.ok()?.now_ms;
         let until_ms = now_ms + LINK_FOR.as_secs() * 1_000;
+
         let record = Record {
             token: token.to_owned(),
             until_ms,
             cookie: encrypt(&code, cookie)?,
         };
-        own::write(
-            store,
-            SignInLink(&hash(&code)),
-            &serde_json::to_vec(&record).ok()?,
-        )
-        .await
-        .ok()?;
+        let json = serde_json::to_vec(&record).ok()?;
+        own::write(store, SignInLink(&hash(&code)), &json)
+            .await
+            .ok()?;
+
         // After the write, so that the last of several runners sees all their links.
         prune(store, token, now_ms).await.ok()
     };
+
     timeout(ANSWER_WITHIN, write).await.ok()??;
     Some(code)
 }
 
 /// Deletes all expired links, and the oldest of a token that has too many.
 async fn prune(store: &dyn Store, token: &str, now_ms: u64) -> Result<(), StoreError> {
-    let mut of_token = BTreeSet::new();
+    let mut links_by_expiry = BTreeSet::new();
     for (key, value) in own::read_all::<SignInLink<'_>>(store).await? {
         let record: Record = serde_json::from_slice(&value).unwrap_or_default();
         if record.until_ms <= now_ms {
             own::delete(store, SignInLink(&key)).await?;
         } else if record.token == token {
-            of_token.insert((record.until_ms, key));
+            links_by_expiry.insert((record.until_ms, key));
         }
     }
-    for (_, key) in of_token.iter().rev().skip(LINKS_MAX) {
+
+    for (_, key) in links_by_expiry.iter().rev().skip(LINKS_MAX) {
         own::delete(store, SignInLink(key)).await?;
     }
     Ok(())
@@ -92,6 +94,7 @@ pub(super) async fn take(store: &dyn Store, code: &str) -> Result<Option<String>
         let record = value.and_then(|value| serde_json::from_slice::<Record>(&value).ok());
         Ok::<_, StoreError>(record.filter(|record| record.until_ms > now_ms))
     };
+
     match timeout(ANSWER_WITHIN, take).await {
         Ok(Ok(record)) => Ok(record.and_then(|record| decrypt(code, &record.cookie))),
         // The caller is unknown, and the error can contain the address of the store.
@@ -108,15 +111,10 @@ fn hash(code: &str) -> String {
 /// Each code encrypts one text, so the nonce can be fixed.
 fn cipher(code: &str) -> Option<(LessSafeKey, Nonce)> {
     // The prefix keeps the key apart from the hash, which the store has.
-    let key = UnboundKey::new(
-        &CHACHA20_POLY1305,
-        &Sha256::digest(format!("hourhand link:{code}")),
-    )
-    .ok()?;
-    Some((
-        LessSafeKey::new(key),
-        Nonce::assume_unique_for_key([0; NONCE_LEN]),
-    ))
+    let key_bytes = Sha256::digest(format!("hourhand link:{code}"));
+    let key = UnboundKey::new(&CHACHA20_POLY1305, &key_bytes).ok()?;
+    let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
+    Some((LessSafeKey::new(key), nonce))
 }
 
 fn encrypt(code: &str, cookie: &str) -> Option<String> {
@@ -130,10 +128,6 @@ fn encrypt(code: &str, cookie: &str) -> Option<String> {
 fn decrypt(code: &str, encrypted: &str) -> Option<String> {
     let (key, nonce) = cipher(code)?;
     let mut bytes = BASE64.decode(encrypted).ok()?;
-    String::from_utf8(
-        key.open_in_place(nonce, Aad::empty(), &mut bytes)
-            .ok()?
-            .to_vec(),
-    )
-    .ok()
+    let plaintext = key.open_in_place(nonce, Aad::empty(), &mut bytes).ok()?;
+    String::from_utf8(plaintext.to_vec()).ok()
 }

@@ -10,11 +10,11 @@ use sha2::{Digest, Sha256};
 use super::{LOCAL, Rights, Role, StoredRecord};
 use crate::api::Problem;
 
-/// Who sent a request, and what that allows.
+/// The authenticated sender of a request, with the rights of its token.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) name: Arc<str>,
-    /// The hash of its secret, in hex: another token with the same name has another one.
+    /// In hex. Distinguishes tokens that have had the same name.
     pub(crate) mark: String,
     /// The public key of its token, if the store has one.
     pub(crate) public_key: Option<String>,
@@ -27,10 +27,10 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(super) fn local(mark: String) -> Self {
+    pub(super) fn local(secret_hash: String) -> Self {
         Self {
             name: LOCAL.into(),
-            mark,
+            mark: secret_hash,
             public_key: None,
             roles: vec![Role::Admin],
             queues: None,
@@ -41,59 +41,68 @@ impl Caller {
 
     pub(super) fn of(name: &Name, record: StoredRecord) -> Self {
         let payloads = record.rights.reads_payloads();
-        let StoredRecord {
-            rights:
-                Rights {
-                    roles,
-                    queues,
-                    kinds,
-                    ..
-                },
-            sha256: mark,
-            public_key,
-            ..
-        } = record;
-        let [queues, kinds] =
-            [queues, kinds].map(|names| (!names.is_empty()).then(|| names.into_iter().collect()));
-        Self {
-            name: name.as_str().into(),
-            mark,
-            public_key,
+        let Rights {
             roles,
             queues,
             kinds,
+            ..
+        } = record.rights;
+        let as_bounds = |names: Vec<Name>| (!names.is_empty()).then(|| names.into_iter().collect());
+
+        Self {
+            name: name.as_str().into(),
+            mark: record.sha256,
+            public_key: record.public_key,
+            roles,
+            queues: as_bounds(queues),
+            kinds: as_bounds(kinds),
             payloads,
         }
     }
 
+    /// Whether the token is restricted to certain queues, and perhaps to certain kinds.
+    pub(crate) fn is_bound(&self) -> bool {
+        self.queues.is_some()
+    }
+
     pub(crate) fn may(&self, role: Role) -> bool {
         if role == Role::Deploy {
-            // It runs any code in any queue, so no other role includes it, and no bounds hold it back.
-            return self.roles.contains(&role) && self.queues.is_none();
+            // A deploy runs any code in any queue. So no other role includes it, and bounds
+            // could not restrict it.
+            return self.roles.contains(&role) && !self.is_bound();
         }
-        self.roles
-            .iter()
-            .any(|own| *own == role || *own == Role::Admin)
-            || (role == Role::Result && self.payloads && self.may(Role::Read))
+
+        if self.roles.contains(&role) || self.roles.contains(&Role::Admin) {
+            return true;
+        }
+        role == Role::Result && self.payloads && self.may(Role::Read)
     }
 
     /// # Errors
     /// When the token lacks the role.
     pub(crate) fn check_role(&self, role: Role) -> Result<(), Problem> {
-        let refused = || {
-            Problem::forbidden(format!(
-                "this token may not do that: it needs the role {role}"
-            ))
-        };
-        self.may(role).then_some(()).ok_or_else(refused)
+        if self.may(role) {
+            return Ok(());
+        }
+        Err(Problem::forbidden(format!(
+            "this token may not do that: it needs the role {role}"
+        )))
     }
 
-    /// The same caller, if it could see the texts of handlers.
+    /// The same caller, with the right to read payloads, results and error messages.
     pub(crate) fn with_payloads(self) -> Self {
         Self {
             payloads: true,
             ..self
         }
+    }
+
+    pub(crate) fn may_use_queue(&self, queue: &Name) -> bool {
+        self.check_queue(queue).is_ok()
+    }
+
+    pub(crate) fn may_use_kind(&self, kind: &Name) -> bool {
+        self.check_kind(kind).is_ok()
     }
 
     /// # Errors
@@ -123,7 +132,8 @@ impl Caller {
     /// # Errors
     /// When its queue or its kind is outside the token's bounds.
     pub(crate) fn check(&self, queue: &Name, kind: &Name) -> Result<(), Problem> {
-        self.check_queue(queue).and_then(|()| self.check_kind(kind))
+        self.check_queue(queue)?;
+        self.check_kind(kind)
     }
 
     /// Whether a job or a schedule is within the token's bounds.
@@ -131,7 +141,7 @@ impl Caller {
         self.check(queue, kind).is_ok()
     }
 
-    /// The queues in which to list, one after the other, for a request that names one or none. `None` stands for all.
+    /// The queues to list in turn: the named one, or else the token's. `None` stands for all.
     pub(crate) fn queues_for(&self, named: Option<&Name>) -> Vec<Option<Name>> {
         match (named, &self.queues) {
             (None, Some(own)) => own.iter().cloned().map(Some).collect(),
@@ -139,15 +149,17 @@ impl Caller {
         }
     }
 
-    /// The scope of its batches, if it is bound. Tokens with the same bounds share their batches, so a token can be replaced
-    /// while a batch is open. Stored jobs have this hash: it must stay as it is.
+    /// The scope of its batches, if it is bound. Tokens with the same bounds share their batches,
+    /// so a token can be replaced while a batch is open. Stored jobs have this hash: it must stay
+    /// as it is.
     pub(crate) fn batches(&self) -> Option<BatchScope> {
+        let queues = self.queues.as_ref()?;
+
         let mut hash = Sha256::new();
-        for names in [Some(self.queues.as_ref()?), self.kinds.as_ref()] {
-            names
-                .into_iter()
-                .flatten()
-                .for_each(|name| hash.update(format!("{name},")));
+        for names in [Some(queues), self.kinds.as_ref()] {
+            for name in names.into_iter().flatten() {
+                hash.update(format!("{name},"));
+            }
             hash.update(";");
         }
         Some(BatchScope::new(&hash.finalize().into()))
@@ -158,12 +170,12 @@ impl Caller {
         self.name == other.name && self.mark == other.mark
     }
 
-    /// Who it is, in events: `token NAME`.
+    /// The caller's name in the fleet's events.
     pub(crate) fn operator(&self) -> String {
         format!("token {}", self.name)
     }
 
-    /// Who it is, in the lives of jobs.
+    /// The caller's name in a job's source and history.
     pub(crate) fn source(&self) -> String {
         format!("http:{}", self.name)
     }

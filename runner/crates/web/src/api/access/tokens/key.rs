@@ -1,7 +1,7 @@
 //! The key pair of a token, which follows from its secret.
 //!
-//! The store has only the public key. So every runner can check what was signed with a token, and a reader of the store
-//! can sign nothing.
+//! The store has only the public key. So every runner can check what was signed with a token, and a
+//! reader of the store can sign nothing.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;

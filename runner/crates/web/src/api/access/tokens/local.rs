@@ -11,18 +11,21 @@ use super::{LOCAL, START, secret};
 
 /// The file, in the state directory.
 const LOCAL_FILE: &str = "api-token";
+const ROOT_UID: u32 = 0;
+/// The permission bits of the group and of other users.
+const GROUP_AND_OTHERS: u32 = 0o077;
 
 /// The file with the token `local`.
 #[derive(Debug, Clone)]
 pub struct LocalToken(PathBuf);
 
 impl LocalToken {
-    /// The one in this state directory. Touches nothing.
+    /// The file in this state directory. Does no IO.
     pub fn new(state_dir: &Path) -> Self {
         Self(state_dir.join(LOCAL_FILE))
     }
 
-    /// Makes the file, unless it is there.
+    /// Creates the file with a new token, unless it exists.
     ///
     /// # Errors
     /// When the directory cannot be made or written.
@@ -34,10 +37,10 @@ impl LocalToken {
             // Members of its group may write it where they may write the store too.
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         }
+
+        let staged_name = format!(".{LOCAL_FILE}.{}", secret()?);
+        let staged = self.0.with_file_name(staged_name);
         // Other users can never read the file.
-        let staged = self
-            .0
-            .with_file_name(format!(".{LOCAL_FILE}.{}", secret()?));
         let mut file = OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -45,40 +48,48 @@ impl LocalToken {
             .open(&staged)?;
         let text = format!("{START}{LOCAL}_{}\n", secret()?);
         let written = file.write_all(text.as_bytes());
-        // Root makes it for the user whose directory it is.
-        let owner = self
-            .0
-            .parent()
-            .filter(|_| own_dir::own_user() == 0)
-            .and_then(|dir| fs::metadata(dir).ok());
-        let given = owner.map_or(Ok(()), |dir| {
-            fchown(&file, Some(dir.uid()), Some(dir.gid()))
-        });
-        let written = written
-            .and(given)
+        let owner_changed = self.give_to_directory_owner(&file);
+
+        let result = written
+            .and(owner_changed)
             .and_then(|()| fs::rename(&staged, &self.0));
-        if written.is_err() {
+        if result.is_err() {
             let _ = fs::remove_file(&staged);
         }
-        written
+        result
     }
 
-    /// The token, and the user whose it is.
+    /// If this process runs as root, makes the owner of the state directory own the file.
+    fn give_to_directory_owner(&self, file: &File) -> io::Result<()> {
+        if let Some(dir) = self.0.parent()
+            && own_dir::own_user() == ROOT_UID
+            && let Ok(metadata) = fs::metadata(dir)
+        {
+            fchown(file, Some(metadata.uid()), Some(metadata.gid()))?;
+        }
+        Ok(())
+    }
+
+    /// The token, and the uid of the file's owner.
     ///
     /// # Errors
     /// When there is no file, this user may not read it, or another user could have written it.
     pub fn read(&self) -> io::Result<(String, u32)> {
         let mut file = File::open(&self.0)?;
         let metadata = file.metadata()?;
-        let us = own_dir::own_user();
-        let is_open = ![us, 0].contains(&metadata.uid()) && us != 0 || metadata.mode() & 0o077 != 0;
-        if is_open && !own_dir::has_private_volumes() {
-            let why = format!(
+
+        let own_uid = own_dir::own_user();
+        let has_foreign_owner =
+            own_uid != ROOT_UID && ![own_uid, ROOT_UID].contains(&metadata.uid());
+        let is_open_to_others = metadata.mode() & GROUP_AND_OTHERS != 0;
+        if (has_foreign_owner || is_open_to_others) && !own_dir::has_private_volumes() {
+            let reason = format!(
                 "expected a file of this user that no other user can read or write: delete it, and restart the runner; {}",
                 own_dir::IN_A_POD
             );
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
+
         let mut text = String::new();
         file.read_to_string(&mut text)?;
         Ok((text.trim().to_owned(), metadata.uid()))

@@ -6,9 +6,8 @@ use hourhand_core::names::Name;
 use hourhand_core::{hex, spelled};
 use hourhand_store::StoredToken;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
-use super::{LOCAL, START, key};
+use super::{LOCAL, START, hash_secret, key};
 
 /// Random bytes of a secret.
 const SECRET_BYTES: usize = 32;
@@ -54,22 +53,23 @@ impl Rights {
     }
 }
 
-/// What the store has of a token, as JSON.
+/// A token's record in the store, as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredRecord {
     #[serde(flatten)]
     pub rights: Rights,
-    /// Of the secret, in hex.
+    /// The hash of the secret, in hex.
     pub(super) sha256: String,
     /// Checks the cookies of its sign-ins. A token of version 0.2 has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) public_key: Option<String>,
     pub created_ms: u64,
-    /// Who made it.
+    /// The user who created the token.
     pub created_by: String,
 }
 
-/// A record in the store. Runners that don't know kinds would ignore them, so they must not be able to read such a record.
+/// The stored forms of a record. Runners without support for kinds would ignore that bound, so a
+/// record with kinds has a form that they can't parse.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Written {
@@ -77,7 +77,7 @@ enum Written {
     WithKinds { with_kinds: StoredRecord },
 }
 
-/// A token that was just made. Only this has its text.
+/// A newly created token. Its secret text exists only here.
 pub struct NewToken {
     pub text: String,
     pub stored: StoredToken,
@@ -95,7 +95,7 @@ impl StoredRecord {
         }
     }
 
-    /// Reads what the store has; `None` if it is damaged.
+    /// Parses a stored token's record; `None` if it is damaged.
     pub fn read(token: &StoredToken) -> Option<Self> {
         let (Written::Plain(record) | Written::WithKinds { with_kinds: record }) =
             serde_json::from_str(&token.record).ok()?;
@@ -116,27 +116,27 @@ impl NewToken {
     pub fn new(name: Name, record: StoredRecord) -> io::Result<Self> {
         let secret = secret()?;
         let record = StoredRecord {
-            sha256: hex::encode(Sha256::digest(&secret)),
+            sha256: hash_secret(&secret),
             public_key: key::public(&secret),
             ..record
         };
         let text = format!("{START}{name}_{secret}");
+
         let has_kinds = !record.rights.kinds.is_empty();
         let written = if has_kinds {
             Written::WithKinds { with_kinds: record }
         } else {
             Written::Plain(record)
         };
-        Ok(Self {
-            text,
-            stored: StoredToken {
-                name,
-                record: serde_json::to_string(&written)?,
-            },
-        })
+        let stored = StoredToken {
+            name,
+            record: serde_json::to_string(&written)?,
+        };
+        Ok(Self { text, stored })
     }
 }
 
+/// A new random secret, in hex.
 pub fn secret() -> io::Result<String> {
     let mut bytes = [0; SECRET_BYTES];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
@@ -175,6 +175,7 @@ mod tests {
                 StoredRecord::new(rights.clone(), 1, String::new()),
             );
             let stored = token.expect("a token").stored;
+
             let json: serde_json::Value = serde_json::from_str(&stored.record).expect("JSON");
             assert_eq!(
                 json.get("sha256").is_some(),

@@ -12,7 +12,7 @@ use crate::dashboard::parts::charts::Bar;
 /// Kinds in the table, and in the filter.
 const KINDS_MAX: usize = 1_000;
 
-/// The gaps of bars.
+/// The reasons why a bar's counts may be too low.
 pub(super) const NO_DATA: &str = "no data";
 pub(super) const AMONG_OTHERS: &str = "not counted by kind";
 
@@ -34,24 +34,25 @@ pub(super) struct Sums {
 }
 
 impl Sums {
-    /// `only` has the kinds to sum, if not all.
+    /// `only_kinds` has the kinds to sum; `None` for all.
     pub(super) fn new(
         window: Window,
         hour: &LastHour,
         history: &RunHistory,
-        only: Option<&BTreeSet<String>>,
+        only_kinds: Option<&BTreeSet<String>>,
     ) -> Self {
         let mut sums = Self::default();
         let mut recent = steps(&hour.counts);
-        let first = history
+        let first_minute = history
             .first()
             .into_iter()
             .chain(recent.keys().next().copied())
             .min();
         // The store itself has the last hour, so an empty minute there is a zero.
-        let known_from = first
+        let known_from = first_minute
             .unwrap_or(u64::MAX)
             .min(hour.minute.saturating_sub(59));
+
         for minute in (window.from..window.until).step_by(window.bar as usize) {
             let gap = (minute < known_from).then_some(NO_DATA);
             let mut bar = Bar {
@@ -63,23 +64,23 @@ impl Sums {
                 let kinds: Vec<_> = hour
                     .counts
                     .iter()
-                    .filter(|it| it.minute == minute)
+                    .filter(|counts| counts.minute == minute)
                     .cloned()
                     .collect();
-                sums.add(&mut bar, &kinds, only);
+                sums.add(&mut bar, &kinds, only_kinds);
             } else {
                 // A later step is from before the store's clock was set back.
-                for step in
-                    (minute..(minute + window.bar).min(hour.minute + 1)).step_by(STEP as usize)
-                {
-                    let (stored, recent) =
-                        (history.step(step), recent.remove(&step).unwrap_or_default());
+                let end = (minute + window.bar).min(hour.minute + 1);
+                for step in (minute..end).step_by(STEP as usize) {
+                    // Use the more complete of the two sources.
+                    let stored = history.step(step);
+                    let recent = recent.remove(&step).unwrap_or_default();
                     let kinds = if outcomes(&stored) > outcomes(&recent) {
                         stored
                     } else {
                         recent
                     };
-                    sums.add(&mut bar, &kinds, only);
+                    sums.add(&mut bar, &kinds, only_kinds);
                 }
             }
             sums.bars.push(bar);
@@ -88,27 +89,26 @@ impl Sums {
     }
 
     /// Adds the counts of one minute or step.
-    fn add(&mut self, bar: &mut Bar, kinds: &[KindMinute], only: Option<&BTreeSet<String>>) {
+    fn add(&mut self, bar: &mut Bar, kinds: &[KindMinute], only_kinds: Option<&BTreeSet<String>>) {
         let mut found = BTreeSet::new();
         for counts in kinds {
             let kind = counts.kind.as_str();
             if kind != OTHERS && self.kinds.len() < KINDS_MAX && !self.kinds.contains(kind) {
                 self.kinds.insert(kind.to_owned());
             }
-            if only.is_some_and(|only| !only.contains(kind)) {
+            if only_kinds.is_some_and(|only_kinds| !only_kinds.contains(kind)) {
                 continue;
             }
+
             found.insert(kind);
             bar.counts.add(counts);
             let has_row = self.by_kind.len() < KINDS_MAX || self.by_kind.contains_key(kind);
-            self.by_kind
-                .entry(if has_row { kind } else { OTHERS }.to_owned())
-                .or_default()
-                .add(counts);
+            let row = if has_row { kind } else { OTHERS };
+            self.by_kind.entry(row.to_owned()).or_default().add(counts);
         }
-        if only.is_some_and(|only| found.len() < only.len())
-            && kinds.iter().any(|it| it.kind == OTHERS)
-        {
+
+        let lacks_a_kind = only_kinds.is_some_and(|selected| found.len() < selected.len());
+        if lacks_a_kind && kinds.iter().any(|counts| counts.kind == OTHERS) {
             bar.gap = Some(AMONG_OTHERS);
         }
     }

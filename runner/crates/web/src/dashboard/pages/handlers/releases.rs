@@ -12,11 +12,20 @@ pub(super) fn table(releases: &[ReleaseOut], now_ms: u64) -> Markup {
         section #releases {
             h2 { "Releases" }
             table.cards.history {
-                thead { tr { @for head in ["Release", "Time", "Change", "By"] { th scope="col" { (head) } } } }
+                thead {
+                    tr {
+                        @for head in ["Release", "Time", "Change", "By"] {
+                            th scope="col" { (head) }
+                        }
+                    }
+                }
                 tbody {
                     @for release in releases {
                         tr id={ "release-" (release.number) } {
-                            td.when data-label="release" { b { (release.number) } @if release.left { " " span.late { "rolled back" } } }
+                            td.when data-label="release" {
+                                b { (release.number) }
+                                @if release.left { " " span.late { "rolled back" } }
+                            }
                             td.when { (switched(release, now_ms)) }
                             td.long { (what(release)) p.dim { (release.changes.in_short()) } }
                             td.dim data-label="by" { span.name { (release.by) } }
@@ -38,16 +47,18 @@ pub(super) fn what(release: &ReleaseOut) -> Markup {
     html! { (release.what) @if let Some(message) = &release.message { " “" (message) "”" } }
 }
 
-/// A version of a kind by the oldest release that has it, or else by its hashes. `hashes` may lack the manifest's.
+/// A version of a kind by the oldest release that has it, or else by its hashes. `hashes` may lack
+/// the manifest's.
 pub(super) fn version(releases: &[ReleaseOut], kind: &Name, hashes: &str) -> Markup {
-    let has_it = |module: &ModuleOut| {
+    let has_version = |module: &ModuleOut| {
         let mut versions = module.candidate.iter().chain([&module.version]);
         module.kinds.contains(kind) && versions.any(|version| version.starts_with(hashes))
     };
-    match releases
+    let oldest = releases
         .iter()
-        .rfind(|release| release.modules.iter().any(has_it))
-    {
+        .rfind(|release| release.modules.iter().any(has_version));
+
+    match oldest {
         Some(ReleaseOut { number, .. }) => {
             html! { a href={ "#release-" (number) } title=(hashes) { "release " (number) } }
         }

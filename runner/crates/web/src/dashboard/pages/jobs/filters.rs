@@ -35,26 +35,39 @@ pub(super) fn form(list: &List) -> Markup {
     html! {
         form.filters action=(link(list.path, &[])) aria-label="Filter" {
             @for name in ["state", "group", "failed_on"] {
-                @if !list.value(name).is_empty() { input type="hidden" name=(name) value=(list.value(name)); }
+                @if !list.value(name).is_empty() {
+                    input type="hidden" name=(name) value=(list.value(name));
+                }
             }
             @for (name, label) in [("kind", "Kind"), ("queue", "Queue")] {
                 div {
                     label for={ "f-" (name) } { (label) }
-                    input id={ "f-" (name) } name=(name) value=(list.value(name)) list={ (name) "-names" } autocomplete="off";
+                    input id={ "f-" (name) } name=(name) value=(list.value(name))
+                        list={ (name) "-names" } autocomplete="off";
                 }
             }
             div {
                 label for="f-since" { "Since" }
                 select #f-since name="since" {
-                    @for (value, word) in SINCE { option value=(value) selected[value == since] { (word) } }
-                    @if !SINCE.iter().any(|(value, _)| *value == since) { option value=(since) selected { (since) } }
+                    @for (value, word) in SINCE {
+                        option value=(value) selected[value == since] { (word) }
+                    }
+                    @if !SINCE.iter().any(|(value, _)| *value == since) {
+                        option value=(since) selected { (since) }
+                    }
                 }
             }
             @if list.visit.caller().payloads {
-                div { label for="f-error" { "Error contains" } input #f-error name="error" value=(list.value("error")); }
+                div {
+                    label for="f-error" { "Error contains" }
+                    input #f-error name="error" value=(list.value("error"));
+                }
             }
-            @if list.visit.caller().queues.is_none() {
-                div { label for="f-runner" { "Runner" } input #f-runner name="runner" value=(list.value("runner")); }
+            @if !list.visit.caller().is_bound() {
+                div {
+                    label for="f-runner" { "Runner" }
+                    input #f-runner name="runner" value=(list.value("runner"));
+                }
             }
             div {
                 label for="f-q" { "Text" }
@@ -64,7 +77,11 @@ pub(super) fn form(list: &List) -> Markup {
         }
         @for (name, words) in [("group", "with this error: "), ("failed_on", "with a failed attempt on ")] {
             @if let Some(value) = list.given.text(name) {
-                p { "Only jobs " (words) b { (value) } " " a href=(list.link(&[(name, "")])) { "Show others too" } }
+                p {
+                    "Only jobs " (words)
+                    b { (value) } " "
+                    a href=(list.link(&[(name, "")])) { "Show others too" }
+                }
             }
         }
     }
@@ -72,18 +89,17 @@ pub(super) fn form(list: &List) -> Markup {
 
 pub(super) fn tabs(list: &List, filter: Option<&Filter>, counts: &Counts) -> Markup {
     let count = |state: &str| {
-        let query = ListQuery {
-            states: Vec::new(),
-            ..filter?.query.clone()
-        }
-        .in_states([state])
-        .ok()?;
-        count(list.visit.caller(), &query, &filter?.wanted, counts)
+        let filter = filter?;
+        let mut query = filter.query.clone();
+        query.states.clear();
+        let query = query.in_states([state]).ok()?;
+        count(list.visit.caller(), &query, &filter.wanted, counts)
     };
     let tab = |state: &str, content: Markup| {
         let is_current = (list.value("state") == state).then_some("true");
         html! { a href=(list.link(&[("state", state)])) aria-current=[is_current] { (content) } }
     };
+
     html! {
         nav.tabs aria-label="State" {
             (tab("", html! { "all" }))
@@ -97,7 +113,7 @@ pub(super) fn tabs(list: &List, filter: Option<&Filter>, counts: &Counts) -> Mar
     }
 }
 
-/// The number of jobs of a filter, if the counts of the queues have it. They can't tell the kinds of one queue apart.
+/// The number of jobs that match a filter, if the queues' counters can provide it.
 pub(super) fn count(
     caller: &Caller,
     query: &ListQuery,
@@ -110,33 +126,44 @@ pub(super) fn count(
         .states
         .iter()
         .any(|state| matches!(state, State::Completed | State::Cancelled));
-    if needs_jobs || counts.left_out && needs_idle_queues {
+    if needs_jobs || (counts.left_out && needs_idle_queues) {
         return None;
     }
-    let of_queue = |queue: &QueueCounts| {
-        let is_listed = |kind: &&Name| {
-            caller.reaches(&queue.queue, kind)
-                && query
-                    .queue
-                    .as_ref()
-                    .is_none_or(|wanted| *wanted == queue.queue)
-                && query.kind.as_ref().is_none_or(|wanted| wanted == *kind)
-        };
-        let of_state = |state: &State| match (state, query.blocked) {
-            (State::Scheduled, _) => queue.scheduled,
-            (State::Ready, None) => queue.ready + queue.blocked,
-            (State::Ready, Some(false)) => queue.ready,
-            (State::Ready, Some(true)) => queue.blocked,
-            (State::Running, _) => queue.running,
-            (State::Completed, _) => queue.completed,
-            (State::Cancelled, _) => queue.cancelled,
-            (State::Dead, _) => queue.dead,
-        };
-        match queue.kinds.iter().filter(is_listed).count() {
-            0 => Some(0),
-            listed => (listed == queue.kinds.len())
-                .then(|| query.states.iter().map(of_state).sum::<u64>()),
-        }
+
+    counts
+        .queues
+        .iter()
+        .map(|queue| count_in_queue(caller, query, queue))
+        .sum()
+}
+
+/// `None` if only some of the queue's kinds match, because its counters cover all kinds.
+fn count_in_queue(caller: &Caller, query: &ListQuery, queue: &QueueCounts) -> Option<u64> {
+    let is_listed = |kind: &&Name| {
+        caller.reaches(&queue.queue, kind)
+            && query
+                .queue
+                .as_ref()
+                .is_none_or(|wanted| *wanted == queue.queue)
+            && query.kind.as_ref().is_none_or(|wanted| wanted == *kind)
     };
-    counts.queues.iter().map(of_queue).sum()
+    let listed_kinds = queue.kinds.iter().filter(is_listed).count();
+    if listed_kinds == 0 {
+        return Some(0);
+    }
+    if listed_kinds < queue.kinds.len() {
+        return None;
+    }
+
+    let count_in_state = |state: &State| match (state, query.blocked) {
+        (State::Scheduled, _) => queue.scheduled,
+        (State::Ready, None) => queue.ready + queue.blocked,
+        (State::Ready, Some(false)) => queue.ready,
+        (State::Ready, Some(true)) => queue.blocked,
+        (State::Running, _) => queue.running,
+        (State::Completed, _) => queue.completed,
+        (State::Cancelled, _) => queue.cancelled,
+        (State::Dead, _) => queue.dead,
+    };
+    Some(query.states.iter().map(count_in_state).sum())
 }

@@ -1,4 +1,4 @@
-//! The kinds and queues that a viewer may filter by: as suggestions, and as offers for a part of a name.
+//! Autocompletion and "did you mean" links for the kinds and queues that a viewer may filter by.
 
 use std::collections::BTreeSet;
 
@@ -17,13 +17,12 @@ const OFFERED_MAX: usize = 20;
 
 /// The parameters without spaces around names and around the text.
 pub(crate) fn trimmed(query: &Query) -> Query {
-    query.with(
-        &["kind", "queue", "runner", "q"]
-            .map(|name| (name, query.text(name).unwrap_or_default().trim())),
-    )
+    let trimmed_values = ["kind", "queue", "runner", "q"]
+        .map(|name| (name, query.text(name).unwrap_or_default().trim()));
+    query.with(&trimmed_values)
 }
 
-/// The fields for kind and queue.
+/// The suggestions for the filter fields `kind` and `queue`.
 pub(crate) struct Names<'a> {
     given: &'a Query,
     fields: [Field<'a>; 2],
@@ -40,7 +39,7 @@ struct Field<'a> {
 impl<'a> Field<'a> {
     fn new(
         parameter: &'static str,
-        given: &Query,
+        params: &Query,
         known: impl Iterator<Item = &'a Name>,
         is_allowed: impl Fn(&Name) -> bool,
     ) -> Self {
@@ -48,7 +47,10 @@ impl<'a> Field<'a> {
             .filter(|name| is_allowed(name))
             .map(Name::as_str)
             .collect();
-        let Some(typed) = given.text(parameter).filter(|typed| !known.contains(typed)) else {
+        let Some(typed) = params
+            .text(parameter)
+            .filter(|typed| !known.contains(typed))
+        else {
             return Self {
                 parameter,
                 known,
@@ -56,8 +58,9 @@ impl<'a> Field<'a> {
                 can_list: true,
             };
         };
+
         let words = typed.to_lowercase();
-        let fits = |name: &&str| {
+        let has_all_words = |name: &&str| {
             words
                 .split_whitespace()
                 .all(|word| name.to_lowercase().contains(word))
@@ -65,10 +68,12 @@ impl<'a> Field<'a> {
         let offered: Vec<&str> = known
             .iter()
             .copied()
-            .filter(fits)
+            .filter(has_all_words)
             .take(OFFERED_MAX + 1)
             .collect();
-        // Counts may lack a name. One outside the token's bounds is rejected, unless it is a part of one inside.
+
+        // Counts may lack a name. One outside the token's bounds is rejected, unless it is a part
+        // of one inside.
         let can_list = typed
             .parse()
             .is_ok_and(|name| is_allowed(&name) || offered.is_empty());
@@ -82,18 +87,32 @@ impl<'a> Field<'a> {
 }
 
 impl<'a> Names<'a> {
-    pub(crate) fn new(caller: &Caller, counts: &'a Counts, given: &'a Query) -> Self {
-        let is_own = |queue: &Name| caller.check_queue(queue).is_ok();
-        let own = || counts.queues.iter().filter(|counts| is_own(&counts.queue));
-        let kinds = own().flat_map(|counts| &counts.kinds);
+    pub(crate) fn new(caller: &Caller, counts: &'a Counts, params: &'a Query) -> Self {
+        let is_allowed_queue = |queue: &Name| caller.may_use_queue(queue);
+        let allowed_queues = || {
+            counts
+                .queues
+                .iter()
+                .filter(|counts| is_allowed_queue(&counts.queue))
+        };
+        let kinds = allowed_queues().flat_map(|counts| &counts.kinds);
+
         let fields = [
-            Field::new("kind", given, kinds, |kind| caller.check_kind(kind).is_ok()),
-            Field::new("queue", given, own().map(|counts| &counts.queue), is_own),
+            Field::new("kind", params, kinds, |kind| caller.may_use_kind(kind)),
+            Field::new(
+                "queue",
+                params,
+                allowed_queues().map(|counts| &counts.queue),
+                is_allowed_queue,
+            ),
         ];
-        Self { given, fields }
+        Self {
+            given: params,
+            fields,
+        }
     }
 
-    /// Whether the store can be asked for what was typed.
+    /// Whether the typed names can be used in a query to the store.
     pub(crate) fn can_list(&self) -> bool {
         self.fields.iter().all(|field| field.can_list)
     }
@@ -111,14 +130,21 @@ impl<'a> Names<'a> {
 
     /// Links to the page with this path, for each name of which a part was typed.
     pub(crate) fn offers(&self, path: &str) -> Markup {
+        let with_offers = self.fields.iter().filter(|field| !field.offered.is_empty());
+
         html! {
-            @for Field { parameter, offered, .. } in self.fields.iter().filter(|field| !field.offered.is_empty()) {
+            @for Field { parameter, offered, .. } in with_offers {
                 p.row.more {
                     span { "Did you mean the " (parameter) }
                     @for name in offered.iter().take(OFFERED_MAX) {
-                        " " a.button href=(link(path, &self.given.with(&[(parameter, name)]).pairs())) { (name) }
+                        " "
+                        a.button href=(link(path, &self.given.with(&[(parameter, name)]).pairs())) {
+                            (name)
+                        }
                     }
-                    @if offered.len() > OFFERED_MAX { " " span.dim { "and others: type more of the name" } }
+                    @if offered.len() > OFFERED_MAX {
+                        " " span.dim { "and others: type more of the name" }
+                    }
                 }
             }
         }

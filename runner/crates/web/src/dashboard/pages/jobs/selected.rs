@@ -18,61 +18,79 @@ pub(super) fn buttons(list: &List, for_all: &Markup) -> Markup {
     html! {
         button name="action" value="none" hidden { "Nothing" }
         div.actions {
-            label.row { input type="checkbox" data-all hidden; " " span data-picked { "Selected jobs:" } }
+            label.row {
+                input type="checkbox" data-all hidden; " " span data-picked { "Selected jobs:" }
+            }
             @if !list.is_of_retries() { button name="action" value="retry" { "Retry" } }
             button name="action" value="run-now" { "Run now" }
             button name="action" value="cancel" { "Cancel" }
             button.bad type="button" popovertarget="ask-delete" { "Delete…" }
             (for_all)
         }
-        @let text = html! { p { "Their payloads, results and logs are deleted too. This can’t be undone." } };
-        (question("ask-delete", "Delete the selected jobs?", text, html! { button.bad name="action" value="delete" { "Delete" } }, "Keep them"))
+        @let text = html! {
+            p { "Their payloads, results and logs are deleted too. This can’t be undone." }
+        };
+        (question(
+            "ask-delete",
+            "Delete the selected jobs?",
+            text,
+            html! { button.bad name="action" value="delete" { "Delete" } },
+            "Keep them",
+        ))
     }
 }
 
-/// Changes the jobs of the form, and returns what became of them.
+/// Changes the jobs that the form selects, and returns a summary for the page.
 pub(super) async fn change(visit: &Visit, action: Action) -> Result<String, Problem> {
     let change = action.change(visit.dashboard.api.retention.finished);
-    let chosen = visit.fields("job").map(|place| {
-        let (queue, id) = place.split_once('/').unwrap_or((place, ""));
+    let chosen = visit.fields("job").map(|queue_and_id| {
+        let (queue, id) = queue_and_id.split_once('/').unwrap_or((queue_and_id, ""));
         visit.job_of(queue, id)
     });
     let chosen: Vec<JobRef> = chosen.collect::<Result<_, _>>()?;
     let opened = visit.store()?;
-    let (mut finished, mut waiting, mut changed, mut due, mut gone) =
-        (Vec::new(), Vec::new(), 0, 0, 0);
+
+    let mut finished = Vec::new();
+    let mut waiting = Vec::new();
+    let mut outdated = 0;
+    let mut already_due = 0;
+    let mut gone = 0;
     for job in chosen {
         let found = opened.store.find(Some(&job.queue), &job.id).await?;
-        match found
+        let visible = found
             .iter()
-            .find(|view| visit.caller().reaches(&view.job.queue, &view.job.kind))
-        {
-            Some(view) if !visit.has_seen(&Mark::of_row(view)) => changed += 1,
+            .find(|view| visit.caller().reaches(&view.job.queue, &view.job.kind));
+        match visible {
+            Some(view) if !visit.has_seen(&Mark::of_row(view)) => outdated += 1,
             // A new due time would put it behind the others.
-            Some(view) if action == Action::RunNow && view.state == State::Ready => due += 1,
+            Some(view) if action == Action::RunNow && view.state == State::Ready => {
+                already_due += 1
+            }
             Some(view) if view.state.is_finished() => finished.push(Listed::from(view)),
             Some(view) => waiting.push(Listed::from(view)),
             None => gone += 1,
         }
     }
+
     // The list shows finished jobs with the newest first.
     let mut jobs: Vec<Listed> = finished.into_iter().rev().chain(waiting).collect();
-    if jobs.is_empty() && changed + due + gone == 0 {
+    if jobs.is_empty() && outdated + already_due + gone == 0 {
         return Ok("Nothing was done: no job is selected.".to_owned());
     }
     jobs.sort_by_key(|job| job.turn);
-    let mut said = change_all(visit, &opened, &jobs, change, gone).await?;
-    if due > 0 {
-        said += &format!(", {due} skipped, because they are due already");
+
+    let mut summary = change_all(visit, &opened, &jobs, change, gone).await?;
+    if already_due > 0 {
+        summary += &format!(", {already_due} skipped, because they are due already");
     }
-    if changed > 0 {
-        said +=
-            &format!(", {changed} skipped, because they have changed since the page was loaded");
+    if outdated > 0 {
+        summary +=
+            &format!(", {outdated} skipped, because they have changed since the page was loaded");
     }
-    Ok(said)
+    Ok(summary)
 }
 
-/// Changes jobs, and says what became of them, and of `gone` others that no longer exist.
+/// Changes jobs, and returns a summary. That also covers `gone` other jobs, which no longer exist.
 async fn change_all(
     visit: &Visit,
     opened: &OpenedStore,
@@ -80,39 +98,52 @@ async fn change_all(
     change: Change,
     mut gone: u64,
 ) -> Result<String, Problem> {
-    let (mut done, mut asked, mut unfit, mut superseded, mut expired) = (0, 0, 0, 0, 0);
-    for mut some in steps(jobs, change) {
-        expired += drop_expired(&*opened.store, &mut some, change).await?;
-        let verdicts = change_step(&*opened.store, &some, change, &visit.caller().source()).await?;
-        for (Listed { job, .. }, verdict) in some.into_iter().zip(verdicts) {
+    let mut done = 0;
+    let mut asked = 0;
+    let mut conflicts = 0;
+    let mut superseded = 0;
+    let mut expired = 0;
+
+    for mut chunk in steps(jobs, change) {
+        expired += drop_expired(&*opened.store, &mut chunk, change).await?;
+        let verdicts =
+            change_step(&*opened.store, &chunk, change, &visit.caller().source()).await?;
+        for (Listed { job, .. }, verdict) in chunk.into_iter().zip(verdicts) {
             superseded += u64::from(is_superseded(job, change, verdict));
-            if verdict == Verdict::Done {
-                actions::report_job(job, change.done());
+            match verdict {
+                Verdict::Done => {
+                    actions::report_job(job, change.done());
+                    done += 1;
+                }
+                Verdict::Asked => asked += 1,
+                Verdict::NotFound => gone += 1,
+                Verdict::Conflict(_) => conflicts += 1,
             }
-            *match verdict {
-                Verdict::Done => &mut done,
-                Verdict::Asked => &mut asked,
-                Verdict::NotFound => &mut gone,
-                Verdict::Conflict(_) => &mut unfit,
-            } += 1;
         }
     }
-    let what = change.done();
-    tracing::info!(token = %visit.caller().name, done, change = what, "jobs were changed over HTTP");
+
+    let verb = change.done();
+    tracing::info!(
+        token = %visit.caller().name,
+        done,
+        change = verb,
+        "jobs were changed over HTTP"
+    );
+
     let warning = warning_text(superseded, expired)
         .map(|warning| format!(" ({warning})"))
         .unwrap_or_default();
-    let mut said = vec![format!("{done} {what}{warning}")];
+    let mut summary = vec![format!("{done} {verb}{warning}")];
     let mut add = |count: u64, text: &str| {
         if count > 0 {
-            said.push(format!("{count} {text}"));
+            summary.push(format!("{count} {text}"));
         }
     };
     add(
         asked,
         "are with a runner, which was asked: look again in a moment",
     );
-    add(unfit, "skipped, because their state doesn’t allow it");
+    add(conflicts, "skipped, because their state doesn’t allow it");
     add(gone, "skipped, because they are gone");
-    Ok(said.join(", "))
+    Ok(summary.join(", "))
 }

@@ -16,6 +16,9 @@ use crate::dashboard::parts::text::{link, number};
 const OPEN_MAX: usize = 8;
 const PROBLEMS_MAX: usize = 100;
 
+/// A URL and its text.
+type LabelledUrl = (String, &'static str);
+
 /// The problems of one viewer, the worst first.
 pub(crate) struct Problems<'a> {
     all: Vec<&'a Problem>,
@@ -25,19 +28,7 @@ pub(crate) struct Problems<'a> {
 
 impl<'a> Problems<'a> {
     pub(crate) fn new(verdict: &'a Verdict, caller: &'a Caller) -> Self {
-        let is_shown = |problem: &&Problem| match &problem.queue {
-            Some(queue) => caller.check_queue(queue).is_ok(),
-            None => {
-                caller.queues.is_none()
-                    || problem.state == State::Unknown
-                    || [Delay::NoRunner, Delay::RefusingStore, Delay::DataLost]
-                        .contains(&problem.cause)
-                    || verdict
-                        .seen
-                        .as_ref()
-                        .is_some_and(|seen| is_of_own_kind(problem, &seen.counts, caller))
-            }
-        };
+        let is_shown = |problem: &&Problem| is_visible(problem, verdict, caller);
         Self {
             all: verdict.problems.iter().filter(is_shown).collect(),
             caller,
@@ -53,10 +44,11 @@ impl<'a> Problems<'a> {
             .find(|problem| match &problem.queue {
                 Some(queue) => *queue == counts.queue,
                 None => {
-                    matches!(
+                    let is_failure = matches!(
                         problem.cause,
                         Delay::Failing | Delay::Retrying | Delay::Expired
-                    ) && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
+                    );
+                    is_failure && problem.kinds.iter().any(|kind| counts.kinds.contains(kind))
                 }
             })
     }
@@ -67,71 +59,89 @@ impl<'a> Problems<'a> {
     }
 
     fn retrying(&self) -> Retrying {
-        self.retries
-            .count(|queue| self.caller.check_queue(queue).is_ok())
+        self.retries.count(|queue| self.caller.may_use_queue(queue))
     }
 
     /// The title of the page.
     pub(crate) fn title(&self) -> String {
-        self.first()
-            .map_or_else(|| self.retrying().on_time(), headline)
+        match self.first() {
+            Some(problem) => headline(problem),
+            None => self.retrying().on_time(),
+        }
     }
 
     /// The headline, with the other problems below.
     pub(crate) fn markup(&self) -> Markup {
         let first = self.first();
-        let others = self.all.iter().copied().filter(|one| Some(*one) != first);
-        let (calm, wrong): (Vec<_>, Vec<_>) = others.partition(|one| one.is_calm());
+        let others = self
+            .all
+            .iter()
+            .copied()
+            .filter(|problem| Some(*problem) != first);
+        let (calm, serious): (Vec<_>, Vec<_>) = others.partition(|problem| problem.is_calm());
         let retrying = self.retrying();
         let retries = link("/retries", &[]);
-        // Without numbers, because it is read aloud when it changes.
-        let on_time = if retrying.jobs > 0 {
-            "All on time, but jobs are retrying"
-        } else {
-            "All on time"
+
+        // Without numbers, because screen readers read it aloud whenever it changes.
+        let announcement = match first {
+            Some(problem) => {
+                let subject = match &problem.queue {
+                    Some(queue) => queue.as_str(),
+                    None => problem.cause.as_str(),
+                };
+                format!("{}: {subject}", problem.state.as_str())
+            }
+            None if retrying.jobs > 0 => "All on time, but jobs are retrying".to_owned(),
+            None => "All on time".to_owned(),
         };
-        let spoken = first.map_or(on_time.to_owned(), |one| {
-            format!(
-                "{}: {}",
-                one.state.as_str(),
-                one.queue
-                    .as_ref()
-                    .map_or(one.cause.as_str(), |queue| queue.as_str())
-            )
-        });
+
         html! {
-            p.sr #announce role="status" { (spoken) }
+            p.sr #announce role="status" { (announcement) }
             section.now.(first.map_or("", class)) #now {
                 @if let Some(first) = first {
-                    h1 data-state=(first.state.as_str()) data-cause=(first.cause.as_str()) { (with_bold_name(&headline(first), first)) }
+                    h1 data-state=(first.state.as_str()) data-cause=(first.cause.as_str()) {
+                        (with_bold_name(&headline(first), first))
+                    }
                     p.details {
                         @if headline(first) != sentence(first) { span { (sentence(first)) ". " } }
                         (self.explanation(first))
                     }
                     p.row {
-                        @for (path, text) in self.links(first) { a.button href=(path) { (text) } " " }
-                        @if let Some(text) = retrying.text() { a href=(retries) { (capital(&text)) } }
+                        @for (path, text) in self.links(first) {
+                            a.button href=(path) { (text) } " "
+                        }
+                        @if let Some(text) = retrying.text() {
+                            a href=(retries) { (capital(&text)) }
+                        }
                     }
                 } @else {
                     h1 { (retrying.on_time()) }
-                    @if retrying.jobs > 0 { p.row { a.button href=(retries) { "Show the retries" } } }
+                    @if retrying.jobs > 0 {
+                        p.row { a.button href=(retries) { "Show the retries" } }
+                    }
                 }
-                (self.list("Other problems", &wrong))
+                (self.list("Other problems", &serious))
             }
             section #waiting { (self.list("Jobs that wait on purpose", &calm)) }
         }
     }
 
     fn list(&self, label: &str, problems: &[&Problem]) -> Markup {
-        let (open, more) = problems.split_at(problems.len().min(OPEN_MAX));
+        let (expanded, collapsed) = problems.split_at(problems.len().min(OPEN_MAX));
         html! {
-            @if !open.is_empty() {
+            @if !expanded.is_empty() {
                 div.others {
-                    ul.problems aria-label=(label) { @for one in open { (self.item(one)) } }
-                    @if !more.is_empty() {
+                    ul.problems aria-label=(label) {
+                        @for problem in expanded { (self.item(problem)) }
+                    }
+                    @if !collapsed.is_empty() {
                         details {
-                            summary { "And " (number(more.len() as u64)) " more" }
-                            ul.problems { @for one in more.iter().take(PROBLEMS_MAX) { (self.item(one)) } }
+                            summary { "And " (number(collapsed.len() as u64)) " more" }
+                            ul.problems {
+                                @for problem in collapsed.iter().take(PROBLEMS_MAX) {
+                                    (self.item(problem))
+                                }
+                            }
                         }
                     }
                 }
@@ -149,85 +159,93 @@ impl<'a> Problems<'a> {
         }
     }
 
-    /// Age, detail and next step. The detail names runners, servers and jobs, so a bound token gets none.
+    /// Age, detail and next step. The detail names runners, servers and jobs, so a bound token gets
+    /// none.
     fn explanation(&self, problem: &Problem) -> Markup {
-        let is_bound = self.caller.queues.is_some();
+        let is_bound = self.caller.is_bound();
         let parts = problem.next_step.split('`').enumerate();
+        let commonest_error = if self.caller.payloads {
+            problem.commonest_error.as_ref()
+        } else {
+            None
+        };
+
         html! {
             @if let Some(age) = problem.lasted() { "It has lasted " (age) ". " }
             @if !is_bound {
                 @if !problem.detail.is_empty() {
                     span.line { b { "Cause: " } (problem.detail.trim_end_matches('.')) ". " }
                 }
-                @if let Some(error) = problem.commonest_error.as_ref().filter(|_| self.caller.payloads) {
+                @if let Some(error) = commonest_error {
                     span.line { b { "Commonest error: " } bdi { (error) } " " }
                 }
                 span.line {
                     b { "Next step: " }
-                    @for (index, part) in parts { @if index % 2 == 1 { code { (part) } } @else { (part) } } "."
+                    @for (index, part) in parts {
+                        @if index % 2 == 1 { code { (part) } } @else { (part) }
+                    } "."
                 }
             }
         }
     }
 
-    fn links(&self, problem: &Problem) -> Vec<(String, &'static str)> {
-        let mut links = self.links_of_cause(problem);
-        if problem.release.is_some() && self.caller.queues.is_none() {
+    fn links(&self, problem: &Problem) -> Vec<LabelledUrl> {
+        let mut links = match &problem.queue {
+            Some(queue) => self.links_for_queue_problem(problem, queue.as_str()),
+            None => self.links_for_fleet_problem(problem),
+        };
+        if problem.release.is_some() && !self.caller.is_bound() {
             links.push((link("/handlers", &[]), "Show the release"));
         }
         links
     }
 
-    fn links_of_cause(&self, problem: &Problem) -> Vec<(String, &'static str)> {
-        let (is_bound, name) = (
-            self.caller.queues.is_some(),
-            problem.name.as_deref().unwrap_or_default(),
-        );
-        let handlers = || (link("/handlers", &[]), "Show the handlers");
+    fn links_for_fleet_problem(&self, problem: &Problem) -> Vec<LabelledUrl> {
+        let is_bound = self.caller.is_bound();
+        let name = problem.name.as_deref().unwrap_or_default();
         let retries = || (link("/retries", &[("kind", name)]), "Show its retries");
         let events = |sort: Sort, text| vec![(link("/events", &[("sort", sort.as_str())]), text)];
-        let Some(queue) = problem
-            .queue
-            .as_ref()
-            .map(|queue| ("queue", queue.as_str()))
-        else {
-            return match problem.cause {
-                Delay::Failing | Delay::Retrying if is_bound => vec![retries()],
-                Delay::Failing | Delay::Retrying if !problem.kinds.is_empty() => {
-                    vec![
-                        retries(),
-                        (link("/charts", &[("kind", name)]), "Show its charts"),
-                    ]
-                }
-                Delay::DeadLetters if self.caller.payloads => {
-                    vec![(link("/dead", &[("kind", name)]), "Show them")]
-                }
-                Delay::DeadLetters => {
-                    vec![(
-                        link("/jobs", &[("state", "dead"), ("kind", name)]),
-                        "Show them",
-                    )]
-                }
-                Delay::Expired => vec![(
-                    link("/jobs", &[("state", "cancelled"), ("kind", name)]),
+
+        match problem.cause {
+            Delay::Failing | Delay::Retrying if is_bound => vec![retries()],
+            Delay::Failing | Delay::Retrying if !problem.kinds.is_empty() => {
+                vec![
+                    retries(),
+                    (link("/charts", &[("kind", name)]), "Show its charts"),
+                ]
+            }
+            Delay::DeadLetters if self.caller.payloads => {
+                vec![(link("/dead", &[("kind", name)]), "Show them")]
+            }
+            Delay::DeadLetters => {
+                vec![(
+                    link("/jobs", &[("state", "dead"), ("kind", name)]),
                     "Show them",
-                )],
-                Delay::BrokenModule | Delay::Versions | Delay::NotGranted => {
-                    vec![handlers()]
-                }
-                Delay::DataLost if !is_bound => events(Sort::DataLost, "Review and acknowledge"),
-                Delay::LostRunner => events(Sort::RunnerLost, "Review and acknowledge"),
-                Delay::RefusedEnqueues => events(Sort::EnqueuesRefused, "Show the events"),
-                Delay::BrokenSchedule | Delay::SkippedSchedule | Delay::UnservedSchedule => {
-                    vec![(link("/schedules", &[]), "Show the schedules")]
-                }
-                _ => Vec::new(),
-            };
-        };
-        let (due, keys) = (
-            (link("/jobs", &[queue, ("state", "ready")]), "Show the jobs"),
-            (link("/keys", &[queue]), "Show the keys"),
-        );
+                )]
+            }
+            Delay::Expired => vec![(
+                link("/jobs", &[("state", "cancelled"), ("kind", name)]),
+                "Show them",
+            )],
+            Delay::BrokenModule | Delay::Versions | Delay::NotGranted => {
+                vec![handlers_link()]
+            }
+            Delay::DataLost if !is_bound => events(Sort::DataLost, "Review and acknowledge"),
+            Delay::LostRunner => events(Sort::RunnerLost, "Review and acknowledge"),
+            Delay::RefusedEnqueues => events(Sort::EnqueuesRefused, "Show the events"),
+            Delay::BrokenSchedule | Delay::SkippedSchedule | Delay::UnservedSchedule => {
+                vec![(link("/schedules", &[]), "Show the schedules")]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn links_for_queue_problem(&self, problem: &Problem, queue_name: &str) -> Vec<LabelledUrl> {
+        let is_bound = self.caller.is_bound();
+        let queue = ("queue", queue_name);
+        let due = (link("/jobs", &[queue, ("state", "ready")]), "Show the jobs");
+        let keys = (link("/keys", &[queue]), "Show the keys");
+
         match (problem.cause, &problem.job) {
             (Delay::HeldKey, Some(id)) if !is_bound => {
                 vec![
@@ -247,7 +265,7 @@ impl<'a> Problems<'a> {
                 keys,
                 (link("/batches", &[]), "Show the batches"),
             ],
-            (Delay::PausedQueue, _) => vec![(format!("#queue-{}", queue.1), "Go to the queue")],
+            (Delay::PausedQueue, _) => vec![(format!("#queue-{queue_name}"), "Go to the queue")],
             (Delay::NoHandler, _) if problem.state == State::Held => {
                 let kind = problem.kinds.first().map_or("", |kind| kind.as_str());
                 vec![(
@@ -255,30 +273,54 @@ impl<'a> Problems<'a> {
                     "Show the jobs",
                 )]
             }
-            (Delay::NoHandler, _) if !is_bound => vec![handlers(), due],
+            (Delay::NoHandler, _) if !is_bound => vec![handlers_link(), due],
             (Delay::Failing, _) => vec![(link("/retries", &[queue]), "Show the retries"), due],
             _ => vec![due],
         }
     }
 }
 
-/// Whether it is about the failed jobs of a kind that only this caller's queues have. Its numbers cover all queues.
+fn handlers_link() -> LabelledUrl {
+    (link("/handlers", &[]), "Show the handlers")
+}
+
+/// Whether the caller may see a problem. A bound caller sees only those that affect its jobs.
+fn is_visible(problem: &Problem, verdict: &Verdict, caller: &Caller) -> bool {
+    if let Some(queue) = &problem.queue {
+        return caller.may_use_queue(queue);
+    }
+
+    let affects_all_queues = problem.state == State::Unknown
+        || [Delay::NoRunner, Delay::RefusingStore, Delay::DataLost].contains(&problem.cause);
+    if !caller.is_bound() || affects_all_queues {
+        return true;
+    }
+    verdict
+        .seen
+        .as_ref()
+        .is_some_and(|snapshot| is_of_own_kind(problem, &snapshot.counts, caller))
+}
+
+/// Whether a problem is about the failed jobs of a kind that only this caller's queues have.
+/// The problem's numbers cover all queues.
 fn is_of_own_kind(problem: &Problem, counts: &Counts, caller: &Caller) -> bool {
     let [kind] = &problem.kinds[..] else {
         return false;
     };
+    let is_about_failures = matches!(
+        problem.cause,
+        Delay::Failing | Delay::Retrying | Delay::Expired | Delay::DeadLetters
+    );
+    if !is_about_failures || !caller.may_use_kind(kind) || counts.left_out {
+        return false;
+    }
+
     let mut queues = counts
         .queues
         .iter()
-        .filter(|of| of.kinds.contains(kind))
+        .filter(|queue| queue.kinds.contains(kind))
         .peekable();
-    matches!(
-        problem.cause,
-        Delay::Failing | Delay::Retrying | Delay::Expired | Delay::DeadLetters
-    ) && caller.check_kind(kind).is_ok()
-        && !counts.left_out
-        && queues.peek().is_some()
-        && queues.all(|of| caller.check_queue(&of.queue).is_ok())
+    queues.peek().is_some() && queues.all(|counts| caller.may_use_queue(&counts.queue))
 }
 
 /// The colour of a problem.
@@ -292,17 +334,15 @@ pub(super) fn class(problem: &Problem) -> &'static str {
     }
 }
 
-/// What a problem is about.
+/// The name of the queue, kind or other item that a problem is about.
 fn name(problem: &Problem) -> &str {
-    problem
-        .queue
-        .as_ref()
-        .map(|queue| queue.as_str())
-        .or(problem.name.as_deref())
-        .unwrap_or_default()
+    match &problem.queue {
+        Some(queue) => queue.as_str(),
+        None => problem.name.as_deref().unwrap_or_default(),
+    }
 }
 
-/// Its summary, with a capital unless it begins with its name.
+/// A problem's summary, capitalized unless it begins with a name.
 fn sentence(problem: &Problem) -> String {
     let is_named = problem.summary.starts_with(&format!("{}:", name(problem)));
     if is_named {
@@ -339,22 +379,20 @@ fn headline(problem: &Problem) -> String {
 
 fn with_bold_name(text: &str, problem: &Problem) -> Markup {
     let name = name(problem);
-    let parts = text
-        .strip_prefix(&format!("{name}:"))
-        .map(|rest| (String::new(), format!(":{rest}")));
-    let parts = parts.or_else(|| {
-        text.split_once(&format!(" {name} "))
-            .map(|(a, b)| (format!("{a} "), format!(" {b}")))
-    });
-    html! { @if let Some((before, after)) = parts { (before) b { (name) } (after) } @else { (text) } }
+
+    if let Some(rest) = text.strip_prefix(&format!("{name}:")) {
+        html! { b { (name) } ":" (rest) }
+    } else if let Some((before, after)) = text.split_once(&format!(" {name} ")) {
+        html! { (before) " " b { (name) } " " (after) }
+    } else {
+        html! { (text) }
+    }
 }
 
 fn capital(text: &str) -> String {
     let mut letters = text.chars();
-    letters
-        .next()
-        .into_iter()
-        .flat_map(char::to_uppercase)
-        .chain(letters)
-        .collect()
+    match letters.next() {
+        Some(first) => first.to_uppercase().chain(letters).collect(),
+        None => String::new(),
+    }
 }
