@@ -25,7 +25,7 @@ use self::process::reload::{self, Reloader};
 use self::process::rotation::Rotation;
 use self::process::starting;
 use self::process::stopping::StopSignals;
-use self::process::systemd::{Reported, ServiceManager};
+use self::process::systemd::{Reported, RunnerReadiness, ServiceManager};
 use self::releases::release_keeper::ReleaseKeeper;
 use self::wiring::{Core, JobObservers, Loops};
 
@@ -206,12 +206,7 @@ impl Runner {
 
         // Before the first claim there is nothing to settle or release, so a stop returns at once.
         let startup = starting::start(
-            &settings,
-            operator,
-            &*store,
-            (&manager, &status),
-            &loops,
-            warns,
+            &settings, operator, &*store, &manager, &status, &loops, warns,
         );
         let started = tokio::select! {
             started = startup => started?,
@@ -370,7 +365,7 @@ async fn report(
 ) {
     tokio::select! {
         () = runner.served.registry.settled() => {}
-        () = manager.watch(&runner, false) => {}
+        () = manager.watch(&runner, RunnerReadiness::Loading) => {}
     }
 
     // Heartbeat first, so that a job enqueued after the log line below finds its kind served.
@@ -386,7 +381,7 @@ async fn report(
     tracing::info!(kinds = kinds.join(","), session = %heartbeat.session(), "the runner serves");
 
     manager.ready(&runner);
-    manager.watch(&runner, true).await;
+    manager.watch(&runner, RunnerReadiness::Serving).await;
 }
 
 fn runtime(name: &str, threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {

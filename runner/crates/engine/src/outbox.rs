@@ -1,14 +1,16 @@
 //! Drains the outbox tables of the application's databases into the store.
 //!
-//! Each runner looks at a table some times a second. If rows wait and no other runner has a [`turn`], it reads a batch, sends
-//! it, moves the store's [`mark`], and marks the rows. After a crash between these steps the batch is sent again. That is
-//! harmless, because the store records each row's result in the step that applies it.
+//! Each runner polls a table several times a second. If rows wait and no other runner has a
+//! [`turn`], it reads a batch, sends it, moves the store's [`mark`], and marks the rows. After a
+//! crash between these steps the batch is sent again. That is harmless, because the store records
+//! each row's result in the step that applies it.
 //!
 //! Two rules keep a job from starting before its committed cancel:
 //! 1. A row is read with the later rows of its id ([`batch`]), and the store applies them in one step ([`command`]).
 //! 2. No runner starts jobs of a table's kinds while the table is behind ([`holds`]).
 
 mod batch;
+mod clocks;
 mod command;
 mod drainers;
 mod holders;
@@ -39,6 +41,7 @@ use hourhand_telemetry::metrics::OutboxWatch;
 use hourhand_util::loop_monitor::MonitoredLoop;
 use tokio::sync::watch;
 
+use self::clocks::{DatabaseTimestamp, StoreTimestamp};
 pub(crate) use self::drainers::Drainers;
 pub(crate) use self::holds::Holds;
 use self::mark::LossWatch;
@@ -50,10 +53,10 @@ use crate::shared::next_due::NextDue;
 use crate::shared::shutdown::Shutdown;
 use crate::wiring::Core;
 
-/// With the counts and the deletions, an idle runner stays below ten reads a second. A notification would be quicker, but
-/// PostgreSQL commits transactions with one only in turn.
+/// With the counts and the deletions, an idle runner stays below ten reads a second. `NOTIFY` would
+/// be quicker, but PostgreSQL serializes the commits of transactions that use it.
 const LOOK_EVERY: Duration = Duration::from_millis(112);
-/// A migration can spoil the table without causing an error.
+/// A migration can make the table unusable without causing an error.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 const COUNT_EVERY: Duration = Duration::from_secs(3);
 const DELETE_AT_LEAST_EVERY: Duration = Duration::from_secs(30);
@@ -103,6 +106,7 @@ impl OutboxDrainer {
             link, heartbeat, ..
         } = core;
         let name = database.name.clone();
+
         Self {
             table: Table::new(Arc::clone(database)),
             turns: Turns::new(
@@ -126,41 +130,43 @@ impl OutboxDrainer {
         }
     }
 
-    /// Goes on with other settings. A suspected loss of data stays suspected.
+    /// Reconnects with new settings. A suspected loss of data stays suspected.
     async fn change(&mut self, database: Arc<Settings>) {
         if let Some(rules) = &database.outbox {
             self.turns.rules = rules.clone();
         }
         self.turns.batches.reset();
         self.check_at = monotonic();
-        std::mem::replace(&mut self.table, Table::new(database))
-            .close()
-            .await;
+
+        let old_table = std::mem::replace(&mut self.table, Table::new(database));
+        old_table.close().await;
     }
 
-    /// Runs until the runner is over, because other runners wait for the table while this one stops.
+    /// Runs until shutdown is complete, because other runners wait for the table meanwhile.
     async fn run(
         mut self,
-        mut wanted: watch::Receiver<Arc<Settings>>,
+        mut settings: watch::Receiver<Arc<Settings>>,
         shutdown: Arc<Shutdown>,
         monitored: MonitoredLoop,
     ) {
-        let (mut delay, mut logged) = (RetryDelay::default(), None);
+        let mut retry_delay = RetryDelay::default();
+        let mut logged_reason = None;
+
         while !shutdown.is_over()
-            && let Ok(has_changed) = wanted.has_changed()
+            && let Ok(has_changed) = settings.has_changed()
         {
-            // It waits for a database or for the store, each with a timeout, and a restart would help neither.
+            // Each wait for the database or the store has a timeout, and a restart would not help.
             let _idle = monitored.idle();
             if has_changed {
-                let database = Arc::clone(&wanted.borrow_and_update());
+                let database = Arc::clone(&settings.borrow_and_update());
                 self.change(database).await;
             }
-            let round = self.round().await;
-            let database = self.name.as_str();
-            let pause = match round {
+
+            let pause = match self.round().await {
                 Ok(has_more) => {
-                    delay.reset();
-                    if logged.take().is_some() {
+                    retry_delay.reset();
+                    if logged_reason.take().is_some() {
+                        let database = self.name.as_str();
                         tracing::info!(database, "the outbox table is drained again");
                     }
                     if has_more {
@@ -168,164 +174,178 @@ impl OutboxDrainer {
                     }
                     LOOK_EVERY
                 }
-                Err(stop) => {
-                    let (why, is_database) = (stop.to_string(), matches!(stop, Stop::Database(_)));
-                    self.needs_heartbeat |= matches!(stop, Stop::Store(_));
-                    if is_database {
-                        self.check_at = monotonic();
-                    }
-                    self.watch.cannot_drain(
-                        if is_database {
-                            Culprit::Database
-                        } else {
-                            Culprit::Store
-                        },
-                        &why,
-                    );
-                    if logged.as_ref() != Some(&why) {
-                        tracing::warn!(
-                            database,
-                            why,
-                            "cannot drain the outbox table: its rows wait"
-                        );
-                    }
-                    logged = Some(why);
-                    LOOK_EVERY + delay.after_failure()
+                Err(error) => {
+                    self.handle_failure(&error, &mut logged_reason);
+                    LOOK_EVERY + retry_delay.after_failure()
                 }
             };
             tokio::time::sleep(pause).await;
         }
+
         self.may_have_rows.store(false, SeqCst);
     }
 
-    /// Looks at the table, and does what is due. True if there may be more to do at once.
+    /// Schedules a check of the side that has failed, and reports the error. Repeats aren't logged.
+    fn handle_failure(&mut self, error: &Stop, logged_reason: &mut Option<String>) {
+        let culprit = match error {
+            Stop::Database(_) => {
+                self.check_at = monotonic();
+                Culprit::Database
+            }
+            Stop::Store(_) => {
+                self.needs_heartbeat = true;
+                Culprit::Store
+            }
+            Stop::OtherStore => Culprit::Store,
+        };
+
+        let reason = error.to_string();
+        self.watch.cannot_drain(culprit, &reason);
+        if logged_reason.as_ref() != Some(&reason) {
+            tracing::warn!(
+                database = self.name.as_str(),
+                why = reason,
+                "cannot drain the outbox table: its rows wait"
+            );
+        }
+        *logged_reason = Some(reason);
+    }
+
+    /// Polls the table, sends a batch, and deletes old rows. True if there may be more to do now.
     async fn round(&mut self) -> Result<bool, Stop> {
-        let (began_ms, is_time) = (
-            self.link.now_ms().unwrap_or(0),
-            monotonic() >= self.count_at,
-        );
-        let oldest = self
+        let began_at = StoreTimestamp::now(&self.link);
+        let is_publish_due = monotonic() >= self.count_at;
+        let oldest_age = self
             .look()
             .await
             .inspect_err(|error| self.watch.cannot_look(error))?;
-        if is_time {
+        if is_publish_due {
             // Heartbeats and batches report a store that fails.
             drop(tokio::time::timeout(COUNT_EVERY / 3, self.record_terms()).await);
         }
-        let may_have_work = oldest.is_some() || self.losses.is_in_doubt();
-        if may_have_work && (self.needs_heartbeat || self.link.health.is_failing()) {
-            // The store may be back with a loss, which a heartbeat shows. And a runner that is cut off from the store must not
-            // keep the others from their turns while it waits.
-            self.may_have_rows.store(true, SeqCst);
-            self.heartbeat.send(None).await?;
-            self.needs_heartbeat = false;
+
+        let may_have_work = oldest_age.is_some() || self.losses.is_in_doubt();
+        if may_have_work {
+            self.send_heartbeat_after_outage().await?;
         }
         self.losses.look(&self.link, &self.name).await;
-        // A row without a valid time has the age 0.
-        if !self.losses.is_in_doubt() && oldest != Some(Duration::ZERO) {
-            self.drained(
-                began_ms.saturating_sub(oldest.map_or(0, |age| age.as_millis() as u64 + 1)),
-            );
+
+        if !self.losses.is_in_doubt() {
+            match oldest_age {
+                None => self.drained(began_at),
+                // A row without a valid time has the age 0.
+                Some(Duration::ZERO) => {}
+                Some(age) => self.drained(began_at.saturating_sub(age + Duration::from_millis(1))),
+            }
         }
-        if oldest.is_none() {
+        if oldest_age.is_none() {
             self.turns.batches.reset();
         }
-        let has_work = oldest.is_some() || self.losses.is_in_doubt();
+
+        let has_work = oldest_age.is_some() || self.losses.is_in_doubt();
         self.may_have_rows.store(has_work, SeqCst);
-        let mut has_more = false;
+
+        let mut has_more_to_send = false;
         // Times of rows are compared with the store's clock, which the first heartbeat reads.
         if has_work
             && self.link.clock().is_some()
             && let Some(drain) = self.table.drain().await?
         {
-            has_more = self.take_turn(drain).await?;
-            if !has_more {
-                self.drained(began_ms);
+            has_more_to_send = self.take_turn(drain).await?;
+            if !has_more_to_send {
+                self.drained(began_at);
             }
         }
-        if monotonic() >= self.delete_at {
-            self.delete_at = monotonic() + DELETE_AT_LEAST_EVERY.min(self.turns.rules.keep / 2);
-            // The rows that a store has lost must not go before they are sent again.
-            if !self.losses.is_in_doubt() && self.delete_old().await? {
-                (self.delete_at, has_more) = (monotonic(), true);
-            }
-        }
-        Ok(has_more)
+
+        let has_more_to_delete = self.delete_old_rows_if_due().await?;
+        Ok(has_more_to_send || has_more_to_delete)
     }
 
-    /// The store has the rows that were committed before this time of its clock.
-    fn drained(&self, at_ms: u64) {
-        if self
-            .link
-            .holds
-            .drained(&self.name, at_ms, self.link.now_ms().unwrap_or(0))
-        {
+    /// The store may be back with a loss of data, which a heartbeat shows. Also, a runner that is
+    /// cut off from the store must not lock the table while it waits.
+    async fn send_heartbeat_after_outage(&mut self) -> Result<(), StoreError> {
+        if self.needs_heartbeat || self.link.health.is_failing() {
+            self.may_have_rows.store(true, SeqCst);
+            self.heartbeat.send(None).await?;
+            self.needs_heartbeat = false;
+        }
+        Ok(())
+    }
+
+    /// Records that the store has all rows committed before `until`, which may end a hold.
+    fn drained(&self, until: StoreTimestamp) {
+        let now = StoreTimestamp::now(&self.link);
+        let was_behind = self.link.holds.drained(&self.name, until, now);
+        if was_behind {
             self.next_due.wake();
         }
     }
 
-    /// Names the table to runners that start while no drainer is live.
+    /// Stores the table's kinds and hold time, for runners that start while no drainer is live.
     async fn record_terms(&self) -> Result<(), StoreError> {
-        let terms = serde_json::json!({"kinds": self.turns.rules.kinds, "max_ms": self.turns.rules.hold_ms})
-            .to_string();
+        let rules = &self.turns.rules;
+        let json = serde_json::json!({"kinds": rules.kinds, "max_ms": rules.hold_ms}).to_string();
+
         match own::read_one(&*self.link.store, OutboxTerms(&self.name)).await? {
-            Some(stored) if stored == terms => Ok(()),
-            _ => own::write(&*self.link.store, OutboxTerms(&self.name), terms.as_bytes()).await,
+            Some(stored) if stored == json => Ok(()),
+            _ => own::write(&*self.link.store, OutboxTerms(&self.name), json.as_bytes()).await,
         }
     }
 
-    /// The age of the first waiting row.
+    /// Runs the periodic checks that are due, and returns the age of the first waiting row.
     async fn look(&mut self) -> Result<Option<Duration>, hourhand_sql::Error> {
         if monotonic() >= self.check_at {
             self.table.check().await?;
             self.check_at = monotonic() + CHECK_EVERY;
         }
+
         if monotonic() >= self.count_at {
-            self.watch
-                .has_refused(self.table.count(State::Refused).await?);
+            let refused_rows = self.table.count(State::Refused).await?;
+            self.watch.has_refused(refused_rows);
             self.count_at = monotonic() + COUNT_EVERY;
         }
-        let oldest = self.table.oldest().await?;
-        self.watch.looked(oldest);
-        Ok(oldest)
+
+        let oldest_age = self.table.oldest().await?;
+        self.watch.looked(oldest_age);
+        Ok(oldest_age)
     }
 
     /// Sends a batch. True if more rows wait.
     async fn take_turn(&mut self, mut drain: Drain) -> Result<bool, Stop> {
         let link = &self.link;
-        let now_ms = || link.now_ms().unwrap_or_default();
-        let taken = self
+        let store_now = || StoreTimestamp::now(link);
+        let result = self
             .turns
-            .send_batch(&*link.store, &now_ms, &mut drain, self.losses.suspicion)
+            .send_batch(&*link.store, &store_now, &mut drain, self.losses.suspicion)
             .await;
 
-        let end = match taken {
-            Ok(end) => end,
-            Err(stop) => {
-                if matches!(stop, Stop::OtherStore) {
+        let summary = match result {
+            Ok(summary) => summary,
+            Err(error) => {
+                if matches!(error, Stop::OtherStore) {
                     // No row will come, so no job needs to wait for one.
-                    self.drained(now_ms());
+                    self.drained(store_now());
                 }
                 drain.give_up().await;
-                return Err(stop);
+                return Err(error);
             }
         };
         drain.end().await?;
 
         self.losses.settled();
-        if end.counts.refused > 0 {
+        if summary.counts.refused > 0 {
             self.count_at = monotonic();
         }
-        self.watch.drained(end.counts);
-        Ok(end.has_more)
+        self.watch.drained(summary.counts);
+        Ok(summary.has_more)
     }
 
-    /// Starts to delete the store's results of the rows that the table no longer has. That can take seconds, so the rows don't
-    /// wait for it. The next time makes up for an error.
-    async fn forget_old_results(&self, database_ms: u64) -> Result<(), hourhand_sql::Error> {
+    /// Starts to delete the store's results of the rows that the table no longer has. That can take
+    /// seconds, so it runs in the background. After an error, the next cleanup deletes them.
+    async fn forget_old_results(&self, now: DatabaseTimestamp) -> Result<(), hourhand_sql::Error> {
         let first_kept = RowId {
             seq: self.table.first_row().await?.unwrap_or(i64::MAX),
-            created_ms: database_ms.saturating_sub(self.turns.rules.keep.as_millis() as u64),
+            created_ms: now.saturating_sub(self.turns.rules.keep).as_ms(),
         };
 
         let store = Arc::clone(&self.link.store);
@@ -334,19 +354,39 @@ impl OutboxDrainer {
         Ok(())
     }
 
+    /// True if there may be more rows to delete.
+    async fn delete_old_rows_if_due(&mut self) -> Result<bool, hourhand_sql::Error> {
+        if monotonic() < self.delete_at {
+            return Ok(false);
+        }
+        self.delete_at = monotonic() + DELETE_AT_LEAST_EVERY.min(self.turns.rules.keep / 2);
+
+        // Rows that the store has lost must not be deleted before they are sent again.
+        if self.losses.is_in_doubt() {
+            return Ok(false);
+        }
+
+        let has_more = self.delete_old().await?;
+        if has_more {
+            self.delete_at = monotonic();
+        }
+        Ok(has_more)
+    }
+
     /// Deletes a page of old rows. True if there may be more.
     async fn delete_old(&mut self) -> Result<bool, hourhand_sql::Error> {
         let Some(mut drain) = self.table.drain().await? else {
             return Ok(false);
         };
+
         let keep = self.turns.rules.keep;
-        let began_ms = drain.began_ms;
+        let began_at = DatabaseTimestamp::turn_began(&drain);
         let has_more = drain.delete_old(keep).await?;
         drain.end().await?;
 
         if !has_more && monotonic() >= self.forget_at {
             self.forget_at = monotonic() + keep / 4;
-            self.forget_old_results(began_ms).await?;
+            self.forget_old_results(began_at).await?;
         }
         Ok(has_more)
     }

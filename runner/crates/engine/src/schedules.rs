@@ -3,3 +3,4 @@
 pub(crate) mod declared_schedules;
 pub(crate) mod schedule_keeper;
 pub(crate) mod slot_runs;
+mod write;

@@ -71,14 +71,18 @@ impl CanaryKeeper {
 
     /// Runs until shutdown is complete. Makes no store call while there is no canary.
     pub(crate) async fn run(mut self) {
-        // Modules and canaries may have been there before this loop.
+        // Modules and canaries may have been loaded before this loop started.
         self.generations.mark_changed();
-        let (mut examples_due, mut orphans) = (monotonic(), Orphans::default());
-        let (mut adopted, mut had_clock) = (self.served.canaries.subscribe(), false);
+        let mut next_example_check = monotonic();
+        let mut orphans = Orphans::default();
+        let mut adopted = self.served.canaries.subscribe();
+        let mut had_clock = false;
+
         while !self.shutdown.is_over() {
             let idle = self.monitored.idle();
-            // Any runner may become the judge. Starting a ramp needs the store's clock, so look again until a look has had it.
-            let goes_on = self.served.canaries.get().canaries.any_running()
+            // Any runner may become the judge. Starting a ramp needs the store's clock, so polling
+            // continues until one pass has had that clock.
+            let needs_polling = self.served.canaries.get().canaries.any_running()
                 || orphans.lacks_any()
                 || self.has_examples()
                 || self.is_behind()
@@ -87,21 +91,24 @@ impl CanaryKeeper {
             tokio::select! {
                 changed = self.versions.changed() => if changed.is_err() { return },
                 changed = self.generations.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(JUDGE_EVERY), if goes_on => {}
+                () = tokio::time::sleep(JUDGE_EVERY), if needs_polling => {}
                 () = self.shadows.arrived.notified() => tokio::time::sleep(JUDGE_EVERY).await,
             }
             drop(idle);
+
             had_clock = self.link.now_ms().is_some();
             let blocked = self.monitored.blocked_on_os();
-            let looked = self.look(&mut examples_due, &mut orphans).await;
+            let result = self.look(&mut next_example_check, &mut orphans).await;
             drop(blocked);
+
             if adopted.has_changed().is_ok_and(|has_changed| has_changed) {
-                // Commands wait until the heartbeats show that the runners follow.
+                // CLI commands wait until heartbeats show that all runners have the new record.
                 adopted.mark_unchanged();
                 self.heartbeat.request();
             }
             self.tell_what_is_missing();
-            match looked {
+
+            match result {
                 Ok(()) => self.link.health.succeeded("canaries"),
                 Err(error) => {
                     orphans.interrupt();
@@ -118,7 +125,7 @@ impl CanaryKeeper {
 
     async fn look(
         &self,
-        examples_due: &mut Monotonic,
+        next_example_check: &mut Monotonic,
         orphans: &mut Orphans,
     ) -> Result<(), StoreError> {
         if self.is_behind() {
@@ -127,27 +134,25 @@ impl CanaryKeeper {
         if self.shutdown.is_begun() {
             return Ok(());
         }
+
         self.follow_trials().await?;
         self.settle_orphans(orphans).await?;
         self.note_shadows().await?;
         if self.reporter.is_judge() && self.served.canaries.get().canaries.any_running() {
             self.judge().await?;
         }
-        if self.has_examples() && monotonic() >= *examples_due {
-            *examples_due = monotonic() + EXAMPLES_EVERY;
+
+        if self.has_examples() && monotonic() >= *next_example_check {
+            *next_example_check = monotonic() + EXAMPLES_EVERY;
             self.remove_expired_examples().await?;
         }
         Ok(())
     }
 
     fn has_examples(&self) -> bool {
-        self.served
-            .canaries
-            .get()
-            .canaries
-            .kinds
-            .values()
-            .any(|canary| !canary.shadow.examples.is_empty())
+        let cached = self.served.canaries.get();
+        let mut canaries = cached.canaries.kinds.values();
+        canaries.any(|canary| !canary.shadow.examples.is_empty())
     }
 
     /// Every runner does this, because there is no judge once the candidate's file is removed.
@@ -155,23 +160,21 @@ impl CanaryKeeper {
         let Some(now_ms) = self.link.now_ms() else {
             return Ok(());
         };
-        let (known, mut expired) = (self.served.canaries.get(), Vec::new());
-        for example in known
-            .canaries
-            .kinds
-            .values()
-            .flat_map(|canary| &canary.shadow.examples)
-        {
-            if example.has_expired(&*self.link.store, now_ms).await? {
-                expired.push(example);
+
+        let cached = self.served.canaries.get();
+        let mut expired = Vec::new();
+        for canary in cached.canaries.kinds.values() {
+            for example in &canary.shadow.examples {
+                if example.has_expired(&*self.link.store, now_ms).await? {
+                    expired.push(example);
+                }
             }
         }
+
         self.change(|canaries, _, _| {
             for canary in canaries.kinds.values_mut() {
-                canary
-                    .shadow
-                    .examples
-                    .retain(|example| !expired.contains(&example));
+                let examples = &mut canary.shadow.examples;
+                examples.retain(|example| !expired.contains(&example));
             }
         })
         .await
@@ -184,6 +187,7 @@ impl CanaryKeeper {
         if snapshot.candidates().next().is_none() {
             return Ok(());
         }
+
         self.change(|canaries, now_ms, version| {
             for (kind, candidate) in snapshot.candidates() {
                 let Trial {
@@ -192,19 +196,17 @@ impl CanaryKeeper {
                     versions,
                     ..
                 } = &*candidate.trial;
-                let ramp = candidate.handler.ramp.as_ref();
-                // The record may be ahead of the release that serves here.
-                let is_past = snapshot.is_from_release(kind)
+                // The record may be ahead of the release that this runner serves.
+                let is_outdated = snapshot.is_from_release(kind)
                     && !canaries.releases.has_candidate(kinds, versions);
-                if let Some(ramp) =
-                    ramp.filter(|_| !is_past && !canaries.has_tried(kinds, versions))
+
+                if let Some(ramp) = &candidate.handler.ramp
+                    && !is_outdated
+                    && !canaries.has_tried(kinds, versions)
                 {
-                    let canary = Canary::new(versions.clone(), ramp.clone(), now_ms, version);
-                    canaries.begin(
-                        kinds,
-                        canary.of_module(Some(module.clone())),
-                        "its manifest has a ramp",
-                    );
+                    let canary = Canary::new(versions.clone(), ramp.clone(), now_ms, version)
+                        .of_module(Some(module.clone()));
+                    canaries.begin(kinds, canary, "its manifest has a ramp");
                 } else if let Some(canary) = canaries.of_mut(kinds, versions) {
                     canary.add_kinds(std::slice::from_ref(kind));
                 }
@@ -214,24 +216,27 @@ impl CanaryKeeper {
     }
 
     async fn settle_orphans(&self, orphans: &mut Orphans) -> Result<(), StoreError> {
-        let (known, snapshot) = (self.served.canaries.get(), self.served.registry.snapshot());
-        orphans.update(&known.canaries, &snapshot, monotonic());
+        let cached = self.served.canaries.get();
+        let snapshot = self.served.registry.snapshot();
+        orphans.update(&cached.canaries, &snapshot, monotonic());
         if !orphans.lacks_any() {
             return Ok(());
         }
+
         let live = runners::live(&*self.link.store).await?;
-        for orphan in orphans.look(&known.canaries, &snapshot, &live, monotonic()) {
+        for orphan in orphans.look(&cached.canaries, &snapshot, &live, monotonic()) {
             self.change(|canaries, now_ms, version| orphan.settle(canaries, now_ms, version))
                 .await?;
         }
-        // The next look may come only after the files have changed again.
+
+        // The next pass may come only after the files have changed again.
         orphans.update(&self.served.canaries.get().canaries, &snapshot, monotonic());
         Ok(())
     }
 
     async fn judge(&self) -> Result<(), StoreError> {
-        let known = self.served.canaries.get();
-        let running = known
+        let cached = self.served.canaries.get();
+        let running = cached
             .canaries
             .kinds
             .values()
@@ -239,6 +244,7 @@ impl CanaryKeeper {
         let Some(since) = running.map(Canary::counts_since).min() else {
             return Ok(());
         };
+
         let minutes = self.link.store.runs_since(since).await?;
         self.change(|canaries, now_ms, version| {
             for canary in canaries.kinds.values_mut() {
@@ -250,22 +256,26 @@ impl CanaryKeeper {
 
     /// Adds this runner's new shadow results to the record.
     async fn note_shadows(&self) -> Result<(), StoreError> {
-        let new = self.shadows.take();
-        if new.is_empty() {
+        let results = self.shadows.take();
+        if results.is_empty() {
             return Ok(());
         }
-        let noted = self.change(|canaries, _, _| {
-            for (kind, (versions, shadow)) in &new {
-                if let Some(canary) = canaries.of_mut(std::slice::from_ref(kind), versions) {
-                    canary.add_shadow(shadow.clone());
+
+        let written = self
+            .change(|canaries, _, _| {
+                for (kind, result) in &results {
+                    let kinds = std::slice::from_ref(kind);
+                    if let Some(canary) = canaries.of_mut(kinds, &result.versions) {
+                        canary.add_shadow(result.stats.clone());
+                    }
                 }
-            }
-        });
-        let noted = noted.await;
-        if noted.is_err() {
-            self.shadows.put_back(new);
+            })
+            .await;
+
+        if written.is_err() {
+            self.shadows.put_back(results);
         }
-        noted
+        written
     }
 
     async fn change(&self, change: impl FnMut(&mut Canaries, u64, u64)) -> Result<(), StoreError> {
@@ -274,28 +284,31 @@ impl CanaryKeeper {
 
     /// Logs, once for each, the canaries whose versions this runner does not have.
     fn tell_what_is_missing(&mut self) {
-        let (known, snapshot) = (self.served.canaries.get(), self.served.registry.snapshot());
-        // Later releases replace a promoted version on all runners, and a canary may begin with the switch to its release.
+        let cached = self.served.canaries.get();
+        let snapshot = self.served.registry.snapshot();
+
+        // Later releases replace a promoted version on all runners, and a canary may begin with the
+        // switch to its release.
         let follows_release = |kind: &Name, canary: &Canary| {
-            let is_coming = known
-                .canaries
-                .releases
-                .has_candidate(&canary.kinds, &canary.versions);
-            (is_coming || !canary.is_undecided()) && snapshot.is_from_release(kind)
+            let releases = &cached.canaries.releases;
+            let is_in_release = releases.has_candidate(&canary.kinds, &canary.versions);
+            (is_in_release || !canary.is_undecided()) && snapshot.is_from_release(kind)
         };
-        let without = known
-            .canaries
-            .kinds
-            .iter()
-            .filter(|(kind, it)| is_missing(it, &snapshot) && !follows_release(kind, it));
-        let without: BTreeSet<Name> = without.map(|(kind, _)| kind.clone()).collect();
-        for kind in without.difference(&self.without) {
-            let versions = &known.canaries.kinds[kind].versions;
+
+        let mut missing = BTreeSet::new();
+        for (kind, canary) in &cached.canaries.kinds {
+            if is_missing(canary, &snapshot) && !follows_release(kind, canary) {
+                missing.insert(kind.clone());
+            }
+        }
+
+        for kind in missing.difference(&self.without) {
+            let versions = &cached.canaries.kinds[kind].versions;
             tracing::warn!(
                 %kind, candidate = versions.candidate_name(), stable = versions.stable_name(),
                 "this runner has other versions than the canary, which has no effect on it"
             );
         }
-        self.without = without;
+        self.without = missing;
     }
 }

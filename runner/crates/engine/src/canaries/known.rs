@@ -20,7 +20,6 @@ const TRIES: usize = 5;
 /// How long a new record waits until its promotions are in the cache directory.
 const REMEMBERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The canaries as this runner knows them.
 #[derive(Default)]
 pub(crate) struct KnownCanaries {
     known: ArcSwap<Known>,
@@ -31,7 +30,7 @@ pub(crate) struct KnownCanaries {
 
 #[derive(Default)]
 pub(crate) struct Known {
-    /// The version of their record.
+    /// The record's version in the store.
     pub(crate) version: u64,
     pub(crate) canaries: Arc<Canaries>,
     /// A newer version of Hourhand wrote the record: this runner ignores all canaries and changes nothing.
@@ -54,11 +53,12 @@ impl KnownCanaries {
 /// # Errors
 /// When the store is unavailable.
 pub(crate) async fn read(link: &StoreLink, served: &Served) -> Result<(), StoreError> {
-    let _one = served.canaries.asking.lock().await;
+    let _guard = served.canaries.asking.lock().await;
     let StoredCanaries { version, record } = link.store.canaries().await?;
     let canaries = Canaries::read(&record);
     Trouble::StoreCalls.set("reading the canaries", canaries.as_ref().err());
-    let known = match canaries {
+
+    let cached = match canaries {
         Ok(canaries) => Known {
             version,
             canaries: Arc::new(canaries),
@@ -73,7 +73,8 @@ pub(crate) async fn read(link: &StoreLink, served: &Served) -> Result<(), StoreE
             }
         }
     };
-    adopt(link, served, known).await;
+
+    adopt(link, served, cached).await;
     Ok(())
 }
 
@@ -88,6 +89,7 @@ pub(crate) async fn read_first(link: &StoreLink, served: &Served) {
         }
         tokio::time::sleep(delay.after_failure()).await;
     }
+
     link.health.succeeded("canaries");
 }
 
@@ -104,84 +106,88 @@ pub(crate) async fn change(
     let Some(now_ms) = link.now_ms() else {
         return Ok(());
     };
+
     for _ in 0..TRIES {
-        let one = served.canaries.asking.lock().await;
-        let known = served.canaries.get();
-        let mut canaries = Canaries::clone(&known.canaries);
-        change(&mut canaries, now_ms, known.version + 1);
-        if known.is_foreign || canaries == *known.canaries {
+        let guard = served.canaries.asking.lock().await;
+        let before = served.canaries.get();
+        let mut canaries = Canaries::clone(&before.canaries);
+        change(&mut canaries, now_ms, before.version + 1);
+        if before.is_foreign || canaries == *before.canaries {
             return Ok(());
         }
+
         let has_promoted = canaries.release_promoted(now_ms);
-        if let Some(version) = link
+        let written = link
             .store
-            .change_canaries(known.version, &canaries.record())
-            .await?
-        {
-            for (kind, canary) in &canaries.kinds {
-                let before = known
-                    .canaries
-                    .kinds
-                    .get(kind)
-                    .and_then(|canary| canary.events.last());
-                if let Some(event) = canary.events.last().filter(|last| Some(*last) != before) {
-                    link.metrics.canary_decided(event.what);
-                    log(kind, event);
-                }
-            }
-            let current = canaries
-                .releases
-                .current()
-                .filter(|_| has_promoted)
-                .cloned();
-            adopt(
-                link,
-                served,
-                Known {
-                    version,
-                    canaries: Arc::new(canaries),
-                    is_foreign: false,
-                },
-            )
-            .await;
-            drop(one);
-            note_switch(
-                &*link.store,
-                known.canaries.releases.current(),
-                current.as_ref(),
-                None,
-            )
-            .await;
-            return Ok(());
-        }
-        drop(one);
-        read(link, served).await?;
+            .change_canaries(before.version, &canaries.record())
+            .await?;
+        let Some(version) = written else {
+            // Another writer has changed the record.
+            drop(guard);
+            read(link, served).await?;
+            continue;
+        };
+
+        report_new_events(link, &before.canaries, &canaries);
+        let new_release = if has_promoted {
+            canaries.releases.current().cloned()
+        } else {
+            None
+        };
+
+        let record = Known {
+            version,
+            canaries: Arc::new(canaries),
+            is_foreign: false,
+        };
+        adopt(link, served, record).await;
+        drop(guard);
+
+        let old_release = before.canaries.releases.current();
+        note_switch(&*link.store, old_release, new_release.as_ref(), None).await;
+        return Ok(());
     }
     Ok(())
 }
 
-async fn adopt(link: &StoreLink, served: &Served, known: Known) {
-    link.metrics.canaries(&known.canaries);
+/// Counts and logs the latest event of each canary, if that event is new.
+fn report_new_events(link: &StoreLink, before: &Canaries, after: &Canaries) {
+    for (kind, canary) in &after.kinds {
+        let previous_event = before.kinds.get(kind).and_then(|old| old.events.last());
+        if let Some(event) = canary.events.last()
+            && Some(event) != previous_event
+        {
+            link.metrics.canary_decided(event.what);
+            log(kind, event);
+        }
+    }
+}
+
+async fn adopt(link: &StoreLink, served: &Served, record: Known) {
+    link.metrics.canaries(&record.canaries);
     // The registry comes first: a heartbeat with the new version means that the snapshot follows it, and that the
     // candidate's file may go.
-    served.registry.follow(Arc::clone(&known.canaries));
-    if !known.canaries.kinds.is_empty() {
+    served.registry.follow(Arc::clone(&record.canaries));
+    if !record.canaries.kinds.is_empty() {
         let _ = tokio::time::timeout(REMEMBERED_WITHIN, served.registry.remembered()).await;
     }
-    served.canaries.known.store(Arc::new(known));
+
+    served.canaries.known.store(Arc::new(record));
     served.canaries.adopted.send_replace(());
 }
 
 fn log(kind: &Name, event: &Event) {
-    let (
-        Event {
-            what, percent, why, ..
-        },
-        candidate,
-    ) = (event, event.candidate_name());
+    let Event {
+        what, percent, why, ..
+    } = event;
+    let candidate = event.candidate_name();
+
     match what {
         What::Aborted => {
-            tracing::warn!(%kind, candidate, percent, why, "canary aborted: the stable version runs all jobs");
+            tracing::warn!(
+                %kind, candidate, percent, why,
+                "canary aborted: the stable version runs all jobs"
+            );
         }
         _ => tracing::info!(%kind, candidate, percent, why, "canary {}", what.as_str()),
     }

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 use std::{io, thread};
 
 use hourhand_core::clock::monotonic;
@@ -44,13 +43,27 @@ pub(crate) struct ShadowRun {
     pub(crate) services: Arc<dyn HostServices>,
 }
 
-/// Shadow results that are not yet written to the store.
-type Results = Mutex<BTreeMap<Name, (Versions, Shadow)>>;
+/// The results of a kind's shadow runs that are not yet written to the store.
+pub(crate) struct PendingShadowStats {
+    pub(crate) versions: Versions,
+    pub(crate) stats: Shadow,
+}
+
+impl PendingShadowStats {
+    fn new(versions: &Versions) -> Self {
+        Self {
+            versions: versions.clone(),
+            stats: Shadow::default(),
+        }
+    }
+}
+
+type ShadowStatsByKind = BTreeMap<Name, PendingShadowStats>;
 
 pub(crate) struct Shadows {
     runs: Sender<(ShadowOf, ShadowRun)>,
     waiting_bytes: Arc<AtomicUsize>,
-    results: Arc<Results>,
+    results: Arc<Mutex<ShadowStatsByKind>>,
     pub(crate) arrived: Arc<Notify>,
 }
 
@@ -60,7 +73,7 @@ impl Shadows {
     /// # Errors
     /// When the thread or its runtime cannot be created.
     pub(crate) fn start(sandbox: Arc<Sandbox>) -> io::Result<Self> {
-        let (runs, to_run) = channel(WAITING_MAX);
+        let (runs, queue) = channel(WAITING_MAX);
         let worker = Worker {
             sandbox,
             results: Arc::default(),
@@ -73,17 +86,19 @@ impl Shadows {
             waiting_bytes,
             ..
         } = worker.clone();
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
         let work = move || {
             lower_priority();
-            runtime.block_on(worker.work(to_run));
+            runtime.block_on(worker.work(queue));
             runtime.shutdown_background();
         };
         thread::Builder::new()
             .name("shadows".to_owned())
             .spawn(work)?;
+
         Ok(Self {
             runs,
             waiting_bytes,
@@ -93,104 +108,106 @@ impl Shadows {
     }
 
     /// Queues a shadow run. Counts it as left out if `run` is `None` or the queue is full. Never blocks.
-    pub(crate) fn offer(&self, of: ShadowOf, run: Option<ShadowRun>) {
-        let (size, waiting) = (
-            run.as_ref().map_or(0, |run| run.journal.size()),
-            self.waiting_bytes.load(Relaxed),
-        );
-        let place = self
-            .runs
-            .try_reserve()
-            .ok()
-            .filter(|_| waiting + size <= WAITING_BYTES_MAX);
-        match (place, run) {
-            (Some(place), Some(run)) => {
-                self.waiting_bytes.fetch_add(size, Relaxed);
-                place.send((of, run));
-            }
-            _ => {
-                put(&self.results, &of, |shadow| shadow.left_out += 1);
-                self.arrived.notify_one();
-            }
+    pub(crate) fn offer(&self, shadowed: ShadowOf, run: Option<ShadowRun>) {
+        let size = run.as_ref().map_or(0, |run| run.journal.size());
+        let waiting_bytes = self.waiting_bytes.load(Relaxed);
+
+        if let Ok(permit) = self.runs.try_reserve()
+            && waiting_bytes + size <= WAITING_BYTES_MAX
+            && let Some(run) = run
+        {
+            self.waiting_bytes.fetch_add(size, Relaxed);
+            permit.send((shadowed, run));
+        } else {
+            put(&self.results, &shadowed, |stats| stats.left_out += 1);
+            self.arrived.notify_one();
         }
     }
 
     /// Takes the results collected since the last call.
-    pub(crate) fn take(&self) -> BTreeMap<Name, (Versions, Shadow)> {
+    pub(crate) fn take(&self) -> ShadowStatsByKind {
         std::mem::take(&mut *self.results.lock())
     }
 
     /// Puts back results that could not be written to the store.
-    pub(crate) fn put_back(&self, results: BTreeMap<Name, (Versions, Shadow)>) {
-        let mut all = self.results.lock();
-        for (kind, (versions, shadow)) in results {
-            let known = all
+    pub(crate) fn put_back(&self, unwritten: ShadowStatsByKind) {
+        let mut results = self.results.lock();
+        for (kind, older) in unwritten {
+            let pending = results
                 .entry(kind)
-                .or_insert_with(|| (versions.clone(), Shadow::default()));
-            if known.0 == versions {
-                known.1.add(shadow);
+                .or_insert_with(|| PendingShadowStats::new(&older.versions));
+            if pending.versions == older.versions {
+                pending.stats.add(older.stats);
             }
         }
+
         self.arrived.notify_one();
     }
 }
 
-fn put(results: &Results, of: &ShadowOf, count: impl FnOnce(&mut Shadow)) {
+/// Updates the pending results of a kind. Results of other versions are discarded first.
+fn put(results: &Mutex<ShadowStatsByKind>, shadowed: &ShadowOf, update: impl FnOnce(&mut Shadow)) {
     let mut results = results.lock();
-    let known = results.entry(of.candidate.kind.clone());
-    let (versions, shadow) = known.or_insert_with(|| (of.versions.clone(), Shadow::default()));
-    if *versions != of.versions {
-        (*versions, *shadow) = (of.versions.clone(), Shadow::default());
+    let pending = results
+        .entry(shadowed.candidate.kind.clone())
+        .or_insert_with(|| PendingShadowStats::new(&shadowed.versions));
+    if pending.versions != shadowed.versions {
+        *pending = PendingShadowStats::new(&shadowed.versions);
     }
-    count(shadow);
+
+    update(&mut pending.stats);
 }
 
 #[derive(Clone)]
 struct Worker {
     sandbox: Arc<Sandbox>,
-    results: Arc<Results>,
+    results: Arc<Mutex<ShadowStatsByKind>>,
     arrived: Arc<Notify>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
 impl Worker {
     /// The body of the shadow thread. Ends when the runner is dropped.
-    async fn work(self, mut to_run: Receiver<(ShadowOf, ShadowRun)>) {
+    async fn work(self, mut queue: Receiver<(ShadowOf, ShadowRun)>) {
         let slots = Arc::new(Semaphore::new(BACKGROUND_RUNS_MAX));
-        while let Some((of, mut run)) = to_run.recv().await {
-            run.journal.replay_with_steps(of.candidate.steps);
+        while let Some((shadowed, mut run)) = queue.recv().await {
+            run.journal.replay_with_steps(shadowed.candidate.steps);
             let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
                 return;
             };
             self.waiting_bytes.fetch_sub(run.journal.size(), Relaxed);
+
             let worker = self.clone();
             tokio::spawn(async move {
-                // Real jobs have priority: skip the shadow while more than half of the memory is in use.
-                let has_room = worker.sandbox.memory_in_use() <= worker.sandbox.memory_cap() / 2;
-                let compared = if has_room {
-                    compare(&worker.sandbox, &of, &run).await
-                } else {
-                    None
-                };
-                let shadow = compared.unwrap_or(Shadow {
-                    left_out: 1,
-                    ..Shadow::default()
-                });
-                put(&worker.results, &of, |all| all.add(shadow));
-                worker.arrived.notify_one();
+                worker.run_shadow(&shadowed, &run).await;
                 drop(slot);
             });
         }
     }
+
+    async fn run_shadow(&self, shadowed: &ShadowOf, run: &ShadowRun) {
+        // Real jobs have priority: skip the shadow while more than half of the memory is in use.
+        let has_room = self.sandbox.memory_in_use() <= self.sandbox.memory_cap() / 2;
+        let compared = if has_room {
+            compare(&self.sandbox, shadowed, run).await
+        } else {
+            None
+        };
+
+        let stats = compared.unwrap_or(Shadow {
+            left_out: 1,
+            ..Shadow::default()
+        });
+        put(&self.results, shadowed, |total| total.add(stats));
+        self.arrived.notify_one();
+    }
 }
 
 /// Replays a run on the candidate and compares. `None` if there was no room for it, it was stopped, or it left no journal.
-async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Shadow> {
-    let candidate = &of.candidate;
-    let (recorder, job) = (
-        Recorder::replay(&run.journal, Scrub::default()),
-        run.journal.guest_job(),
-    );
+async fn compare(sandbox: &Sandbox, shadowed: &ShadowOf, run: &ShadowRun) -> Option<Shadow> {
+    let candidate = &shadowed.candidate;
+    let recorder = Recorder::replay(&run.journal, Scrub::default());
+    let job = run.journal.guest_job();
     let access = HostAccess {
         grants: Arc::clone(&candidate.grants),
         services: Some(Arc::clone(&run.services)),
@@ -198,24 +215,22 @@ async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Sh
         sql: None,
         recorder: Some(Arc::clone(&recorder)),
     };
-    let (log, stop) = (
-        Arc::new(JobLog::new(run.limits.log_bytes)),
-        StopSignal::new(),
-    );
+    let log = Arc::new(JobLog::new(run.limits.log_bytes));
+    let stop = StopSignal::new();
+
     let began = monotonic();
     let report = sandbox
         .run_with(&candidate.module, job, &run.limits, access, stop, log)
         .await;
-    let took: Duration = monotonic().saturating_duration_since(began);
+    let duration = monotonic().saturating_duration_since(began);
     if matches!(report.end, RunEnd::NoRoom(_) | RunEnd::Released(_)) {
         return None;
     }
-    let again = recorder.journal(&report, took).ok()?;
-    let (duration_us, memory_bytes) = (
-        [run.journal.duration_us, again.duration_us],
-        [run.journal.memory_bytes, again.memory_bytes],
-    );
-    let example = difference(of, &run.journal, again).map(|difference| Example {
+
+    let replayed = recorder.journal(&report, duration).ok()?;
+    let duration_us = [run.journal.duration_us, replayed.duration_us];
+    let memory_bytes = [run.journal.memory_bytes, replayed.memory_bytes];
+    let example = difference(shadowed, &run.journal, replayed).map(|difference| Example {
         job: format!("{}/{}", run.journal.job.queue, run.journal.job.id),
         enqueued_ms: run.journal.job.enqueued_ms,
         difference,
@@ -223,29 +238,34 @@ async fn compare(sandbox: &Sandbox, of: &ShadowOf, run: &ShadowRun) -> Option<Sh
     Some(Shadow::of(example, duration_us, memory_bytes))
 }
 
-/// The first difference between two runs, without what either version hides.
-fn difference(of: &ShadowOf, before: &Journal, mut again: Journal) -> Option<String> {
-    before.outputs.difference(&again.outputs)?;
-    let scrub = Scrub::new(&[&of.stable.grants, &of.candidate.grants]);
-    let [was, now] = scrub.clean([before.clone(), again.clone()]);
-    if let Some(shown) = was.outputs.difference(&now.outputs) {
+/// The first difference between two runs, without the values that either version's manifest hides.
+fn difference(shadowed: &ShadowOf, original: &Journal, mut replayed: Journal) -> Option<String> {
+    original.outputs.difference(&replayed.outputs)?;
+
+    let scrub = Scrub::new(&[&shadowed.stable.grants, &shadowed.candidate.grants]);
+    let [clean_original, clean_replayed] = scrub.clean([original.clone(), replayed.clone()]);
+    if let Some(shown) = clean_original.outputs.difference(&clean_replayed.outputs) {
         return Some(scrub.message(shown, EXAMPLE_BYTES_MAX));
     }
+
     // Each version has scrubbed its message by its own manifest, which is no difference between the runs.
-    again.outputs.message.clone_from(&before.outputs.message);
-    before
+    replayed
         .outputs
-        .difference(&again.outputs)
+        .message
+        .clone_from(&original.outputs.message);
+    original
+        .outputs
+        .difference(&replayed.outputs)
         .map(|_| "a value that is not shown".to_owned())
 }
 
-/// Lets all other threads go first.
+/// Gives the calling thread the lowest scheduling priority.
 #[allow(unsafe_code, reason = "the standard library sets no priorities")]
 fn lower_priority() {
     const LOWEST: i32 = 19;
     // SAFETY: the calls have no memory effects. On Linux, the priority is that of the thread.
-    let set = unsafe { libc::setpriority(libc::PRIO_PROCESS, libc::gettid() as u32, LOWEST) };
-    if set != 0 {
+    let status = unsafe { libc::setpriority(libc::PRIO_PROCESS, libc::gettid() as u32, LOWEST) };
+    if status != 0 {
         tracing::debug!(error = %io::Error::last_os_error(), "shadows run with the usual priority");
     }
 }

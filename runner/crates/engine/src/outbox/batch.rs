@@ -11,6 +11,7 @@ use hourhand_input::job_in;
 use hourhand_sql::Error;
 use hourhand_sql::outbox::{Drain, Row};
 
+use super::clocks::DatabaseTimestamp;
 use super::request::ROW_BYTES_MAX;
 
 /// The first rows of a batch, and the bytes after which it takes no further one.
@@ -18,6 +19,7 @@ const FIRST_ROWS: usize = 1_000;
 const FIRST_BYTES: usize = 8 << 20;
 /// A batch takes no further id once its later rows have this weight, nor more of one id. A row weighs 1, and 1 for each 4 KiB.
 const LATER_WEIGHT_MAX: usize = 4_000;
+const BYTES_PER_WEIGHT: usize = 4 << 10;
 /// The most rows in the index: about 40 MB, and as much again if all have ordering keys.
 const INDEXED_MAX: usize = 1_000_000;
 
@@ -40,7 +42,6 @@ struct KeyedRow {
     seq: i64,
 }
 
-/// What the index has of a [`NamedRow`].
 #[derive(Clone, Copy)]
 struct NamedEntry {
     weight: u16,
@@ -48,7 +49,6 @@ struct NamedEntry {
     joins_earlier: bool,
 }
 
-/// What the index has of a [`KeyedRow`].
 #[derive(Clone, Copy)]
 struct KeyedEntry {
     id: Option<Hash>,
@@ -63,7 +63,7 @@ pub(super) struct Batches {
     /// What the last batch has taken out of `by_key`. It goes back if that batch fails.
     taken: Vec<(KeyedRow, KeyedEntry)>,
     hasher: RandomState,
-    /// The first row of the last batch, and the last row that was indexed.
+    /// The first row of the last batch.
     first: i64,
     last: i64,
 }
@@ -92,64 +92,64 @@ impl Batches {
         let (mut rows, is_full) = self.first_rows(drain).await?;
         let named: Vec<NamedRow> = rows.iter().filter_map(|row| self.named(row)).collect();
         // A batch that isn't full has all waiting rows.
-        let keyed: Vec<KeyedRow> = rows
-            .iter()
-            .filter(|_| is_full)
-            .filter_map(|row| self.keyed(row))
-            .collect();
-        let first = named
-            .first()
-            .map(|row| row.seq)
-            .into_iter()
-            .chain(keyed.first().map(|row| row.seq))
-            .min();
-        let (Some(first), Some(last)) = (first, rows.last()) else {
+        let keyed: Vec<KeyedRow> = if is_full {
+            rows.iter().filter_map(|row| self.keyed(row)).collect()
+        } else {
+            Vec::new()
+        };
+
+        let first_named_seq = named.first().map(|row| row.seq);
+        let first_keyed_seq = keyed.first().map(|row| row.seq);
+        let first_seq = first_named_seq.into_iter().chain(first_keyed_seq).min();
+        let (Some(first_seq), Some(last)) = (first_seq, rows.last()) else {
             return Ok((rows, is_full));
         };
         let last_seq = last.seq;
-        let now_ms = last.read_ms;
+        let now = DatabaseTimestamp::row_read(last);
 
-        self.begin_index_at(first, &named, is_full);
+        self.begin_index_at(first_seq, &named, is_full);
         self.extend_index(drain, last_seq).await?;
 
         let mut later = LaterRows::default();
-        let end = self.add_rows_of_ids(&named, &mut later);
-        self.add_earlier_due(
-            &keyed,
-            end.map_or(last_seq, |end| end - 1),
-            now_ms,
-            &mut later,
-        );
+        let cutoff_seq = self.add_rows_of_ids(&named, &mut later);
+        let last_kept_seq = cutoff_seq.map_or(last_seq, |seq| seq - 1);
+        self.add_earlier_due(&keyed, last_kept_seq, now, &mut later);
 
-        rows.retain(|row| later.seqs.remove(&row.seq) || end.is_none_or(|end| row.seq < end));
+        // Afterwards, `later` has only the rows that are still to be read.
+        rows.retain(|row| {
+            let is_related = later.seqs.remove(&row.seq);
+            is_related || cutoff_seq.is_none_or(|cutoff| row.seq < cutoff)
+        });
         for mut row in drain.numbered(&Vec::from_iter(later.seqs)).await? {
-            if row.is_waiting || row.was_sent && row.action != "enqueue" {
+            let is_sent_change = row.was_sent && row.action != "enqueue";
+            if row.is_waiting || is_sent_change {
                 drain.complete(&mut row, ROW_BYTES_MAX).await?;
                 rows.push(row);
             }
         }
+
         rows.sort_by_key(|row| row.seq);
-        Ok((rows, is_full || end.is_some()))
+        Ok((rows, is_full || cutoff_seq.is_some()))
     }
 
     /// Keeps the index for the next batch of a backlog, and otherwise begins it again with the rows `named`.
-    fn begin_index_at(&mut self, first: i64, named: &[NamedRow], is_backlog: bool) {
+    fn begin_index_at(&mut self, first_seq: i64, named: &[NamedRow], is_backlog: bool) {
         let taken = std::mem::take(&mut self.taken);
-        if first == self.first {
+        if first_seq == self.first {
             self.by_key.extend(taken);
         }
 
         // An unknown row has committed late, maybe with its cancel. An earlier one waits again.
         let is_unknown = |row: &NamedRow| !self.by_id.contains_key(&(row.id, row.seq));
-        if !is_backlog || first < self.first || named.iter().any(is_unknown) {
+        if !is_backlog || first_seq < self.first || named.iter().any(is_unknown) {
             self.by_id = named.iter().map(NamedRow::indexed).collect();
             self.by_key.clear();
-            self.last = first;
+            self.last = first_seq;
         }
-        self.first = first;
+        self.first = first_seq;
     }
 
-    /// Also returns whether they fill a batch.
+    /// Returns the first waiting rows, and whether they fill a batch.
     async fn first_rows(&self, drain: &mut Drain) -> Result<(Vec<Row>, bool), Error> {
         let mut rows = Vec::new();
         let mut bytes = 0;
@@ -194,39 +194,45 @@ impl Batches {
         })
     }
 
-    /// Indexes the rows up to the end of the table. It has the waiting rows up to `known` already.
-    async fn extend_index(&mut self, drain: &mut Drain, known: i64) -> Result<(), Error> {
+    /// Indexes the rows up to the end of the table, except waiting rows up to `last_read_seq`.
+    async fn extend_index(&mut self, drain: &mut Drain, last_read_seq: i64) -> Result<(), Error> {
         let is_full = |index: &Self| index.by_id.len().max(index.by_key.len()) >= INDEXED_MAX;
         if is_full(self) {
             self.by_id.retain(|(_, seq), _| *seq >= self.first);
             self.by_key.retain(|row, _| row.seq >= self.first);
         }
 
-        let end = drain.last_row().await?;
-        while self.last < end && !is_full(self) {
-            let rows = drain.later(self.last, known).await?;
-            let last = rows.last().map_or(end, |row| row.seq);
+        let table_end = drain.last_row().await?;
+        while self.last < table_end && !is_full(self) {
+            let rows = drain.later(self.last, last_read_seq).await?;
+            let page_end = rows.last().map_or(table_end, |row| row.seq);
             for mut row in rows {
                 drain.complete(&mut row, ROW_BYTES_MAX).await?;
-                let named = self.named(&row);
-                self.by_id.extend(named.as_ref().map(NamedRow::indexed));
-                if let Some(keyed) = self.keyed(&row) {
-                    let entry = KeyedEntry {
-                        id: named.map(|row| row.id),
-                        weight: weight_of(&row),
-                    };
-                    self.by_key.insert(keyed, entry);
-                }
+                self.index_row(&row);
             }
-            self.last = last;
+            self.last = page_end;
         }
         Ok(())
     }
 
-    /// Adds the rows that must go with these for their ids. Returns the first of these for which the batch has no room.
-    fn add_rows_of_ids(&self, firsts: &[NamedRow], later: &mut LaterRows) -> Option<i64> {
+    fn index_row(&mut self, row: &Row) {
+        let named = self.named(row);
+        self.by_id.extend(named.as_ref().map(NamedRow::indexed));
+
+        if let Some(keyed) = self.keyed(row) {
+            let entry = KeyedEntry {
+                id: named.map(|row| row.id),
+                weight: weight_of(row),
+            };
+            self.by_key.insert(keyed, entry);
+        }
+    }
+
+    /// Adds the later rows that share an id with `first_rows`. Returns the number of the first row
+    /// for which the batch has no room.
+    fn add_rows_of_ids(&self, first_rows: &[NamedRow], later: &mut LaterRows) -> Option<i64> {
         let mut ids = HashSet::new();
-        for first in firsts.iter().filter(|row| ids.insert(row.id)) {
+        for first in first_rows.iter().filter(|row| ids.insert(row.id)) {
             if later.weight >= LATER_WEIGHT_MAX {
                 return Some(first.seq);
             }
@@ -255,28 +261,29 @@ impl Batches {
         }
     }
 
-    /// Adds the jobs after the row `last_seq` that a due job of `firsts` would overtake in its key.
+    /// Adds the jobs after row `last_seq` that a due job of `first_rows` would overtake in its key.
     fn add_earlier_due(
         &mut self,
-        firsts: &[KeyedRow],
+        first_rows: &[KeyedRow],
         last_seq: i64,
-        now_ms: u64,
+        now: DatabaseTimestamp,
         later: &mut LaterRows,
     ) {
         let mut latest_due: HashMap<Hash, u64> = HashMap::new();
-        for first in firsts {
+        for first in first_rows {
             let due_ms = latest_due.entry(first.key).or_default();
-            *due_ms = first.due_ms.min(now_ms).max(*due_ms);
+            *due_ms = first.due_ms.min(now.as_ms()).max(*due_ms);
         }
 
         for (key, due_ms) in latest_due {
-            let at = |due_ms| KeyedRow {
+            let position = |due_ms| KeyedRow {
                 key,
                 due_ms,
                 seq: i64::MIN,
             };
             while later.weight < LATER_WEIGHT_MAX
-                && let Some((&row, &entry)) = self.by_key.range(at(0)..at(due_ms)).next()
+                && let Some((&row, &entry)) =
+                    self.by_key.range(position(0)..position(due_ms)).next()
             {
                 self.taken.extend(self.by_key.remove_entry(&row));
                 if row.seq > last_seq && later.seqs.insert(row.seq) {
@@ -309,5 +316,5 @@ struct LaterRows {
 }
 
 fn weight_of(row: &Row) -> u16 {
-    1 + (row.job.len() >> 12) as u16
+    1 + (row.job.len() / BYTES_PER_WEIGHT) as u16
 }

@@ -13,7 +13,7 @@ use super::request::Request;
 
 /// How long a runner gets to release a job that it has claimed at the end of an outage.
 const RELEASE_WITHIN: Duration = Duration::from_millis(500);
-/// How long a runner gets to release a prefetched job. It may be lost.
+/// How long a runner gets to release a prefetched job. The runner may be lost.
 const RECALL_WITHIN: Duration = Duration::from_secs(5);
 
 /// What the store is to do for a row.
@@ -72,7 +72,7 @@ impl Command<'_> {
     }
 }
 
-/// What ties the rows that have it in common.
+/// Commands that share such a key go into one group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Tie<'a> {
     Id(&'a JobId),
@@ -92,41 +92,48 @@ pub(super) fn groups<'a>(
     }
 
     let mut sets = UnionFind::new(commands.len());
-    let mut first_with = HashMap::new();
+    let mut first_with_key = HashMap::new();
     for (index, command) in commands.iter().enumerate() {
-        let request = command.request;
-        let new_job = request
-            .job()
-            .map(|job| (&job.queue, job.key(), job.batch()));
-        let stored = holders.get(&request.id).into_iter().flatten();
-        let stored_jobs = stored.map(|view| (&view.job.queue, view.job.key(), view.job.batch()));
-
-        let mut ties = vec![Tie::Id(&request.id)];
-        for (queue, key, batch) in stored_jobs.chain(new_job) {
-            match key {
-                Some(Key::Ordering(key)) => ties.push(Tie::OrderingKey(queue, key)),
-                Some(Key::AfterBatch(batch)) => ties.push(Tie::Batch(batch)),
-                Some(Key::Limit(_)) | None => {}
-            }
-            ties.extend(
-                batch
-                    .filter(|batch| awaited_batches.contains(batch))
-                    .map(Tie::Batch),
-            );
-        }
-        for tie in ties {
-            sets.join(index, *first_with.entry(tie).or_insert(index));
+        for key in grouping_keys(command.request, holders, &awaited_batches) {
+            let first_index = *first_with_key.entry(key).or_insert(index);
+            sets.join(index, first_index);
         }
     }
 
     let mut groups: BTreeMap<usize, Group<'a>> = BTreeMap::new();
     for (index, command) in commands.into_iter().enumerate() {
-        groups
-            .entry(sets.first_of(index))
-            .or_default()
-            .push(command);
+        let root = sets.first_of(index);
+        groups.entry(root).or_default().push(command);
     }
     groups.into_values().collect()
+}
+
+/// The request's id, and the ordering keys and awaited batches of the jobs with that id.
+fn grouping_keys<'a>(
+    request: &'a Request,
+    holders: &'a HashMap<JobId, Vec<JobView>>,
+    awaited_batches: &HashSet<&str>,
+) -> Vec<Tie<'a>> {
+    let new_job = request
+        .job()
+        .map(|job| (&job.queue, job.key(), job.batch()));
+    let stored = holders.get(&request.id).into_iter().flatten();
+    let stored_jobs = stored.map(|view| (&view.job.queue, view.job.key(), view.job.batch()));
+
+    let mut keys = vec![Tie::Id(&request.id)];
+    for (queue, key, batch) in stored_jobs.chain(new_job) {
+        match key {
+            Some(Key::Ordering(key)) => keys.push(Tie::OrderingKey(queue, key)),
+            Some(Key::AfterBatch(batch)) => keys.push(Tie::Batch(batch)),
+            Some(Key::Limit(_)) | None => {}
+        }
+        if let Some(batch) = batch
+            && awaited_batches.contains(batch)
+        {
+            keys.push(Tie::Batch(batch));
+        }
+    }
+    keys
 }
 
 /// Packs groups into calls of the usual size. A larger group gets a call of its own.
@@ -149,7 +156,7 @@ pub(super) fn calls(groups: Vec<Group<'_>>) -> Vec<Vec<Group<'_>>> {
     calls
 }
 
-/// Halves a call that one of its rows has failed. `Err` has that row, once it is alone.
+/// Halves a failed call, to find the row that caused the error. `Err` has that row once it's alone.
 pub(super) fn halves(mut call: Vec<Group<'_>>) -> Result<[Vec<Group<'_>>; 2], Command<'_>> {
     if call.len() > 1 {
         let second = call.split_off(call.len() / 2);
@@ -164,18 +171,22 @@ pub(super) fn halves(mut call: Vec<Group<'_>>) -> Result<[Vec<Group<'_>>; 2], Co
     Ok([vec![group], vec![second]])
 }
 
-/// Disjoint sets of the numbers from 0. Each number has an earlier one of its set, or itself.
-struct UnionFind(Vec<usize>);
+/// Disjoint sets of the numbers from 0. The root of a set is its smallest number.
+struct UnionFind {
+    parents: Vec<usize>,
+}
 
 impl UnionFind {
     fn new(count: usize) -> Self {
-        Self((0..count).collect())
+        Self {
+            parents: (0..count).collect(),
+        }
     }
 
     fn first_of(&mut self, mut number: usize) -> usize {
-        while self.0[number] != number {
-            self.0[number] = self.0[self.0[number]];
-            number = self.0[number];
+        while self.parents[number] != number {
+            self.parents[number] = self.parents[self.parents[number]];
+            number = self.parents[number];
         }
         number
     }
@@ -183,6 +194,6 @@ impl UnionFind {
     fn join(&mut self, one: usize, other: usize) {
         let one = self.first_of(one);
         let other = self.first_of(other);
-        self.0[one.max(other)] = one.min(other);
+        self.parents[one.max(other)] = one.min(other);
     }
 }

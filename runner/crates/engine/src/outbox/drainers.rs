@@ -43,14 +43,17 @@ impl Drainers {
         &mut self,
         databases: &BTreeMap<Name, Arc<Settings>>,
     ) -> Vec<Arc<AtomicBool>> {
-        let (mut before, mut started) = (std::mem::take(&mut self.running), Vec::new());
+        let mut before = std::mem::take(&mut self.running);
+        let mut started = Vec::new();
+
         for (name, database) in databases {
             let Some(rules) = &database.outbox else {
                 continue;
             };
             self.core.link.holds.add_own(name, rules);
+
             let sender = before.remove(name).unwrap_or_else(|| {
-                let (sender, wanted) = watch::channel(Arc::clone(database));
+                let (sender, receiver) = watch::channel(Arc::clone(database));
                 let drainer = OutboxDrainer::new(
                     database,
                     rules,
@@ -59,21 +62,22 @@ impl Drainers {
                     self.stops_for_other_store,
                 );
                 started.push(Arc::clone(&drainer.may_have_rows));
-                tokio::spawn(drainer.run(
-                    wanted,
-                    self.core.shutdown.clone(),
-                    self.loops.enter("outbox"),
-                ));
+
+                let shutdown = self.core.shutdown.clone();
+                tokio::spawn(drainer.run(receiver, shutdown, self.loops.enter("outbox")));
                 sender
             });
-            sender.send_if_modified(|known| {
-                std::mem::replace(known, Arc::clone(database)) != *database
+
+            sender.send_if_modified(|current| {
+                let previous = std::mem::replace(current, Arc::clone(database));
+                previous != *database
             });
             self.running.insert(name.clone(), sender);
         }
-        before
-            .keys()
-            .for_each(|name| self.core.link.holds.remove_own(name));
+
+        for removed in before.keys() {
+            self.core.link.holds.remove_own(removed);
+        }
         started
     }
 }

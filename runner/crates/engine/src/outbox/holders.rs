@@ -12,10 +12,9 @@ use hourhand_store::{FindJobs, StoreError};
 use super::plan::{by_id, can_change};
 use super::request::{Action, Request};
 
-/// The calls of the store that are under way at once.
 const CALLS_AT_ONCE: usize = 32;
 
-/// The jobs by id. It leaves out the ids for which a plan needs none.
+/// Reads the stored jobs that hold the requests' ids. Skips the ids whose jobs a plan doesn't need.
 pub(super) async fn read(
     store: &dyn FindJobs,
     requests: &[Request],
@@ -29,9 +28,13 @@ pub(super) async fn read(
             .all(|request| results.contains_key(&request.row));
         let is_plain = matches!(rows[..], [request] if is_plain_enqueue(request));
         if !is_decided && !is_plain {
-            reads.push(async move { Ok((id.clone(), of_id(store, id, &rows, rules).await?)) });
+            reads.push(async move {
+                let jobs = of_id(store, id, &rows, rules).await?;
+                Ok((id.clone(), jobs))
+            });
         }
     }
+
     stream::iter(reads)
         .buffer_unordered(CALLS_AT_ONCE)
         .try_collect()
@@ -54,10 +57,8 @@ async fn of_id(
         && let (Some(kind), None) = (&target.kind, &target.queue)
     {
         let found = store.find(Some(kind), id).await?;
-        if found
-            .iter()
-            .any(|view| can_change(request, target, view, rules))
-        {
+        let is_target = |view| can_change(request, target, view, rules);
+        if found.iter().any(is_target) {
             return Ok(found);
         }
     }

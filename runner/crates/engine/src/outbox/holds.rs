@@ -16,6 +16,8 @@ use hourhand_store::records::own::{self, OutboxTerms};
 use hourhand_store::{HandlerState, Pulse, StoreError};
 use parking_lot::Mutex;
 
+use super::clocks::StoreTimestamp;
+
 /// How far a table may be behind. A report takes two heartbeats to reach another runner, each up to a second.
 pub(super) const BEHIND_MS_MAX: u64 = 3_000;
 /// The most that the time between two heartbeats counts. In a longer gap, the runner could not have claimed jobs anyway.
@@ -26,7 +28,7 @@ const REPORTED_FOR_MS: u64 = 600_000;
 #[derive(Default)]
 pub(crate) struct Holds {
     state: Mutex<State>,
-    /// Spares the jobs of other fleets the lock.
+    /// Lets fleets without an outbox table skip the lock for each job.
     has_tables: AtomicBool,
     is_loaded: AtomicBool,
 }
@@ -44,60 +46,72 @@ struct State {
 impl State {
     /// The time up to which a table must be drained.
     fn needed_ms(&self, now_ms: u64) -> u64 {
-        self.since_ms
-            .unwrap_or(u64::MAX)
-            .max(now_ms.saturating_sub(BEHIND_MS_MAX))
+        match self.since_ms {
+            Some(since_ms) => since_ms.max(now_ms.saturating_sub(BEHIND_MS_MAX)),
+            None => u64::MAX,
+        }
     }
 
-    /// Takes in the reports of the live drainers. Returns their tables.
+    /// Merges the progress that live runners report. Returns the tables that have a live drainer.
     fn learn(&mut self, pulse: &Pulse, reports: &PeerReports) -> BTreeSet<Name> {
-        let mut drained = self.own.clone();
-        for seen in pulse
-            .sessions
-            .iter()
-            .filter(|seen| is_live(seen, pulse.now_us / 1_000))
-        {
-            let Some(peer) = reports.get(&seen.session) else {
+        let now_ms = pulse.now_us / 1_000;
+        let mut tables_with_drainer = self.own.clone();
+
+        for session in &pulse.sessions {
+            if !is_live(session, now_ms) {
+                continue;
+            }
+            let Some(peer) = reports.get(&session.session) else {
                 continue;
             };
+
             for (name, report) in &peer.outboxes {
+                let peer_hold = peer.holds.get(name);
+                let peer_drained_ms = match (peer_hold, report.behind_ms()) {
+                    (Some(peer_hold), _) => peer_hold.drained_ms,
+                    // Version 0.3 reports only the age of the oldest row.
+                    (None, Some(age_ms)) => session.beat_ms.saturating_sub(age_ms),
+                    (None, None) => 0,
+                };
+
                 let hold = self.tables.entry(name.clone()).or_default();
-                let theirs = peer.holds.get(name);
-                // Version 0.3 reports only the age of the oldest row.
-                let by_age = report
-                    .behind_ms()
-                    .map_or(0, |ms| seen.beat_ms.saturating_sub(ms));
-                hold.drained_ms = hold
-                    .drained_ms
-                    .max(theirs.map_or(by_age, |it| it.drained_ms));
-                if let Some(theirs) = theirs.filter(|_| !self.own.contains(name)) {
-                    hold.kinds.clone_from(&theirs.kinds);
-                    hold.max_ms = theirs.max_ms;
+                hold.drained_ms = hold.drained_ms.max(peer_drained_ms);
+                if let Some(peer_hold) = peer_hold
+                    && !self.own.contains(name)
+                {
+                    hold.kinds.clone_from(&peer_hold.kinds);
+                    hold.max_ms = peer_hold.max_ms;
                 }
-                drained.insert(name.clone());
+                tables_with_drainer.insert(name.clone());
             }
         }
-        drained
+        tables_with_drainer
     }
 }
 
 impl Holds {
     /// Whether jobs of a kind must not start now.
     pub(crate) fn holds(&self, kind: &Name, now_ms: impl FnOnce() -> u64) -> bool {
-        self.has_tables.load(SeqCst) && {
-            let (now_ms, state) = (now_ms(), self.state.lock());
-            state
-                .tables
-                .values()
-                .any(|hold| hold.drained_ms < state.needed_ms(now_ms) && hold.covers(kind))
+        if !self.has_tables.load(SeqCst) {
+            return false;
         }
+
+        let now_ms = now_ms();
+        let state = self.state.lock();
+        let required_ms = state.needed_ms(now_ms);
+        state
+            .tables
+            .values()
+            .any(|hold| hold.drained_ms < required_ms && hold.covers(kind))
     }
 
-    /// Adds a table that this runner drains, or changes its terms.
+    /// Adds a table that this runner drains, or changes its settings.
     pub(super) fn add_own(&self, database: &Name, rules: &Outbox) {
         let mut state = self.state.lock();
         let hold = state.tables.entry(database.clone()).or_default();
-        (hold.kinds, hold.max_ms) = (rules.kinds.clone(), rules.hold_ms);
+        hold.kinds.clone_from(&rules.kinds);
+        hold.max_ms = rules.hold_ms;
+
         state.own.insert(database.clone());
         self.has_tables.store(true, SeqCst);
     }
@@ -107,19 +121,34 @@ impl Holds {
         self.state.lock().own.remove(database);
     }
 
-    /// The store has the rows that were committed before `at_ms`. Returns whether jobs may have waited for that.
-    pub(super) fn drained(&self, database: &Name, at_ms: u64, now_ms: u64) -> bool {
+    /// Records that the store has all rows committed before `until`. Returns whether jobs may have
+    /// waited for that.
+    pub(super) fn drained(
+        &self,
+        database: &Name,
+        until: StoreTimestamp,
+        now: StoreTimestamp,
+    ) -> bool {
         let mut state = self.state.lock();
         // A store that is unavailable may come back without the last rows.
-        let (needed_ms, is_up) = (state.needed_ms(now_ms), state.since_ms.is_some());
-        let hold = state
-            .tables
-            .get_mut(database)
-            .filter(|hold| is_up && hold.drained_ms < at_ms);
-        hold.is_some_and(|hold| std::mem::replace(&mut hold.drained_ms, at_ms) < needed_ms)
+        if state.since_ms.is_none() {
+            return false;
+        }
+
+        let required_ms = state.needed_ms(now.as_ms());
+        let Some(hold) = state.tables.get_mut(database) else {
+            return false;
+        };
+        if hold.drained_ms >= until.as_ms() {
+            return false;
+        }
+
+        let was_behind = hold.drained_ms < required_ms;
+        hold.drained_ms = until.as_ms();
+        was_behind
     }
 
-    /// A heartbeat has failed, or the store has lost data.
+    /// Requires each table to be drained again, after a failed heartbeat or a loss of data.
     pub(crate) fn interrupt(&self) {
         self.state.lock().since_ms = None;
     }
@@ -129,49 +158,67 @@ impl Holds {
         if self.is_loaded.load(SeqCst) {
             return Ok(());
         }
+
         let records = match own::read_all::<OutboxTerms<'_>>(store).await {
             // A damaged bucket must not stop all jobs. Drainers report it, and heartbeats name their tables.
             Err(error) if !error.is_passing() => return Ok(()),
             records => records?,
         };
+
         let tables = &mut self.state.lock().tables;
-        for (name, terms) in records {
-            if let (Ok(name), Ok(terms)) = (Name::new(&name), serde_json::from_slice(&terms)) {
-                tables.entry(name).or_insert(terms);
+        for (name, json) in records {
+            if let (Ok(name), Ok(hold)) = (Name::new(&name), serde_json::from_slice(&json)) {
+                tables.entry(name).or_insert(hold);
             }
         }
+
         self.has_tables.store(!tables.is_empty(), SeqCst);
         self.is_loaded.store(true, SeqCst);
         Ok(())
     }
 
-    /// Takes in the reply to a heartbeat. Returns the tables whose hold has just expired without a live drainer.
+    /// Updates each table's hold. Returns the tables whose hold has just expired without a drainer.
     pub(crate) fn beat(&self, pulse: &Pulse, reports: &PeerReports) -> Vec<Name> {
-        let (mut state, now_ms, mut abandoned) =
-            (self.state.lock(), pulse.now_us / 1_000, Vec::new());
-        let last_ms = Some(std::mem::replace(&mut state.beat_ms, now_ms)).filter(|ms| *ms > 0);
-        let step_ms = last_ms.map_or(0, |ms| now_ms.saturating_sub(ms).min(STEP_MS_MAX));
+        let mut state = self.state.lock();
+        let now_ms = pulse.now_us / 1_000;
+        let elapsed_ms = match state.beat_ms {
+            0 => 0,
+            last_ms => now_ms.saturating_sub(last_ms).min(STEP_MS_MAX),
+        };
+        state.beat_ms = now_ms;
         // The store's clock can be set back.
-        state.since_ms = Some(state.since_ms.map_or(now_ms, |ms| ms.min(now_ms)));
-        let (drained, needed_ms) = (state.learn(pulse, reports), state.needed_ms(now_ms));
+        state.since_ms = Some(state.since_ms.unwrap_or(now_ms).min(now_ms));
+
+        let tables_with_drainer = state.learn(pulse, reports);
+        let required_ms = state.needed_ms(now_ms);
+
+        let mut abandoned = Vec::new();
         state.tables.retain(|name, hold| {
+            let has_drainer = tables_with_drainer.contains(name);
             let had_expired = hold.has_expired();
+            let was_behind = hold.is_behind;
+
             hold.drained_ms = hold.drained_ms.min(now_ms);
-            let was_behind = std::mem::replace(&mut hold.is_behind, hold.drained_ms < needed_ms);
-            hold.used_ms = match hold.is_behind {
-                true => hold.used_ms + if was_behind { step_ms } else { 0 },
-                false => hold.used_ms.min(hold.max_ms).saturating_sub(step_ms),
-            };
+            hold.is_behind = hold.drained_ms < required_ms;
+            if !hold.is_behind {
+                hold.used_ms = hold.used_ms.min(hold.max_ms).saturating_sub(elapsed_ms);
+            } else if was_behind {
+                hold.used_ms += elapsed_ms;
+            }
+
             if hold.has_expired() && !had_expired {
                 tracing::warn!(
                     database = name.as_str(),
                     hold_ms = hold.max_ms,
                     "the outbox table is not drained: jobs start without waiting for its cancels"
                 );
-                abandoned.extend((!drained.contains(name)).then(|| name.clone()));
+                if !has_drainer {
+                    abandoned.push(name.clone());
+                }
             }
-            drained.contains(name) || hold.used_ms < hold.max_ms + REPORTED_FOR_MS
+            has_drainer || hold.used_ms < hold.max_ms + REPORTED_FOR_MS
         });
+
         self.has_tables.store(!state.tables.is_empty(), SeqCst);
         abandoned
     }

@@ -1,4 +1,4 @@
-//! How far the store has the rows of an outbox table.
+//! The watermark ("mark") up to which the store has the rows of an outbox table.
 //!
 //! After each batch, the drainer writes a time into the store, and gives the batch's rows that time as `sent_at`. A store that
 //! loses its last writes loses the mark with the jobs. So rows with a later `sent_at` than the mark are those to send again,
@@ -13,11 +13,10 @@ use hourhand_store::records::own::{self, OutboxMark};
 use hourhand_store::{HandlerState, StoreError};
 use serde::{Deserialize, Serialize};
 
+use super::clocks::{ClockOffset, DatabaseTimestamp, StoreTimestamp};
 use crate::liveness::heartbeat::Heartbeat;
 use crate::liveness::store_link::StoreLink;
 
-/// How far an offset stays above the measured one, in milliseconds.
-const OFFSET_EXCESS_MS_MAX: i64 = 1_000;
 /// The time between two reads of the mark while no row comes.
 const READ_EVERY: Duration = Duration::from_secs(2);
 /// The same in a cluster. The mark doesn't show the loss of another shard, so the rows of at least this time are sent again.
@@ -25,44 +24,46 @@ const READ_IN_CLUSTER_EVERY: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 struct Entry {
-    /// The `sent_at` of the batch, in milliseconds since 1970 on the database's clock.
-    sent_ms: u64,
-    /// That of the batch before it.
-    before_ms: u64,
-    /// What was added to a time of the database to get one of the store.
-    offset_ms: i64,
-    /// When its newest row was inserted. That can be after `sent_ms`, which is the time before the rows were read.
-    #[serde(default)]
-    newest_ms: u64,
-    /// The number of its last row.
+    /// The `sent_at` of the batch.
+    #[serde(rename = "sent_ms")]
+    sent_at: DatabaseTimestamp,
+    #[serde(rename = "before_ms")]
+    previous_sent_at: DatabaseTimestamp,
+    /// The offset with which the times of the batch's rows were converted.
+    #[serde(rename = "offset_ms")]
+    offset: ClockOffset,
+    /// This can be after `sent_at`, which is taken before the rows are read.
+    #[serde(default, rename = "newest_ms")]
+    newest_insert: DatabaseTimestamp,
+    /// The number of the batch's last row.
     #[serde(default)]
     last_row: i64,
-    /// The time by which the store has last lost data, on its clock; 0 for never.
-    #[serde(default)]
-    lost_ms: u64,
+    /// The time by which the store has last lost data; 0 for never.
+    #[serde(default, rename = "lost_ms")]
+    lost_at: StoreTimestamp,
 }
 
-/// What a [`Mark`] notes of a batch. See [`Entry`].
+/// The values that a [`Mark`] records for a batch. See [`Entry`].
 pub(super) struct SentBatch {
-    /// When its turn began, on the database's clock.
-    pub(super) began_ms: u64,
-    pub(super) offset_ms: i64,
+    /// When its turn began.
+    pub(super) began_at: DatabaseTimestamp,
+    pub(super) offset: ClockOffset,
     pub(super) last_row: i64,
-    pub(super) newest_ms: u64,
-    pub(super) lost_ms: u64,
+    pub(super) newest_insert: DatabaseTimestamp,
+    pub(super) lost_at: StoreTimestamp,
 }
 
-/// What a runner has seen of losses of data, beside the mark.
+/// A runner's own evidence of a loss of data, which the mark may not show.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Suspicion {
-    /// If the table must be compared with the mark: the latest mark that can be trusted.
-    pub(super) trusted_ms: Option<u64>,
-    /// When the runner last learned of a loss, on the store's clock; 0 for never.
-    pub(super) lost_ms: u64,
+    /// If the table must be compared with the mark: the latest mark that is surely intact.
+    pub(super) intact_until: Option<DatabaseTimestamp>,
+    /// When the runner last detected a loss; 0 for never.
+    pub(super) lost_at: StoreTimestamp,
 }
 
-/// The mark of one table. Batches write to two keys in turn. So an entry that was written just after a loss doesn't hide the
-/// loss: it doesn't follow the other one.
+/// The mark of one table. Batches write to two keys alternately. So an entry that was written just
+/// after a loss doesn't hide the loss: its predecessor is not the other entry.
 #[derive(Debug)]
 pub(super) struct Mark {
     entry: Entry,
@@ -77,20 +78,19 @@ impl Mark {
         database: &Name,
     ) -> Result<Self, StoreError> {
         let found = own::read(store, &[OutboxMark(database, 0), OutboxMark(database, 1)]).await?;
-        let entry = |at: usize| serde_json::from_slice(found.get(at)?.as_ref()?).ok();
-        Ok(Self::of(
-            [0, 1].map(|at| entry(at).unwrap_or_default()),
-            database.clone(),
-        ))
+        let parse = |index: usize| serde_json::from_slice(found.get(index)?.as_ref()?).ok();
+        let entries = [0, 1].map(|index| parse(index).unwrap_or_default());
+
+        Ok(Self::of(entries, database.clone()))
     }
 
+    /// Uses the newer entry, unless batches are missing between the two.
     fn of(entries: [Entry; 2], database: Name) -> Self {
-        let newer = usize::from(entries[1].sent_ms > entries[0].sent_ms);
-        let valid = if entries[newer].before_ms == entries[1 - newer].sent_ms {
-            newer
-        } else {
-            1 - newer
-        };
+        let newer = usize::from(entries[1].sent_at > entries[0].sent_at);
+        let older = 1 - newer;
+        let are_consecutive = entries[newer].previous_sent_at == entries[older].sent_at;
+        let valid = if are_consecutive { newer } else { older };
+
         Self {
             entry: entries[valid],
             database,
@@ -98,58 +98,60 @@ impl Mark {
         }
     }
 
-    /// The offset between the clocks for a batch whose oldest row is from `oldest_ms`. Measurements jitter. The offset falls by
-    /// no more than the time since the last batch, so that a later row never gets an earlier time.
-    pub(super) fn offset_ms(&self, measured_ms: i64, oldest_ms: u64) -> i64 {
-        let gap_ms = oldest_ms
-            .saturating_sub(self.entry.sent_ms.max(self.entry.newest_ms))
-            .cast_signed();
-        self.entry
-            .offset_ms
-            .saturating_sub(gap_ms)
-            .clamp(measured_ms, measured_ms + OFFSET_EXCESS_MS_MAX)
+    /// The clock offset for the next batch. Measurements jitter. The offset falls by no more than
+    /// the time since the last batch, so that a later row never gets an earlier time.
+    pub(super) fn smoothed_offset(
+        &self,
+        measured: ClockOffset,
+        oldest_insert: DatabaseTimestamp,
+    ) -> ClockOffset {
+        let last_batch_end = self.entry.sent_at.max(self.entry.newest_insert);
+        let gap = oldest_insert.saturating_duration_since(last_batch_end);
+
+        self.entry.offset.move_towards(measured, gap)
     }
 
-    /// A time before which this row cannot have been inserted, by the rows of the last batch.
-    pub(super) fn earliest_ms(&self, row: i64) -> u64 {
-        if row > self.entry.last_row {
-            self.entry.newest_ms
+    /// A lower bound of when row `seq` was inserted, derived from the last batch.
+    pub(super) fn earliest_insert(&self, seq: i64) -> DatabaseTimestamp {
+        if seq > self.entry.last_row {
+            self.entry.newest_insert
         } else {
-            0
+            DatabaseTimestamp::MIN
         }
     }
 
     /// The time up to which the store has all sent rows.
-    pub(super) fn trusted_ms(&self, suspicion: Suspicion) -> u64 {
-        self.entry
-            .sent_ms
-            .min(suspicion.trusted_ms.unwrap_or(u64::MAX))
+    pub(super) fn intact_until(&self, suspicion: Suspicion) -> DatabaseTimestamp {
+        match suspicion.intact_until {
+            Some(limit) => self.entry.sent_at.min(limit),
+            None => self.entry.sent_at,
+        }
     }
 
-    /// The time by which the store has last lost data, on its clock; 0 for never.
-    pub(super) fn lost_ms(&self, suspicion: Suspicion) -> u64 {
-        self.entry.lost_ms.max(suspicion.lost_ms)
+    /// The time by which the store has last lost data; 0 for never.
+    pub(super) fn last_loss(&self, suspicion: Suspicion) -> StoreTimestamp {
+        self.entry.lost_at.max(suspicion.lost_at)
     }
 
-    /// Notes that the store has one more batch. Returns its `sent_at`.
+    /// Records that the store has one more batch. Returns the batch's `sent_at`.
     pub(super) async fn advance(
         self,
         store: &dyn HandlerState,
         batch: SentBatch,
-    ) -> Result<u64, StoreError> {
-        let before_ms = self.entry.sent_ms;
+    ) -> Result<DatabaseTimestamp, StoreError> {
+        let previous_sent_at = self.entry.sent_at;
         let entry = Entry {
-            sent_ms: batch.began_ms.max(before_ms.saturating_add(1)),
-            before_ms,
-            offset_ms: batch.offset_ms,
-            newest_ms: batch.newest_ms,
+            sent_at: batch.began_at.max(previous_sent_at.next_millisecond()),
+            previous_sent_at,
+            offset: batch.offset,
+            newest_insert: batch.newest_insert,
             last_row: batch.last_row,
-            lost_ms: batch.lost_ms,
+            lost_at: batch.lost_at,
         };
 
         let key = OutboxMark(&self.database, self.next_key);
         own::write(store, key, &serde_json::to_vec(&entry).unwrap_or_default()).await?;
-        Ok(entry.sent_ms)
+        Ok(entry.sent_at)
     }
 }
 
@@ -160,7 +162,7 @@ pub(super) struct LossWatch {
     every: Duration,
     read_at: Monotonic,
     /// The last two marks that were read, the older first.
-    seen_ms: Option<[u64; 2]>,
+    recent_marks: Option<[DatabaseTimestamp; 2]>,
     /// The losses that the heartbeat has reported.
     losses: u64,
     pub(super) suspicion: Suspicion,
@@ -168,71 +170,79 @@ pub(super) struct LossWatch {
 
 impl LossWatch {
     pub(super) fn new(heartbeat: Arc<Heartbeat>, is_cluster: bool) -> Self {
-        let every = if is_cluster {
+        let read_interval = if is_cluster {
             READ_IN_CLUSTER_EVERY
         } else {
             READ_EVERY
         };
+
         Self {
             heartbeat,
-            every,
+            every: read_interval,
             read_at: monotonic(),
-            seen_ms: None,
+            recent_marks: None,
             losses: 0,
             suspicion: Suspicion {
-                trusted_ms: Some(u64::MAX),
-                lost_ms: 0,
+                intact_until: Some(DatabaseTimestamp::MAX),
+                lost_at: StoreTimestamp::MIN,
             },
         }
     }
 
+    /// Suspects a loss if a heartbeat has reported one, or if the store's mark has moved backwards.
     pub(super) async fn look(&mut self, link: &StoreLink, database: &Name) {
         let losses = self.heartbeat.rollback.times_restored();
-        if std::mem::replace(&mut self.losses, losses) != losses {
-            self.doubt(link, self.seen_ms.map_or(u64::MAX, |[older, _]| older));
+        if self.losses != losses {
+            self.losses = losses;
+            let intact_until = match self.recent_marks {
+                Some([older, _]) => older,
+                None => DatabaseTimestamp::MAX,
+            };
+            self.doubt(link, intact_until);
         }
+
         if monotonic() < self.read_at {
             return;
         }
         let mark = tokio::time::timeout(READ_EVERY, Mark::read(&*link.store, database)).await;
         self.read_at = monotonic() + self.every;
-        let Ok(Ok(Mark {
-            entry: Entry { sent_ms, .. },
-            ..
-        })) = mark
-        else {
+        let Ok(Ok(mark)) = mark else {
             return;
         };
-        let [older, newer] = self.seen_ms.unwrap_or([sent_ms; 2]);
-        if sent_ms < newer {
-            self.doubt(link, u64::MAX);
+
+        let current = mark.entry.sent_at;
+        let [older, newer] = self.recent_marks.unwrap_or([current; 2]);
+        if current < newer {
+            self.doubt(link, DatabaseTimestamp::MAX);
         }
+
         // During an outage, a loss may not have been reported yet.
-        self.seen_ms = Some([
-            if link.health.is_failing() {
-                older
-            } else {
-                newer
-            },
-            sent_ms,
-        ]);
+        let kept = if link.health.is_failing() {
+            older
+        } else {
+            newer
+        };
+        self.recent_marks = Some([kept, current]);
     }
 
-    fn doubt(&mut self, link: &StoreLink, after_ms: u64) {
-        let trusted_ms = self.suspicion.trusted_ms.unwrap_or(u64::MAX);
+    fn doubt(&mut self, link: &StoreLink, intact_until: DatabaseTimestamp) {
+        let previous = self
+            .suspicion
+            .intact_until
+            .unwrap_or(DatabaseTimestamp::MAX);
         self.suspicion = Suspicion {
-            trusted_ms: Some(trusted_ms.min(after_ms)),
-            lost_ms: link.now_ms().unwrap_or(0),
+            intact_until: Some(previous.min(intact_until)),
+            lost_at: StoreTimestamp::now(link),
         };
     }
 
     pub(super) fn is_in_doubt(&self) -> bool {
-        self.suspicion.trusted_ms.is_some()
+        self.suspicion.intact_until.is_some()
     }
 
-    /// The rows after the trusted time wait again.
+    /// Call it once the rows that may be lost are waiting again.
     pub(super) fn settled(&mut self) {
-        self.suspicion.trusted_ms = None;
+        self.suspicion.intact_until = None;
     }
 }
 
@@ -242,12 +252,26 @@ mod tests {
 
     fn mark(entries: [(u64, u64); 2]) -> Mark {
         let entries = entries.map(|(sent_ms, before_ms)| Entry {
-            sent_ms,
-            before_ms,
-            offset_ms: 50,
+            sent_at: DatabaseTimestamp::from_ms(sent_ms),
+            previous_sent_at: DatabaseTimestamp::from_ms(before_ms),
+            offset: ClockOffset(50),
             ..Entry::default()
         });
         Mark::of(entries, Name::new("shop").expect("a name"))
+    }
+
+    fn offset_ms(mark: &Mark, measured_ms: i64, oldest_ms: u64) -> i64 {
+        let oldest_insert = DatabaseTimestamp::from_ms(oldest_ms);
+        let ClockOffset(ms) = mark.smoothed_offset(ClockOffset(measured_ms), oldest_insert);
+        ms
+    }
+
+    #[test]
+    fn an_entry_keeps_its_stored_format() {
+        let json =
+            r#"{"sent_ms":2,"before_ms":1,"offset_ms":-3,"newest_ms":4,"last_row":5,"lost_ms":6}"#;
+        let entry: Entry = serde_json::from_str(json).expect("an entry");
+        assert_eq!(serde_json::to_string(&entry).expect("JSON"), json);
     }
 
     #[test]
@@ -261,7 +285,7 @@ mod tests {
         ] {
             let mark = mark(entries);
             assert_eq!(
-                (mark.entry.sent_ms, mark.next_key),
+                (mark.entry.sent_at.as_ms(), mark.next_key),
                 (sent_ms, next_key),
                 "{entries:?}"
             );
@@ -273,7 +297,7 @@ mod tests {
         let mark = mark([(0, 0), (1_000, 0)]);
         let offsets = [(70, 900), (3, 900), (3, 1_020), (3, 2_000), (-5_000, 900)];
         assert_eq!(
-            offsets.map(|(measured, oldest)| mark.offset_ms(measured, oldest)),
+            offsets.map(|(measured, oldest)| offset_ms(&mark, measured, oldest)),
             [70, 50, 30, 3, -4_000]
         );
     }
@@ -281,8 +305,8 @@ mod tests {
     #[test]
     fn a_row_gets_no_earlier_time_than_one_that_was_inserted_while_the_last_batch_began() {
         let mut mark = mark([(0, 0), (1_000, 0)]);
-        mark.entry.newest_ms = 1_015;
+        mark.entry.newest_insert = DatabaseTimestamp::from_ms(1_015);
         // That row got the time 1,015 + 50.
-        assert_eq!(1_020 + mark.offset_ms(3, 1_020), 1_065);
+        assert_eq!(1_020 + offset_ms(&mark, 3, 1_020), 1_065);
     }
 }

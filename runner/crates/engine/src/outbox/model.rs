@@ -23,25 +23,25 @@ use self::world::World;
 
 const STEPS: usize = 24;
 
-/// Plays the story of one seed, and judges it.
+/// Runs the random steps of one seed, and checks the writes of the jobs.
 async fn play(stores: &mut StoreSite, table: &TableSite, seed: u64) {
     let mut dice = Dice::new(seed);
-    let draw = Draw::new(&mut dice);
-    let mut world = World::begin(stores, table, dice.apart()).await;
-    world.say(format!("HOURHAND_TEST_SEED={seed} {draw:?}"));
+    let generator = Draw::new(&mut dice);
+    let mut simulation = World::begin(stores, table, dice.apart()).await;
+    simulation.say(format!("HOURHAND_TEST_SEED={seed} {generator:?}"));
 
     for _ in 0..STEPS {
         match dice.below(20) {
-            0..=5 => world.commit(draw.transaction(&mut dice)),
-            6..=9 => world.drain().await,
-            10..=12 => world.take_turn_with_crash(dice.of(1..=8)).await,
-            13..=15 => world.work().await,
-            16 => world.back_up().await,
-            17 | 18 => world.lose_data().await,
-            _ => world.resend_all(),
+            0..=5 => simulation.commit(generator.transaction(&mut dice)),
+            6..=9 => simulation.drain().await,
+            10..=12 => simulation.take_turn_with_crash(dice.of(1..=8)).await,
+            13..=15 => simulation.work().await,
+            16 => simulation.back_up().await,
+            17 | 18 => simulation.lose_data().await,
+            _ => simulation.resend_all(),
         }
     }
-    world.end().await;
+    simulation.end().await;
 }
 
 async fn play_seeds(mut stores: StoreSite, table: TableSite, count: u64) {
@@ -92,43 +92,51 @@ async fn the_same_holds_with_mariadb() {
     .await;
 }
 
-/// What a transaction leads to, after an earlier one whose jobs have partly run.
+#[derive(Clone, Copy, PartialEq)]
+enum OutboxDrainMode {
+    AllRowsTogether,
+    RowByRow,
+}
+
+/// The jobs, results and writes of random rows, after a transaction whose jobs have partly run.
 async fn outcome(
     stores: &mut StoreSite,
     table: &TableSite,
     seed: u64,
-    is_one_by_one: bool,
+    mode: OutboxDrainMode,
 ) -> impl PartialEq + std::fmt::Debug + use<> {
     let mut dice = Dice::new(seed);
-    let draw = Draw::new(&mut dice);
-    let mut world = World::begin(stores, table, dice.apart()).await;
-    world.works_between_calls = false;
+    let generator = Draw::new(&mut dice);
+    let mut simulation = World::begin(stores, table, dice.apart()).await;
+    simulation.works_between_calls = false;
 
-    world.commit(draw.transaction(&mut dice));
-    world.drain().await;
-    world.let_rows_fall_due().await;
-    world.work().await;
+    simulation.commit(generator.transaction(&mut dice));
+    simulation.drain().await;
+    simulation.let_rows_fall_due().await;
+    simulation.work().await;
 
-    let rows: Vec<ModelRow> = (0..4).flat_map(|_| draw.transaction(&mut dice)).collect();
+    let rows: Vec<ModelRow> = (0..4)
+        .flat_map(|_| generator.transaction(&mut dice))
+        .collect();
     for row in rows {
         // Rows of the same millisecond tie in the order of a key, and only a batch has such rows.
         tokio::time::sleep(Duration::from_millis(2)).await;
-        world.commit(vec![row]);
-        if is_one_by_one {
-            world.drain().await;
+        simulation.commit(vec![row]);
+        if mode == OutboxDrainMode::RowByRow {
+            simulation.drain().await;
         }
     }
-    world.drain().await;
+    simulation.drain().await;
 
-    let jobs = world.jobs().await;
-    (jobs, world.results(), world.run_keys().await)
+    let jobs = simulation.jobs().await;
+    (jobs, simulation.results(), simulation.run_keys().await)
 }
 
 async fn compare_with_one_by_one(mut stores: StoreSite, count: u64) {
     let table = TableSite::embedded();
     for seed in seeds_or(0..count) {
-        let together = outcome(&mut stores, &table, seed, false).await;
-        let one_by_one = outcome(&mut stores, &table, seed, true).await;
+        let together = outcome(&mut stores, &table, seed, OutboxDrainMode::AllRowsTogether).await;
+        let one_by_one = outcome(&mut stores, &table, seed, OutboxDrainMode::RowByRow).await;
         assert_eq!(together, one_by_one, "HOURHAND_TEST_SEED={seed}");
     }
 }
@@ -150,23 +158,21 @@ async fn overdue_jobs_of_a_key_run_by_their_due_times_across_batches() {
     let table = TableSite::embedded();
     for seed in seeds_or(0..20) {
         let mut dice = Dice::new(seed);
-        let mut world = World::begin(&mut stores, &table, dice.apart()).await;
-        world.never_fails();
+        let mut simulation = World::begin(&mut stores, &table, dice.apart()).await;
+        simulation.never_fails();
 
         let minutes: Vec<u64> = (0..12).map(|_| dice.below(5)).collect();
-        world.commit(
-            minutes
-                .iter()
-                .enumerate()
-                .map(|(n, minute)| ModelRow::overdue(n, *minute))
-                .collect(),
-        );
-        world.drain().await;
+        let rows = minutes
+            .iter()
+            .enumerate()
+            .map(|(number, minute)| ModelRow::overdue(number, *minute));
+        simulation.commit(rows.collect());
+        simulation.drain().await;
 
         let mut expected: Vec<usize> = (0..minutes.len()).collect();
         expected.sort_by_key(|row| minutes[*row]);
         assert_eq!(
-            world.run_keys().await,
+            simulation.run_keys().await,
             expected,
             "HOURHAND_TEST_SEED={seed}"
         );

@@ -21,6 +21,7 @@ use self::lost_jobs::LostJobs;
 pub(super) use self::lost_jobs::is_lost;
 pub(super) use self::target::can_change;
 use self::target::{Found, Targets};
+use super::clocks::StoreTimestamp;
 use super::command::{Command, PlannedAction};
 use super::request::{Action, Request, SendState, is_ordered};
 
@@ -29,17 +30,17 @@ pub(super) type Answer = Result<RowResult, String>;
 /// The answers by the numbers of the rows.
 pub(super) type Answers = HashMap<i64, Answer>;
 
-/// What is known of the store before a batch.
+/// The store's state before a batch, as far as the plan needs it.
 pub(super) struct Known<'a> {
     pub(super) rules: &'a Outbox,
     /// The results that the store has recorded.
     pub(super) results: HashMap<RowId, RowResult>,
     /// The jobs that have the ids of the rows, in the queues that the rows may mean.
     pub(super) holders: HashMap<JobId, Vec<JobView>>,
-    /// The store's time, in milliseconds since 1970.
-    pub(super) now_ms: u64,
-    /// The time by which the store has last lost data; 0 for never. A job that was due by then may have run since.
-    pub(super) lost_ms: u64,
+    pub(super) now: StoreTimestamp,
+    /// The time by which the store has last lost data; 0 for never. A job that was due by then may
+    /// have run since.
+    pub(super) lost_at: StoreTimestamp,
     /// Whether the store has lost rows of this batch.
     pub(super) has_lost_rows: bool,
 }
@@ -61,23 +62,23 @@ pub(super) fn by_id(requests: &[Request]) -> HashMap<&JobId, Vec<&Request>> {
     by_id
 }
 
-pub(super) fn plan<'a>(requests: &'a [Request], known: &Known<'_>) -> Plan<'a> {
+pub(super) fn plan<'a>(requests: &'a [Request], context: &Known<'_>) -> Plan<'a> {
     let new_rows = requests.iter().filter(|request| request.is_new());
     let joined_batches = new_rows.filter_map(|row| row.job()?.batch()).collect();
 
     let mut plan = Plan::default();
     for (id, rows) in by_id(requests) {
-        let holders = known.holders.get(id).map_or(&[][..], Vec::as_slice);
-        let mut of_id = PlanOfId::new(&rows, holders, known, &joined_batches);
+        let holders = context.holders.get(id).map_or(&[][..], Vec::as_slice);
+        let mut planner = PlanOfId::new(&rows, holders, context, &joined_batches);
         for request in &rows {
-            match of_id.decide(request) {
-                Decision::Command(action) => of_id.commands.push(Command { request, action }),
+            match planner.decide(request) {
+                Decision::Command(action) => planner.commands.push(Command { request, action }),
                 Decision::Answer(answer) => _ = plan.answers.insert(request.row.seq, answer),
             }
         }
 
-        unchain_resends(&mut of_id.commands);
-        plan.commands.append(&mut of_id.commands);
+        unchain_resends(&mut planner.commands);
+        plan.commands.append(&mut planner.commands);
     }
 
     plan.commands.sort_by_key(|command| command.request.row.seq);
@@ -87,13 +88,13 @@ pub(super) fn plan<'a>(requests: &'a [Request], known: &Known<'_>) -> Plan<'a> {
 /// The commands that a full store gets ahead of the others. It still runs its jobs, so their cancels must not wait.
 ///
 /// An earlier due time could start a job that an unsent row replaces.
-pub(super) fn is_urgent(command: &Command<'_>, known: &Known<'_>) -> bool {
+pub(super) fn is_urgent(command: &Command<'_>, context: &Known<'_>) -> bool {
     match &command.action {
         PlannedAction::Enqueue(..) => false,
         PlannedAction::Cancel(_) => true,
         PlannedAction::Reschedule { target, due, .. } => {
             let due_ms = command.request.due_ms(*due);
-            let mut holders = known.holders.get(&target.job.id).into_iter().flatten();
+            let mut holders = context.holders.get(&target.job.id).into_iter().flatten();
             holders.any(|view| view.job.queue == target.job.queue && view.due_ms < due_ms)
         }
     }
@@ -124,20 +125,20 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
     fn new(
         rows: &'b [&'a Request],
         holders: &'b [JobView],
-        known: &'b Known<'b>,
+        context: &'b Known<'b>,
         joined_batches: &'b HashSet<&str>,
     ) -> Self {
         let stored_keys = holders.iter().map(|view| view.job.key());
         let new_keys = rows.iter().filter_map(|row| row.job()).map(NewJob::key);
 
         Self {
-            known,
+            known: context,
             rows,
             holders,
             is_ordered: stored_keys.chain(new_keys).any(is_ordered),
             commands: Vec::new(),
-            targets: Targets::new(holders, known.rules),
-            lost_jobs: LostJobs::new(holders, known, joined_batches),
+            targets: Targets::new(holders, context.rules),
+            lost_jobs: LostJobs::new(holders, context, joined_batches),
         }
     }
 
@@ -153,8 +154,8 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
         if let Some(result) = self.known.results.get(&request.row) {
             return Decision::Answer(Ok(*result));
         }
-        if let Err(why) = check_due(request, job.due) {
-            return Decision::Answer(Err(why));
+        if let Err(reason) = check_due(request, job.due) {
+            return Decision::Answer(Err(reason));
         }
 
         let holder = self.holders.iter().find(|view| view.job.queue == job.queue);
@@ -195,14 +196,14 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
         }
 
         let found = match due.map(|due| check_due(request, due)) {
-            Some(Err(why)) => Found::Refused(why),
+            Some(Err(reason)) => Found::Refused(reason),
             _ => self.targets.find(request, target),
         };
         let mut target = match (found, decided) {
             (Found::Job(target), _) => target,
             (_, Some(result)) => return Decision::Answer(Ok(result)),
             (Found::NoJob, None) => return Decision::Answer(Ok(RowResult::NotFound)),
-            (Found::Refused(why), None) => return Decision::Answer(Err(why)),
+            (Found::Refused(reason), None) => return Decision::Answer(Err(reason)),
         };
         target.only_after_change |= decided.is_some();
 
@@ -210,16 +211,12 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
             self.targets.note_cancel(&target.job.queue);
             return Decision::Command(PlannedAction::Cancel(target));
         };
-        if self
-            .lost_jobs
-            .must_stay_due(request, &target.job.queue, due)
-            && decided.is_none()
-        {
+        let queue = &target.job.queue;
+        if self.lost_jobs.must_stay_due(request, queue, due) && decided.is_none() {
             return Decision::Answer(Ok(RowResult::TooLate));
         }
 
-        self.lost_jobs
-            .note_reschedule(request, &target.job.queue, due);
+        self.lost_jobs.note_reschedule(request, queue, due);
         Decision::Command(PlannedAction::Reschedule {
             target,
             due,
@@ -227,7 +224,7 @@ impl<'a: 'b, 'b> PlanOfId<'a, 'b> {
         })
     }
 
-    /// What a cancel or a reschedule did at first, by the store or else by the table.
+    /// The first result of a cancel or a reschedule, from the store or else from the table.
     fn first_result(&self, request: &Request) -> Option<RowResult> {
         let recorded = self.known.results.get(&request.row).copied();
         recorded.or(request.send_state.first_result())
@@ -263,7 +260,7 @@ fn check_due(request: &Request, due: Due) -> Result<(), String> {
     }
 }
 
-/// Lets a job that is made again wait for no other, if the next such job takes its id in turn.
+/// Lets a resent job skip the wait for its predecessor, if a later resent job takes over its id.
 ///
 /// A busy id can have hundreds of lost jobs, nearly all of which have ended before. In a chain, each would add up to 30 seconds.
 fn unchain_resends(commands: &mut [Command<'_>]) {

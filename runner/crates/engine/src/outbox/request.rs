@@ -14,6 +14,8 @@ use hourhand_sql::outbox::{Outbox, Row};
 use hourhand_store::work::outbox_rows::source_of;
 use sha2::{Digest, Sha256};
 
+use super::clocks::StoreTimestamp;
+
 /// The longest `job`, in bytes. The largest payload fits in base64, with the largest metadata.
 pub(super) const ROW_BYTES_MAX: usize = 2 << 20;
 
@@ -24,10 +26,7 @@ pub(super) struct Request {
     pub(super) id: JobId,
     pub(super) action: Action,
     pub(super) send_state: SendState,
-    /// When it was inserted, on the store's clock.
-    inserted_ms: u64,
-    /// The same, but not before any earlier row. They differ if `created_at` is the start of the transaction.
-    ordered_ms: u64,
+    times: RowTimes,
     /// Its age at `read_at`.
     age: Duration,
     read_at: Monotonic,
@@ -39,7 +38,7 @@ pub(super) enum Action {
     Reschedule(Target, Due),
 }
 
-/// What the table says of a row's past.
+/// Whether a row was sent before, according to the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SendState {
     /// It was never marked as sent. A drainer may have applied it before a crash.
@@ -67,11 +66,12 @@ impl SendState {
     }
 }
 
-/// The times of a row on the store's clock, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RowTimes {
-    pub(super) inserted_ms: u64,
-    pub(super) ordered_ms: u64,
+    pub(super) inserted_at: StoreTimestamp,
+    /// Like `inserted_at`, but not before any earlier row. They differ if `created_at` is the start
+    /// of the transaction.
+    pub(super) ordered_at: StoreTimestamp,
 }
 
 impl Request {
@@ -91,16 +91,15 @@ impl Request {
 
         let age = row.age();
         let read_at = monotonic();
-        let inserted_here_ms = clock::wall_ms().saturating_sub(age.as_millis() as u64);
-        let (id, action) = read_action(row, inserted_here_ms, database, rules)?;
+        let inserted_wall_ms = clock::wall_ms().saturating_sub(age.as_millis() as u64);
+        let (id, action) = read_action(row, inserted_wall_ms, database, rules)?;
 
         Ok(Self {
             row: row.id(),
             id,
             action,
             send_state: SendState::of(row),
-            inserted_ms: times.inserted_ms,
-            ordered_ms: times.ordered_ms,
+            times,
             age,
             read_at,
         })
@@ -109,8 +108,8 @@ impl Request {
     /// The time that a due time of this row means, on the store's clock.
     pub(super) fn due_ms(&self, due: Due) -> u64 {
         match due {
-            Due::NOW => self.ordered_ms,
-            Due::In(ms) => self.inserted_ms + ms,
+            Due::NOW => self.times.ordered_at.as_ms(),
+            Due::In(delay_ms) => self.times.inserted_at.as_ms() + delay_ms,
             Due::At(ms) => ms,
         }
     }
@@ -154,7 +153,7 @@ impl Request {
     pub(super) fn due_for_call(&self, due: Due, is_ordered: bool) -> Due {
         let age_ms = self.age_ms();
         match due {
-            Due::In(ms) if ms > age_ms && !is_ordered => Due::In(ms - age_ms),
+            Due::In(delay_ms) if delay_ms > age_ms && !is_ordered => Due::In(delay_ms - age_ms),
             _ => Due::At(self.due_ms(due)),
         }
     }
@@ -167,12 +166,14 @@ impl Request {
 
         // The store backdates a job only so far. The rest of its age shortens its durations.
         let excess_ms = age_ms - job.age_ms;
-        let shortened = |ms: u64| ms.saturating_sub(excess_ms).max(1).to_string();
-        if let Some(ms) = job.facts().expires_in_ms().filter(|_| excess_ms > 0) {
-            facts::set(&mut job.meta, META_EXPIRES, shortened(ms));
-        }
-        if let Some(Due::In(ms)) = job.facts().deadline().filter(|_| excess_ms > 0) {
-            facts::set(&mut job.meta, META_DEADLINE, shortened(ms));
+        if excess_ms > 0 {
+            let shortened = |ms: u64| ms.saturating_sub(excess_ms).max(1).to_string();
+            if let Some(ms) = job.facts().expires_in_ms() {
+                facts::set(&mut job.meta, META_EXPIRES, shortened(ms));
+            }
+            if let Some(Due::In(ms)) = job.facts().deadline() {
+                facts::set(&mut job.meta, META_DEADLINE, shortened(ms));
+            }
         }
 
         job.due = match job.due {
@@ -183,38 +184,52 @@ impl Request {
     }
 }
 
-/// `inserted_ms` is on this machine's clock.
+/// `inserted_wall_ms` is on this machine's clock.
 fn read_action(
     row: &Row,
-    inserted_ms: u64,
+    inserted_wall_ms: u64,
     database: &Name,
     rules: &Outbox,
 ) -> Result<(JobId, Action), String> {
-    let read_target = || {
-        let target = job_in::parse_target(&row.job, inserted_ms)?;
+    let parse_target = || {
+        let target = job_in::parse_target(&row.job, inserted_wall_ms)?;
         check_listed(rules, target.kind.as_ref(), target.queue.as_ref())?;
         Ok::<_, String>(target)
     };
 
     match row.action.as_str() {
         "enqueue" => {
-            let mut job = Box::new(job_in::parse(&row.job, inserted_ms, &source_of(database))?);
+            let mut job = Box::new(job_in::parse(
+                &row.job,
+                inserted_wall_ms,
+                &source_of(database),
+            )?);
             check_listed(rules, Some(&job.kind), Some(&job.queue))?;
 
-            let names_id = job.id.is_some();
-            let id = job.id.clone().map_or_else(|| id_of(row), Ok)?;
+            let has_explicit_id = job.id.is_some();
+            let id = match &job.id {
+                Some(id) => id.clone(),
+                None => id_of(row)?,
+            };
             job.id = Some(id.clone());
             job.meta
                 .push((META_OUTBOX_ROW.to_owned(), row.id().to_string()));
+
             job.validate()?;
-            Ok((id, Action::Enqueue { job, names_id }))
+            Ok((
+                id,
+                Action::Enqueue {
+                    job,
+                    names_id: has_explicit_id,
+                },
+            ))
         }
         "cancel" => {
-            let target = read_target()?;
+            let target = parse_target()?;
             Ok((target.id.clone(), Action::Cancel(target)))
         }
         "reschedule" => {
-            let target = read_target()?;
+            let target = parse_target()?;
             let due = target
                 .due
                 .ok_or("delay: expected delay or at for a reschedule, got neither")?;
@@ -226,7 +241,8 @@ fn read_action(
     }
 }
 
-/// The jobs of such a key run by their due times. Those of delays would vary with the time that each call takes.
+/// The jobs of an ordering key run by their due times. So they get timestamps: a delay would vary
+/// with the duration of each call.
 pub(super) fn is_ordered(key: Option<Key<'_>>) -> bool {
     matches!(key, Some(Key::Ordering(_)))
 }
@@ -251,11 +267,12 @@ pub(super) fn check_listed(
         ("kind", &rules.kinds, kind),
         ("queue", &rules.queues, queue),
     ] {
-        if let Some(name) = name.filter(|name| {
-            !listed
-                .iter()
-                .any(|pattern| kind_covers(pattern, name.as_str()))
-        }) {
+        let Some(name) = name else { continue };
+
+        let is_listed = listed
+            .iter()
+            .any(|pattern| kind_covers(pattern, name.as_str()));
+        if !is_listed {
             let listed = listed.join(", ");
             return Err(format!(
                 "{key}: got {name}: add it to outbox.{key}s in hourhand.toml; expected one of {listed}"

@@ -1,4 +1,5 @@
-//! Sends the requests of a batch to the store: reads what it knows of them, makes a [`plan`], and carries that out.
+//! Sends the requests of a batch to the store: reads their jobs and earlier results, makes a
+//! [`plan`], and sends its commands.
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use hourhand_store::work::outbox_rows::{IdRule, RowCall, RowReply};
 use hourhand_store::{Cause, Disposition, Enqueued, OutboxRows, Retention, StoreError};
 use hourhand_util::units::rfc3339;
 
+use super::clocks::StoreTimestamp;
 use super::command::{Command, Group, PlannedAction, calls, groups, halves};
 use super::plan::{Answer, Answers, Known, Plan, is_lost, is_urgent, plan};
 use super::request::Request;
@@ -27,12 +29,12 @@ pub(super) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Reads what a plan needs. `lost_ms` is the time of the last loss that was known before. Both are on the store's clock.
+    /// Reads the recorded results of the requests, and the jobs that hold their ids.
     pub(super) async fn read(
         &self,
         requests: &[Request],
-        now_ms: u64,
-        lost_ms: u64,
+        now: StoreTimestamp,
+        last_loss: StoreTimestamp,
     ) -> Result<Known<'_>, StoreError> {
         let rows: Vec<RowId> = requests.iter().map(|request| request.row).collect();
         let results = self.store.row_results(self.database, &rows).await?;
@@ -43,8 +45,8 @@ impl Sender<'_> {
             rules: self.rules,
             results,
             holders,
-            now_ms,
-            lost_ms: if has_lost_rows { now_ms } else { lost_ms },
+            now,
+            lost_at: if has_lost_rows { now } else { last_loss },
             has_lost_rows,
         })
     }
@@ -53,21 +55,21 @@ impl Sender<'_> {
         &self,
         drain: &mut Drain,
         requests: &[Request],
-        known: &Known<'_>,
+        context: &Known<'_>,
     ) -> Result<Answers, Stop> {
         let Plan {
             commands,
             mut answers,
-        } = plan(requests, known);
+        } = plan(requests, context);
 
-        let all = groups(commands.clone(), &known.holders);
+        let all = groups(commands.clone(), &context.holders);
         let sent = self.carry_out(drain, all, &mut answers).await;
 
-        // The whole batch is sent again later.
+        // A full store gets only the urgent commands now. The whole batch is sent again later.
         if let Err(Stop::Store(StoreError::Full(_))) = sent {
             let mut urgent = commands;
-            urgent.retain(|command| is_urgent(command, known));
-            self.carry_out(drain, groups(urgent, &known.holders), &mut answers)
+            urgent.retain(|command| is_urgent(command, context));
+            self.carry_out(drain, groups(urgent, &context.holders), &mut answers)
                 .await?;
         }
         sent.map(|()| answers)
@@ -94,7 +96,8 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Returns the commands that are busy.
+    /// Sends each command, and bisects a rejected call down to its bad row. Returns the commands
+    /// that are busy, because a runner has their job.
     async fn send_once<'a>(
         &self,
         drain: &mut Drain,
@@ -111,10 +114,10 @@ impl Sender<'_> {
             match self.store.apply_rows(&self.row_call(&call, waited)).await {
                 Ok(replies) => busy.extend(self.note_replies(call, replies, answers).await),
                 Err(error) => {
-                    let why = refusal_reason(error)?;
+                    let reason = refusal_reason(error)?;
                     match halves(call) {
                         Ok([first, second]) => unsent.extend([second, first]),
-                        Err(command) => _ = answers.insert(command.request.row.seq, Err(why)),
+                        Err(command) => _ = answers.insert(command.request.row.seq, Err(reason)),
                     }
                 }
             }
@@ -158,10 +161,10 @@ impl Sender<'_> {
         busy_groups
     }
 
-    /// `None` for a busy row.
+    /// The row's result, or the reason to refuse the row. `None` for a busy row.
     async fn answer(&self, command: &Command<'_>, reply: RowReply) -> Option<Answer> {
         let request = command.request;
-        let why = match (reply, &command.action) {
+        let reason = match (reply, &command.action) {
             (RowReply::Busy, _) => return None,
             (RowReply::Result(result), _) => return Some(Ok(result)),
             // The job into which the row had merged has started since.
@@ -186,7 +189,8 @@ impl Sender<'_> {
             }
             _ => "a runner has prefetched the job, and did not release it".to_owned(),
         };
-        Some(Err(why))
+
+        Some(Err(reason))
     }
 }
 

@@ -1,4 +1,5 @@
-//! One turn at a table: reads a batch, sends it, moves the store's mark, and marks the rows.
+//! One turn at a table, during which a runner holds the table's lock: it reads a batch, sends it,
+//! moves the store's mark, and marks the rows.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -13,6 +14,7 @@ use hourhand_telemetry::metrics::RowCounts;
 
 use super::Stop;
 use super::batch::Batches;
+use super::clocks::{ClockOffset, DatabaseTimestamp, StoreTimestamp};
 use super::mark::{Mark, SentBatch, Suspicion};
 use super::plan::{Answer, Answers};
 use super::request::{Request, RowTimes};
@@ -30,7 +32,6 @@ pub(super) struct Turns {
     ignored_logged: [Throttled; 3],
 }
 
-/// What a turn has done.
 #[derive(Default)]
 pub(super) struct TurnEnd {
     pub(super) counts: RowCounts,
@@ -38,8 +39,7 @@ pub(super) struct TurnEnd {
     pub(super) has_more: bool,
 }
 
-/// Reads the store's clock, in milliseconds since 1970.
-pub(super) type StoreTime<'a> = &'a (dyn Fn() -> u64 + Sync);
+pub(super) type StoreTime<'a> = &'a (dyn Fn() -> StoreTimestamp + Sync);
 
 impl Turns {
     pub(super) fn new(
@@ -62,73 +62,74 @@ impl Turns {
     pub(super) async fn send_batch(
         &mut self,
         store: &dyn OutboxRows,
-        now_ms: StoreTime<'_>,
+        store_now: StoreTime<'_>,
         drain: &mut Drain,
         suspicion: Suspicion,
     ) -> Result<TurnEnd, Stop> {
-        let first_offset_ms = offset_ms(now_ms(), drain.began_ms);
+        let began_at = DatabaseTimestamp::turn_began(drain);
+        let first_offset = ClockOffset::measure(store_now(), began_at);
+
         let mark = Mark::read(store, &self.database).await?;
-        if let Some(end) = self
-            .resend_lost_rows(drain, mark.trusted_ms(suspicion))
-            .await?
-        {
-            return Ok(end);
+        let intact_until = mark.intact_until(suspicion);
+        if let Some(summary) = self.resend_lost_rows(drain, intact_until).await? {
+            return Ok(summary);
         }
 
         let (rows, has_more) = self.batches.next(drain).await?;
-        let oldest_ms = rows.iter().map(Row::inserted_ms).min();
-        let (Some(oldest_ms), Some(last)) = (oldest_ms, rows.last()) else {
+        let oldest_insert = rows.iter().map(DatabaseTimestamp::row_inserted).min();
+        let (Some(oldest_insert), Some(last)) = (oldest_insert, rows.last()) else {
             return Ok(TurnEnd::default());
         };
-        let last_offset_ms = offset_ms(
-            now_ms(),
-            last.read_ms + last.read.elapsed().as_millis() as u64,
-        );
-        let offset_ms = mark.offset_ms(first_offset_ms.min(last_offset_ms), oldest_ms);
 
-        let mut read = self.read_rows(&rows, &mark, offset_ms);
+        let store_time = store_now();
+        let database_time = DatabaseTimestamp::row_read(last) + last.read.elapsed();
+        let second_offset = ClockOffset::measure(store_time, database_time);
+        let offset = mark.smoothed_offset(first_offset.min(second_offset), oldest_insert);
+
+        let mut parsed = self.read_rows(&rows, &mark, offset);
         let sender = Sender {
             store,
             database: &self.database,
             rules: &self.rules,
             retention: self.retention,
         };
-        let known = sender
-            .read(&read.requests, now_ms(), mark.lost_ms(suspicion))
+        let context = sender
+            .read(&parsed.requests, store_now(), mark.last_loss(suspicion))
             .await?;
-        let answers = sender.send(drain, &read.requests, &known).await?;
-        read.answers.extend(answers);
+        let answers = sender.send(drain, &parsed.requests, &context).await?;
+        parsed.answers.extend(answers);
 
         // The store backdates a job by its age, so the time of a job that is made again includes the delay of the call.
-        let lost_ms = if known.has_lost_rows {
-            now_ms()
+        let lost_at = if context.has_lost_rows {
+            store_now()
         } else {
-            known.lost_ms
+            context.lost_at
         };
 
         drain.hold().await?;
         let batch = SentBatch {
-            began_ms: drain.began_ms,
-            offset_ms,
+            began_at,
+            offset,
             last_row: last.seq,
-            newest_ms: read.newest_ms,
-            lost_ms,
+            newest_insert: parsed.newest_insert,
+            lost_at,
         };
-        let sent_ms = mark.advance(store, batch).await?;
-        let counts = self.mark_rows(drain, &rows, &read, sent_ms).await?;
+        let sent_at = mark.advance(store, batch).await?;
+        let counts = self.mark_rows(drain, &rows, &parsed, sent_at).await?;
         Ok(TurnEnd { counts, has_more })
     }
 
-    /// `None` if no row was sent after the trusted time.
+    /// Sets the rows sent after `intact_until` back to waiting. `None` if there are none.
     async fn resend_lost_rows(
         &self,
         drain: &mut Drain,
-        trusted_ms: u64,
+        intact_until: DatabaseTimestamp,
     ) -> Result<Option<TurnEnd>, Stop> {
-        if self.stops_for_other_store && drain.has_sent_after(trusted_ms).await? {
+        if self.stops_for_other_store && drain.has_sent_after(intact_until.as_ms()).await? {
             return Err(Stop::OtherStore);
         }
-        let resent = drain.rewind(trusted_ms).await?;
+
+        let resent = drain.rewind(intact_until.as_ms()).await?;
         if resent == 0 {
             return Ok(None);
         }
@@ -140,6 +141,7 @@ impl Turns {
             "the store may have lost rows of the outbox table: sending them again"
         );
         Trouble::SharedOutbox.recur(database, "this store keeps missing rows that were sent");
+
         Ok(Some(TurnEnd {
             counts: RowCounts {
                 resent,
@@ -149,23 +151,25 @@ impl Turns {
         }))
     }
 
-    /// `offset_ms` turns a time of the database into one of the store.
-    fn read_rows(&self, rows: &[Row], mark: &Mark, offset_ms: i64) -> ReadRows {
-        let mut read = ReadRows::default();
+    /// Turns rows into requests with times on the store's clock, and refuses the invalid rows.
+    fn read_rows(&self, rows: &[Row], mark: &Mark, offset: ClockOffset) -> ReadRows {
+        let mut parsed = ReadRows::default();
         for row in rows {
-            let earliest_ms = mark.earliest_ms(row.seq).min(row.read_ms);
-            read.newest_ms = read.newest_ms.max(row.inserted_ms()).max(earliest_ms);
+            let inserted_at = DatabaseTimestamp::row_inserted(row);
+            let read_at = DatabaseTimestamp::row_read(row);
+            let earliest_insert = mark.earliest_insert(row.seq).min(read_at);
+            parsed.newest_insert = parsed.newest_insert.max(inserted_at).max(earliest_insert);
 
             let times = RowTimes {
-                inserted_ms: row.inserted_ms().saturating_add_signed(offset_ms),
-                ordered_ms: read.newest_ms.saturating_add_signed(offset_ms),
+                inserted_at: inserted_at.to_store_time(offset),
+                ordered_at: parsed.newest_insert.to_store_time(offset),
             };
             match Request::read(row, times, &self.database, &self.rules) {
-                Ok(request) => read.requests.push(request),
-                Err(why) => _ = read.answers.insert(row.seq, Err(why)),
+                Ok(request) => parsed.requests.push(request),
+                Err(reason) => _ = parsed.answers.insert(row.seq, Err(reason)),
             }
         }
-        read
+        parsed
     }
 
     /// Writes, counts and logs what became of the rows. Those that were sent before also get the new time: after a loss of data,
@@ -174,10 +178,10 @@ impl Turns {
         &mut self,
         drain: &mut Drain,
         rows: &[Row],
-        read: &ReadRows,
-        sent_ms: u64,
+        parsed: &ReadRows,
+        sent_at: DatabaseTimestamp,
     ) -> Result<RowCounts, Stop> {
-        let dependent = read
+        let dependent = parsed
             .requests
             .iter()
             .filter(|request| request.depends_on_holder());
@@ -185,39 +189,54 @@ impl Turns {
 
         let mut counts = RowCounts::default();
         let mut refused = Vec::new();
-        let mut sent: BTreeMap<_, Vec<i64>> = BTreeMap::new();
+        let mut sent: BTreeMap<SentRowUpdate, Vec<i64>> = BTreeMap::new();
         for row in rows {
-            match &read.answers[&row.seq] {
-                Err(why) if row.is_waiting => refused.push((row.seq, why)),
+            match &parsed.answers[&row.seq] {
+                Err(reason) if row.is_waiting => refused.push((row.seq, reason)),
                 answer => {
-                    let mark = (new_result(row, answer), needs_result.contains(&row.seq));
-                    sent.entry(mark).or_default().push(row.seq);
+                    let update = SentRowUpdate {
+                        result: new_result(row, answer),
+                        needs_result: needs_result.contains(&row.seq),
+                    };
+                    sent.entry(update).or_default().push(row.seq);
                     counts.sent += u64::from(row.is_waiting);
                 }
             }
         }
 
-        for (row, why) in &refused {
-            drain.refuse(*row, why).await?;
+        for (row, reason) in &refused {
+            drain.refuse(*row, reason).await?;
         }
-        for ((result, needs_result), rows) in &sent {
+        for (update, seqs) in &sent {
             drain
-                .mark_sent(rows, sent_ms, *result, *needs_result)
+                .mark_sent(seqs, sent_at.as_ms(), update.result, update.needs_result)
                 .await?;
         }
 
         counts.refused = refused.len() as u64;
-        if let Some((row, why)) = refused.first() {
+        if let Some((row, reason)) = refused.first() {
             tracing::warn!(
                 database = self.database.as_str(),
                 rows = counts.refused,
                 row,
-                why,
+                why = reason,
                 "rows of the outbox table were refused: hourhand outbox list shows them"
             );
         }
+        self.count_and_log_ignored(&sent, &mut counts);
+        Ok(counts)
+    }
+
+    /// Counts the sent rows that had no effect, and logs a throttled warning for each cause.
+    fn count_and_log_ignored(
+        &mut self,
+        sent: &BTreeMap<SentRowUpdate, Vec<i64>>,
+        counts: &mut RowCounts,
+    ) {
         for (index, result) in RowResult::IGNORED.into_iter().enumerate() {
-            let with_result = sent.iter().filter(|((other, _), _)| *other == Some(result));
+            let with_result = sent
+                .iter()
+                .filter(|(update, _)| update.result == Some(result));
             let rows: Vec<i64> = with_result.flat_map(|(_, rows)| rows).copied().collect();
             counts.ignored[index] = rows.len() as u64;
 
@@ -225,34 +244,40 @@ impl Turns {
                 && let Some(left_out) = self.ignored_logged[index].admit(monotonic())
             {
                 tracing::warn!(
-                    database = %self.database, rows = rows.len(), row, why = result.why_ignored(), left_out,
+                    database = %self.database,
+                    rows = rows.len(),
+                    row,
+                    why = result.why_ignored(),
+                    left_out,
                     "rows of the outbox table had no effect: hourhand outbox list --state ignored shows them"
                 );
             }
         }
-        Ok(counts)
     }
 }
 
-/// The rows of a batch, once they are read.
+/// The values to write into a sent row. Rows with equal values are updated together.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SentRowUpdate {
+    /// `None` keeps the row's result.
+    result: Option<RowResult>,
+    /// Whether a resend of the row would need its first result.
+    needs_result: bool,
+}
+
 #[derive(Default)]
 struct ReadRows {
     requests: Vec<Request>,
     /// At first only those of the invalid rows.
     answers: Answers,
-    /// When the newest row was inserted, on the database's clock.
-    newest_ms: u64,
+    newest_insert: DatabaseTimestamp,
 }
 
 /// The result to write into a sent row. It keeps its first result, unless it has an effect only now.
 fn new_result(row: &Row, answer: &Answer) -> Option<RowResult> {
     let result = *answer.as_ref().ok()?;
     let had_no_effect = row.result.is_some_and(|first| !first.has_effect());
+    let has_effect_only_now = had_no_effect && result.has_effect();
 
-    (!row.was_sent || had_no_effect && result.has_effect()).then_some(result)
-}
-
-/// By how much the store's clock is ahead of the database's, at most, if both have just shown these times.
-fn offset_ms(store_ms: u64, database_ms: u64) -> i64 {
-    store_ms.cast_signed() - database_ms.cast_signed() + 2
+    (!row.was_sent || has_effect_only_now).then_some(result)
 }

@@ -39,12 +39,13 @@ impl Runner {
     /// # Errors
     /// When there is no thread for it.
     pub fn start(self) -> anyhow::Result<RunnerHandle> {
-        let (stop, stopped) = oneshot::channel();
-        let (parts, ready) = oneshot::channel();
+        let (stop, stop_receiver) = oneshot::channel();
+        let (ready_sender, ready) = oneshot::channel();
         let thread = thread::Builder::new()
             .name("runner".to_owned())
-            .spawn(move || self.run(parts, stopped))
+            .spawn(move || self.run(ready_sender, stop_receiver))
             .context("cannot start the runner's thread")?;
+
         Ok(RunnerHandle {
             thread: Some(thread),
             stop: Some(stop),
@@ -62,10 +63,9 @@ impl RunnerHandle {
 
     /// As [`ready`](Self::ready), for a thread that may block.
     pub fn wait_ready(&mut self) -> Option<Parts> {
-        let (_, never) = oneshot::channel();
-        std::mem::replace(&mut self.ready, never)
-            .blocking_recv()
-            .ok()
+        let (_, closed) = oneshot::channel();
+        let ready = std::mem::replace(&mut self.ready, closed);
+        ready.blocking_recv().ok()
     }
 
     /// Asks the runner to stop, as SIGTERM would.
@@ -73,10 +73,10 @@ impl RunnerHandle {
         self.stop.take();
     }
 
-    /// Blocks until it has ended.
+    /// Blocks until the runner has ended.
     ///
     /// # Errors
-    /// When a part could not be made, the store refused this runner, or a loop of it broke.
+    /// When the runner could not be set up, the store rejected it, or one of its loops failed.
     pub fn wait(mut self) -> anyhow::Result<RunnerEnd> {
         self.join().unwrap_or(Ok(RunnerEnd::Clean))
     }

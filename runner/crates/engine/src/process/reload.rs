@@ -34,12 +34,14 @@ impl Reread {
     /// # Errors
     /// All problems in the settings.
     fn read(&self) -> Result<(RunSettings, Vec<&'static str>), Problems> {
-        let now = self.layers.reread()?;
-        let log = LogSettings::resolve(&now, "", LogFormat::Text);
-        let (Ok(settings), Ok(_)) = (RunSettings::resolve(&now, &self.machine, false), log) else {
-            return Err(hourhand_config::all_problems(&now, &self.machine));
-        };
-        Ok((settings, self.layers.differences(&now)))
+        let layers = self.layers.reread()?;
+        let log = LogSettings::resolve(&layers, "", LogFormat::Text);
+        let run = RunSettings::resolve(&layers, &self.machine, false);
+
+        match (run, log) {
+            (Ok(settings), Ok(_)) => Ok((settings, self.layers.differences(&layers))),
+            _ => Err(hourhand_config::all_problems(&layers, &self.machine)),
+        }
     }
 }
 
@@ -61,46 +63,55 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
-    /// Reloads at each SIGHUP, and looks for new secrets in between.
-    pub(crate) async fn run(mut self, mut hang_up: Option<Signal>, monitored: MonitoredLoop) {
+    /// Reloads at each SIGHUP, and polls for new secrets in between.
+    pub(crate) async fn run(mut self, mut sighup: Option<Signal>, monitored: MonitoredLoop) {
         loop {
             // It waits for files and servers, and a restart would help neither.
             let _idle = monitored.idle();
             tokio::select! {
-                Some(()) = async { hang_up.as_mut()?.recv().await } => {
-                    tracing::info!("SIGHUP received: reloading handlers and settings");
-                    self.served.retry_handlers();
-                    let problems = self.reload().err();
-                    if let Some(problems) = &problems {
-                        tracing::error!(problems, "the settings are invalid: nothing was changed");
-                    }
-                    Trouble::Settings.set("SIGHUP", problems);
-                }
+                Some(()) = async { sighup.as_mut()?.recv().await } => self.on_sighup(),
                 () = tokio::time::sleep(self.rotation.pause()) => {}
             }
             self.rotation.look().await;
         }
     }
 
-    /// Wrong settings change nothing.
+    fn on_sighup(&mut self) {
+        tracing::info!("SIGHUP received: reloading handlers and settings");
+        self.served.retry_handlers();
+
+        let problems = self.reload().err();
+        if let Some(problems) = &problems {
+            tracing::error!(problems, "the settings are invalid: nothing was changed");
+        }
+        Trouble::Settings.set("SIGHUP", problems);
+    }
+
+    /// Applies the settings that can change without a restart. Invalid settings change nothing.
     fn reload(&mut self) -> Result<(), String> {
         let Some(reread) = &self.reread else {
             return Ok(());
         };
         let (settings, mut changed) = reread.read().map_err(|problems| problems.0.join("; "))?;
         let is_same_store = self.rotation.follow(&settings)?;
-        changed.retain(|key| !(key.starts_with("spool") || *key == "store" && is_same_store));
-        let changed = (!changed.is_empty()).then(|| changed.join(", "));
-        if let Some(settings) = &changed {
+
+        let is_applied = |key: &str| key.starts_with("spool") || (key == "store" && is_same_store);
+        changed.retain(|key| !is_applied(key));
+        let need_restart = (!changed.is_empty()).then(|| changed.join(", "));
+        if let Some(settings) = &need_restart {
             tracing::warn!(settings, "changed settings take effect after a restart");
         }
-        Trouble::Restart.set("changed", changed);
-        let now = settings.spool;
-        if now != self.spool {
-            tracing::info!(drained = now.drained, dir = %now.dir.display(), "spool settings reloaded");
-            self.drains.send_replace(drained(&now));
-            self.status.spool.send_replace(Some(now.clone()));
-            self.spool = now;
+        Trouble::Restart.set("changed", need_restart);
+
+        let spool = settings.spool;
+        if spool != self.spool {
+            tracing::info!(
+                drained = spool.drained, dir = %spool.dir.display(),
+                "spool settings reloaded"
+            );
+            self.drains.send_replace(drained(&spool));
+            self.status.spool.send_replace(Some(spool.clone()));
+            self.spool = spool;
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Follows the files with secrets, the URLs of databases and the store's login. A value that doesn't work replaces no other.
+//! Rotates secrets, the URLs of databases and the store's login when their files change. A new
+//! value replaces the old one only if it works.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub(crate) struct Rotation {
     accepted: String,
     sources: Arc<Sources>,
     last_read: Option<Values>,
-    /// Whether the last two looks found the same values.
+    /// Whether the last two polls found the same values.
     is_steady: bool,
     /// Why a value is not in use, by the key of its setting.
     faults: BTreeMap<String, String>,
@@ -54,37 +55,41 @@ struct Values {
 }
 
 impl Sources {
-    /// Blocking.
+    /// Reads each source, and keeps the values that differ from `current`. Blocking.
     fn read(&self, current: &Operator) -> Values {
-        let secrets = self
-            .operator
-            .secrets
-            .iter()
-            .filter_map(|(name, (source, _))| {
-                let old = current.secrets.get(name).and_then(Option::as_ref);
-                Some((name.clone(), changed_secret(source, old).transpose()?))
-            });
-        let databases = self
-            .operator
-            .databases
-            .iter()
-            .filter_map(|(name, written)| {
-                Some((
-                    name.clone(),
-                    changed_database(written, current.databases.get(name)).transpose()?,
-                ))
-            });
+        let store = self.store.reread();
+
+        let mut secrets = Vec::new();
+        for (name, (source, _)) in &self.operator.secrets {
+            let old = current.secrets.get(name).and_then(Option::as_ref);
+            if let Some(new) = changed_secret(source, old).transpose() {
+                secrets.push((name.clone(), new));
+            }
+        }
+
+        let mut databases = Vec::new();
+        for (name, configured) in &self.operator.databases {
+            let old = current.databases.get(name);
+            if let Some(new) = changed_database(configured, old).transpose() {
+                databases.push((name.clone(), new));
+            }
+        }
+
         Values {
-            store: self.store.reread(),
-            secrets: secrets.collect(),
-            databases: databases.collect(),
+            store,
+            secrets,
+            databases,
         }
     }
 }
 
 /// A second read of a pipe finds nothing, or never returns.
 fn is_pipe(source: &SecretSource) -> bool {
-    matches!(source, SecretSource::File(path) if path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir()))
+    let SecretSource::File(path) = source else {
+        return false;
+    };
+    path.metadata()
+        .is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
 }
 
 fn changed_secret(
@@ -96,27 +101,32 @@ fn changed_secret(
     } else {
         SecretText(source.read()?)
     };
-    match source {
-        _ if Some(&new) == old => Ok(None),
-        SecretSource::File(path) if is_open_for_writing(path) == Some(true) => {
-            Err("its file is still open for writing".to_owned())
-        }
-        _ => Ok(Some(new)),
+    if Some(&new) == old {
+        return Ok(None);
     }
+
+    if let SecretSource::File(path) = source
+        && is_open_for_writing(path) == Some(true)
+    {
+        return Err("its file is still open for writing".to_owned());
+    }
+    Ok(Some(new))
 }
 
 fn changed_database(
-    written: &Settings,
+    configured: &Settings,
     old: Option<&Arc<Settings>>,
 ) -> Result<Option<Arc<Settings>>, String> {
-    let new = match &written.url {
+    let new = match &configured.url {
         UrlSource::Secret(source) if is_pipe(source) => Arc::new(Settings {
             url: old.ok_or(NEW_PIPE)?.url.clone(),
-            ..written.clone()
+            ..configured.clone()
         }),
-        _ => written.resolved()?,
+        _ => configured.resolved()?,
     };
-    Ok(Some(new).filter(|new| Some(new) != old))
+
+    let has_changed = Some(&new) != old;
+    Ok(has_changed.then_some(new))
 }
 
 async fn check_outbox(database: &Arc<Settings>) -> Result<(), String> {
@@ -138,6 +148,7 @@ impl Rotation {
             operator: settings.operator.clone(),
         });
         let accepted = store.url.expose().to_owned();
+
         Self {
             served,
             drainers,
@@ -150,7 +161,7 @@ impl Rotation {
         }
     }
 
-    /// Takes the settings of a SIGHUP. Returns whether the store is still the same one.
+    /// Switches to the settings read at a SIGHUP. Returns whether they name the same store.
     ///
     /// # Errors
     /// When they lack a secret or a database of a handler that serves. Nothing changes then.
@@ -161,20 +172,27 @@ impl Rotation {
             limits: next.limits.clone(),
             ..settings.operator.clone()
         };
-        operator.exposed_urls().next().map_or(Ok(()), Err)?;
+        if let Some(problem) = operator.exposed_urls().next() {
+            return Err(problem);
+        }
+
         next.secrets
             .retain(|name, _| operator.secrets.contains_key(name));
         next.databases
             .retain(|name, _| operator.databases.contains_key(name));
         self.serve(next)?;
+
         let url = &settings.store.url;
-        let is_same = self.store.url.redis.has_place_of(url.expose());
-        let store = if is_same { url } else { &self.sources.store }.clone();
+        let is_same_store = self.store.url.redis.has_place_of(url.expose());
+        let store = if is_same_store {
+            url.clone()
+        } else {
+            self.sources.store.clone()
+        };
         self.sources = Arc::new(Sources { store, operator });
-        Ok(is_same)
+        Ok(is_same_store)
     }
 
-    /// The time until the next look.
     pub(super) fn pause(&self) -> Duration {
         if self.is_steady && self.faults.is_empty() {
             LOOK_EVERY
@@ -183,13 +201,16 @@ impl Rotation {
         }
     }
 
-    /// Reads all sources. A file may be half written, so their values count only if the last look found the same.
+    /// Reads all sources. A file may be half written, so values apply only once two polls agree.
     pub(super) async fn look(&mut self) {
-        let (sources, current) = (Arc::clone(&self.sources), self.served.registry.operator());
+        let sources = Arc::clone(&self.sources);
+        let current = self.served.registry.operator();
         let Ok(values) = tokio::task::spawn_blocking(move || sources.read(&current)).await else {
             return;
         };
-        self.is_steady = self.last_read.replace(values.clone()).as_ref() == Some(&values);
+
+        self.is_steady = self.last_read.as_ref() == Some(&values);
+        self.last_read = Some(values.clone());
         if self.is_steady {
             let outcomes = self.take(values).await;
             self.report(outcomes);
@@ -200,70 +221,95 @@ impl Rotation {
     async fn take(&mut self, values: Values) -> BTreeMap<String, Result<(), String>> {
         let mut next = Arc::unwrap_or_clone(self.served.registry.operator());
         let mut outcomes = BTreeMap::new();
-        for (name, value) in values.secrets {
-            let tried = value.map(|value| next.clone().with_secret(&name, value));
-            let tried = tried.and_then(|with| {
-                self.served
-                    .registry
-                    .objection_to(&with)
-                    .map_or(Ok(with), Err)
-            });
-            outcomes.insert(format!("secrets.{name}"), tried.map(|with| next = with));
+        for (name, secret) in values.secrets {
+            let outcome = secret.and_then(|secret| self.rotate_secret(&mut next, &name, secret));
+            outcomes.insert(format!("secrets.{name}"), outcome);
         }
-        for (name, new) in values.databases {
-            let tried = async { self.try_database(new?, next.databases.get(&name)).await }.await;
-            outcomes.insert(
-                format!("databases.{name}"),
-                tried.map(|new| _ = next.databases.insert(name, new)),
-            );
+        for (name, database) in values.databases {
+            let outcome = match database {
+                Ok(new) => self.rotate_database(&mut next, &name, new).await,
+                Err(reason) => Err(reason),
+            };
+            outcomes.insert(format!("databases.{name}"), outcome);
         }
-        if let Err(why) = self.serve(next) {
-            outcomes
-                .values_mut()
-                .filter(|it| it.is_ok())
-                .for_each(|outcome| *outcome = Err(why.clone()));
+
+        if let Err(reason) = self.serve(next) {
+            for outcome in outcomes.values_mut().filter(|outcome| outcome.is_ok()) {
+                *outcome = Err(reason.clone());
+            }
         }
-        // A Redis that restarts forgets a password that wasn't saved, and the next start of this runner would fail.
-        let is_accepted = values
-            .store
-            .as_ref()
-            .is_ok_and(|url| url.expose() == self.accepted);
+
+        // A Redis that restarts loses an unsaved password, and this runner's next start would fail.
+        let is_accepted = matches!(&values.store, Ok(url) if url.expose() == self.accepted);
         if !is_accepted || self.store.url.redis.has_fallen_back() {
-            outcomes.insert(
-                "store".to_owned(),
-                async { self.try_store(values.store?).await }.await,
-            );
+            let outcome = match values.store {
+                Ok(url) => self.try_store(url).await,
+                Err(reason) => Err(reason),
+            };
+            outcomes.insert("store".to_owned(), outcome);
         }
         outcomes
     }
 
-    /// A changed URL must allow the access that the old one allows now.
-    async fn try_database(
+    /// Puts a secret into `next`, unless the registry would reject the result.
+    fn rotate_secret(
         &self,
-        new: Arc<Settings>,
-        old: Option<&Arc<Settings>>,
-    ) -> Result<Arc<Settings>, String> {
-        if let Some(old) = old.filter(|old| old.url != new.url) {
-            let mut in_use = self.served.databases_in_use().into_iter();
-            let works = in_use
-                .find(|(old, access)| *old.name() == new.name && old.trouble(*access).is_none());
-            let access = works.map_or(Access::Read, |(_, access)| access);
-            // No job gets this connection: in MySQL, it would lack the rights that are granted after a failed try.
-            let apart = Databases::default();
-            let checked = apart.get(&new).check(access).await;
-            apart.tidy();
-            checked.map_err(|trouble| trouble.message)?;
-            if new.outbox.is_some()
-                && let Err(why) = check_outbox(&new).await
-                && check_outbox(old).await.is_ok()
-            {
-                return Err(why);
-            }
+        next: &mut Operator,
+        name: &str,
+        secret: SecretText,
+    ) -> Result<(), String> {
+        let with_secret = next.clone().with_secret(name, secret);
+        if let Some(reason) = self.served.registry.objection_to(&with_secret) {
+            return Err(reason);
         }
-        Ok(new)
+
+        *next = with_secret;
+        Ok(())
     }
 
-    /// New connections fall back to earlier logins, so only a store of its own shows whether this one works.
+    /// Puts a database into `next`, unless it has a new URL that doesn't work.
+    async fn rotate_database(
+        &self,
+        next: &mut Operator,
+        name: &Name,
+        new: Arc<Settings>,
+    ) -> Result<(), String> {
+        if let Some(old) = next.databases.get(name)
+            && old.url != new.url
+        {
+            self.check_new_url(&new, old).await?;
+        }
+
+        next.databases.insert(name.clone(), new);
+        Ok(())
+    }
+
+    /// A changed URL must allow the access that the old one allows now.
+    async fn check_new_url(&self, new: &Arc<Settings>, old: &Arc<Settings>) -> Result<(), String> {
+        let mut in_use = self.served.databases_in_use().into_iter();
+        let working = in_use.find(|(database, access)| {
+            *database.name() == new.name && database.trouble(*access).is_none()
+        });
+        let access = working.map_or(Access::Read, |(_, access)| access);
+
+        // No job gets this connection: in MySQL, it would lack the rights that are granted after a
+        // failed try.
+        let separate_pools = Databases::default();
+        let checked = separate_pools.get(new).check(access).await;
+        separate_pools.tidy();
+        checked.map_err(|outage| outage.message)?;
+
+        if new.outbox.is_some()
+            && let Err(reason) = check_outbox(new).await
+            && check_outbox(old).await.is_ok()
+        {
+            return Err(reason);
+        }
+        Ok(())
+    }
+
+    /// Tests a login, and switches to it. The store's new connections fall back to earlier logins,
+    /// so the test needs a separate client.
     async fn try_store(&mut self, url: StoreUrl) -> Result<(), String> {
         if !self.store.url.redis.has_place_of(url.expose()) {
             return Err(
@@ -271,13 +317,14 @@ impl Rotation {
                     .into(),
             );
         }
-        let alone = StoreSettings {
+
+        let settings = StoreSettings {
             url: StoreUrl::new(url.expose())?,
             ..self.store.clone()
         };
-        async { setup::open_again(&alone)?.lanes().await }
-            .await
-            .map_err(|error| error.to_string())?;
+        let test_call = async { setup::open_again(&settings)?.lanes().await };
+        test_call.await.map_err(|error| error.to_string())?;
+
         self.store.url.redis.renew(url.expose());
         self.accepted = url.expose().to_owned();
         Ok(())
@@ -297,15 +344,20 @@ impl Rotation {
     fn report(&mut self, outcomes: BTreeMap<String, Result<(), String>>) {
         let before = std::mem::take(&mut self.faults);
         for (setting, outcome) in outcomes {
-            let Err(why) = outcome else {
+            let Err(reason) = outcome else {
                 tracing::info!(setting, "new value in use");
                 continue;
             };
-            if before.get(&setting) != Some(&why) {
-                tracing::warn!(setting, why, "new value rejected: the old one stays in use");
+            if before.get(&setting) != Some(&reason) {
+                tracing::warn!(
+                    setting,
+                    why = reason,
+                    "new value rejected: the old one stays in use"
+                );
             }
-            self.faults.insert(setting, why);
+            self.faults.insert(setting, reason);
         }
+
         for setting in before.keys().chain(self.faults.keys()) {
             Trouble::Secrets.set(setting, self.faults.get(setting));
         }

@@ -20,8 +20,9 @@ use crate::liveness::store_health::{RetryDelay, StoreHealth};
 use crate::upkeep::leases;
 use crate::upkeep::session_lock::GoneSessions;
 
-/// The process that compiles may have as much memory as all guests together, within these bounds, in bytes.
-const COMPILE_BYTES: (u64, u64) = (1 << 30, 4 << 30);
+// The compiler process may use as much memory as all guests together, within these bounds.
+const COMPILE_BYTES_MIN: u64 = 1 << 30;
+const COMPILE_BYTES_MAX: u64 = 4 << 30;
 
 pub(crate) struct Started {
     pub(crate) sandbox: Arc<Sandbox>,
@@ -30,33 +31,38 @@ pub(crate) struct Started {
     pub(crate) identity: String,
 }
 
-/// Runs the startup steps. With `warns`, logs warnings about the store's configuration.
+/// Creates the sandbox and the registry, waits for the store, and reclaims this host's lost jobs.
 pub(crate) async fn start(
     settings: &RunSettings,
     operator: Arc<Operator>,
     store: &dyn Store,
-    (manager, status): (&ServiceManager, &RunnerStatus),
+    manager: &ServiceManager,
+    status: &RunnerStatus,
     loops: &LoopMonitor,
-    warns: bool,
+    warns_about_store: bool,
 ) -> anyhow::Result<Started> {
-    let of_sandbox = sandbox_config(settings, loops);
-    let of_registry = registry_config(settings, operator, loops);
+    let for_sandbox = sandbox_config(settings, loops);
+    let for_registry = registry_config(settings, operator, loops);
     let is_from_store = settings.deploy.is_from_store();
+
     // On a blocking thread: the file system may be slow.
-    let made = tokio::task::spawn_blocking(move || {
-        let sandbox = Sandbox::new(of_sandbox)?;
-        let registry = match is_from_store {
-            true => Registry::of_releases(of_registry, Arc::clone(&sandbox)),
-            false => Registry::start(of_registry, Arc::clone(&sandbox))?,
+    let created = tokio::task::spawn_blocking(move || {
+        let sandbox = Sandbox::new(for_sandbox)?;
+        let registry = if is_from_store {
+            Registry::of_releases(for_registry, Arc::clone(&sandbox))
+        } else {
+            Registry::start(for_registry, Arc::clone(&sandbox))?
         };
         anyhow::Ok((sandbox, registry))
     });
-    let (sandbox, registry) = made.await.context("the start was interrupted")??;
-    let identity = first_contact(store, (manager, &status.claims)).await?;
-    if warns {
+    let (sandbox, registry) = created.await.context("the start was interrupted")??;
+
+    let identity = first_contact(store, manager, &status.claims).await?;
+    if warns_about_store {
         log_warnings(store).await;
     }
     reclaim_own(store, settings, &identity, &status.metrics).await;
+
     Ok(Started {
         sandbox,
         registry,
@@ -72,7 +78,7 @@ fn sandbox_config(settings: &RunSettings, loops: &LoopMonitor) -> SandboxConfig 
         cache_dir: settings.cache_dir.clone(),
         compile_memory_bytes_max: settings
             .memory_bytes_total
-            .clamp(COMPILE_BYTES.0, COMPILE_BYTES.1),
+            .clamp(COMPILE_BYTES_MIN, COMPILE_BYTES_MAX),
         io: Some(tokio::runtime::Handle::current()),
         resolver: None,
         proxy: settings.proxy.clone(),
@@ -105,10 +111,12 @@ fn registry_config(
 /// Waits until the store answers, and returns its identity.
 async fn first_contact(
     store: &dyn Store,
-    (manager, claims): (&ServiceManager, &ClaimHealth),
+    manager: &ServiceManager,
+    claims: &ClaimHealth,
 ) -> anyhow::Result<String> {
     let health = StoreHealth::default();
     let mut delay = RetryDelay::default();
+
     loop {
         match store.identity().await {
             Ok(identity) => {
@@ -131,9 +139,11 @@ async fn first_contact(
 /// Logs warnings about the store's configuration. The runner starts in any case.
 async fn log_warnings(store: &dyn ExamineStore) {
     match store.warnings().await {
-        Ok(warnings) => warnings
-            .iter()
-            .for_each(|warning| tracing::warn!("{warning}")),
+        Ok(warnings) => {
+            for warning in warnings {
+                tracing::warn!("{warning}");
+            }
+        }
         Err(error) => tracing::warn!(%error, "cannot check how the store is set up"),
     }
 }
@@ -144,10 +154,14 @@ async fn reclaim_own(store: &dyn Store, settings: &RunSettings, identity: &str, 
     let gone = match GoneSessions::find(&settings.state_dir, identity) {
         Ok(gone) => gone,
         Err(error) => {
-            tracing::warn!(%error, dir = %settings.state_dir.display(), "cannot look for earlier sessions of this host");
+            tracing::warn!(
+                %error, dir = %settings.state_dir.display(),
+                "cannot look for earlier sessions of this host"
+            );
             return;
         }
     };
+
     match reclaim_all(store, &gone.sessions(), settings.retention.dead, metrics).await {
         Ok(()) => gone.forget(),
         Err(error) => {
@@ -158,18 +172,19 @@ async fn reclaim_own(store: &dyn Store, settings: &RunSettings, identity: &str, 
 
 async fn reclaim_all(
     store: &dyn Store,
-    gone: &[SessionId],
-    dead: Retention,
+    sessions: &[SessionId],
+    retention: Retention,
     metrics: &Metrics,
 ) -> Result<(), StoreError> {
-    if gone.is_empty() {
+    if sessions.is_empty() {
         return Ok(());
     }
+
     let leases = leases::all(store).await?;
-    for session in gone {
-        if let Some(event) =
-            leases::reclaim(store, session, None, &leases, dead, "restart", metrics).await?
-        {
+    for session in sessions {
+        let event =
+            leases::reclaim(store, session, None, &leases, retention, "restart", metrics).await?;
+        if let Some(event) = event {
             events::note(store, event).await;
         }
     }
@@ -180,7 +195,7 @@ async fn reclaim_all(
 pub(crate) fn new_session() -> anyhow::Result<SessionId> {
     let mut bytes = [0u8; 12];
     getrandom::fill(&mut bytes)
-        .map_err(|e| anyhow::anyhow!("no randomness from the system: {e}"))?;
+        .map_err(|error| anyhow::anyhow!("no randomness from the system: {error}"))?;
     let text = hex::encode(bytes);
     Ok(SessionId(text.into()))
 }

@@ -19,7 +19,7 @@ use crate::shared::shutdown::Shutdown;
 use crate::upkeep::leases;
 use crate::upkeep::session_lock::SessionLock;
 
-/// How often the jobs in flight are looked at.
+/// How often the runner checks whether jobs are still in flight.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Extra time after the grace period for stopped guests to end and for their outcomes to be written.
 const AFTER_GRACE: Duration = Duration::from_secs(2);
@@ -43,23 +43,24 @@ pub(crate) struct Stopping {
 }
 
 impl Stopping {
-    /// Ends the runner once `completer` has written every outcome, if the store lets it. A second signal cuts
-    /// it short.
+    /// Ends the runner once `outcome_writer` has written every outcome, or the time is up. A second
+    /// signal cuts the wait short.
     pub(crate) async fn stop(
         self,
-        completer: JoinHandle<()>,
+        outcome_writer: JoinHandle<()>,
         signals: &mut StopSignals,
     ) -> RunnerEnd {
-        let end = self.finish(completer, signals).await;
+        let exit = self.finish(outcome_writer, signals).await;
         self.executor.dead_letters.log_last();
-        match end {
+
+        match exit {
             RunnerEnd::Clean => self.lock.remove(),
             RunnerEnd::Unsettled => self.lock.leave(),
         }
-        end
+        exit
     }
 
-    async fn finish(&self, completer: JoinHandle<()>, signals: &mut StopSignals) -> RunnerEnd {
+    async fn finish(&self, outcome_writer: JoinHandle<()>, signals: &mut StopSignals) -> RunnerEnd {
         self.shutdown.begin();
         self.executor.release_prefetched(|_| true);
         let running = self.executor.in_flight.counts().running;
@@ -68,8 +69,9 @@ impl Stopping {
             grace_ms = self.grace.as_millis() as u64,
             "the runner stops"
         );
-        let patience = tokio::select! {
-            () = self.finish_jobs(&completer) => AFTER_GRACE,
+
+        let timeout = tokio::select! {
+            () = self.finish_jobs(&outcome_writer) => AFTER_GRACE,
             () = signals.second() => {
                 tracing::warn!("second stop signal: ending now");
                 self.release_running();
@@ -77,10 +79,11 @@ impl Stopping {
                 AFTER_SECOND_SIGNAL
             }
         };
-        let done = self.is_done();
+
+        let is_drained = self.is_done();
         self.shutdown.finish();
         self.executor.close();
-        if !done {
+        if !is_drained {
             let left = self.executor.in_flight.counts();
             tracing::warn!(
                 running = left.running,
@@ -89,24 +92,27 @@ impl Stopping {
             );
             return RunnerEnd::Unsettled;
         }
-        if !completer.is_finished() {
-            let _ = tokio::time::timeout(patience, completer).await;
+
+        if !outcome_writer.is_finished() {
+            let _ = tokio::time::timeout(timeout, outcome_writer).await;
         }
-        self.leave_store(patience).await
+        self.leave_store(timeout).await
     }
 
     /// Waits for the running jobs, and releases those that outlast the grace.
-    async fn finish_jobs(&self, completer: &JoinHandle<()>) {
+    async fn finish_jobs(&self, outcome_writer: &JoinHandle<()>) {
         let began = monotonic();
-        let mut released = false;
+        let mut has_released = false;
+
         loop {
             self.executor.release_prefetched(|_| true);
-            if self.is_done() || completer.is_finished() {
+            if self.is_done() || outcome_writer.is_finished() {
                 return;
             }
+
             let waited = monotonic().duration_since(began);
-            if waited >= self.grace && !released {
-                released = true;
+            if waited >= self.grace && !has_released {
+                has_released = true;
                 self.release_running();
             }
             if waited >= self.grace + AFTER_GRACE {
@@ -134,10 +140,10 @@ impl Stopping {
     }
 
     /// Releases the leases of lost claims, reports the last counts, and ends the session.
-    async fn leave_store(&self, patience: Duration) -> RunnerEnd {
+    async fn leave_store(&self, timeout: Duration) -> RunnerEnd {
         let session = &self.executor.session;
         if session.has_unaudited_claims() {
-            let released = tokio::time::timeout(patience, self.release_leases()).await;
+            let released = tokio::time::timeout(timeout, self.release_leases()).await;
             if !matches!(released, Ok(Ok(()))) {
                 tracing::warn!(
                     "cannot find out whether the store holds leases of this runner: their jobs are left to recovery"
@@ -145,15 +151,17 @@ impl Stopping {
                 return RunnerEnd::Unsettled;
             }
         }
+
         if !self.link.health.is_failing() {
             let report = self.link.runs.report(&*self.link.store, &session.id);
             let _ = tokio::time::timeout(LAST_REPORT_MAX, report).await;
             let _ = tokio::time::timeout(LAST_REPORT_MAX, self.heartbeat.save_checkpoint()).await;
         }
-        let ended = tokio::time::timeout(patience, self.link.store.end_session(&session.id)).await;
+
+        let ended = tokio::time::timeout(timeout, self.link.store.end_session(&session.id)).await;
         let error = match ended {
             Ok(Ok(())) => {
-                let _ = tokio::time::timeout(patience, self.fold_last_runs()).await;
+                let _ = tokio::time::timeout(timeout, self.fold_last_runs()).await;
                 return RunnerEnd::Clean;
             }
             Ok(Err(error)) => error.to_string(),
@@ -166,8 +174,9 @@ impl Stopping {
         RunnerEnd::Clean
     }
 
-    /// The next runner may start after the store's minutes have expired. A write may replace the newer one of a runner that
-    /// stops at the same time, so another fold checks it.
+    /// Folds the per-minute run counts now, because they may expire before the next runner starts.
+    /// A write may replace the newer one of a runner that stops at the same time, so another fold
+    /// checks it.
     async fn fold_last_runs(&self) {
         for _ in 0..LAST_FOLDS_MAX {
             if !fold_runs(&self.link).await {
@@ -181,7 +190,7 @@ impl Stopping {
         let leases = leases::all(&*self.link.store).await?;
         let own = leases
             .iter()
-            .filter(|seen| seen.lease.session == self.executor.session.id);
+            .filter(|listed| listed.lease.session == self.executor.session.id);
         leases::release(&*self.link.store, &self.executor.policy, own, || {}).await
     }
 }
@@ -195,10 +204,10 @@ pub(crate) struct StopSignals {
 
 impl StopSignals {
     pub(crate) fn new() -> anyhow::Result<Self> {
-        let of = |kind| signal(kind).context("cannot listen to signals");
+        let listen = |kind| signal(kind).context("cannot listen to signals");
         Ok(Self {
-            terminate: of(SignalKind::terminate())?,
-            interrupt: of(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
             received: false,
         })
     }
@@ -211,18 +220,17 @@ impl StopSignals {
         }
     }
 
-    /// Resolves at a signal that is no echo of the first one.
+    /// Resolves at a signal that comes too late to be a duplicate of the first one.
     async fn second(&mut self) {
-        let echoes = async {
+        let ignore_duplicates = async {
             loop {
                 self.next().await;
             }
         };
-        let _: Result<(), _> = tokio::time::timeout(SAME_SIGNAL_WITHIN, echoes).await;
+        let _: Result<(), _> = tokio::time::timeout(SAME_SIGNAL_WITHIN, ignore_duplicates).await;
         self.next().await;
     }
 
-    /// Resolves at the next signal.
     async fn next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}

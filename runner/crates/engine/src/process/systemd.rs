@@ -33,6 +33,13 @@ enum Notification {
     Flush(SyncSender<()>),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RunnerReadiness {
+    /// The handlers are still loading.
+    Loading,
+    Serving,
+}
+
 /// The connection to the service manager, if there is one.
 pub(crate) struct ServiceManager {
     notifications: Option<SyncSender<Notification>>,
@@ -60,10 +67,12 @@ impl ServiceManager {
                 watchdog: None,
             });
         }
+
         let (notifications, to_send) = sync_channel(WAITING_MAX);
         thread::Builder::new()
             .name("service".to_owned())
             .spawn(move || send_all(&to_send))?;
+
         let watchdog = sd_notify::watchdog_enabled().filter(|period| !period.is_zero());
         Ok(Self {
             notifications: Some(notifications),
@@ -71,7 +80,7 @@ impl ServiceManager {
         })
     }
 
-    /// A line for people, such as `systemctl status` shows.
+    /// Sets the line that `systemctl status` shows.
     pub(crate) fn status(&self, line: impl Into<String>) {
         self.notify(Notification::Status(line.into()));
     }
@@ -83,9 +92,8 @@ impl ServiceManager {
 
     /// Reports that a graceful shutdown has begun.
     pub(crate) fn stopping(&self, running: usize) {
-        self.notify(Notification::Stopping(format!(
-            "stopping; running: {running}"
-        )));
+        let line = format!("stopping; running: {running}");
+        self.notify(Notification::Stopping(line));
     }
 
     /// Waits, for a moment at most, until everything is sent: the process is about to end.
@@ -103,32 +111,34 @@ impl ServiceManager {
             .is_some_and(|sender| sender.try_send(notification).is_ok())
     }
 
-    /// Logs stalled loops. With `serving`, also updates the status and pings the watchdog, but pings only if every loop has
-    /// made progress since the last ping. Never returns.
-    pub(crate) async fn watch(&self, runner: &Reported, serving: bool) {
-        // Four checks per watchdog period: a busy machine may delay some of them.
-        let every = self
-            .watchdog
-            .map_or(LOOK_EVERY, |period| (period / 4).min(LOOK_EVERY));
-        let mut watch = Watch::default();
-        let mut reported = String::new();
+    /// Logs stalled loops. While the runner is serving, also updates the status and pings the
+    /// watchdog, but pings only if every loop has made progress since the last ping. Never returns.
+    pub(crate) async fn watch(&self, runner: &Reported, readiness: RunnerReadiness) {
+        let interval = match self.watchdog {
+            // Four checks per watchdog period: a busy machine may delay some of them.
+            Some(period) => (period / 4).min(LOOK_EVERY),
+            None => LOOK_EVERY,
+        };
+        let mut stall_detector = Watch::default();
+        let mut last_status = String::new();
+
         loop {
-            tokio::time::sleep(every).await;
-            let signs = runner.loops.signs();
-            watch.log_stalled(&signs, monotonic());
-            let all_went_on = self.watchdog.is_some() && watch.all_went_on(&signs);
-            if !serving {
+            tokio::time::sleep(interval).await;
+            let progress = runner.loops.signs();
+            stall_detector.log_stalled(&progress, monotonic());
+            let may_ping = self.watchdog.is_some() && stall_detector.all_went_on(&progress);
+            if readiness == RunnerReadiness::Loading {
                 continue;
             }
-            if all_went_on {
+
+            if may_ping {
                 self.notify(Notification::Alive);
             }
+
             let status = runner.status();
-            if !runner.shutdown.is_begun()
-                && status != reported
-                && self.notify(Notification::Status(status.clone()))
-            {
-                reported = status;
+            let needs_update = !runner.shutdown.is_begun() && status != last_status;
+            if needs_update && self.notify(Notification::Status(status.clone())) {
+                last_status = status;
             }
         }
     }
@@ -139,6 +149,7 @@ impl Reported {
         if self.link.health.is_failing() {
             return "store unavailable, retrying".to_owned();
         }
+
         let counts = self.in_flight.counts();
         let kinds = self.served.kinds().len();
         format!(
@@ -150,7 +161,7 @@ impl Reported {
 
 /// The body of the thread: sends notifications until the runner is dropped.
 fn send_all(to_send: &Receiver<Notification>) {
-    let mut complained = false;
+    let mut has_warned = false;
     while let Ok(notification) = to_send.recv() {
         let sent = match &notification {
             Notification::Status(line) => sd_notify::notify(&[NotifyState::Status(line)]),
@@ -166,9 +177,11 @@ fn send_all(to_send: &Receiver<Notification>) {
                 Ok(())
             }
         };
+
         if let Err(error) = sent
-            && !std::mem::replace(&mut complained, true)
+            && !has_warned
         {
+            has_warned = true;
             tracing::warn!(%error, "cannot notify the service manager");
         }
     }

@@ -18,8 +18,9 @@ use super::review::review;
 use crate::liveness::store_health::RetryDelay;
 use crate::shared::served::Served;
 
-/// The first and the longest pause before the current release is loaded again after a failure.
-const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+// The bounds of the pause before the current release is loaded again after a failure.
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Fetches and compiles releases.
 pub(super) struct Loader {
@@ -34,11 +35,11 @@ pub(super) struct Loader {
 struct Loaded {
     prepared: Option<Prepared>,
     error: Option<String>,
-    /// Whether `prepared` knows nothing of some modules or schedules.
+    /// Whether some modules or schedules could not be fetched, so that `prepared` lacks them.
     has_gaps: bool,
     /// The modules that don't load. `None` if that may be any.
     lacking: Option<BTreeSet<String>>,
-    /// Those of a pending deploy that has passed its review.
+    /// The warnings of a pending deploy that has passed its review.
     warnings: Option<Vec<String>>,
 }
 
@@ -51,8 +52,10 @@ impl Loaded {
     }
 
     fn lacks_only_candidates(&self) -> bool {
-        let lacking = self.lacking.as_ref().filter(|names| !names.is_empty());
-        lacking.is_some_and(|names| names.iter().all(|name| stable_stem(name).is_some()))
+        let Some(failed) = &self.lacking else {
+            return false;
+        };
+        !failed.is_empty() && failed.iter().all(|name| stable_stem(name).is_some())
     }
 }
 
@@ -82,52 +85,29 @@ pub(super) struct Loads {
 }
 
 impl Loader {
+    /// Fetches and compiles a release. A pending deploy is also reviewed.
     async fn load(self: Arc<Self>, release: Release) -> Loaded {
-        let Fetched {
-            contents,
-            files,
-            left_out,
-        } = match self.fetch(&release).await {
+        let fetched = match self.fetch(&release).await {
             Ok(fetched) => fetched,
             Err(error) => return Loaded::failed(error),
         };
-        if left_out.iter().any(|(_, error)| error.is_missing()) {
+        if fetched.left_out.iter().any(|(_, error)| error.is_missing()) {
             // If this fails, the next try asks again.
             let _ = self.ask_for_files().await;
         }
+
         let served = Arc::clone(&self.served);
-        let loaded = spawn_blocking(move || {
-            self.copy.keep(files);
-            let prepared = self
-                .served
-                .registry
-                .prepare(&contents, &|kind| self.served.wants(kind));
-            let mut problems = Vec::from_iter(left_out.iter().map(|(_, error)| error.to_string()));
-            problems.extend_from_slice(prepared.problems());
-            let broken = prepared.lacking().iter().cloned().map(Some);
-            let mut lacking = left_out
-                .iter()
-                .map(|(name, _)| name.clone())
-                .chain(broken)
-                .collect();
-            if problems.is_empty() {
-                // A pin can bring back a kind that another module has by now, which only `check` finds.
-                (problems, lacking) = (release::check(&contents), None);
-            }
-            let error = (!problems.is_empty()).then(|| problems.join("; "));
-            Loaded {
-                prepared: Some(prepared),
-                error,
-                has_gaps: !left_out.is_empty(),
-                lacking,
-                warnings: None,
-            }
-        });
-        let loaded = loaded.await.unwrap_or_else(Loaded::failed);
-        let is_due = release.number == 0 && release.what.is_deploy() && loaded.error.is_none();
-        let Some(prepared) = loaded.prepared.as_ref().filter(|_| is_due) else {
+        let compiled = spawn_blocking(move || self.cache_and_compile(fetched)).await;
+        let loaded = compiled.unwrap_or_else(Loaded::failed);
+
+        let is_pending_deploy = release.number == 0 && release.what.is_deploy();
+        if !is_pending_deploy || loaded.error.is_some() {
+            return loaded;
+        }
+        let Some(prepared) = &loaded.prepared else {
             return loaded;
         };
+
         match review(prepared, &served).await {
             Ok(warnings) => Loaded {
                 warnings: Some(warnings),
@@ -137,15 +117,50 @@ impl Loader {
         }
     }
 
-    /// Waits for a store that is unavailable.
+    /// Blocking.
+    fn cache_and_compile(&self, fetched: Fetched) -> Loaded {
+        let Fetched {
+            contents,
+            files,
+            left_out,
+        } = fetched;
+        self.copy.keep(files);
+        let registry = &self.served.registry;
+        let prepared = registry.prepare(&contents, &|kind| self.served.wants(kind));
+
+        let mut problems = Vec::from_iter(left_out.iter().map(|(_, error)| error.to_string()));
+        problems.extend_from_slice(prepared.problems());
+
+        // One entry without a module's name makes the whole set `None`.
+        let unfetched = left_out.iter().map(|(name, _)| name.clone());
+        let broken = prepared.lacking().iter().cloned().map(Some);
+        let mut failed_modules = unfetched.chain(broken).collect();
+
+        if problems.is_empty() {
+            // A pin can bring back a kind that another module has by now, which only `check` finds.
+            problems = release::check(&contents);
+            failed_modules = None;
+        }
+
+        Loaded {
+            prepared: Some(prepared),
+            error: (!problems.is_empty()).then(|| problems.join("; ")),
+            has_gaps: !left_out.is_empty(),
+            lacking: failed_modules,
+            warnings: None,
+        }
+    }
+
+    /// Reads a release's files from the cache or the store. Retries while the store is unavailable.
     async fn fetch(self: &Arc<Self>, release: &Release) -> Result<Fetched, FetchError> {
-        let this = Arc::clone(self);
+        let loader = Arc::clone(self);
         let fetcher = Fetcher {
             store: &*self.store,
-            at_hand: Some(Arc::new(move |hash| this.copy.unchecked(hash))),
+            at_hand: Some(Arc::new(move |hash| loader.copy.unchecked(hash))),
             keys: &self.settings.keys,
             bytes_max: self.settings.bytes,
         };
+
         let mut delay = RetryDelay::default();
         loop {
             match fetcher.release(release).await {
@@ -169,13 +184,12 @@ impl Loader {
 
 impl Load {
     fn start(loader: &Arc<Loader>, release: &Release) -> Self {
-        let (task, last) = (JoinSet::new(), Loaded::default());
         let mut load = Self {
             release: release.clone(),
-            task,
-            last,
+            task: JoinSet::new(),
+            last: Loaded::default(),
             ended: monotonic(),
-            pause: RETRY.0,
+            pause: RETRY_DELAY_MIN,
         };
         load.task.spawn(Arc::clone(loader).load(release.clone()));
         load
@@ -193,7 +207,8 @@ impl Load {
         }
     }
 
-    /// Resolves when a try ends. Safe to cancel.
+    /// Resolves when a try ends, and never without one. `serves` is the number of the serving
+    /// release, for the log. Safe to cancel.
     async fn end(load: &mut Option<Self>, serves: Option<u64>) {
         let Some(load) = load else {
             return std::future::pending().await;
@@ -201,19 +216,20 @@ impl Load {
         let Some(loaded) = load.task.join_next().await else {
             return std::future::pending().await;
         };
+
         let loaded = loaded.unwrap_or_else(Loaded::failed);
-        if let Some(error) = loaded
-            .error
-            .as_ref()
-            .filter(|_| loaded.error != load.last.error)
+        if let Some(error) = &loaded.error
+            && loaded.error != load.last.error
         {
             let Release {
                 number, what, by, ..
             } = &load.release;
-            let release = Some(*number).filter(|number| *number > 0);
+            let release = (*number > 0).then_some(*number);
             tracing::warn!(release, %what, by, serves, error, "release does not load");
         }
-        (load.last, load.ended) = (loaded, monotonic());
+
+        load.last = loaded;
+        load.ended = monotonic();
     }
 }
 
@@ -257,69 +273,56 @@ impl Loads {
         if let Some(release) = current {
             self.follow_current(release);
         }
-        let is_busy = self
+        let is_loading_current = self
             .current
             .as_ref()
             .is_some_and(|load| load.progress() == Progress::Loading);
+
         let registry = &self.loader.served.registry;
-        if !is_busy && self.serving.is_none() && !registry.is_settled() {
+        if !is_loading_current && self.serving.is_none() && !registry.is_settled() {
             if current.is_none() {
                 tracing::info!("the store has no release yet: jobs wait for `hourhand deploy DIR`");
             }
             registry.serve(&registry.prepare(&Contents::default(), &|_| true));
         }
+
         // A replaced version is listed until its last job has ended.
         if let Some(serving) = &self.serving
-            && registry
-                .snapshot()
-                .files
-                .iter()
-                .any(|file| file.status == Status::Draining)
+            && self.has_draining_version()
         {
             registry.serve(&serving.prepared);
         }
-        self.pending
-            .take_if(|load| pending.is_none_or(|release| !load.is_of(release)));
-        // The current release comes first: jobs wait for it, and the pending one may reuse its modules.
-        if self.pending.is_none() && !is_busy {
+
+        let is_obsolete = |load: &mut Load| pending.is_none_or(|release| !load.is_of(release));
+        self.pending.take_if(is_obsolete);
+        // The current release comes first: jobs wait for it, and the pending one may reuse its
+        // modules.
+        if self.pending.is_none() && !is_loading_current {
             self.pending = pending.map(|release| Load::start(&self.loader, release));
         }
-        let progress = |load: &Load| match load.progress() {
-            Progress::Failed(why) if self.loses_nothing(load) => Progress::Part(why),
-            progress => progress,
+
+        self.build_report(current, pending)
+    }
+
+    fn build_report(&self, current: Option<&Release>, pending: Option<&Release>) -> ReleaseReport {
+        let next = match (pending, &self.current) {
+            (Some(release), _) => Some((release.id, self.pending_progress())),
+            (None, Some(load)) => Some((load.release.number, load.progress())),
+            (None, None) => None,
         };
-        let of_pending = pending.map(|it| {
-            (
-                it.id,
-                self.pending.as_ref().map_or(Progress::Loading, progress),
-            )
-        });
-        let is_part = |it: &&Serving| !it.is_whole && !registry.snapshot().kinds.is_empty();
+
+        let serving = self.serving.as_ref();
+        let complete = serving.filter(|serving| serving.is_whole);
+        let partial = serving.filter(|serving| !serving.is_whole && self.serves_any_kind());
+        let keys = &self.loader.settings.keys;
+
         ReleaseReport {
-            serves: self
-                .serving
-                .as_ref()
-                .filter(|it| it.is_whole)
-                .map(|it| it.release.number),
-            part: self
-                .serving
-                .as_ref()
-                .filter(is_part)
-                .map(|it| it.release.number),
-            has_stable: self.serving.as_ref().is_some_and(|it| it.has_stable),
+            serves: complete.map(|serving| serving.release.number),
+            part: partial.map(|serving| serving.release.number),
+            has_stable: serving.is_some_and(|serving| serving.has_stable),
             current: current.map(|release| release.number),
-            keys: self
-                .loader
-                .settings
-                .keys
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-            next: of_pending.or_else(|| {
-                self.current
-                    .as_ref()
-                    .map(|it| (it.release.number, it.progress()))
-            }),
+            keys: keys.iter().map(ToString::to_string).collect(),
+            next,
             warnings: self
                 .pending
                 .as_ref()
@@ -327,53 +330,78 @@ impl Loads {
         }
     }
 
-    /// Whether the runner serves only a part now, and `load` fails in none of the modules of that part.
-    fn loses_nothing(&self, load: &Load) -> bool {
-        let (served, snapshot) = (&self.loader.served, self.loader.served.registry.snapshot());
-        let keeps_all = |lacking: &BTreeSet<String>| {
-            !snapshot
-                .handlers()
-                .any(|(kind, it)| served.wants(kind) && lacking.contains(&it.name))
+    fn pending_progress(&self) -> Progress {
+        let Some(load) = &self.pending else {
+            return Progress::Loading;
         };
-        self.serving.as_ref().is_some_and(|it| !it.is_whole)
-            && load.last.lacking.as_ref().is_some_and(keeps_all)
+
+        match load.progress() {
+            Progress::Failed(reason) if self.loses_nothing(load) => Progress::Part(reason),
+            progress => progress,
+        }
     }
 
-    fn follow_current(&mut self, release: &Release) {
-        let is_it = |it: &&Serving| {
-            it.release.at_ms == release.at_ms && it.release.definition() == release.definition()
+    fn has_draining_version(&self) -> bool {
+        let snapshot = self.loader.served.registry.snapshot();
+        snapshot
+            .files
+            .iter()
+            .any(|file| file.status == Status::Draining)
+    }
+
+    fn serves_any_kind(&self) -> bool {
+        !self.loader.served.registry.snapshot().kinds.is_empty()
+    }
+
+    /// Whether the runner serves only a part now, and `load` fails in none of that part's modules.
+    fn loses_nothing(&self, load: &Load) -> bool {
+        let (Some(serving), Some(failed_modules)) = (&self.serving, &load.last.lacking) else {
+            return false;
         };
-        let serving = self.serving.as_ref().filter(is_it);
+        if serving.is_whole {
+            return false;
+        }
+
+        let served = &self.loader.served;
+        let snapshot = served.registry.snapshot();
+        !snapshot
+            .handlers()
+            .any(|(kind, handler)| served.wants(kind) && failed_modules.contains(&handler.name))
+    }
+
+    /// Serves the current release once it has loaded, and retries a failed load with a backoff. A
+    /// part of the release serves only if that takes no handler of another release away.
+    fn follow_current(&mut self, release: &Release) {
+        let serving = self.serving.as_ref().filter(|serving| {
+            serving.release.at_ms == release.at_ms
+                && serving.release.definition() == release.definition()
+        });
         if serving.is_some_and(|serving| serving.is_whole) {
             self.current = None;
             return;
         }
-        let registry = &self.loader.served.registry;
-        let may_serve_part = serving.is_some() || registry.snapshot().kinds.is_empty();
-        let load = self.current.take().filter(|load| load.is_of(release));
-        // A deploy may have switched without this runner. Its checks don't hold for the current release.
-        let is_past_checks =
-            |load: &Load| !release.what.is_deploy() || load.progress() == Progress::Ready;
-        let load = load.or_else(|| {
-            self.pending
-                .take_if(|load| load.is_of(release) && is_past_checks(load))
-        });
-        let mut load = load.unwrap_or_else(|| Load::start(&self.loader, release));
+
+        let may_serve_part = serving.is_some() || !self.serves_any_kind();
+        let mut load = self.take_or_start_load(release);
         load.release.clone_from(release);
-        let is_whole = load.last.error.is_none();
-        let may_serve = is_whole || may_serve_part || self.loses_nothing(&load);
-        if let Some(prepared) = load.last.prepared.take().filter(|_| may_serve) {
-            // With gaps it counts as older than any release, so that it removes no schedule from the store.
-            let prepared = prepared.released_at(if load.last.has_gaps { 0 } else { release.at_ms });
-            registry.serve(&prepared);
-            let has_stable = is_whole || load.last.lacks_only_candidates();
+
+        let is_complete = load.last.error.is_none();
+        let may_serve = is_complete || may_serve_part || self.loses_nothing(&load);
+        if let Some(prepared) = load.last.prepared.take()
+            && may_serve
+        {
+            // With gaps it counts as older than any release, so that it removes no stored schedule.
+            let released_ms = if load.last.has_gaps { 0 } else { release.at_ms };
+            let prepared = prepared.released_at(released_ms);
+            self.loader.served.registry.serve(&prepared);
             self.serving = Some(Serving {
                 release: release.clone(),
                 prepared,
-                is_whole,
-                has_stable,
+                is_whole: is_complete,
+                has_stable: is_complete || load.last.lacks_only_candidates(),
             });
-            if is_whole {
+
+            if is_complete {
                 let Release {
                     number, what, by, ..
                 } = release;
@@ -381,11 +409,32 @@ impl Loads {
                 return;
             }
         }
-        if load.task.is_empty() && monotonic() >= load.ended + load.pause {
-            load.pause = (load.pause * 2).min(RETRY.1);
+
+        let is_retry_due = load.task.is_empty() && monotonic() >= load.ended + load.pause;
+        if is_retry_due {
+            load.pause = (load.pause * 2).min(RETRY_DELAY_MAX);
             load.task
                 .spawn(Arc::clone(&self.loader).load(release.clone()));
         }
         self.current = Some(load);
+    }
+
+    /// Reuses the current or the pending load if it is for this release.
+    fn take_or_start_load(&mut self, release: &Release) -> Load {
+        if let Some(load) = self.current.take()
+            && load.is_of(release)
+        {
+            return load;
+        }
+
+        // A deploy may have switched without this runner. The review of a pending deploy doesn't
+        // apply to the current release.
+        let is_reusable = |load: &mut Load| {
+            load.is_of(release) && (!release.what.is_deploy() || load.progress() == Progress::Ready)
+        };
+        match self.pending.take_if(is_reusable) {
+            Some(load) => load,
+            None => Load::start(&self.loader, release),
+        }
     }
 }

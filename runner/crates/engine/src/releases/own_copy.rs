@@ -4,10 +4,10 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::Duration;
-use std::{fs, io};
 
 use bytes::Bytes;
 use hourhand_config::RunSettings;
@@ -18,8 +18,9 @@ use hourhand_util::own_dir;
 use parking_lot::Mutex;
 
 const LIST_FILE: &str = "releases.json";
-/// The most copies for other stores in the cache directory, and their size together in bytes.
-const OTHERS_MAX: (usize, u64) = (100, 1 << 30);
+// The most copies for other stores in the cache directory, and their total size.
+const OTHER_CACHES_MAX: usize = 100;
+const OTHER_CACHES_BYTES_MAX: u64 = 1 << 30;
 /// A temporary file of this age has no writer any more.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 
@@ -40,26 +41,24 @@ impl OwnCopy {
                 .to_string()
         };
         let url = &settings.store.url;
-        let store = url.file().map_or_else(|| url.to_string(), absolute);
-        let key = format!(
-            "{store}\n{}\n{}",
-            settings.store.namespace,
-            absolute(&settings.state_dir)
-        );
-        let dir = |cache: &PathBuf| {
-            cache
-                .join("releases")
-                .join(&sha256_of(key.as_bytes())[..16])
+        let store = match url.file() {
+            Some(path) => absolute(path),
+            None => url.to_string(),
         };
+        let namespace = &settings.store.namespace;
+        let state_dir = absolute(&settings.state_dir);
+
+        let key = sha256_of(format!("{store}\n{namespace}\n{state_dir}").as_bytes());
+        let dir_in = |cache_dir: &PathBuf| cache_dir.join("releases").join(&key[..16]);
+
         Self {
-            dir: settings.cache_dir.as_ref().map(dir),
+            dir: settings.cache_dir.as_ref().map(dir_in),
             bytes_max: settings.deploy.bytes,
             in_memory: Mutex::default(),
             warned: Once::new(),
         }
     }
 
-    /// The list that was kept last.
     pub(super) fn list(&self) -> Releases {
         self.read(LIST_FILE)
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
@@ -72,10 +71,8 @@ impl OwnCopy {
             pending: None,
         };
         // Cannot fail: all keys are strings.
-        self.write(
-            LIST_FILE,
-            &serde_json::to_vec(&releases).unwrap_or_default(),
-        );
+        let json = serde_json::to_vec(&releases).unwrap_or_default();
+        self.write(LIST_FILE, &json);
     }
 
     /// A file, which may be damaged.
@@ -84,7 +81,7 @@ impl OwnCopy {
         in_memory.or_else(|| self.read(hash.as_str()))
     }
 
-    /// A file, if it has its hash.
+    /// A file, if its contents match its hash.
     pub(super) fn file(&self, hash: &FileHash) -> Option<Bytes> {
         self.unchecked(hash)
             .filter(|bytes| FileHash::of(bytes) == *hash)
@@ -92,8 +89,13 @@ impl OwnCopy {
 
     pub(super) fn keep(&self, files: BTreeMap<FileHash, Bytes>) {
         for (hash, bytes) in files {
-            if self.unchecked(&hash).as_ref() != Some(&bytes) && !self.write(hash.as_str(), &bytes)
-            {
+            let is_cached = self.unchecked(&hash).as_ref() == Some(&bytes);
+            if is_cached {
+                continue;
+            }
+
+            let is_on_disk = self.write(hash.as_str(), &bytes);
+            if !is_on_disk {
                 self.in_memory.lock().insert(hash, bytes);
             }
         }
@@ -101,8 +103,8 @@ impl OwnCopy {
 
     /// The files of a release, as far as its indexes are here.
     pub(super) fn files_of(&self, release: &Release) -> impl Iterator<Item = File> + use<> {
-        let set = |id: &FileHash| Some((id.clone(), Set::parse(&self.file(id)?).ok()?));
-        let sets: Sets = release.sets().into_iter().filter_map(set).collect();
+        let read_set = |id: &FileHash| Some((id.clone(), Set::parse(&self.file(id)?).ok()?));
+        let sets: Sets = release.sets().into_iter().filter_map(read_set).collect();
         release.files(&sets).into_values().map(|(_, file)| file)
     }
 
@@ -117,13 +119,15 @@ impl OwnCopy {
         self.in_memory
             .lock()
             .retain(|hash, _| kept.contains_key(hash.as_str()));
+
         for release in list.iter().rev() {
-            let more: BTreeMap<String, u64> =
+            let with_release: BTreeMap<String, u64> =
                 kept.clone().into_iter().chain(sizes(release)).collect();
-            if more.values().sum::<u64>() <= self.bytes_max {
-                kept = more;
+            if with_release.values().sum::<u64>() <= self.bytes_max {
+                kept = with_release;
             }
         }
+
         let Some(dir) = self.trusted() else { return };
         for entry in entries(&dir) {
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -136,23 +140,24 @@ impl OwnCopy {
         }
     }
 
-    /// Removes the oldest copies for other stores beyond [`OTHERS_MAX`].
+    /// Removes the oldest copies for other stores, until the rest are within the limits.
     pub(super) fn trim_others(&self) {
         let Some(own) = &self.dir else { return };
         let Some(root) = own.parent().and_then(|root| own_dir::check(root).ok()) else {
             return;
         };
-        let mut others =
-            Vec::from_iter(entries(&root).filter(|it| Some(&*it.file_name()) != own.file_name()));
+
+        let is_other = |entry: &fs::DirEntry| Some(&*entry.file_name()) != own.file_name();
+        let mut others = Vec::from_iter(entries(&root).filter(is_other));
         others.sort_by_cached_key(|other| {
-            Reverse(other.metadata().and_then(|it| it.modified()).ok())
+            let modified = other.metadata().and_then(|metadata| metadata.modified());
+            Reverse(modified.ok())
         });
-        let mut bytes = 0;
-        for (newer, other) in others.iter().enumerate() {
-            bytes += entries(&other.path())
-                .filter_map(|file| Some(file.metadata().ok()?.len()))
-                .sum::<u64>();
-            if newer >= OTHERS_MAX.0 || bytes > OTHERS_MAX.1 {
+
+        let mut total_bytes = 0;
+        for (index, other) in others.iter().enumerate() {
+            total_bytes += dir_bytes(&other.path());
+            if index >= OTHER_CACHES_MAX || total_bytes > OTHER_CACHES_BYTES_MAX {
                 let _ = fs::remove_dir_all(other.path());
             }
         }
@@ -166,21 +171,31 @@ impl OwnCopy {
         fs::read(self.trusted()?.join(name)).ok().map(Bytes::from)
     }
 
-    /// Whether the file is on disk.
+    /// Returns whether the file is now on disk. Only the first failure is logged.
     fn write(&self, name: &str, bytes: &[u8]) -> bool {
         let Some(dir) = &self.dir else { return false };
         let written = own_dir::make(dir)
             .and_then(|dir| own_dir::write_whole(&dir.join(name), bytes, fs::File::sync_all));
         Trouble::CacheDir.set("releases", written.as_ref().err());
-        let warn = |error: &io::Error| {
-            tracing::warn!(%error, dir = %dir.display(), "cannot keep the releases on disk: keeping them in memory");
-        };
-        written
-            .inspect_err(|error| self.warned.call_once(|| warn(error)))
-            .is_ok()
+
+        if let Err(error) = &written {
+            self.warned.call_once(|| {
+                tracing::warn!(
+                    %error, dir = %dir.display(),
+                    "cannot keep the releases on disk: keeping them in memory"
+                );
+            });
+        }
+        written.is_ok()
     }
 }
 
+fn dir_bytes(dir: &Path) -> u64 {
+    let files = entries(dir).filter_map(|entry| entry.metadata().ok());
+    files.map(|metadata| metadata.len()).sum()
+}
+
+/// Ignores all errors.
 fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten()
 }

@@ -58,13 +58,13 @@ impl ReleaseKeeper {
         heartbeat: Arc<Heartbeat>,
         served: Arc<Served>,
     ) -> Self {
-        let (store, copy) = (Arc::clone(&link.store), OwnCopy::new(settings));
         let loader = Arc::new(Loader {
-            store,
+            store: Arc::clone(&link.store),
             served,
-            copy,
+            copy: OwnCopy::new(settings),
             settings: settings.deploy.clone(),
         });
+
         Self {
             link,
             heartbeat,
@@ -81,33 +81,37 @@ impl ReleaseKeeper {
 
     /// Runs as long as the runner. `reloads` makes it retry what has failed.
     pub(crate) async fn run(mut self, reloads: Arc<Notify>, monitored: MonitoredLoop) {
-        let (mut versions, mut beats) = (self.heartbeat.canaries(), self.heartbeat.schedules());
-        let (served, mut losses) = (Arc::clone(&self.loader.served), 0);
+        let mut versions = self.heartbeat.canaries();
+        let mut beats = self.heartbeat.schedules();
+        let served = Arc::clone(&self.loader.served);
+        let mut handled_losses = 0;
+
         let mut blocked = monitored.blocked_on_os();
         self.known = self.with_copy(OwnCopy::list).await;
         self.with_copy(OwnCopy::trim_others).await;
+
         loop {
             let version = *versions.borrow_and_update();
-            if self.is_in_doubt
-                || self
-                    .stored
-                    .as_ref()
-                    .is_none_or(|stored| stored.version != version)
-            {
+            let read_version = self.stored.as_ref().map(|stored| stored.version);
+            if self.is_in_doubt || read_version != Some(version) {
                 match self.read().await {
                     Ok(()) => self.link.health.succeeded("releases"),
                     Err(error) => self.link.health.failed("releases", &error),
                 }
             }
+
             // The runner's own list may be outdated until the store has answered.
             if self.stored.is_some() {
                 let pending = self.pending().cloned();
-                served.report_release(self.loads.follow(self.known.current(), pending.as_ref()));
+                let report = self.loads.follow(self.known.current(), pending.as_ref());
+                served.report_release(report);
                 self.repair().await;
             }
+
             drop(blocked);
             let idle = monitored.idle();
-            // The senders live as long as the runner. Heartbeats also time the retries and the end of the slot's lease.
+            // The senders live as long as the runner. Heartbeats also time the retries, and the
+            // expiry of a pending release's lease.
             tokio::select! {
                 changed = versions.changed() => if changed.is_err() { return },
                 changed = beats.changed() => if changed.is_err() { return },
@@ -119,27 +123,32 @@ impl ReleaseKeeper {
             }
             drop(idle);
             blocked = monitored.blocked_on_os();
+
             // After a loss, the store may give the same version to another record.
-            let now = self.heartbeat.rollback.times_restored();
-            if std::mem::replace(&mut losses, now) != now {
+            let losses = self.heartbeat.rollback.times_restored();
+            if losses != handled_losses {
+                handled_losses = losses;
                 self.doubt();
             }
         }
     }
 
     fn doubt(&mut self) {
-        (self.is_in_doubt, self.check, self.refused_until) = (true, Some(Check::Read), None);
+        self.is_in_doubt = true;
+        self.check = Some(Check::Read);
+        self.refused_until = None;
     }
 
-    /// The release that a live command wants loaded.
+    /// The release that a running CLI command has asked the runners to load.
     fn pending(&self) -> Option<&Release> {
         let pending = self.known.loading()?;
-        self.link
-            .now_ms()
-            .is_none_or(|now_ms| pending.is_held(now_ms))
-            .then_some(&pending.release)
+        let now_ms = self.link.now_ms();
+        let has_lease = now_ms.is_none_or(|now_ms| pending.is_held(now_ms));
+
+        has_lease.then_some(&pending.release)
     }
 
+    /// Runs `work` on a blocking thread.
     async fn with_copy<T: Default + Send + 'static>(
         &self,
         work: impl FnOnce(&OwnCopy) -> T + Send + 'static,
@@ -150,33 +159,46 @@ impl ReleaseKeeper {
             .unwrap_or_default()
     }
 
+    /// Reads the store's releases, schedules a check for lost ones, and updates the local cache.
     async fn read(&mut self) -> Result<(), StoreError> {
         let stored = self.link.store.canaries().await?;
         // A runner that lacks files writes the record without a change.
-        let is_asked =
-            |last: &StoredCanaries| last.version != stored.version && last.record == stored.record;
-        let is_asked = self.stored.as_ref().is_some_and(is_asked);
+        let are_files_requested = self
+            .stored
+            .as_ref()
+            .is_some_and(|last| last.version != stored.version && last.record == stored.record);
         let canaries = Canaries::read(&stored.record);
-        (self.stored, self.is_in_doubt, self.restored) = (Some(stored), false, None);
-        // The keeper of canaries logs a record that this version can't read. The known release goes on serving.
+
+        self.stored = Some(stored);
+        self.is_in_doubt = false;
+        self.restored = None;
+
+        // The canary loop logs a record that this version can't read. The last release keeps
+        // serving.
         let Ok(mut canaries) = canaries else {
             return Ok(());
         };
         if canaries.releases.restore(&self.known) {
             self.restored = Some(canaries.record());
         }
-        self.check = self
-            .check
-            .max(Some(if is_asked { Check::Read } else { Check::Listed }));
-        let before = std::mem::replace(&mut self.known, canaries.releases);
-        let (list, is_new) = (self.known.list.clone(), before.list != self.known.list);
+        let depth = if are_files_requested {
+            Check::Read
+        } else {
+            Check::Listed
+        };
+        self.check = self.check.max(Some(depth));
+
+        let has_list_changed = self.known.list != canaries.releases.list;
+        self.known = canaries.releases;
+
+        let list = self.known.list.clone();
         let in_use = [self.known.current(), self.pending(), self.loads.serving()];
         let in_use = Vec::from_iter(in_use.into_iter().flatten().cloned());
-        self.with_copy(move |copy| {
-            if is_new {
-                copy.keep_list(&list);
+        self.with_copy(move |cache| {
+            if has_list_changed {
+                cache.keep_list(&list);
             }
-            copy.trim(&in_use, &list);
+            cache.trim(&in_use, &list);
         })
         .await;
         Ok(())
@@ -188,6 +210,7 @@ impl ReleaseKeeper {
         if self.refused_until.is_some_and(|until| until > monotonic()) {
             return;
         }
+
         match self.restore(check).await {
             Ok(()) => self.check = None,
             Err(error @ (StoreError::Unreachable(_) | StoreError::NotReady(_))) => {
@@ -203,49 +226,68 @@ impl ReleaseKeeper {
 
     /// Writes the files first, so that no runner finds a release without them.
     async fn restore(&mut self, check: Check) -> Result<(), StoreError> {
-        let (store, list) = (Arc::clone(&self.link.store), self.known.list.clone());
-        let all = move |copy: &OwnCopy| {
-            list.iter()
-                .flat_map(|it| copy.files_of(it))
-                .map(|file| (file.hash.clone(), file))
-                .collect()
-        };
-        let all: BTreeMap<FileHash, File> = self.with_copy(all).await;
-        let catalog = if all.is_empty() {
-            BTreeMap::new()
-        } else {
-            files::catalog(&*store).await?
-        };
-        let mut written = 0;
-        for (hash, file) in all {
-            let is_listed = catalog.get(&hash).is_some_and(|listed| listed.is_whole);
-            if is_listed && (check == Check::Listed || files::read(&*store, &file).await?.is_some())
-            {
-                continue;
-            }
-            if let Some(bytes) = self.with_copy(move |copy| copy.file(&file.hash)).await {
-                files::write(&*store, &hash, &bytes).await?;
-                written += 1;
-            }
-        }
-        let mut list = false;
-        if let Some((stored, record)) = self.stored.as_ref().zip(self.restored.as_ref()) {
-            // After a conflict, the next heartbeat brings the other writer's version.
-            list = store
-                .change_canaries(stored.version, record)
-                .await?
-                .is_some();
-            (self.restored, self.is_in_doubt) = (None, true);
-        }
-        if list || written > 0 {
+        let restored_files = self.restore_files(check).await?;
+        let has_restored_list = self.restore_list().await?;
+
+        if has_restored_list || restored_files > 0 {
             let release = self.known.current().map(|release| release.number);
             tracing::warn!(
                 release,
-                list,
-                files = written,
+                list = has_restored_list,
+                files = restored_files,
                 "store lost releases: they were restored"
             );
         }
         Ok(())
+    }
+
+    /// Writes the cached files that the store lacks. Returns their number.
+    async fn restore_files(&self, check: Check) -> Result<usize, StoreError> {
+        let store = &*self.link.store;
+        let list = self.known.list.clone();
+        let list_files = move |cache: &OwnCopy| {
+            list.iter()
+                .flat_map(|release| cache.files_of(release))
+                .map(|file| (file.hash.clone(), file))
+                .collect()
+        };
+        let expected: BTreeMap<FileHash, File> = self.with_copy(list_files).await;
+        if expected.is_empty() {
+            return Ok(0);
+        }
+
+        let catalog = files::catalog(store).await?;
+        let mut written = 0;
+        for (hash, file) in expected {
+            let is_listed = catalog.get(&hash).is_some_and(|listed| listed.is_whole);
+            let is_intact = match check {
+                Check::Listed => is_listed,
+                Check::Read => is_listed && files::read(store, &file).await?.is_some(),
+            };
+            if is_intact {
+                continue;
+            }
+
+            if let Some(bytes) = self.with_copy(move |cache| cache.file(&file.hash)).await {
+                files::write(store, &hash, &bytes).await?;
+                written += 1;
+            }
+        }
+        Ok(written)
+    }
+
+    /// Writes the list of releases back, if the store has lost any. Returns whether it was written.
+    async fn restore_list(&mut self) -> Result<bool, StoreError> {
+        let (Some(stored), Some(record)) = (&self.stored, &self.restored) else {
+            return Ok(false);
+        };
+
+        // After a conflict, the next heartbeat brings the other writer's version.
+        let store = &self.link.store;
+        let new_version = store.change_canaries(stored.version, record).await?;
+
+        self.restored = None;
+        self.is_in_doubt = true;
+        Ok(new_version.is_some())
     }
 }

@@ -34,100 +34,119 @@ struct Findings {
     warnings: Vec<String>,
 }
 
-/// The first warnings about the new handlers that this runner wants.
+/// Lets the databases prepare the statements of new `.sql` handlers. Returns the first warnings
+/// about the new handlers that this runner would serve.
 ///
 /// # Errors
 /// The statements that can never run, also those of other kinds.
 pub(super) async fn review(prepared: &Prepared, served: &Served) -> Result<Vec<String>, String> {
-    let (mut databases, mut errors, mut warnings) = (BTreeMap::new(), Vec::new(), BTreeSet::new());
+    let mut databases = BTreeMap::new();
+    let mut warnings = BTreeSet::new();
     for (handler, notes) in &prepared.new {
         let is_wanted = served.wants(&handler.kind);
-        warnings.extend(notes.iter().filter(|_| is_wanted).cloned());
+        if is_wanted {
+            warnings.extend(notes.iter().cloned());
+        }
+
         if let (Some(script), [grant]) = (handler.module.script(), &handler.grants.sql[..])
             && let Some(settings) = &grant.settings
         {
             let (_, files) = databases
                 .entry(&grant.name)
                 .or_insert((settings, Files::new()));
-            let file = files.entry(handler.module.format().file_name(&handler.name));
-            file.or_insert(File {
+            let file_name = handler.module.format().file_name(&handler.name);
+            let file = files.entry(file_name).or_insert(File {
                 script,
                 access: grant.access,
                 is_wanted,
-            })
-            .is_wanted |= is_wanted;
+            });
+            file.is_wanted |= is_wanted;
         }
     }
-    for found in join_all(
-        databases
-            .values()
-            .map(|(settings, files)| in_database(settings, files)),
-    )
-    .await
-    {
-        errors.extend(found.errors);
-        warnings.extend(found.warnings);
+
+    let checks = databases
+        .values()
+        .map(|(settings, files)| in_database(settings, files));
+    let mut errors = Vec::new();
+    for findings in join_all(checks).await {
+        errors.extend(findings.errors);
+        warnings.extend(findings.warnings);
     }
     if !errors.is_empty() {
         return Err(errors.join("; "));
     }
-    let more = warnings.len().saturating_sub(WARNINGS_MAX);
-    let first = warnings
+
+    Ok(truncate_warnings(warnings))
+}
+
+/// Limits the number and the length of warnings, so that they fit into a heartbeat.
+fn truncate_warnings(warnings: BTreeSet<String>) -> Vec<String> {
+    let omitted = warnings.len().saturating_sub(WARNINGS_MAX);
+    let mut kept: Vec<String> = warnings
         .into_iter()
         .take(WARNINGS_MAX)
-        .map(|warning| capped(warning, NOTE_BYTES_MAX));
-    Ok(first
-        .chain((more > 0).then(|| format!("there are {more} more warnings")))
-        .collect())
+        .map(|warning| capped(warning, NOTE_BYTES_MAX))
+        .collect();
+
+    if omitted > 0 {
+        kept.push(format!("there are {omitted} more warnings"));
+    }
+    kept
 }
 
 async fn in_database(settings: &Settings, files: &Files<'_>) -> Findings {
-    let mut found = Findings::default();
-    let prepared = tokio::time::timeout(TIME_MAX, prepare(settings, files, &mut found)).await;
-    if let Err(why) =
-        prepared.unwrap_or_else(|_| Err(format!("it took more than {} s", TIME_MAX.as_secs())))
+    let mut findings = Findings::default();
+    let preparing = prepare(settings, files, &mut findings);
+    let result = match tokio::time::timeout(TIME_MAX, preparing).await {
+        Ok(result) => result,
+        Err(_) => Err(format!("it took more than {} s", TIME_MAX.as_secs())),
+    };
+
+    if let Err(reason) = result
         && files.values().any(|file| file.is_wanted)
     {
-        found.warnings.push(format!(
-            "database {} has not checked all statements: {why}",
+        findings.warnings.push(format!(
+            "database {} has not checked all statements: {reason}",
             settings.name
         ));
     }
-    found
+    findings
 }
 
 async fn prepare(
     settings: &Settings,
     files: &Files<'_>,
-    found: &mut Findings,
+    findings: &mut Findings,
 ) -> Result<(), String> {
-    let mut preparer = Preparer::connect(settings)
+    let mut checker = Preparer::connect(settings)
         .await
-        .map_err(|trouble| trouble.message)?;
+        .map_err(|outage| outage.message)?;
+
     for (name, file) in files {
-        for (error, text) in file.script.prepare(&mut preparer, file.access).await? {
+        for (error, text) in file.script.prepare(&mut checker, file.access).await? {
             match error {
-                Error::Invalid(_) => found.errors.push(format!("{name}:{text}")),
-                _ if file.is_wanted => found.warnings.push(format!("{name}:{text}")),
+                Error::Invalid(_) => findings.errors.push(format!("{name}:{text}")),
+                _ if file.is_wanted => findings.warnings.push(format!("{name}:{text}")),
                 _ => {}
             }
         }
     }
+
     let access = files
         .values()
         .filter(|file| file.is_wanted)
         .map(|file| file.access)
         .max();
+    let needs_receipts = settings.receipts && access == Some(Access::Write);
     if access > Some(Access::Read)
-        && let Err(error) = preparer
-            .check_writes(settings.receipts && access == Some(Access::Write))
-            .await
+        && let Err(error) = checker.check_writes(needs_receipts).await
     {
-        found.warnings.push(format!(
+        findings.warnings.push(format!(
             "jobs that write to database {} will wait: {error}",
             settings.name
         ));
     }
-    preparer.close().await;
+
+    checker.close().await;
     Ok(())
 }

@@ -18,12 +18,13 @@ use hourhand_fleet::schedules::why;
 use hourhand_handlers::schedule::{CLOCK_MS, Record, SlotJob, slot_id, source_of, unseen};
 use hourhand_store::records::schedules::AWAY_MS;
 use hourhand_store::{
-    BATCH_MAX, BATCH_PAYLOAD_BYTES_MAX, Change, JobRef, Retention, ScheduleChange, ScheduleChanged,
-    Schedules, Store, StoreError, StoredSchedule,
+    BATCH_MAX, Change, JobRef, Retention, ScheduleChange, ScheduleChanged, Store, StoreError,
+    StoredSchedule,
 };
 use hourhand_util::loop_monitor::MonitoredLoop;
 
 use super::declared_schedules::DeclaredSchedules;
+use super::write::write_changes;
 use crate::liveness::heartbeat::{Heartbeat, SchedulesSeen};
 use crate::liveness::store_link::StoreLink;
 use crate::shared::served::report::ScheduleLocation;
@@ -33,9 +34,8 @@ use crate::shared::shutdown::Shutdown;
 const NOTE_AFTER: Duration = Duration::from_millis(200);
 /// How long to wait before a retry after the store has refused.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
-/// How long after its start a runner first looks for schedules whose jobs pile up: handlers may still be loading.
+/// The delay of the first check for schedules whose jobs pile up: handlers may still be loading.
 const PILES_AFTER: Duration = Duration::from_secs(60);
-/// How often it looks for them at most.
 const PILES_EVERY: Duration = Duration::from_secs(600);
 /// Most skipping schedules of one batch that get an event, so that they don't delay the other schedules.
 const SKIPPING_MAX: usize = 10;
@@ -48,11 +48,11 @@ pub(crate) struct ScheduleKeeper {
     retention: Retention,
     shutdown: Arc<Shutdown>,
     monitored: MonitoredLoop,
-    /// The number of restores at the last check. `latest_ms` is the latest time seen on the store's clock.
+    /// How often jobs had been restored after a loss of data, at the last check.
     restored: u64,
+    /// The latest time seen on the store's clock.
     latest_ms: u64,
     refused_until: Option<Monotonic>,
-    /// When to look for schedules whose jobs pile up.
     piles_at: Monotonic,
 }
 
@@ -65,8 +65,6 @@ impl ScheduleKeeper {
         shutdown: Arc<Shutdown>,
         monitored: MonitoredLoop,
     ) -> Self {
-        let (restored, latest_ms, refused_until) = (0, 0, None);
-        let piles_at = monotonic() + PILES_AFTER;
         Self {
             link,
             heartbeat,
@@ -74,27 +72,29 @@ impl ScheduleKeeper {
             retention,
             shutdown,
             monitored,
-            restored,
-            latest_ms,
-            refused_until,
-            piles_at,
+            restored: 0,
+            latest_ms: 0,
+            refused_until: None,
+            piles_at: monotonic() + PILES_AFTER,
         }
     }
 
     /// Runs until shutdown is complete. An idle runner makes no call.
     pub(crate) async fn run(mut self) {
-        let mut seen = self.heartbeat.schedules();
+        let mut heartbeats = self.heartbeat.schedules();
         while !self.shutdown.is_over() {
             let idle = self.monitored.idle();
             tokio::select! {
-                changed = seen.changed() => if changed.is_err() { return },
+                changed = heartbeats.changed() => if changed.is_err() { return },
                 () = self.link.slots.arrived.notified() => tokio::time::sleep(NOTE_AFTER).await,
                 () = self.declared.changed() => self.declared.read().await,
             }
             drop(idle);
+
             if self.refused_until.is_some_and(|until| until > monotonic()) {
                 continue;
             }
+
             match self.look_after().await {
                 Ok(()) => self.link.health.succeeded("schedules"),
                 Err(error) if error.is_passing() => self.link.health.failed("schedules", &error),
@@ -110,28 +110,35 @@ impl ScheduleKeeper {
         }
     }
 
+    /// Writes the last runs, advances the due schedules, and syncs the declared ones.
     async fn look_after(&mut self) -> Result<(), StoreError> {
         let store = self.link.store.clone();
         let _blocked = self.monitored.blocked_on_os();
         self.link.slots.report(&*store).await?;
-        let seen = *self.heartbeat.schedules().borrow();
-        if self.shutdown.is_begun() || seen.now_ms == 0 {
+
+        let heartbeat = *self.heartbeat.schedules().borrow();
+        if self.shutdown.is_begun() || heartbeat.now_ms == 0 {
             return Ok(());
         }
-        let restored = self.heartbeat.rollback.times_restored();
-        // After a gap in contact with the store, other runners may have treated this one as gone.
-        let was_away = self.latest_ms > 0 && seen.now_ms > self.latest_ms + AWAY_MS;
-        if restored != self.restored || was_away || seen.now_ms + CLOCK_MS < self.latest_ms {
-            (self.restored, self.latest_ms) = (restored, seen.now_ms);
+
+        let restore_count = self.heartbeat.rollback.times_restored();
+        if self.needs_resync(restore_count, heartbeat.now_ms) {
+            self.restored = restore_count;
+            self.latest_ms = heartbeat.now_ms;
             self.declared.again();
         }
-        self.latest_ms = self.latest_ms.max(seen.now_ms);
+        self.latest_ms = self.latest_ms.max(heartbeat.now_ms);
+
         // Before the files are synced, so that past slots are decided by the old schedules.
-        if seen.wake_ms.is_some_and(|wake_ms| wake_ms <= seen.now_ms) {
-            let updated = match self.look_at_due(&*store, seen).await {
+        let is_any_due = heartbeat
+            .wake_ms
+            .is_some_and(|wake_ms| wake_ms <= heartbeat.now_ms);
+        if is_any_due {
+            let updated = match self.look_at_due(&*store, heartbeat).await {
                 // A full store takes no jobs, but it still removes schedules.
                 Err(full @ StoreError::Full(_)) => {
-                    return self.declared.bring(&*store, seen).await.and(Err(full));
+                    self.declared.bring(&*store, heartbeat).await?;
+                    return Err(full);
                 }
                 updated => updated?,
             };
@@ -145,25 +152,38 @@ impl ScheduleKeeper {
                 .report_schedules(ScheduleLocation::Store, BTreeMap::new());
         }
 
-        self.declared.bring(&*store, seen).await?;
+        self.declared.bring(&*store, heartbeat).await?;
         if self.declared.is_stored() {
             self.link.slots.looked.store(true, Relaxed);
         }
         Ok(())
     }
 
-    /// Updates the schedules that are due for it. Returns the last batch of them.
+    /// Whether the declared schedules must be compared with the store again.
+    fn needs_resync(&self, restore_count: u64, now_ms: u64) -> bool {
+        let has_lost_data = restore_count != self.restored;
+        // After a gap in contact with the store, other runners may have treated this one as gone.
+        let had_outage = self.latest_ms > 0 && now_ms > self.latest_ms + AWAY_MS;
+        let is_clock_set_back = now_ms + CLOCK_MS < self.latest_ms;
+
+        has_lost_data || had_outage || is_clock_set_back
+    }
+
+    /// Enqueues the next jobs of the due schedules. Returns the last batch of those schedules.
     async fn look_at_due(
         &self,
         store: &dyn Store,
-        seen: SchedulesSeen,
+        heartbeat: SchedulesSeen,
     ) -> Result<Vec<(Name, Record)>, StoreError> {
         let mut stuck = BTreeMap::new();
         loop {
             let due = store.schedules_due().await?;
-            let (count, mut changes, mut updated) = (due.len(), Vec::new(), Vec::new());
+            let is_last_batch = due.len() < BATCH_MAX;
+
+            let mut changes = Vec::new();
+            let mut updated = Vec::new();
             for stored in due {
-                match change_of(store, &stored, seen, self.retention).await {
+                match change_of(store, &stored, heartbeat, self.retention).await {
                     Ok((record, change)) => {
                         changes.push(change);
                         updated.push((stored.name, record));
@@ -172,18 +192,21 @@ impl ScheduleKeeper {
                     Err(error) => {
                         self.link.slots.log_refused(&error);
                         // A runner of a later version would have updated it by now.
-                        if stored
+                        let is_stuck = stored
                             .wake_ms
-                            .is_some_and(|wake_ms| wake_ms + AWAY_MS < seen.now_ms)
-                        {
+                            .is_some_and(|wake_ms| wake_ms + AWAY_MS < heartbeat.now_ms);
+                        if is_stuck {
                             stuck.insert(stored.name.to_string(), why(error));
                         }
                     }
                 }
             }
-            let answers = write(store, &changes).await?;
-            note_skipping(store, &updated, seen.now_ms).await;
-            if count < BATCH_MAX || !answers.contains(&ScheduleChanged::Done) {
+
+            let answers = write_changes(store, &changes).await?;
+            note_skipping(store, &updated, heartbeat.now_ms).await;
+
+            let has_progressed = answers.contains(&ScheduleChanged::Done);
+            if is_last_batch || !has_progressed {
                 self.declared
                     .served
                     .report_schedules(ScheduleLocation::Store, stuck);
@@ -197,46 +220,51 @@ impl ScheduleKeeper {
 async fn change_of(
     store: &dyn Store,
     stored: &StoredSchedule,
-    SchedulesSeen { now_ms, away, .. }: SchedulesSeen,
+    heartbeat: SchedulesSeen,
     retention: Retention,
 ) -> Result<(Record, ScheduleChange), StoreError> {
-    let (name, mut record) = (&stored.name, Record::read(stored)?);
-    if record.may_have_moved(now_ms) || !record.surplus(stored, now_ms, away).is_empty() {
+    let now_ms = heartbeat.now_ms;
+    let downtime = heartbeat.away;
+    let name = &stored.name;
+    let mut record = Record::read(stored)?;
+
+    if record.may_have_moved(now_ms) || !record.surplus(stored, now_ms, downtime).is_empty() {
         let mut jobs = jobs_of(store, name, &record, |slot| slot <= now_ms).await?;
         record = record.following(name, &jobs, now_ms);
-        let surplus = record.surplus(stored, now_ms, away);
+
+        let surplus = record.surplus(stored, now_ms, downtime);
         jobs.retain(|(slot, job)| surplus.contains(slot) && matches!(job, SlotJob::Waits { .. }));
         let ids = jobs.iter().filter_map(|(slot, _)| slot_id(name, *slot));
-        let places: Vec<_> = ids
+        let to_cancel: Vec<_> = ids
             .map(|id| JobRef {
                 queue: record.schedule.queue.clone(),
                 id,
             })
             .collect();
         store
-            .change(&places, Change::Cancel(retention), &source_of(name))
+            .change(&to_cancel, Change::Cancel(retention), &source_of(name))
             .await?;
     }
-    let change = record.clone().look_after(
-        name,
-        stored.version,
-        now_ms,
-        unseen(stored.wake_ms, now_ms, away),
-    )?;
+
+    let unattended = unseen(stored.wake_ms, now_ms, downtime);
+    let change = record
+        .clone()
+        .look_after(name, stored.version, now_ms, unattended)?;
     Ok((record, change))
 }
 
-/// A job that can't be read must not stop the other schedules, so errors are left to the next update.
+/// Records a fleet event for each schedule that is skipping slots. A job that can't be read must
+/// not stop the other schedules, so errors are left to the next update.
 async fn note_skipping(store: &dyn Store, schedules: &[(Name, Record)], now_ms: u64) {
-    let mut noted = 0;
+    let mut recorded = 0;
     for (name, record) in schedules {
         // The slot that has just come counts too: the next update can be a day later.
         let until_ms = now_ms + record.schedule.jitter_ms + 1;
-        if noted < SKIPPING_MAX
+        if recorded < SKIPPING_MAX
             && let Ok(Some(skipping)) = Skipping::of(store, name, record, until_ms).await
         {
             events::note(store, skipping.event()).await;
-            noted += 1;
+            recorded += 1;
         }
     }
 }
@@ -244,66 +272,9 @@ async fn note_skipping(store: &dyn Store, schedules: &[(Name, Record)], now_ms: 
 async fn log_piles(store: &dyn Store, schedules: &[(Name, Record)]) {
     let piling = piling_up(store, schedules).await.unwrap_or_default();
     if let Some((name, why)) = piling.first() {
-        tracing::warn!(schedule = %name, why, others = piling.len() - 1, "the jobs of a schedule pile up");
+        tracing::warn!(
+            schedule = %name, why, others = piling.len() - 1,
+            "the jobs of a schedule pile up"
+        );
     }
-}
-
-/// Writes any number of changes in batches. An invalid change does not block the others, and a store that is too full for
-/// some does not block the removals.
-pub(crate) async fn write(
-    store: &dyn Schedules,
-    changes: &[ScheduleChange],
-) -> Result<Vec<ScheduleChanged>, StoreError> {
-    let answers = write_batches(store, changes).await;
-    if matches!(answers, Err(StoreError::Full(_))) {
-        let removals = changes.iter().filter(|change| change.jobs.is_empty());
-        write_batches(store, &Vec::from_iter(removals.cloned())).await?;
-    }
-    answers
-}
-
-async fn write_batches(
-    store: &dyn Schedules,
-    changes: &[ScheduleChange],
-) -> Result<Vec<ScheduleChanged>, StoreError> {
-    let mut answers = Vec::with_capacity(changes.len());
-    for some in calls(changes) {
-        match store.change_schedules(some).await {
-            Ok(some) => answers.extend(some),
-            Err(StoreError::Invalid(_)) => {
-                for one in some {
-                    match store.change_schedules(std::slice::from_ref(one)).await {
-                        Ok(answer) => answers.extend(answer),
-                        Err(StoreError::Invalid(error)) => {
-                            tracing::error!(schedule = %one.name, error, "the store does not take a schedule");
-                            Trouble::StoreCalls.recur(&format!("schedule {}", one.name), error);
-                        }
-                        Err(error) => return Err(error),
-                    }
-                }
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(answers)
-}
-
-/// Splits changes into calls, by the number and payload size of their jobs. A change over these limits gets its own call.
-fn calls(changes: &[ScheduleChange]) -> impl Iterator<Item = &[ScheduleChange]> {
-    let mut rest = changes;
-    std::iter::from_fn(move || {
-        let (mut jobs, mut bytes) = (0, 0);
-        let fit = rest.iter().take(BATCH_MAX).take_while(|change| {
-            jobs += change.jobs.len() + change.withdrawn.len();
-            bytes += change
-                .jobs
-                .iter()
-                .map(|job| job.payload.len())
-                .sum::<usize>();
-            jobs <= BATCH_MAX && bytes <= BATCH_PAYLOAD_BYTES_MAX
-        });
-        let (call, left) = rest.split_at_checked(fit.count().max(1))?;
-        rest = left;
-        Some(call)
-    })
 }

@@ -14,15 +14,19 @@ use tokio::sync::Notify;
 
 use crate::shared::active_job::ActiveJob;
 
-/// The name of a schedule, and the queue of a job that names it. A job counts only in the queue of its schedule.
-type InQueue = (Name, Name);
+/// A schedule, and the queue of a job that names it. A job counts only in its schedule's queue.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct ScheduleAndQueue {
+    schedule: Name,
+    queue: Name,
+}
 
 #[derive(Default)]
 pub(crate) struct SlotRuns {
     /// Slots whose jobs run, with their times, by token.
-    running: Mutex<HashMap<u64, (InQueue, u64)>>,
+    running: Mutex<HashMap<u64, (ScheduleAndQueue, u64)>>,
     /// The last finished run of each schedule, until it is written to the store.
-    ended: Mutex<BTreeMap<InQueue, LastRun>>,
+    ended: Mutex<BTreeMap<ScheduleAndQueue, LastRun>>,
     pub(crate) arrived: Notify,
     /// Whether schedules have been updated since startup, so that missed jobs are enqueued.
     pub(crate) looked: AtomicBool,
@@ -35,10 +39,11 @@ impl SlotRuns {
         if !job.job.meta.is_empty()
             && let Some(slot) = Slot::of(&job.job.id, &job.job.meta)
         {
-            self.running.lock().insert(
-                job.token(),
-                ((slot.schedule, job.job.queue.clone()), slot.slot_ms),
-            );
+            let key = ScheduleAndQueue {
+                schedule: slot.schedule,
+                queue: job.job.queue.clone(),
+            };
+            self.running.lock().insert(job.token(), (key, slot.slot_ms));
         }
     }
 
@@ -55,29 +60,27 @@ impl SlotRuns {
         if running.is_empty() {
             return;
         }
+
         for (settlement, answer) in settlements.iter().zip(answers) {
-            let Some((schedule, slot_ms)) = running.remove(&settlement.lease.token) else {
+            let Some((key, slot_ms)) = running.remove(&settlement.lease.token) else {
                 continue;
             };
-            let state = match &settlement.outcome {
+            let is_final = matches!(
+                settlement.outcome,
                 Outcome::Completed { .. } | Outcome::Dead { .. } | Outcome::Cancelled
-                    if *answer == Settled::Done =>
-                {
-                    settlement.outcome.as_str()
-                }
-                _ => continue,
-            };
+            );
+            if !is_final || *answer != Settled::Done {
+                continue;
+            }
+
             let last = LastRun {
                 slot_ms,
                 ended_ms: now_ms,
-                state: state.to_owned(),
+                state: settlement.outcome.as_str().to_owned(),
             };
             let mut ended = self.ended.lock();
-            if ended
-                .get(&schedule)
-                .is_none_or(|known| replaces(&last, known))
-            {
-                ended.insert(schedule, last);
+            if replaces(&last, ended.get(&key)) {
+                ended.insert(key, last);
             }
         }
         self.arrived.notify_one();
@@ -86,66 +89,75 @@ impl SlotRuns {
     /// Writes the pending last runs. Any that the store refuses are dropped: no job depends on them.
     pub(crate) async fn report(&self, store: &dyn Schedules) -> Result<(), StoreError> {
         loop {
-            let some: BTreeMap<InQueue, LastRun> = {
+            let batch: BTreeMap<ScheduleAndQueue, LastRun> = {
                 let ended = self.ended.lock();
                 ended
                     .iter()
                     .take(BATCH_MAX)
-                    .map(|(name, last)| (name.clone(), last.clone()))
+                    .map(|(key, last)| (key.clone(), last.clone()))
                     .collect()
             };
-            if some.is_empty() {
+            if batch.is_empty() {
                 return Ok(());
             }
-            let written = write(store, &some).await;
+
+            let written = write(store, &batch).await;
             if written.as_ref().is_err_and(StoreError::is_passing) {
                 return written.map(drop);
             }
-            let again = written.unwrap_or_default();
-            self.ended
-                .lock()
-                .retain(|key, last| again.contains(&key.0) || some.get(key) != Some(last));
+
+            let conflicts = written.unwrap_or_default();
+            self.ended.lock().retain(|key, last| {
+                let was_in_batch = batch.get(key) == Some(last);
+                !was_in_batch || conflicts.contains(&key.schedule)
+            });
         }
     }
 }
 
-/// Whether a run is later than the known one. A slot that is still ahead was run early, and hides no real run.
-fn replaces(run: &LastRun, known: &LastRun) -> bool {
-    known.slot_ms <= run.slot_ms || known.slot_ms > run.ended_ms
+/// Whether a run is later than the previous one. A slot that is still ahead was run early, and must
+/// not hide a regular run.
+fn replaces(run: &LastRun, previous: Option<&LastRun>) -> bool {
+    let Some(previous) = previous else {
+        return true;
+    };
+
+    let was_run_early = previous.slot_ms > run.ended_ms;
+    previous.slot_ms <= run.slot_ms || was_run_early
 }
 
 /// Writes the last runs. Returns the schedules that need a retry because of a concurrent change.
 async fn write(
     store: &dyn Schedules,
-    some: &BTreeMap<InQueue, LastRun>,
+    last_runs: &BTreeMap<ScheduleAndQueue, LastRun>,
 ) -> Result<Vec<Name>, StoreError> {
-    let mut names: Vec<Name> = some.keys().map(|(name, _)| name.clone()).collect();
+    let mut names: Vec<Name> = last_runs.keys().map(|key| key.schedule.clone()).collect();
     names.dedup();
+
     let mut changes = Vec::with_capacity(names.len());
     for stored in store.schedules_named(&names).await? {
         let Ok(record) = Record::read(&stored) else {
             continue;
         };
-        let Some(last) = some.get(&(stored.name.clone(), record.schedule.queue.clone())) else {
-            continue;
+        let key = ScheduleAndQueue {
+            schedule: stored.name.clone(),
+            queue: record.schedule.queue.clone(),
         };
-        if record
-            .last
-            .as_ref()
-            .is_none_or(|known| replaces(last, known))
+
+        if let Some(last) = last_runs.get(&key)
+            && replaces(last, record.last.as_ref())
         {
-            changes.push(
-                Record {
-                    last: Some(last.clone()),
-                    ..record
-                }
-                .noted(&stored),
-            );
+            let updated = Record {
+                last: Some(last.clone()),
+                ..record
+            };
+            changes.push(updated.noted(&stored));
         }
     }
     if changes.is_empty() {
         return Ok(Vec::new());
     }
+
     let answers = store.change_schedules(&changes).await?;
     let stale = changes
         .into_iter()

@@ -14,7 +14,7 @@ use super::origins::Origins;
 use crate::canaries::known::KnownCanaries;
 
 mod databases;
-mod file_reports;
+pub(crate) mod file_reports;
 mod obstacles;
 pub(crate) mod report;
 

@@ -19,15 +19,18 @@ use crate::shared::active_job::ActiveJob;
 
 /// The longest error of a child, in bytes.
 const ERROR_BYTES_MAX: usize = 1_000;
+// The bounds of the pause between two checks of children whose end sends no event.
+const POLL_MS_MIN: u64 = 1_000;
+const POLL_MS_MAX: u64 = 60_000;
 
-/// The value of [`META_CALLER`].
+/// Identifies the call to which a child job or an event belongs. The value of [`META_CALLER`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Caller {
     pub(super) run: RunKey,
     pub(super) head: Head,
     /// The number and the time of the call's step.
     pub(super) call: String,
-    /// The place of a child in the call; `None` for the last job.
+    /// The index of a child in the call; `None` for the last job.
     pub(super) child: Option<usize>,
 }
 
@@ -38,10 +41,11 @@ impl Caller {
 
     /// The run, if its last step is a call.
     fn of_last_step(run: &Run) -> Option<Self> {
-        let step = run
-            .steps
-            .last()
-            .filter(|step| step.kind == StepKind::Call)?;
+        let step = run.steps.last()?;
+        if step.kind != StepKind::Call {
+            return None;
+        }
+
         let call = format!("{}-{}", run.steps.len(), step.started_ms);
         Some(Self {
             run: run.key.clone(),
@@ -73,18 +77,17 @@ impl Caller {
     }
 
     fn event_name(&self, child: Option<usize>) -> String {
-        child.map_or_else(
-            || format!("call@{}", self.call),
-            |child| format!("result-{child}@{}", self.call),
-        )
+        match child {
+            Some(index) => format!("result-{index}@{}", self.call),
+            None => format!("call@{}", self.call),
+        }
     }
 
+    /// Makes `job` a member of the call's batch, or that batch's last job.
     fn marked(&self, mut job: NewJob) -> NewJob {
-        set(
-            &mut job.meta,
-            META_CALLER,
-            Json::of(self).as_str().to_owned(),
-        );
+        let caller = Json::of(self).as_str().to_owned();
+        set(&mut job.meta, META_CALLER, caller);
+
         match self.child {
             Some(_) => job.in_batch(&self.batch()),
             None => job.with_key(Key::AfterBatch(&self.batch())),
@@ -116,44 +119,42 @@ pub(super) fn begin(run: &mut Run, jobs: &mut Vec<NewJob>) {
         return;
     };
     if jobs.is_empty() {
-        (step.value, step.ended_ms) = (Json::of_text(b"[]"), Some(step.started_ms));
+        step.value = Json::of_text(b"[]");
+        step.ended_ms = Some(step.started_ms);
         return;
     }
+
     step.children = jobs
         .iter()
         .filter_map(|job| Some((job.queue.clone(), job.id.clone()?)))
         .collect();
-    let child = |(at, job)| {
-        Caller {
-            child: Some(at),
+
+    let attach = |(index, job)| {
+        let child = Caller {
+            child: Some(index),
             ..caller.clone()
-        }
-        .marked(job)
+        };
+        child.marked(job)
     };
-    *jobs = jobs
-        .drain(..)
-        .enumerate()
-        .map(child)
-        .chain([caller.event(Bytes::new())])
-        .collect();
+    let last_job = caller.event(Bytes::new());
+    let children = jobs.drain(..).enumerate().map(attach);
+    *jobs = children.chain([last_job]).collect();
 }
 
 /// Lets the completion of a child send its result.
 pub(crate) fn send_result(job: &ActiveJob, report: &mut RunReport) {
-    if let (RunEnd::Completed(result), None, Some(caller)) =
-        (&report.end, &report.step, Caller::of(&job.job))
+    if let RunEnd::Completed(result) = &report.end
+        && report.step.is_none()
+        && let Some(caller) = Caller::of(&job.job)
         && job.log.unkept().is_none()
     {
-        report
-            .effects
-            .get_or_insert_default()
-            .children
-            .push(caller.event(result.clone()));
+        let effects = report.effects.get_or_insert_default();
+        effects.children.push(caller.event(result.clone()));
     }
 }
 
-/// Ends the run's call, if its children have ended or its timeout has passed. Returns in how many milliseconds to look again, if
-/// no event may wake the run.
+/// Ends the run's call, if its children have ended or its timeout has passed. If no event may wake
+/// the run, returns the milliseconds until the next check.
 pub(super) async fn collect(
     store: &dyn Store,
     run: &mut Run,
@@ -176,7 +177,7 @@ pub(super) async fn collect(
         for (queue, id) in &call.children {
             if is_open(store, queue, id).await? {
                 let age_ms = now_ms.saturating_sub(call.started_ms);
-                let pause_ms = (age_ms / 4).clamp(1_000, 60_000);
+                let pause_ms = (age_ms / 4).clamp(POLL_MS_MIN, POLL_MS_MAX);
                 return Ok(Some(pause_ms.min(call.until_ms() - now_ms)));
             }
         }
@@ -214,11 +215,11 @@ async fn answers_of(
     let earlier = call.answers();
 
     let mut answers = Vec::new();
-    for (index, child) in call.children.iter().enumerate() {
+    for (index, (queue, id)) in call.children.iter().enumerate() {
         let answer = match (&events[index], earlier.get(index)) {
             (Some(event), _) => Answer::of_result(&event.payload),
             (None, Some(result @ Answer::Result(_))) => result.clone(),
-            (None, _) => look_up(store, child, &run.head, &names[index]).await?,
+            (None, _) => look_up(store, queue, id, &run.head, &names[index]).await?,
         };
         answers.push(answer);
     }
@@ -226,32 +227,25 @@ async fn answers_of(
 }
 
 async fn is_open(store: &dyn Store, queue: &Name, id: &JobId) -> Result<bool, StoreError> {
-    Ok(store
-        .find(Some(queue), id)
-        .await?
-        .iter()
-        .any(|view| !view.state.is_finished()))
+    let views = store.find(Some(queue), id).await?;
+    Ok(views.iter().any(|view| !view.state.is_finished()))
 }
 
 /// The answer of a child whose result has not come. The result may be under way, and a runner of version 0.3 sends none.
 async fn look_up(
     store: &dyn Store,
-    (queue, id): &(Name, JobId),
+    queue: &Name,
+    id: &JobId,
     run: &Head,
     event: &str,
 ) -> Result<Answer, StoreError> {
     let child = store.find(Some(queue), id).await?.pop();
-    if let Some(event) = store
-        .find(
-            Some(&run.queue),
-            &EventRef::without_id(event).job_id(&run.id),
-        )
-        .await?
-        .pop()
-    {
+    let event_id = EventRef::without_id(event).job_id(&run.id);
+    if let Some(event) = store.find(Some(&run.queue), &event_id).await?.pop() {
         return Ok(Answer::of_result(&event.job.payload));
     }
-    let why = match child {
+
+    let reason = match child {
         None => "deleted, or ended without a record".to_owned(),
         Some(JobView {
             state: State::Completed,
@@ -260,7 +254,7 @@ async fn look_up(
             result,
             ..
         }) => match history.last().and_then(|event| job.unkept_result(event)) {
-            Some(why) => format!("completed, but {why}"),
+            Some(reason) => format!("completed, but {reason}"),
             None => return Ok(Answer::of_result(&result.unwrap_or_default())),
         },
         Some(JobView { state, .. }) if !state.is_finished() => {
@@ -273,5 +267,5 @@ async fn look_up(
         }) => format!("{state}: {}", error.message),
         Some(JobView { state, .. }) => state.to_string(),
     };
-    Ok(Answer::Error(capped(why, ERROR_BYTES_MAX)))
+    Ok(Answer::Error(capped(reason, ERROR_BYTES_MAX)))
 }

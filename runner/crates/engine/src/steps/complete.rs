@@ -9,7 +9,8 @@ use hourhand_store::run::Run;
 
 use crate::shared::active_job::ActiveJob;
 
-/// Lets a completion delete the run's steps, and keep their summary. A job with the run's id gets its unread events.
+/// Makes a completion delete the run's steps, and keep their summary. A follow-up job with the
+/// run's id inherits its unread events.
 pub(super) fn complete(job: &ActiveJob, run: Run, settlement: &mut Settlement) {
     let effects = settlement.effects.get_or_insert_default();
     let has_own_id = |child: &&mut NewJob| {
@@ -21,7 +22,9 @@ pub(super) fn complete(job: &ActiveJob, run: Run, settlement: &mut Settlement) {
         job.log.warn(&warning);
     }
     let unread = run.inbox.unread(&run.steps);
-    if let (Some(first), None) = (unread.first(), &next_run) {
+    if next_run.is_none()
+        && let Some(first) = unread.first()
+    {
         job.log.warn(&format!(
             "the run has ended without reading event \"{}\" ({} unread in all)",
             first.name,
@@ -29,14 +32,14 @@ pub(super) fn complete(job: &ActiveJob, run: Run, settlement: &mut Settlement) {
         ));
     }
 
-    if let Some(facts) = &mut settlement.run {
+    if let Some(details) = &mut settlement.run {
         let note = CompletionNote {
             warnings: job.log.warnings(),
-            ..CompletionNote::decode(facts.note.as_deref().unwrap_or_default())
+            ..CompletionNote::decode(details.note.as_deref().unwrap_or_default())
         };
-        facts.note = note.encode();
+        details.note = note.encode();
         if !run.steps.is_empty() {
-            facts.note = Some(note_with_summary(&run.steps, facts.note.as_deref()));
+            details.note = Some(note_with_summary(&run.steps, details.note.as_deref()));
         }
     }
 

@@ -37,27 +37,28 @@ struct Decision {
 
 impl Turn {
     pub(crate) async fn deliver(self) -> Settlement {
-        let turn = self.clone();
+        let this = self.clone();
         let delivering = async move {
-            let (to, name) = turn.job.job.event().unwrap_or_default();
-            match Caller::of(&turn.job.job) {
-                Some(caller) => turn.to_call(caller, name).await,
-                None => turn.to_run(to, name).await,
+            let (run_id, name) = this.job.job.event().unwrap_or_default();
+            match Caller::of(&this.job.job) {
+                Some(caller) => this.to_call(caller, name).await,
+                None => this.to_run(run_id, name).await,
             }
         };
+
         self.on_io(delivering)
             .await
             .unwrap_or_else(|error| self.after_error(&error))
     }
 
-    async fn to_run(&self, to: &str, name: &str) -> Result<Settlement, StoreError> {
+    async fn to_run(&self, run_id: &str, name: &str) -> Result<Settlement, StoreError> {
         let job = &self.job.job;
         let event = EventRef::new(name, job.facts());
 
         // The Lua script and `job edit` check none of this.
         event.check().map_err(StoreError::Invalid)?;
         check_payload(&job.payload).map_err(StoreError::Invalid)?;
-        let id = JobId::new(to).map_err(|error| StoreError::Invalid(error.to_string()))?;
+        let id = JobId::new(run_id).map_err(|error| StoreError::Invalid(error.to_string()))?;
 
         let decision_key = self.decision_key();
         for _ in 0..TRIES {
@@ -72,8 +73,8 @@ impl Turn {
             let Some(recipient) = recipient else {
                 return self.without_run(&id).await;
             };
-            if let Some(why) = self.refusal(&recipient) {
-                return Ok(self.fails(why));
+            if let Some(reason) = self.refusal(&recipient) {
+                return Ok(self.fails(reason));
             }
             if let Some(settlement) = self.try_deliver(recipient, &event).await? {
                 return Ok(settlement);
@@ -150,7 +151,7 @@ impl Turn {
         self.store().change_state(&effects).await
     }
 
-    /// Goes on after an earlier attempt has stored the event.
+    /// Continues after an earlier attempt has stored the event.
     async fn resume(&self, decision: Decision) -> Result<Settlement, StoreError> {
         let Some((key, head)) = decision.wakes else {
             return self.conclude(decision.delivery, None).await;
@@ -186,6 +187,7 @@ impl Turn {
         })
     }
 
+    /// Completes the event's job if the id of its run is still reserved, and fails it otherwise.
     async fn without_run(&self, id: &JobId) -> Result<Settlement, StoreError> {
         let queue = &self.job.job.queue;
         if !self.store().kept_ids(Some(queue), id).await?.is_empty() {
@@ -198,7 +200,7 @@ impl Turn {
         )))
     }
 
-    /// Why this job takes no events.
+    /// Why the recipient can't take this event, if so.
     fn refusal(&self, recipient: &Recipient) -> Option<String> {
         let kind = &self.job.job.kind;
 
@@ -223,7 +225,8 @@ impl Turn {
         self.handler.steps || with_steps.any(|kind| *kind == self.job.job.kind)
     }
 
-    /// Delivers the result of a child, or the end of all children. It stores that, and only then looks whether the run needs it.
+    /// Delivers the result of a child, or the end of all children. It stores the event first, and
+    /// only then checks whether the run needs it.
     async fn to_call(&self, caller: Caller, name: &str) -> Result<Settlement, StoreError> {
         let store = self.store();
         let job = &self.job.job;
@@ -253,16 +256,17 @@ impl Turn {
 
     /// Makes a run due. A running one needs no waking: it reads the event, or its commit conflicts. Returns a settlement if the
     /// job must try again.
-    async fn wake(&self, run: JobView, by: &str) -> Result<Option<Settlement>, StoreError> {
-        let place = JobRef {
+    async fn wake(&self, run: JobView, actor: &str) -> Result<Option<Settlement>, StoreError> {
+        let job = JobRef {
             queue: run.job.queue,
             id: run.job.id,
         };
         let change = Change::Reschedule(Due::NOW);
-        let verdicts = self.store().change(&[place], change, by).await?;
+        let outcomes = self.store().change(&[job], change, actor).await?;
 
+        let is_prefetched = outcomes.contains(&Verdict::Asked);
         let pause = || self.waits(PAUSE_MS, "a runner has prefetched its run".to_owned());
-        Ok(verdicts.contains(&Verdict::Asked).then(pause))
+        Ok(is_prefetched.then(pause))
     }
 
     fn decision_key(&self) -> String {
@@ -290,11 +294,11 @@ impl Turn {
     }
 
     fn ends(&self, delivery: Delivery) -> Settlement {
-        let facts = RunFacts {
+        let details = RunFacts {
             handler: String::new(),
             ..self.facts()
         };
         let result = Some(format!("\"{delivery}\"").into());
-        self.settlement(Outcome::Completed { result }, facts)
+        self.settlement(Outcome::Completed { result }, details)
     }
 }

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use crate::shared::active_job::ActiveJob;
 use crate::shared::next_due::NextDue;
 
-/// The longest time until a job that must wait is checked again, in milliseconds.
+// The bounds of the time until a job that must wait is checked again.
+const WAIT_MS_MIN: u64 = 1_000;
 const WAIT_MS_MAX: u64 = 30_000;
 
 #[derive(Default)]
@@ -25,64 +26,82 @@ pub(crate) struct Guard {
     old: Mutex<Vec<LiveRunner>>,
     /// The kind of the last run that found no version with steps, and the store's time then.
     stranded: Mutex<Option<(Name, u64)>>,
-    /// Whether this runner sweeps for all.
+    /// Whether this runner deletes the steps of ended runs for the whole fleet.
     pub(super) sweeps: tokio::sync::watch::Sender<bool>,
 }
 
 impl Guard {
-    /// Takes in the reply to a heartbeat of the session `own`, and sets the troubles.
+    /// Sorts the live runners by their support for steps, elects the sweeper, and reports the runs
+    /// that are in danger or have no version with steps.
     pub(crate) fn beat(
         &self,
-        own: &SessionId,
+        own_session: &SessionId,
         pulse: &Pulse,
         reports: &Reports,
-        next_due: &NextDue,
+        lane_watcher: &NextDue,
     ) {
-        let (now_ms, said) = (pulse.now_us / 1_000, next_due.served.said());
-        let has_steps = |kind: &Name| said.report.steps.iter().flatten().any(|it| it == kind);
-        let mut new = self.new.lock();
-        let sessions = pulse
+        let now_ms = pulse.now_us / 1_000;
+        let handlers = lane_watcher.served.said();
+        let has_steps = |kind: &Name| {
+            handlers
+                .report
+                .steps
+                .iter()
+                .flatten()
+                .any(|other| other == kind)
+        };
+
+        let mut with_steps = self.new.lock();
+        let (unchanged, unchecked): (Vec<_>, Vec<_>) = pulse
             .sessions
             .iter()
-            .filter(|seen| is_live(seen, now_ms))
-            .cloned();
-        let (known, others): (Vec<_>, Vec<_>) =
-            sessions.partition(|seen| new.contains(&seen.session));
-        let mut old = live(&others, reports, now_ms);
-        *new = known.into_iter().map(|seen| seen.session).collect();
-        new.extend(
-            old.extract_if(.., |it| it.steps().is_some())
-                .map(|it| it.session),
-        );
-        self.sweeps.send_replace(new.first() == Some(own));
-        let endangers = |runner: &&LiveRunner| {
-            next_due
-                .lanes()
+            .filter(|snapshot| is_live(snapshot, now_ms))
+            .cloned()
+            .partition(|snapshot| with_steps.contains(&snapshot.session));
+        *with_steps = unchanged
+            .into_iter()
+            .map(|snapshot| snapshot.session)
+            .collect();
+
+        let mut without_steps = Vec::new();
+        for runner in live(&unchecked, reports, now_ms) {
+            if runner.steps().is_some() {
+                with_steps.insert(runner.session);
+            } else {
+                without_steps.push(runner);
+            }
+        }
+        self.sweeps
+            .send_replace(with_steps.first() == Some(own_session));
+
+        let serves_runs = |runner: &&LiveRunner| {
+            let lanes = lane_watcher.lanes();
+            lanes
                 .all
                 .iter()
                 .any(|lane| has_steps(&lane.kind) && runner.endangers_runs(&lane.queue))
         };
-        let runner = old.iter().find(endangers).map(|it| &it.info.name);
-        if runner.is_some() && !troubles::current().contains_key(Trouble::OldRunner.as_str()) {
-            tracing::error!(
-                runner,
-                "a runner without support for steps serves a queue of runs"
-            );
-        }
-        Trouble::OldRunner.set("no run starts beside", runner);
-        *self.old.lock() = old;
+        report_old_runner(without_steps.iter().find(serves_runs));
+        *self.old.lock() = without_steps;
+
         let mut stranded = self.stranded.lock();
-        stranded
-            .take_if(|(kind, at_ms)| has_steps(kind) || now_ms.abs_diff(*at_ms) > 2 * WAIT_MS_MAX);
+        stranded.take_if(|(kind, at_ms)| {
+            let is_outdated = now_ms.abs_diff(*at_ms) > 2 * WAIT_MS_MAX;
+            has_steps(kind) || is_outdated
+        });
         Trouble::NoSteps.set("kind", stranded.as_ref().map(|(kind, _)| kind));
     }
 
     /// Whether a live runner without support for steps takes jobs of this queue.
     pub(crate) fn has_old_runner_for(&self, queue: &Name) -> bool {
-        self.old.lock().iter().any(|it| it.endangers_runs(queue))
+        self.old
+            .lock()
+            .iter()
+            .any(|runner| runner.endangers_runs(queue))
     }
 
-    /// The outcome of a job that must wait, which uses no attempt. A run without a version becomes a trouble.
+    /// The snooze of a job that must wait, which uses no attempt. Reports a run that has no version
+    /// with steps.
     pub(crate) fn postpone(&self, job: &ActiveJob, wait: Wait) -> Outcome {
         if wait == Wait::NoVersionWithSteps {
             let kind = &job.job.kind;
@@ -94,7 +113,21 @@ impl Guard {
 
         let age_ms = job.taken_ms.saturating_sub(job.job.enqueued_ms);
         Outcome::Snoozed {
-            delay_ms: (age_ms / 4).clamp(1_000, WAIT_MS_MAX),
+            delay_ms: (age_ms / 4).clamp(WAIT_MS_MIN, WAIT_MS_MAX),
         }
     }
+}
+
+/// Sets or clears the problem that a runner without support for steps serves a queue of runs.
+fn report_old_runner(runner: Option<&LiveRunner>) {
+    let runner = runner.map(|runner| &runner.info.name);
+    let is_new = runner.is_some() && !troubles::current().contains_key(Trouble::OldRunner.as_str());
+    if is_new {
+        tracing::error!(
+            runner,
+            "a runner without support for steps serves a queue of runs"
+        );
+    }
+
+    Trouble::OldRunner.set("no run starts beside", runner);
 }

@@ -1,4 +1,4 @@
-//! The events for a wait that are still jobs.
+//! Finds the undelivered events of a waiting run. Each is still a job.
 
 use hourhand_core::job::{Due, Job, JobView};
 use hourhand_core::steps::Step;
@@ -6,8 +6,9 @@ use hourhand_core::steps::event::{EventRef, ordering_key};
 use hourhand_store::checks::lasting_name;
 use hourhand_store::{JobRef, KeyRef, Store, StoreError};
 
-/// Makes those jobs due, because they may have failed before their run existed. Returns whether the timeout must wait for one:
-/// after an outage, it starts together with the timeout, and must win.
+/// Makes the jobs of undelivered events due, because they may have failed before their run existed.
+/// Returns whether the wait's timeout must be postponed: after an outage, an event's job starts
+/// together with the timeout, and must win.
 pub(super) async fn hasten(
     store: &dyn Store,
     run: &Job,
@@ -30,11 +31,11 @@ pub(super) async fn hasten(
         // An event of another name may have the awaited one behind it.
         is_pending |= wait.is_wait_for(name) || view.job.enqueued_ms <= wait.until_ms();
         if view.due_ms > now_ms {
-            let place = JobRef {
+            let job = JobRef {
                 queue: view.job.queue,
                 id: view.job.id,
             };
-            store.reschedule(&place, Due::NOW).await?;
+            store.reschedule(&job, Due::NOW).await?;
         }
     }
     Ok(is_pending)
@@ -59,7 +60,7 @@ async fn without_ids(
         jobs.push(newest);
     }
 
-    // One that waits for the run's own key would never come.
+    // An event that waits for the run's own key would never arrive.
     jobs.retain(|view| view.job.key().is_none());
     Ok(jobs)
 }

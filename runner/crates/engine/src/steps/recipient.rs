@@ -58,8 +58,8 @@ impl Recipient {
         }
 
         // A completion deletes the steps, so only the job shows whether the run is new or over.
-        let now = self.find_again(store).await?;
-        if now.is_none_or(|now| RunKey::of(&now.job) != run.key) {
+        let current = self.find_again(store).await?;
+        if current.is_none_or(|current| RunKey::of(&current.job) != run.key) {
             return Ok(None);
         }
 
@@ -89,12 +89,16 @@ impl Recipient {
     }
 
     /// Lets a job that has not started keep its events through a `replace`, which gives it another [`RunKey`].
-    pub(super) async fn keep_inbox(&self, store: &dyn Store, by: &str) -> Result<(), StoreError> {
+    pub(super) async fn keep_inbox(
+        &self,
+        store: &dyn Store,
+        actor: &str,
+    ) -> Result<(), StoreError> {
         if self.job.facts().inbox().is_some() || self.view.attempt > 0 {
             return Ok(());
         }
 
-        let place = JobRef {
+        let job = JobRef {
             queue: self.job.queue.clone(),
             id: self.view.job.id.clone(),
         };
@@ -104,19 +108,19 @@ impl Recipient {
             requeue: false,
         };
         // The store refuses this if the job is starting.
-        store.amend(&place, &amendment, by).await.map(drop)
+        store.amend(&job, &amendment, actor).await.map(drop)
     }
 
-    /// Deletes an event that was stored just after its run was replaced or had completed. No entry of a run without steps makes
-    /// that change conflict.
+    /// Deletes an event that was stored just after its run was replaced or had completed. A run
+    /// without steps has no entry that would have made that write conflict.
     pub(super) async fn take_back_if_gone(
         &self,
         store: &dyn Store,
         event: &EventRef,
     ) -> Result<bool, StoreError> {
         let inbox = RunKey::of_inbox(&self.job);
-        let now = self.find_again(store).await?;
-        if now.is_some_and(|now| RunKey::of_inbox(&now.job) == inbox) {
+        let current = self.find_again(store).await?;
+        if current.is_some_and(|current| RunKey::of_inbox(&current.job) == inbox) {
             return Ok(false);
         }
 
@@ -126,7 +130,7 @@ impl Recipient {
 
     /// The present recipient for its id, unless that has completed.
     async fn find_again(&self, store: &dyn Store) -> Result<Option<Self>, StoreError> {
-        let now = Self::find(store, &self.job.queue, &self.job.id).await?;
-        Ok(now.filter(|now| now.view.state != State::Completed))
+        let current = Self::find(store, &self.job.queue, &self.job.id).await?;
+        Ok(current.filter(|current| current.view.state != State::Completed))
     }
 }

@@ -55,7 +55,7 @@ async fn was_any_retried(
     call: &Step,
 ) -> Result<bool, StoreError> {
     let was_retried = |view: &JobView| {
-        let last_retry = view.history.iter().rfind(|it| it.event == "requeued");
+        let last_retry = view.history.iter().rfind(|entry| entry.event == "requeued");
         last_retry.is_some_and(|retry| Some(retry.at_us / 1_000) >= call.ended_ms)
     };
 

@@ -3,14 +3,16 @@
 //! A copy in progress may have such an entry before its job. So a pass only writes the mark `!KEY`, with the entry's version
 //! and the time. A pass an hour later deletes both, also on another runner. A pass that finds the job removes the mark.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::effects::StateEntry;
 use hourhand_core::job::{Job, JobView, State};
+use hourhand_core::names::JobId;
 use hourhand_core::steps::stored::{Head, RunKey, bucket};
+use hourhand_core::troubles::Trouble;
 use hourhand_store::checks::is_lasting_name_of;
 use hourhand_store::run::find_job;
 use hourhand_store::{ListQuery, Store, StoreError};
@@ -22,172 +24,224 @@ use crate::shared::served::Served;
 const APART_MS: u64 = 3_600_000;
 /// The pause after a run that stays. Without it, a pass over many parked runs takes a fifth of a core from the jobs.
 const AFTER_OPEN_RUN: Duration = Duration::from_millis(20);
+/// The pause after a pass that has failed.
+const RETRY_MS: u64 = 60_000;
+const LIST_PAGE_SIZE: usize = 100;
 
-/// The runs without a job, each with the keys and versions of its first page and its events.
-type Orphans = HashMap<RunKey, (Head, Vec<(String, u64)>)>;
+/// The stored state of a run that has no job.
+struct OrphanedRun {
+    head: Head,
+    /// The keys and versions of its first page and of its events.
+    entries: BTreeSet<(String, u64)>,
+}
 
-/// Makes a pass when this runner becomes the one that sweeps, and then hourly. Without runs, a pass is one read.
+type OrphanedRuns = HashMap<RunKey, OrphanedRun>;
+
+/// Records since when an entry has had no job. Stored as the JSON `[version,since_ms]`.
+struct PendingDeletionMark {
+    version: u64,
+    since_ms: u64,
+}
+
+/// By the key of the mark.
+type PendingDeletionMarks = HashMap<String, PendingDeletionMark>;
+
+/// Makes a pass when this runner becomes the sweeper, and then hourly. Without runs, a pass is one
+/// read.
 pub(crate) async fn sweep(link: Arc<StoreLink>, served: Arc<Served>) {
-    while served
-        .steps
-        .sweeps
-        .subscribe()
-        .wait_for(|sweeps| *sweeps)
-        .await
-        .is_ok()
-    {
-        let passed = pass(&link).await;
-        if let Err(error) = passed.as_ref()
-            && !error.is_passing()
-        {
-            hourhand_core::troubles::Trouble::StoreCalls
-                .recur("deleting the steps of ended runs", error);
-        }
-        tokio::time::sleep(Duration::from_millis(if passed.is_ok() {
-            APART_MS
-        } else {
-            60_000
-        }))
-        .await;
+    let mut is_sweeper = served.steps.sweeps.subscribe();
+    while is_sweeper.wait_for(|is_sweeper| *is_sweeper).await.is_ok() {
+        let pause_ms = match pass(&link).await {
+            Ok(()) => APART_MS,
+            Err(error) => {
+                if !error.is_passing() {
+                    Trouble::StoreCalls.recur("deleting the steps of ended runs", error);
+                }
+                RETRY_MS
+            }
+        };
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     }
 }
 
 async fn pass(link: &StoreLink) -> Result<(), StoreError> {
-    let (store, bucket) = (&*link.store, bucket());
-    let (mut orphans, mut marks, mut next) = (Orphans::new(), HashMap::new(), Some(None));
-    while let Some(cursor) = next {
+    let store = &*link.store;
+    let (mut orphans, mut marks) = find_orphans_and_marks(store).await?;
+    spare_renamed(store, &mut orphans).await?;
+
+    for (run, orphan) in &orphans {
+        mark_or_delete_entries(link, run, orphan, &mut marks).await?;
+    }
+
+    // The remaining marks belong to no orphan.
+    for mark_key in marks.keys() {
+        store.delete_state(&bucket(), mark_key).await?;
+    }
+    Ok(())
+}
+
+/// Scans the whole bucket of runs.
+async fn find_orphans_and_marks(
+    store: &dyn Store,
+) -> Result<(OrphanedRuns, PendingDeletionMarks), StoreError> {
+    let bucket = bucket();
+    let mut orphans = OrphanedRuns::new();
+    let mut marks = PendingDeletionMarks::new();
+    let mut cursor = None;
+
+    loop {
         let page = paced(store.state_page(&bucket, cursor)).await?;
         for StateEntry { key, found } in page.items {
-            let run = RunKey(key.split(['/', '@']).next().unwrap_or_default().to_owned());
             if key.starts_with('!') {
-                marks.insert(
-                    key,
-                    serde_json::from_slice::<(u64, u64)>(&found.value).unwrap_or_default(),
-                );
-            } else if let Some((head, _)) = Head::split(&found.value)
+                let (version, since_ms) = serde_json::from_slice(&found.value).unwrap_or_default();
+                marks.insert(key, PendingDeletionMark { version, since_ms });
+                continue;
+            }
+
+            let run = RunKey(key.split(['/', '@']).next().unwrap_or_default().to_owned());
+            if let Some((head, _)) = Head::split(&found.value)
                 && !has_job(store, &run, &head).await?
             {
-                orphans
-                    .entry(run)
-                    .or_insert((head, Vec::new()))
-                    .1
-                    .push((key, found.version));
+                let orphan = orphans.entry(run).or_insert(OrphanedRun {
+                    head,
+                    entries: BTreeSet::new(),
+                });
+                orphan.entries.insert((key, found.version));
             }
         }
-        next = page.cursor.map(Some);
-    }
-    spare_renamed(store, &mut orphans).await?;
-    for (run, (head, entries)) in &orphans {
-        for (key, version) in BTreeSet::from_iter(entries) {
-            let (mark, Some(now_ms)) = (format!("!{key}"), link.now_ms()) else {
-                continue;
-            };
-            let since_ms = marks
-                .remove(&mark)
-                .filter(|(seen, _)| seen == version)
-                .map(|(_, ms)| ms);
-            // The walk may have taken minutes.
-            let is_back = has_job(store, run, head).await?;
-            let keys = if key.contains('@') {
-                vec![key.clone()]
-            } else {
-                run.pages()
-            };
-            let values = store.read_state(&bucket, &keys).await?.values;
-            if is_back
-                || values[0]
-                    .as_ref()
-                    .is_none_or(|entry| entry.version != *version)
-            {
-                store.delete_state(&bucket, &mark).await?;
-            } else if since_ms.is_none() {
-                // A full store refuses marks, and must still get the deletions.
-                drop(
-                    store
-                        .set_state(&bucket, &mark, format!("[{version},{now_ms}]").as_bytes())
-                        .await,
-                );
-            } else if since_ms.is_some_and(|ms| now_ms.saturating_sub(ms) >= APART_MS) {
-                // The first page goes last, because only it names the job.
-                for key in keys[..values.iter().flatten().count()]
-                    .iter()
-                    .rev()
-                    .chain([&mark])
-                {
-                    store.delete_state(&bucket, key).await?;
-                }
-            }
+
+        cursor = page.cursor;
+        if cursor.is_none() {
+            return Ok((orphans, marks));
         }
     }
-    for mark in marks.keys() {
-        store.delete_state(&bucket, mark).await?;
+}
+
+/// Marks each entry of an orphan, or deletes the entry if its mark is old enough. Takes the
+/// entries' marks out of `marks`.
+async fn mark_or_delete_entries(
+    link: &StoreLink,
+    run: &RunKey,
+    orphan: &OrphanedRun,
+    marks: &mut PendingDeletionMarks,
+) -> Result<(), StoreError> {
+    let store = &*link.store;
+    let bucket = bucket();
+
+    for (key, version) in &orphan.entries {
+        let Some(now_ms) = link.now_ms() else {
+            continue;
+        };
+        let mark_key = format!("!{key}");
+        let mark = marks
+            .remove(&mark_key)
+            .filter(|mark| mark.version == *version);
+
+        // The scan may have taken minutes, so check the job and the entry again.
+        let is_job_back = has_job(store, run, &orphan.head).await?;
+        let is_event = key.contains('@');
+        let keys = if is_event {
+            vec![key.clone()]
+        } else {
+            run.pages()
+        };
+        let values = store.read_state(&bucket, &keys).await?.values;
+        if is_job_back || values[0].as_ref().map(|entry| entry.version) != Some(*version) {
+            store.delete_state(&bucket, &mark_key).await?;
+            continue;
+        }
+
+        let Some(mark) = mark else {
+            // A full store refuses marks, and must still get the deletions.
+            let json = format!("[{version},{now_ms}]");
+            drop(store.set_state(&bucket, &mark_key, json.as_bytes()).await);
+            continue;
+        };
+
+        if now_ms.saturating_sub(mark.since_ms) >= APART_MS {
+            // The first page goes last, because only it names the job.
+            let stored_count = values.iter().flatten().count();
+            for key in keys[..stored_count].iter().rev() {
+                store.delete_state(&bucket, key).await?;
+            }
+            store.delete_state(&bucket, &mark_key).await?;
+        }
     }
     Ok(())
 }
 
 async fn has_job(store: &dyn Store, run: &RunKey, head: &Head) -> Result<bool, StoreError> {
-    let has_job = paced(find_job(store, run, head))
-        .await?
-        .is_some_and(|view| view.state != State::Completed);
+    let view = paced(find_job(store, run, head)).await?;
+    let has_job = view.is_some_and(|view| view.state != State::Completed);
     if has_job {
         tokio::time::sleep(AFTER_OPEN_RUN).await;
     }
     Ok(has_job)
 }
 
-/// Only a list finds a job that has lost its id to a newer one, and has got another record in a copy.
-async fn spare_renamed(store: &dyn Store, orphans: &mut Orphans) -> Result<(), StoreError> {
-    let heads = || orphans.values().map(|(head, _)| head.clone());
-    let ids =
-        std::collections::BTreeMap::from_iter(heads().map(|head| (head.id.to_string(), head.id)));
-    let states = Vec::from_iter(
-        State::ALL
-            .into_iter()
-            .filter(|state| *state != State::Completed),
-    );
-    for (queue, kind) in
-        BTreeSet::from_iter(heads().map(|head| (Some(head.queue), Some(head.kind))))
-    {
-        let query = ListQuery {
-            queue,
-            kind,
+/// Removes the runs from `orphans` whose job has lost its id to a newer one, and has got another
+/// record in a copy. Only a list finds such a job.
+async fn spare_renamed(store: &dyn Store, orphans: &mut OrphanedRuns) -> Result<(), StoreError> {
+    let mut ids = BTreeMap::new();
+    let mut lanes = BTreeSet::new();
+    for OrphanedRun { head, .. } in orphans.values() {
+        ids.insert(head.id.to_string(), head.id.clone());
+        lanes.insert((head.queue.clone(), head.kind.clone()));
+    }
+
+    let mut states = State::ALL.to_vec();
+    states.retain(|state| *state != State::Completed);
+
+    for (queue, kind) in lanes {
+        let mut query = ListQuery {
+            queue: Some(queue),
+            kind: Some(kind),
             states: states.clone(),
-            limit: 100,
+            limit: LIST_PAGE_SIZE,
+            cursor: None,
             ..ListQuery::default()
         };
-        let mut next = Some(None);
-        while let Some(cursor) = next {
-            let page = paced(store.list(&ListQuery {
-                cursor,
-                ..query.clone()
-            }))
-            .await?;
+        loop {
+            let page = paced(store.list(&query)).await?;
             for JobView { job, .. } in page.items {
-                // A lasting name may have only the start of a long id.
-                let Some((start, _)) = job.id.as_str().rsplit_once('~') else {
-                    continue;
-                };
-                let ids = ids
-                    .range(start.to_owned()..)
-                    .take_while(|(id, _)| id.starts_with(start));
-                for (_, id) in ids.filter(|(_, id)| is_lasting_name_of(&job.id, id)) {
-                    let original = Job {
-                        id: id.clone(),
-                        ..job.clone()
-                    };
-                    orphans.remove(&RunKey::of(&original));
-                    orphans.remove(&RunKey::of_inbox(&original));
-                }
+                exclude_runs_of_job(&job, &ids, orphans);
             }
-            next = page.cursor.map(Some);
+
+            query.cursor = page.cursor;
+            if query.cursor.is_none() {
+                break;
+            }
         }
     }
     Ok(())
 }
 
-/// Pauses for as long as the call took. The timer rounds that up to a millisecond.
+/// If `job` was renamed from one of `ids`, removes its run and its inbox from `orphans`.
+fn exclude_runs_of_job(job: &Job, ids: &BTreeMap<String, JobId>, orphans: &mut OrphanedRuns) {
+    // A lasting name may have only the start of a long id.
+    let Some((prefix, _)) = job.id.as_str().rsplit_once('~') else {
+        return;
+    };
+
+    let with_prefix = ids
+        .range(prefix.to_owned()..)
+        .take_while(|(id, _)| id.starts_with(prefix));
+    for (_, id) in with_prefix {
+        if is_lasting_name_of(&job.id, id) {
+            let original = Job {
+                id: id.clone(),
+                ..job.clone()
+            };
+            orphans.remove(&RunKey::of(&original));
+            orphans.remove(&RunKey::of_inbox(&original));
+        }
+    }
+}
+
+/// Makes a call, and then pauses for as long as it took. The timer rounds that up to a millisecond.
 async fn paced<T>(call: impl Future<Output = T>) -> T {
-    let (began, answer) = (monotonic(), call.await);
+    let began = monotonic();
+    let answer = call.await;
     tokio::time::sleep(began.elapsed()).await;
     answer
 }

@@ -28,7 +28,7 @@ use crate::run::run_job::facts;
 use crate::run::sql_run::{record_caught, views_of};
 use crate::shared::active_job::ActiveJob;
 
-/// How long a job waits for the store, and a timeout for an event that is under way, in milliseconds.
+/// The snooze of a job after an error of the store, and of a wait whose event is still undelivered.
 const AGAIN_MS: u64 = 1_000;
 
 /// The settlement of an attempt as if it were a whole job, and its step.
@@ -37,7 +37,7 @@ pub(crate) struct Attempted {
     pub(crate) step: Option<Box<NewStep>>,
 }
 
-/// A claimed run or event.
+/// Advances a claimed run by one step, or delivers a claimed event.
 #[derive(Clone)]
 pub(crate) struct Turn {
     pub(super) executor: Arc<Executor>,
@@ -64,7 +64,7 @@ impl Turn {
         attempt: impl Future<Output = Attempted>,
         has_expired: bool,
     ) -> Settlement {
-        let taking = async {
+        let advancing = async {
             let run = self.on_io(self.clone().read()).await?;
             let is_retried = self.is_retried().await?;
             if run.open().is_some() && !has_expired {
@@ -72,11 +72,8 @@ impl Turn {
                 return self.on_io(waiting).await;
             }
 
-            let key = hex::encode(key_of_run(
-                &self.executor.served.namespace,
-                &self.job.job,
-                run.head.life_us,
-            ));
+            let namespace = &self.executor.served.namespace;
+            let key = hex::encode(key_of_run(namespace, &self.job.job, run.head.life_us));
             self.job.steps.get_or_init(|| RunSteps {
                 key,
                 done: run.steps.as_slice().into(),
@@ -85,7 +82,8 @@ impl Turn {
             });
             self.end(run, attempt.await, is_retried).await
         };
-        taking
+
+        advancing
             .await
             .unwrap_or_else(|error| self.after_error(&error))
     }
@@ -100,6 +98,7 @@ impl Turn {
                 .log
                 .note("the store has no earlier steps of this run, so it starts from the top");
         }
+
         run.head.record = self.job.current_lease().record;
         run.catch_up(self.store(), self.now_ms()).await?;
         Ok(run)
@@ -131,7 +130,8 @@ impl Turn {
     /// Refuses the retry of a completed run that has handed over. It would take the events of the present run.
     async fn check_not_handed_over(&self, run: &Run) -> Result<(), StoreError> {
         let job = &self.job.job;
-        if job.facts().completed_us().unwrap_or(0) == 0 {
+        let has_completed_before = job.facts().completed_us().is_some_and(|us| us != 0);
+        if !has_completed_before {
             return Ok(());
         }
 
@@ -139,14 +139,14 @@ impl Turn {
         let is_later_run =
             |other: &Job| RunKey::of(other) != run.key && RunKey::of_inbox(other) == run.inbox_key;
         if holder.is_some_and(|view| is_later_run(&view.job)) {
-            let why = "this run has handed over, and a later one has its events: enqueue its payload with another id";
-            return Err(StoreError::Invalid(why.to_owned()));
+            let reason = "this run has handed over, and a later one has its events: enqueue its payload with another id";
+            return Err(StoreError::Invalid(reason.to_owned()));
         }
         Ok(())
     }
 
-    /// Parks the run again, or stores the end of its wait or call. Those ends can depend on the moment, so no code sees them before
-    /// they are stored.
+    /// Parks the run again, or stores the end of its wait or call. Such an end can depend on
+    /// timing, so the handler sees it only once it is stored.
     async fn go_on_waiting(self, mut run: Run, is_retried: bool) -> Result<Settlement, StoreError> {
         let now_ms = self.now_ms();
         let mut delay_ms = None;
@@ -168,7 +168,7 @@ impl Turn {
         self.park(run, Vec::new(), self.facts(), delay_ms)
     }
 
-    /// Takes the event of a new wait, or hastens it.
+    /// Gives a new wait its stored event, or makes the jobs of undelivered events due.
     async fn begin_wait(self, mut run: Run) -> Result<Run, StoreError> {
         run.catch_up(self.store(), self.now_ms()).await?;
         if let Some(wait) = run.open() {
@@ -177,16 +177,19 @@ impl Turn {
         Ok(run)
     }
 
+    /// Turns the outcome of the handler into the run's settlement: stores a finished or caught
+    /// step, completes the run, or reopens a failed step after an operator's retry.
     async fn end(
         &self,
         mut run: Run,
-        Attempted {
-            mut settlement,
-            step: new,
-        }: Attempted,
+        attempted: Attempted,
         is_retried: bool,
     ) -> Result<Settlement, StoreError> {
-        let Some(facts) = settlement.run.clone() else {
+        let Attempted {
+            mut settlement,
+            step: new_step,
+        } = attempted;
+        let Some(details) = settlement.run.clone() else {
             return Ok(settlement);
         };
 
@@ -198,12 +201,12 @@ impl Turn {
             && is_retried
             && let Some(last) = run.steps.last_mut().filter(|step| step.holds_failure())
         {
-            let failed_at = match new {
+            let failed_at = match new_step {
                 Some(_) => FailedAt::NextStep,
                 None => FailedAt::OutsideSteps,
             };
             if reopen(self.store(), last, failed_at, self.now_ms()).await? {
-                return self.park(run, Vec::new(), facts, Some(0));
+                return self.park(run, Vec::new(), details, Some(0));
             }
         }
 
@@ -211,7 +214,7 @@ impl Turn {
             run.restore_last(Step::clone(earlier));
         }
 
-        let Some(mut new) = new else {
+        let Some(mut new_step) = new_step else {
             if matches!(settlement.outcome, Outcome::Completed { .. }) {
                 complete(&self.job, run, &mut settlement);
             }
@@ -219,21 +222,18 @@ impl Turn {
         };
         match &mut settlement.outcome {
             Outcome::Completed { .. } => {}
-            Outcome::Dead { reason, message } if new.catches => {
+            Outcome::Dead { reason, message } if new_step.catches => {
                 let is_only_attempt = !run.repeats_step() && !self.has_run_step_before().await?;
-                new.step.catch(*reason, message.clone(), is_only_attempt);
+                new_step
+                    .step
+                    .catch(*reason, message.clone(), is_only_attempt);
 
-                let caught = NewStep::clone(&new);
-                Box::pin(record_caught(
-                    &self.executor,
-                    &self.job,
-                    &self.handler,
-                    caught,
-                ))
-                .await;
+                let caught = NewStep::clone(&new_step);
+                let recording = record_caught(&self.executor, &self.job, &self.handler, caught);
+                Box::pin(recording).await;
             }
             Outcome::Dead { message, .. } | Outcome::Retry { message, .. } => {
-                let title = self.job.log.scrub().marked(&new.step.to_string());
+                let title = self.job.log.scrub().marked(&new_step.step.to_string());
                 *message = capped(format!("{title}: {message}"), MESSAGE_BYTES_MAX);
                 return Ok(settlement);
             }
@@ -241,29 +241,30 @@ impl Turn {
         }
 
         let jobs = settlement.effects.unwrap_or_default().children;
-        self.store_step(run, new.step, jobs, facts).await
+        self.store_step(run, new_step.step, jobs, details).await
     }
 
+    /// Appends a step to the run, starts its call or wait, and parks the run.
     async fn store_step(
         &self,
         mut run: Run,
         mut step: Step,
         mut jobs: Vec<NewJob>,
-        facts: RunFacts,
+        details: RunFacts,
     ) -> Result<Settlement, StoreError> {
         // A restored wait may have given back the event of this step.
         let delay_ms = self.job.wait_of_receipt.get().map(|_| 0);
 
         let kind = step.kind;
         if kind == StepKind::Step {
-            step.started_ms = facts.started_us / 1_000;
-            step.ended_ms = Some(facts.ended_ms());
+            step.started_ms = details.started_us / 1_000;
+            step.ended_ms = Some(details.ended_ms());
         } else {
-            step.started_ms = facts.ended_ms();
+            step.started_ms = details.ended_ms();
             step.ended_ms = None;
         }
         step.attempts = self.job.attempt;
-        step.handler.clone_from(&facts.handler);
+        step.handler.clone_from(&details.handler);
         run.steps.push(step);
 
         match kind {
@@ -273,7 +274,7 @@ impl Turn {
             }
             StepKind::Step | StepKind::Sleep | StepKind::Wait => {}
         }
-        self.park(run, jobs, facts, delay_ms)
+        self.park(run, jobs, details, delay_ms)
     }
 
     /// Commits the run with these jobs. It is due in `delay_ms`, or else when its last step ends.
@@ -281,19 +282,22 @@ impl Turn {
         &self,
         run: Run,
         children: Vec<NewJob>,
-        facts: RunFacts,
+        details: RunFacts,
         delay_ms: Option<u64>,
     ) -> Result<Settlement, StoreError> {
-        let left_ms = run
+        let remaining_ms = run
             .open()
-            .map_or(0, |step| step.until_ms().saturating_sub(facts.ended_ms()));
+            .map_or(0, |step| step.until_ms().saturating_sub(details.ended_ms()));
+
         // The sandbox has checked a step before its transaction committed, but it doesn't see events and answers.
         // They may use the spare room, so that the handler still runs, and can hand over.
         if let Some(step) = run.steps.last().filter(|step| step.kind != StepKind::Step)
             && stored_bytes(&run.steps) > STEPS_ROOM_BYTES
         {
-            check_size(&run.steps).map_err(|why| StoreError::Invalid(format!("{step}: {why}")))?;
+            check_size(&run.steps)
+                .map_err(|reason| StoreError::Invalid(format!("{step}: {reason}")))?;
         }
+
         let note = run.steps.last().map(|step| match &step.error {
             Some(error) => format!("{step}: {error}"),
             None => step.to_string(),
@@ -303,12 +307,11 @@ impl Turn {
             state: Some(run.into_effects()),
         };
         effects.validate().map_err(StoreError::Invalid)?;
-        let parked = self.settlement(
-            Outcome::Snoozed {
-                delay_ms: delay_ms.unwrap_or(left_ms),
-            },
-            RunFacts { note, ..facts },
-        );
+
+        let outcome = Outcome::Snoozed {
+            delay_ms: delay_ms.unwrap_or(remaining_ms),
+        };
+        let parked = self.settlement(outcome, RunFacts { note, ..details });
         Ok(Settlement {
             effects: Some(Box::new(effects)),
             ..parked
@@ -318,35 +321,33 @@ impl Turn {
     /// Only invalid data is the job's fault.
     pub(super) fn after_error(&self, error: &StoreError) -> Settlement {
         match error {
-            StoreError::Invalid(_) => self.settlement(
-                Outcome::Dead {
+            StoreError::Invalid(_) => {
+                let outcome = Outcome::Dead {
                     reason: Reason::Permanent,
                     message: error.to_string(),
-                },
-                self.facts(),
-            ),
+                };
+                self.settlement(outcome, self.facts())
+            }
             _ => self.waits(AGAIN_MS, error.to_string()),
         }
     }
 
     /// Postpones the job, and commits nothing.
-    pub(super) fn waits(&self, delay_ms: u64, why: String) -> Settlement {
-        self.settlement(
-            Outcome::Snoozed { delay_ms },
-            RunFacts {
-                note: Some(why),
-                ..self.facts()
-            },
-        )
+    pub(super) fn waits(&self, delay_ms: u64, reason: String) -> Settlement {
+        let details = RunFacts {
+            note: Some(reason),
+            ..self.facts()
+        };
+        self.settlement(Outcome::Snoozed { delay_ms }, details)
     }
 
-    pub(super) fn settlement(&self, outcome: Outcome, facts: RunFacts) -> Settlement {
+    pub(super) fn settlement(&self, outcome: Outcome, details: RunFacts) -> Settlement {
         self.executor
             .policy
-            .settlement(&self.job, Some(&self.handler), outcome, Some(facts))
+            .settlement(&self.job, Some(&self.handler), outcome, Some(details))
     }
 
-    /// The facts of an attempt without a sandbox.
+    /// The details of an attempt in which no handler ran.
     pub(super) fn facts(&self) -> RunFacts {
         facts(
             &self.executor,
@@ -370,11 +371,7 @@ impl Turn {
         &self,
         calls: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
-        self.executor
-            .state
-            .io
-            .spawn(calls)
-            .await
-            .map_err(|error| StoreError::NotReady(error.to_string()))?
+        let joined = self.executor.state.io.spawn(calls).await;
+        joined.map_err(|error| StoreError::NotReady(error.to_string()))?
     }
 }

@@ -1,4 +1,5 @@
-//! Looks after the databases of the handlers: checks new ones, closes unused connections, and deletes old receipts.
+//! Maintains the databases of the handlers: checks new ones, closes unused connections, and deletes
+//! old receipts.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,61 +29,68 @@ const RETRY_AT_LEAST_EVERY: Duration = Duration::from_secs(60);
 /// The jobs that a sweep looks up in the store at once.
 const LOOKUPS_AT_ONCE: usize = 16;
 
-/// Runs until the runner is over.
+/// Runs until shutdown is complete.
 pub(crate) async fn keep_databases(
     served: Arc<Served>,
     store: Arc<dyn Store>,
     shutdown: Arc<Shutdown>,
     monitored: MonitoredLoop,
 ) {
-    // They wait for databases, and must not delay each other.
+    // Checks and sweeps wait for databases, and must not delay each other.
     let mut tasks = JoinSet::new();
     let mut sweeps: HashMap<Name, (Monotonic, AbortHandle)> = HashMap::new();
-    let mut caveats = HashMap::new();
+    let mut logged_warnings = HashMap::new();
+
     while !shutdown.is_over() {
         monitored.step();
         while tasks.try_join_next().is_some() {}
+
         let in_use = served.databases_in_use();
         for (database, access) in in_use.clone() {
-            let (name, settings) = (database.name().clone(), database.settings());
-            let every = SWEEP_AT_LEAST_EVERY.min(settings.keep_receipts / 2);
-            let is_due = sweeps
+            let name = database.name().clone();
+            let settings = database.settings();
+            let interval = SWEEP_AT_LEAST_EVERY.min(settings.keep_receipts / 2);
+            let is_sweep_due = sweeps
                 .get(&name)
-                .is_none_or(|(began, task)| began.elapsed() >= every && task.is_finished());
-            let caveat = database.caveat();
-            if let Some(why) = caveat
-                .as_ref()
-                .filter(|_| caveats.get(&name) != Some(&caveat))
-            {
-                tracing::warn!(
-                    database = name.as_str(),
-                    why,
-                    "database not in UTC, and time_zone is not set"
-                );
-            }
-            caveats.insert(name.clone(), caveat);
-            if database.want(access) {
+                .is_none_or(|(began, task)| began.elapsed() >= interval && task.is_finished());
+            let writes_receipts = access == Access::Write && settings.receipts;
+
+            warn_about_time_zone(&database, &mut logged_warnings);
+
+            let needs_check = database.want(access);
+            if needs_check {
                 tasks.spawn(async move { drop(database.examine(access).await) });
-            } else if access == Access::Write
-                && settings.receipts
-                && is_due
-                && database.trouble(access).is_none()
-            {
-                let task = tasks.spawn(sweep(
-                    Arc::clone(&served),
-                    Arc::clone(&store),
-                    database,
-                    every,
-                ));
+            } else if writes_receipts && is_sweep_due && database.trouble(access).is_none() {
+                let sweeping = sweep(Arc::clone(&served), Arc::clone(&store), database, interval);
+                let task = tasks.spawn(sweeping);
                 sweeps.insert(name, (monotonic(), task));
             }
         }
-        // While `in_use` refers to those that must stay.
+
+        // The references in `in_use` keep those databases from being closed.
         served.databases.tidy();
         drop(in_use);
+
         let _idle = monitored.idle();
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+/// Logs a database's time zone warning, if it differs from the last one.
+fn warn_about_time_zone(database: &Database, logged: &mut HashMap<Name, Option<String>>) {
+    let name = database.name();
+    let warning = database.caveat();
+    if let Some(why) = &warning
+        && logged.get(name) != Some(&warning)
+    {
+        tracing::warn!(
+            database = name.as_str(),
+            why,
+            "database not in UTC, and time_zone is not set"
+        );
+    }
+
+    logged.insert(name.clone(), warning);
 }
 
 /// Retries while the database is in use and available, so that a failure is reported as long as it lasts.
@@ -90,7 +98,7 @@ async fn sweep(
     served: Arc<Served>,
     store: Arc<dyn Store>,
     database: Arc<Database>,
-    every: Duration,
+    interval: Duration,
 ) {
     let name = database.name().as_str();
     let is_in_use = || {
@@ -99,6 +107,7 @@ async fn sweep(
             .iter()
             .any(|(used, _)| Arc::ptr_eq(used, &database))
     };
+
     while is_in_use() && database.trouble(Access::Write).is_none() {
         match delete_old(&served, &*store, &database).await {
             Ok(deleted) => {
@@ -110,7 +119,7 @@ async fn sweep(
                 Trouble::Receipts.recur(name, error);
             }
         }
-        tokio::time::sleep(every.clamp(LOOK_EVERY, RETRY_AT_LEAST_EVERY)).await;
+        tokio::time::sleep(interval.clamp(LOOK_EVERY, RETRY_AT_LEAST_EVERY)).await;
     }
     Trouble::Receipts.end(name);
 }
@@ -121,14 +130,18 @@ async fn delete_old(
     store: &dyn Store,
     database: &Database,
 ) -> anyhow::Result<u64> {
-    let (old, prefix) = (
-        Old::of(&served.databases, database)?,
-        format!("{}/", store.identity().await?),
-    );
-    let (mut kept, mut deleted) = (0, 0);
+    let expired = Old::of(&served.databases, database)?;
+    let prefix = format!("{}/", store.identity().await?);
+    let mut kept = 0;
+    let mut deleted = 0;
+
     loop {
         let began = monotonic();
-        let page = old.page(&prefix, kept).await?;
+        let page = expired.page(&prefix, kept).await?;
+        if page.is_empty() {
+            return Ok(deleted);
+        }
+
         let listed = page.len();
         let lookups = stream::iter(page)
             .map(|(key, label)| unless_needed(store, &served.namespace, key, label));
@@ -138,22 +151,21 @@ async fn delete_old(
             .await?;
         let keys: Vec<Vec<u8>> = keys.into_iter().flatten().collect();
         kept += listed - keys.len();
-        let gone = if keys.is_empty() {
-            None
-        } else {
-            Some(old.delete(keys).await?)
-        };
-        // Without a deletion, another runner sweeps these pages, or the rows are protected.
-        if listed == 0 || gone == Some(0) {
-            return Ok(deleted);
+
+        if !keys.is_empty() {
+            match expired.delete(keys).await? {
+                // Another runner sweeps these pages, or the rows are protected.
+                0 => return Ok(deleted),
+                count => deleted += count,
+            }
         }
-        deleted += gone.unwrap_or(0);
+
         // Half of the time is left to the jobs.
         tokio::time::sleep(began.elapsed()).await;
     }
 }
 
-/// The key, unless the store has its job in a state from which it can still complete.
+/// The key of a receipt, unless the store has its job in a state from which it can still complete.
 async fn unless_needed(
     store: &dyn Store,
     namespace: &Name,
@@ -163,23 +175,23 @@ async fn unless_needed(
     let Some(ReceiptJobRef { record, queue, id }) = job_in(&label) else {
         return Ok(Some(key));
     };
+
     let is_open = |view: &JobView| view.state != State::Completed;
-    let is_needed = match store
-        .find(Some(&queue), &lasting_name(&id, record))
-        .await?
-        .first()
-    {
+    let by_record = store.find(Some(&queue), &lasting_name(&id, record)).await?;
+    let is_needed = match by_record.first() {
         Some(view) => is_open(view),
         // After a loss of data, the job may have another record.
         None => {
             let views = store.find(Some(&queue), &id).await?;
             // The last job of a batch may have had another key at first.
-            let may_be_its = |view: &JobView| {
+            let may_own_receipt = |view: &JobView| {
                 view.job.has_stepped()
                     || key_of(namespace, &view.job) == *key
                     || alias_of(namespace, &view.job).is_some()
             };
-            views.iter().any(|view| is_open(view) && may_be_its(view))
+            views
+                .iter()
+                .any(|view| is_open(view) && may_own_receipt(view))
         }
     };
     Ok((!is_needed).then_some(key))

@@ -23,11 +23,8 @@ pub(crate) async fn any_served(
     store: &dyn ReclaimJobs,
     served: &Served,
 ) -> Result<bool, StoreError> {
-    let lanes: HashSet<_> = all(store)
-        .await?
-        .into_iter()
-        .map(|seen| seen.lane)
-        .collect();
+    let leases = all(store).await?;
+    let lanes: HashSet<_> = leases.into_iter().map(|listed| listed.lane).collect();
     Ok(lanes.iter().any(|lane| served.has(lane)))
 }
 
@@ -36,18 +33,19 @@ pub(crate) async fn release<'a>(
     store: &dyn SettleJobs,
     policy: &RecordPolicy,
     leases: impl IntoIterator<Item = &'a LeaseSeen>,
-    step: impl Fn(),
+    on_progress: impl Fn(),
 ) -> Result<(), StoreError> {
     let leases = leases.into_iter();
     let releases: Vec<Settlement> = leases
-        .map(|seen| policy.release_lease(seen.lease.clone(), seen.lane.clone()))
+        .map(|listed| policy.release_lease(listed.lease.clone(), listed.lane.clone()))
         .collect();
+
     for batch in releases.chunks(BATCH_MAX) {
         tracing::info!(
             jobs = batch.len(),
             "releasing jobs whose claim reply was lost"
         );
-        step();
+        on_progress();
         store.settle(batch).await?;
     }
     Ok(())
@@ -63,51 +61,63 @@ pub(crate) async fn reclaim(
     session: &SessionId,
     beat: Option<u64>,
     leases: &[LeaseSeen],
-    dead: Retention,
-    why: &str,
+    dead_retention: Retention,
+    reason: &str,
     metrics: &Metrics,
 ) -> Result<Option<Event>, StoreError> {
-    let theirs: Vec<LeaseSeen> = leases
+    let lost_leases: Vec<LeaseSeen> = leases
         .iter()
-        .filter(|l| l.lease.session == *session)
+        .filter(|listed| listed.lease.session == *session)
         .cloned()
         .collect();
-    for batch in theirs.chunks(BATCH_MAX) {
+
+    for batch in lost_leases.chunks(BATCH_MAX) {
         // Other runners' jobs may have died in the same lanes a moment ago.
         let since_ms = store.counts_of(Counted::None).await?.now_ms;
-        let done = store.reclaim_silent(batch, beat, dead).await?;
-        metrics.reclaimed(&done);
-        if beat.is_some() && done.stale == batch.len() as u64 {
+        let counts = store.reclaim_silent(batch, beat, dead_retention).await?;
+        metrics.reclaimed(&counts);
+
+        let is_session_alive = beat.is_some() && counts.stale == batch.len() as u64;
+        if is_session_alive {
             return Ok(None);
         }
+
         tracing::warn!(
-            %session, why, ready = done.ready, dead = done.dead, cancelled = done.cancelled, stale = done.stale,
+            %session,
+            why = reason,
+            ready = counts.ready,
+            dead = counts.dead,
+            cancelled = counts.cancelled,
+            stale = counts.stale,
             "reclaimed jobs of a lost runner"
         );
-        log_lost(store, batch, done.dead, since_ms).await;
+        log_lost(store, batch, counts.dead, since_ms).await;
     }
-    let seen = store
-        .sessions()
-        .await?
-        .into_iter()
-        .find(|seen| seen.session == *session);
+
+    let sessions = store.sessions().await?;
+    let snapshot = sessions.into_iter().find(|other| other.session == *session);
     store.end_session(session).await?;
-    Ok(seen
-        .filter(|seen| beat.is_none_or(|beat| beat == seen.beat))
-        .and_then(lost_runner))
+
+    match snapshot {
+        Some(snapshot) if beat.is_none_or(|beat| beat == snapshot.beat) => {
+            Ok(lost_runner(snapshot))
+        }
+        _ => Ok(None),
+    }
 }
 
-/// `None` for a runner that was stopping: it is not missed.
-fn lost_runner(seen: SessionSeen) -> Option<Event> {
-    let info = seen.info.filter(|info| !info.stopping)?;
+/// `None` for a runner that was stopping anyway.
+fn lost_runner(session: SessionSeen) -> Option<Event> {
+    let info = session.info.filter(|info| !info.stopping)?;
     let text = format!(
         "runner {} on {} vanished without stopping",
         info.name, info.host
     );
-    let event = Event::new(Sort::RunnerLost, info.name, text).after(seen.beat_ms);
+    let event = Event::new(Sort::RunnerLost, info.name, text).after(session.beat_ms);
+
     // A first heartbeat has no start time yet.
     let started_ms = if info.started_ms == 0 {
-        seen.beat_ms
+        session.beat_ms
     } else {
         info.started_ms
     };

@@ -20,8 +20,10 @@ use dropped::Dropped;
 const PRUNE_EVERY: Duration = Duration::from_secs(5);
 /// The longest interval between steps: other runners may have finished jobs and exited.
 const PRUNE_AT_LEAST: Duration = Duration::from_secs(300);
+/// The pause between steps while there is more to prune.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
-/// Prunes until the runner is over, without a pause while there is more.
+/// Prunes until shutdown is complete.
 pub(crate) async fn prune(
     link: Arc<StoreLink>,
     in_flight: Arc<InFlight>,
@@ -29,30 +31,32 @@ pub(crate) async fn prune(
     monitored: MonitoredLoop,
 ) {
     let mut dropped = Dropped::default();
-    let mut due = monotonic();
+    let mut next_prune = monotonic();
+
     while !shutdown.is_over() {
         monitored.step();
         let mut pause = PRUNE_EVERY;
-        if in_flight.has_worked() || due <= monotonic() {
-            due = monotonic();
+        if in_flight.has_worked() || next_prune <= monotonic() {
+            next_prune = monotonic();
             let blocked = monitored.blocked_on_os();
             let pruned = link.store.prune().await;
             drop(blocked);
+
             match pruned {
                 Ok(pruned) => {
                     link.health.succeeded("prune");
                     log_dropped(&mut dropped, &pruned);
-                    due += pruned
-                        .again_ms
-                        .map_or(PRUNE_AT_LEAST, Duration::from_millis)
-                        .min(PRUNE_AT_LEAST);
+
+                    let until_expiry = pruned.again_ms.map(Duration::from_millis);
+                    next_prune += until_expiry.unwrap_or(PRUNE_AT_LEAST).min(PRUNE_AT_LEAST);
                     if pruned.more {
-                        pause = Duration::from_millis(10);
+                        pause = BACKLOG_PAUSE;
                     }
                 }
                 Err(error) => link.health.failed("prune", &error),
             }
         }
+
         let _idle = monitored.idle();
         tokio::time::sleep(pause).await;
     }

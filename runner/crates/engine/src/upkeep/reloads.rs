@@ -8,7 +8,6 @@ use hourhand_fleet::events::{self, Event, Sort};
 use hourhand_handlers::{Registry, Snapshot};
 use hourhand_store::Store;
 
-/// The serving modules, by name.
 type Modules = BTreeMap<String, ServingModule>;
 
 struct ServingModule {
@@ -17,18 +16,18 @@ struct ServingModule {
     kinds: Vec<Name>,
 }
 
-/// Runs as long as the runner. The handlers that it finds at its start are no event.
+/// Runs as long as the runner. The handlers that load at startup cause no event.
 pub(crate) async fn record_reloads(registry: Registry, store: Arc<dyn Store>, runner: String) {
     let mut generations = registry.subscribe();
     registry.settled().await;
     let mut before = modules(&registry.snapshot());
 
     while generations.changed().await.is_ok() {
-        let now = modules(&registry.snapshot());
-        for event in changes(&before, &now, &runner) {
+        let after = modules(&registry.snapshot());
+        for event in changes(&before, &after, &runner) {
             events::note(&*store, event).await;
         }
-        before = now;
+        before = after;
     }
 }
 
@@ -46,12 +45,12 @@ fn modules(snapshot: &Snapshot) -> Modules {
     modules
 }
 
-fn changes(before: &Modules, now: &Modules, runner: &str) -> Vec<Event> {
-    let names: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
+fn changes(before: &Modules, after: &Modules, runner: &str) -> Vec<Event> {
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let mut events = Vec::new();
 
     for name in names {
-        let (change, module) = match (before.get(name), now.get(name)) {
+        let (change, module) = match (before.get(name), after.get(name)) {
             (None, Some(new)) => (format!("{name} added: {} serves", new.version), new),
             (Some(old), None) => (format!("{name} removed: {} served", old.version), old),
             (Some(old), Some(new)) if old.version != new.version => {
@@ -88,9 +87,9 @@ mod tests {
     #[test]
     fn each_added_replaced_or_removed_module_is_an_event() {
         let before = serving(&[("gone", "1+none"), ("mail", "2+none"), ("same", "3+none")]);
-        let now = serving(&[("mail", "2+a"), ("new", "4+none"), ("same", "3+none")]);
+        let after = serving(&[("mail", "2+a"), ("new", "4+none"), ("same", "3+none")]);
 
-        let events = changes(&before, &now, "r1");
+        let events = changes(&before, &after, "r1");
 
         assert_eq!(
             Vec::from_iter(events.iter().map(|event| event.text.as_str())),

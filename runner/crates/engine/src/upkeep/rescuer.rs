@@ -22,7 +22,7 @@ use crate::shared::shutdown::Shutdown;
 
 mod detector;
 
-use detector::LostSessionDetector;
+use detector::{FleetActivity, LostSessionDetector};
 
 pub(crate) struct Rescuer {
     link: Arc<StoreLink>,
@@ -35,9 +35,9 @@ pub(crate) struct Rescuer {
     detector: LostSessionDetector,
     /// Whether the loss of contact, which blocks the calls of jobs, has been logged.
     logged_lost: bool,
-    /// Tokens of leases in the last walk whose jobs were not in flight.
+    /// Tokens of leases in the last scan whose jobs were not in flight.
     unknown: HashSet<u64>,
-    /// Tokens of jobs in flight for which the last walk found no lease.
+    /// Tokens of jobs in flight for which the last scan found no lease.
     gone: HashSet<u64>,
 }
 
@@ -62,6 +62,7 @@ impl Rescuer {
         let session = Arc::clone(&executor.session);
         executor.sandbox.allow_calls_until(session.contact.until());
         let detector = LostSessionDetector::new(session.contact.lease());
+
         Self {
             link,
             session,
@@ -82,17 +83,22 @@ impl Rescuer {
         while !self.shutdown.is_over() {
             self.monitored.step();
             let started = monotonic();
-            let beat = self.beat().await;
-            match &beat {
-                Ok(_) => self.link.health.succeeded("heartbeat"),
-                Err(error) => {
-                    self.link.health.failed("heartbeat", error);
-                    self.detector.missed();
+            let activity = match self.beat().await {
+                Ok(activity) => {
+                    self.link.health.succeeded("heartbeat");
+                    activity
                 }
-            }
+                Err(error) => {
+                    self.link.health.failed("heartbeat", &error);
+                    self.detector.missed();
+                    // Without a reply, assume that there are leases.
+                    FleetActivity::HasLeases
+                }
+            };
             self.link.health.log_pending();
             self.executor.dead_letters.log_pending();
-            let next = started + self.detector.next_look(beat != Ok(false));
+
+            let next = started + self.detector.next_look(activity);
             tokio::select! {
                 () = tokio::time::sleep_until(next.into()) => {}
                 () = self.heartbeat.requested() => {}
@@ -100,51 +106,61 @@ impl Rescuer {
         }
     }
 
-    /// Sends one heartbeat and acts on the reply. True if any runner has a lease.
-    async fn beat(&mut self) -> Result<bool, StoreError> {
+    /// Sends one heartbeat and acts on the reply.
+    async fn beat(&mut self) -> Result<FleetActivity, StoreError> {
         let contact = &self.session.contact;
-        let sent = boot_time();
+        let sent_at = boot_time();
         let was_expired = contact.is_expired();
         self.log_lost(was_expired);
+
         let before = self.before();
         let pulse = self.heartbeat.send(Some(&self.monitored)).await?;
         self.monitored.step();
         if !was_expired && !self.session.contact.is_doubtful() {
-            self.confirm_contact(sent);
+            self.confirm_contact(sent_at);
         }
+
         self.answer_recalls(&pulse.recalls);
         if pulse.leased {
             self.walk(&pulse).await?;
         } else {
-            // There are no leases, so a walk at the time of the heartbeat would have found none.
+            // There are no leases, so a scan at the time of the heartbeat would have found none.
             self.look_at_leases(&pulse, before, Vec::new()).await?;
         }
+
         if was_expired || self.session.contact.is_doubtful() {
             self.session.distrust_claims();
-            // Walk again, so that jobs which other runners took over are stopped before calls and claims resume.
+            // Scan again, so that jobs which other runners took over are stopped before calls and
+            // claims resume.
             self.walk(&pulse).await?;
             self.session.contact.set_doubtful(false);
-            self.confirm_contact(sent);
+            self.confirm_contact(sent_at);
         }
-        Ok(pulse.leased)
+
+        if pulse.leased {
+            Ok(FleetActivity::HasLeases)
+        } else {
+            Ok(FleetActivity::Idle)
+        }
     }
 
-    /// Records that this runner owned every job in flight at `sent`, and extends the time in which jobs may make calls.
-    fn confirm_contact(&self, sent: BootTime) {
-        self.session.contact.confirmed(sent);
+    /// Records that this runner owned every job in flight at `sent_at`, and extends the time in
+    /// which jobs may make calls.
+    fn confirm_contact(&self, sent_at: BootTime) {
+        self.session.contact.confirmed(sent_at);
         self.executor
             .sandbox
             .allow_calls_until(self.session.contact.until());
     }
 
     /// Logs, once per loss of contact, that the lease has expired.
-    fn log_lost(&mut self, lost: bool) {
-        if lost && !self.logged_lost {
+    fn log_lost(&mut self, is_expired: bool) {
+        if is_expired && !self.logged_lost {
             tracing::warn!(
                 "out of touch with the store for a whole lease: requests of jobs are stopped until it is back"
             );
         }
-        self.logged_lost = lost;
+        self.logged_lost = is_expired;
     }
 
     fn before(&self) -> Before {
@@ -158,7 +174,6 @@ impl Rescuer {
         }
     }
 
-    /// One walk over all leases.
     async fn walk(&mut self, pulse: &Pulse) -> Result<(), StoreError> {
         let before = self.before();
         let leases = leases::all(&*self.link.store).await?;
@@ -175,24 +190,27 @@ impl Rescuer {
     ) -> Result<(), StoreError> {
         let lost_claims = before.lost_claims;
         self.give_up_taken(before, &leases);
-        let holders = leases.iter().map(|seen| seen.lease.session.clone());
-        let lost = self
-            .detector
-            .observe(boot_time(), &self.session.id, &pulse.sessions, holders);
+
+        let holders = leases.iter().map(|listed| listed.lease.session.clone());
+        let lost_sessions =
+            self.detector
+                .observe(boot_time(), &self.session.id, &pulse.sessions, holders);
         if self.release_unknown(&leases).await? {
             self.session.audit_claims(lost_claims);
         }
-        for session in lost {
+
+        for session in lost_sessions {
             self.monitored.step();
             // The runner may be back by now: the store compares the beat in the same step.
-            let seen = pulse.sessions.iter().find(|seen| seen.session == session);
-            let (beat, dead) = (
-                Some(seen.map_or(0, |seen| seen.beat)),
-                self.executor.policy.dead,
-            );
+            let snapshot = pulse.sessions.iter().find(|other| other.session == session);
+            let beat = Some(snapshot.map_or(0, |snapshot| snapshot.beat));
+            let retention = self.executor.policy.dead;
+
             let StoreLink { store, metrics, .. } = &*self.link;
-            let event =
-                leases::reclaim(&**store, &session, beat, &leases, dead, "lost", metrics).await?;
+            let event = leases::reclaim(
+                &**store, &session, beat, &leases, retention, "lost", metrics,
+            )
+            .await?;
             if let Some(event) = event {
                 // The next heartbeat doesn't wait for this.
                 let store = Arc::clone(store);
@@ -202,48 +220,51 @@ impl Rescuer {
         Ok(())
     }
 
-    /// Gives up jobs whose lease is gone: other runners reclaimed them while this runner had no contact. Two walks must agree,
-    /// and each must have begun with the job already in flight. A walk that overlaps a restore doesn't count, because the
-    /// restore got the store's answer for each job.
+    /// Gives up jobs whose lease is gone: other runners reclaimed them while this runner had no
+    /// contact. Two scans must agree, and each must have begun with the job already in flight. A
+    /// scan that overlaps a restore doesn't count, because the restore got the store's answer for
+    /// each job.
     fn give_up_taken(&mut self, before: Before, leases: &[LeaseSeen]) {
-        let mut gone = before.working;
-        for seen in leases
-            .iter()
-            .filter(|seen| seen.lease.session == self.session.id)
-        {
-            gone.remove(&seen.lease.token);
+        let mut without_lease = before.working;
+        for LeaseSeen { lease, .. } in leases {
+            if lease.session == self.session.id {
+                without_lease.remove(&lease.token);
+            }
         }
         if self.heartbeat.rollback.times_restored() != before.restored {
-            gone.clear();
+            without_lease.clear();
         }
-        for token in gone.intersection(&self.gone) {
+
+        for token in without_lease.intersection(&self.gone) {
             self.in_flight.give_up(*token);
         }
-        self.gone = gone;
+        self.gone = without_lease;
     }
 
-    /// Releases this session's leases that have no job in flight, because their claim reply was lost. A claim is never retried,
-    /// since it would take jobs twice. Two walks must agree, because a lease may end between the walk and this check. True if
-    /// two walks in a row found none.
+    /// Releases this session's leases that have no job in flight, because their claim reply was
+    /// lost. A claim is never retried, since it would take jobs twice. Two scans must agree,
+    /// because a lease may end between the scan and this check. True if two scans in a row found
+    /// none.
     async fn release_unknown(&mut self, leases: &[LeaseSeen]) -> Result<bool, StoreError> {
-        let is_unknown = |seen: &&LeaseSeen| {
-            let token = seen.lease.token;
+        let is_orphaned = |listed: &&LeaseSeen| {
+            let token = listed.lease.token;
             // In this order: a claim's jobs are in flight before it ends.
-            seen.lease.session == self.session.id
+            listed.lease.session == self.session.id
                 && self.session.has_claimed(token)
                 && !self.in_flight.has(token)
         };
-        let unknown: Vec<&LeaseSeen> = leases.iter().filter(is_unknown).collect();
+        let orphaned: Vec<&LeaseSeen> = leases.iter().filter(is_orphaned).collect();
+
         let before = std::mem::take(&mut self.unknown);
         self.unknown
-            .extend(unknown.iter().map(|seen| seen.lease.token));
-        let sure = unknown
+            .extend(orphaned.iter().map(|listed| listed.lease.token));
+        let confirmed = orphaned
             .into_iter()
-            .filter(|seen| before.contains(&seen.lease.token));
-        leases::release(&*self.link.store, &self.executor.policy, sure, || {
-            self.monitored.step()
-        })
-        .await?;
+            .filter(|listed| before.contains(&listed.lease.token));
+
+        let store = &*self.link.store;
+        let on_progress = || self.monitored.step();
+        leases::release(store, &self.executor.policy, confirmed, on_progress).await?;
         Ok(before.is_empty() && self.unknown.is_empty())
     }
 

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 
 /// Files of other boots are removed at this age, in milliseconds. The leases of their sessions have long expired by then.
 const OTHER_BOOT_KEPT_MS: u128 = 24 * 3_600 * 1_000;
+const BOOT_ID_BYTES_MAX: u64 = 1_024;
 
 /// The locked file of a session. Dropping it removes the file and frees the lock.
 struct LockedFile {
@@ -38,7 +39,13 @@ pub(crate) struct SessionLock {
 
 /// Files of sessions that are gone, each locked here so that no second runner recovers it too.
 pub(crate) struct GoneSessions {
-    found: Vec<(SessionId, PathBuf, File)>,
+    found: Vec<DeadSessionFile>,
+}
+
+struct DeadSessionFile {
+    session: SessionId,
+    path: PathBuf,
+    _locked: File,
 }
 
 impl LockedFile {
@@ -49,16 +56,18 @@ impl LockedFile {
     fn create(state_dir: &Path, store_identity: &str, session: &SessionId) -> io::Result<Self> {
         let dir = folder(state_dir, store_identity);
         make_private(&dir)?;
+
         // Lock before the rename, so that no other runner ever finds the file unlocked.
-        let unnamed = dir.join(format!("{session}.new"));
+        let temp_path = dir.join(format!("{session}.new"));
         let mut file = OpenOptions::new()
             .write(true)
             .create_new(true)
-            .open(&unnamed)?;
+            .open(&temp_path)?;
         file.lock()?;
         file.write_all(SystemClock.boot_id().as_bytes())?;
+
         let path = dir.join(format!("{session}.session"));
-        fs::rename(&unnamed, &path)?;
+        fs::rename(&temp_path, &path)?;
         Ok(Self {
             path,
             _locked: file,
@@ -67,7 +76,7 @@ impl LockedFile {
 }
 
 impl SessionLock {
-    /// Creates no file yet: `take` does.
+    /// Creates no file yet: [`Self::take`] does.
     pub(crate) fn new(state_dir: &Path, session: &SessionId) -> Self {
         Self {
             state_dir: state_dir.to_owned(),
@@ -79,40 +88,40 @@ impl SessionLock {
     /// Creates the lock file for this store identity, and removes the previous one. If that fails (on a read-only system, say),
     /// logs a warning. Recovery after a crash then waits for the lease.
     pub(crate) fn take(&self, store_identity: &str) {
-        let mut kept = self.file.lock();
+        let mut current = self.file.lock();
         let dir = folder(&self.state_dir, store_identity);
-        if kept
-            .as_ref()
-            .is_some_and(|file| file.path.parent() == Some(&*dir))
-        {
+        let current_dir = current.as_ref().and_then(|file| file.path.parent());
+        if current_dir == Some(&*dir) {
             return;
         }
-        let made = LockedFile::create(&self.state_dir, store_identity, &self.session);
-        let made = made.inspect_err(|error| {
+
+        let created = LockedFile::create(&self.state_dir, store_identity, &self.session);
+        if let Err(error) = &created {
             tracing::warn!(
                 %error, dir = %self.state_dir.display(),
                 "cannot lock a session file: after a crash, jobs wait for the lease; choose another --state-dir"
             );
-        });
-        Trouble::StateDir.set("the session file", made.as_ref().err());
-        *kept = made.ok();
+        }
+        Trouble::StateDir.set("the session file", created.as_ref().err());
+        *current = created.ok();
     }
 
     /// Moves the lock file whenever the store's identity changes, as it does when the store has lost it.
     pub(crate) async fn follow(
         self: Arc<Self>,
-        mut names: watch::Receiver<String>,
+        mut identities: watch::Receiver<String>,
         monitored: MonitoredLoop,
     ) {
         loop {
             let idle = monitored.idle();
-            if names.changed().await.is_err() {
+            if identities.changed().await.is_err() {
                 // The sender outlives the loops: this does not happen.
                 std::future::pending::<()>().await;
             }
             drop(idle);
-            let name = names.borrow_and_update().clone();
-            self.take(&name);
+
+            let identity = identities.borrow_and_update().clone();
+            self.take(&identity);
         }
     }
 
@@ -151,6 +160,7 @@ impl GoneSessions {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self { found }),
             Err(error) => return Err(error),
         };
+
         for entry in entries {
             let path = entry?.path();
             let Some(session) = session_of(&path) else {
@@ -159,8 +169,13 @@ impl GoneSessions {
             let Ok(mut file) = OpenOptions::new().read(true).write(true).open(&path) else {
                 continue;
             };
+
             match file.try_lock() {
-                Ok(()) if is_of_boot(&mut file, boot)? => found.push((session, path, file)),
+                Ok(()) if is_of_boot(&mut file, boot)? => found.push(DeadSessionFile {
+                    session,
+                    path,
+                    _locked: file,
+                }),
                 Ok(()) if is_old(&file)? => fs::remove_file(&path)?,
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => {}
@@ -172,16 +187,13 @@ impl GoneSessions {
 
     /// The ids of the dead sessions.
     pub(crate) fn sessions(&self) -> Vec<SessionId> {
-        self.found
-            .iter()
-            .map(|(session, _, _)| session.clone())
-            .collect()
+        self.found.iter().map(|file| file.session.clone()).collect()
     }
 
     /// Removes the files. Call it once the sessions' jobs are reclaimed.
     pub(crate) fn forget(self) {
-        for (_, path, _locked) in self.found {
-            let _ = fs::remove_file(path);
+        for file in self.found {
+            let _ = fs::remove_file(&file.path);
         }
     }
 }
@@ -190,7 +202,7 @@ impl GoneSessions {
 fn is_of_boot(file: &mut File, boot: &str) -> io::Result<bool> {
     let mut written = String::new();
     // A file that is not UTF-8 has no boot id.
-    match file.take(1_024).read_to_string(&mut written) {
+    match file.take(BOOT_ID_BYTES_MAX).read_to_string(&mut written) {
         Ok(_) => Ok(written == boot && !boot.is_empty() && boot != clock::BOOT_UNKNOWN),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
         Err(error) => Err(error),
@@ -211,8 +223,8 @@ fn folder(state_dir: &Path, store_identity: &str) -> PathBuf {
 
 fn session_of(path: &Path) -> Option<SessionId> {
     let name = path.file_name()?.to_str()?.strip_suffix(".session")?;
-    let plain = !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric());
-    plain.then(|| SessionId(name.into()))
+    let is_valid = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    is_valid.then(|| SessionId(name.into()))
 }
 
 fn make_private(dir: &Path) -> io::Result<()> {
@@ -270,9 +282,11 @@ mod tests {
             []
         );
         assert!(path.exists(), "it may be in use");
+
         let gone = GoneSessions::of_boot(dir.path(), "store1", "another boot").unwrap();
         assert_eq!(gone.sessions(), [id("theirs")]);
         drop(gone);
+
         for unknown in ["", clock::BOOT_UNKNOWN] {
             fs::write(&path, unknown).unwrap();
             assert_eq!(
@@ -283,6 +297,7 @@ mod tests {
                 "{unknown:?}"
             );
         }
+
         let long_ago = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
         File::open(&path).unwrap().set_modified(long_ago).unwrap();
         assert_eq!(
@@ -296,18 +311,18 @@ mod tests {
     fn a_file_follows_the_name_of_its_store() {
         let dir = tempfile::tempdir().unwrap();
         let lock = SessionLock::new(dir.path(), &id("mine"));
-        let there = |store: &str| folder(dir.path(), store).join("mine.session").exists();
+        let has_file = |store: &str| folder(dir.path(), store).join("mine.session").exists();
         for again in ["a file", "the same file"] {
             lock.take("store1");
-            assert!(there("store1"), "{again}");
+            assert!(has_file("store1"), "{again}");
         }
         lock.take("store2");
-        assert!(!there("store1") && there("store2"));
+        assert!(!has_file("store1") && has_file("store2"));
         lock.leave();
-        assert!(there("store2"), "left to the next start");
+        assert!(has_file("store2"), "left to the next start");
         lock.take("store3");
         lock.remove();
-        assert!(!there("store3"));
+        assert!(!has_file("store3"));
     }
 
     #[test]

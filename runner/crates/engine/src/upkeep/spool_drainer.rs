@@ -19,7 +19,7 @@ use crate::shared::shutdown::Shutdown;
 /// Longest interval between checks of the spool directory. It is also checked after each heartbeat reply, which shows that the
 /// store is available. Without a spool file, that check is the whole cost.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How long one drain goes on before the settings are looked at again.
+/// How long one drain lasts before the settings are checked again.
 const DRAIN_FOR: Duration = Duration::from_secs(1);
 
 pub(crate) struct SpoolDrainer {
@@ -27,7 +27,7 @@ pub(crate) struct SpoolDrainer {
     heartbeat: Arc<Heartbeat>,
     shutdown: Arc<Shutdown>,
     monitored: MonitoredLoop,
-    /// Whether jobs may wait in the spool that the store may still take.
+    /// Whether the spool may have jobs that the store can still accept.
     waits: Arc<AtomicBool>,
     /// Why the spool cannot be used, as it was logged last.
     unusable: Option<SpoolError>,
@@ -40,7 +40,7 @@ impl SpoolDrainer {
         link: Arc<StoreLink>,
         heartbeat: Arc<Heartbeat>,
         shutdown: Arc<Shutdown>,
-        waits: Arc<AtomicBool>,
+        may_have_jobs: Arc<AtomicBool>,
         monitored: MonitoredLoop,
     ) -> Self {
         Self {
@@ -48,20 +48,21 @@ impl SpoolDrainer {
             heartbeat,
             shutdown,
             monitored,
-            waits,
+            waits: may_have_jobs,
             unusable: None,
             refused: None,
         }
     }
 
-    /// Drains the `wanted` spool until the runner is over.
-    pub(crate) async fn run(mut self, mut wanted: watch::Receiver<Option<Spool>>) {
+    /// Drains the configured spool until shutdown is complete.
+    pub(crate) async fn run(mut self, mut configured: watch::Receiver<Option<Spool>>) {
         let client = Client::new(Arc::clone(&self.link.store));
         while !self.shutdown.is_over() {
             self.monitored.step();
-            let spool = wanted.borrow_and_update().clone().filter(Spool::exists);
+            let spool = configured.borrow_and_update().clone().filter(Spool::exists);
             let has_spool = spool.is_some();
             client.set_spool(spool);
+
             if has_spool && self.drain(&client).await {
                 continue;
             }
@@ -71,9 +72,10 @@ impl SpoolDrainer {
                 Trouble::Spool.end_all();
                 self.link.health.succeeded("drain");
             }
+
             let changed = async {
                 // Without a sender there are no changes.
-                if wanted.changed().await.is_err() {
+                if configured.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
             };
@@ -87,49 +89,58 @@ impl SpoolDrainer {
 
     /// Sends spooled jobs for up to `DRAIN_FOR`. True if more can be sent at once.
     async fn drain(&mut self, client: &Client) -> bool {
-        let (drained, refused) = match client
-            .drain_with_refusal(Some(monotonic() + DRAIN_FOR), false)
-            .await
-        {
+        let deadline = monotonic() + DRAIN_FOR;
+        let (drained, refused) = match client.drain_with_refusal(Some(deadline), false).await {
             Ok(drained) => drained,
             Err(error) => {
-                // Jobs that the store refuses, and an unusable spool, need an operator.
-                let is_final = match &error {
-                    DrainError::Store(error) => !error.is_passing(),
-                    DrainError::Spool(_) => true,
-                    DrainError::Busy => false,
-                };
-                self.waits.store(!is_final, SeqCst);
-                match error {
-                    DrainError::Store(error) => self.link.health.failed("drain", &error),
-                    DrainError::Spool(error) if self.unusable.as_ref() != Some(&error) => {
-                        tracing::warn!(%error, "cannot drain the spool, retrying");
-                        Trouble::Spool.begin("sending", &error);
-                        self.unusable = Some(error);
-                    }
-                    DrainError::Busy | DrainError::Spool(_) => {}
-                }
+                self.report_failure(error);
                 return false;
             }
         };
         self.waits.store(drained.left, SeqCst);
         self.link.metrics.spooled_rejected(drained.set_aside);
-        if let Some(error) = refused
-            .as_ref()
-            .filter(|error| self.refused.as_ref() != Some(error))
+
+        if let Some(error) = &refused
+            && self.refused != refused
         {
-            tracing::warn!(%error, "the store refuses some jobs from the spool for now: they wait there, and the others are sent");
+            tracing::warn!(
+                %error,
+                "the store refuses some jobs from the spool for now: they wait there, and the others are sent"
+            );
         }
         Trouble::Spool.set("sending", refused.as_ref());
-        (self.unusable, self.refused) = (None, refused);
+        self.unusable = None;
+        self.refused = refused;
         self.link.health.succeeded("drain");
+
         if drained.sent > 0 {
             tracing::info!(jobs = drained.sent, "enqueued jobs from the spool");
         }
-        if let Some(spool) = client.spool().filter(|_| !drained.left) {
+        if let Some(spool) = client.spool()
+            && !drained.left
+        {
             self.report_quarantined(spool).await;
         }
         drained.left
+    }
+
+    fn report_failure(&mut self, error: DrainError) {
+        let needs_operator = match &error {
+            DrainError::Store(error) => !error.is_passing(),
+            DrainError::Spool(_) => true,
+            DrainError::Busy => false,
+        };
+        self.waits.store(!needs_operator, SeqCst);
+
+        match error {
+            DrainError::Store(error) => self.link.health.failed("drain", &error),
+            DrainError::Spool(error) if self.unusable.as_ref() != Some(&error) => {
+                tracing::warn!(%error, "cannot drain the spool, retrying");
+                Trouble::Spool.begin("sending", &error);
+                self.unusable = Some(error);
+            }
+            DrainError::Busy | DrainError::Spool(_) => {}
+        }
     }
 
     /// Jobs that the store has refused for good stay in the spool until an operator deletes them.
@@ -138,9 +149,8 @@ impl SpoolDrainer {
         let Ok(Ok(rest)) = tokio::task::spawn_blocking(move || spool.rest(&store)).await else {
             return;
         };
-        Trouble::Spool.set(
-            "jobs that the store has refused",
-            Some(rest.aside).filter(|jobs| *jobs > 0),
-        );
+
+        let quarantined = (rest.aside > 0).then_some(rest.aside);
+        Trouble::Spool.set("jobs that the store has refused", quarantined);
     }
 }

@@ -45,7 +45,6 @@ impl CrashingStore<'_> {
         }
     }
 
-    /// Jobs start after this call.
     async fn call_and_work<T>(
         &self,
         call: impl Future<Output = Result<T, StoreError>>,

@@ -82,7 +82,7 @@ impl Judge {
         }
     }
 
-    /// Takes in the reports of all rows. That of a waiting row is `None`.
+    /// Fails if a row's report has changed. The report of a waiting row is `None`.
     pub(super) fn marked(
         &mut self,
         reports: &[Option<Report>],
@@ -98,14 +98,17 @@ impl Judge {
                 None => {}
             }
 
-            if matches!(
+            let has_removed_job = matches!(
                 report,
                 Report::Sent(RowResult::Replaced | RowResult::Cancelled)
-            ) && let Some(holder) = self.holder_before(index)
+            );
+            if has_removed_job
+                && let Some(holder) = self.holder_before(index)
                 && !worker.writes.contains(&holder)
             {
                 self.rows[holder].forbidden = Some("it was replaced or cancelled before it ran");
             }
+
             if self.rows[index].row.verb == Verb::Reschedule
                 && report == Report::Sent(RowResult::Rescheduled)
                 && let Some(holder) = self.holder_before(index)
@@ -123,8 +126,8 @@ impl Judge {
             let row = &self.rows[*index];
             if !written.insert(*index) {
                 return Err(format!("row {index} has written twice"));
-            } else if let Some(why) = row.forbidden {
-                return Err(format!("row {index} has written, although {why}"));
+            } else if let Some(reason) = row.forbidden {
+                return Err(format!("row {index} has written, although {reason}"));
             } else if !self.has_made_job(*index) && !row.was_in_doubt {
                 return Err(format!(
                     "row {index} has written, although it is {:?}",
@@ -135,10 +138,10 @@ impl Judge {
 
         for (index, row) in self.rows.iter().enumerate() {
             let cancelled = Some(Report::Sent(RowResult::Cancelled));
-            if self
+            let is_cancelled_later = self
                 .later_rows(index)
-                .any(|later| self.rows[later].report == cancelled)
-            {
+                .any(|later| self.rows[later].report == cancelled);
+            if is_cancelled_later {
                 continue;
             }
 
@@ -151,6 +154,7 @@ impl Judge {
             {
                 return Err(format!("row {index} has made a job that has not written"));
             }
+
             if let Some(before) = row.writes_before
                 && !self.may_join_written_job(index)
                 && row.row.is_debounce()

@@ -1,4 +1,4 @@
-//! Draws the rows of a story.
+//! Generates the random rows of a simulation.
 
 use hourhand_core::job::OnConflict;
 use hourhand_harness::scenario::dice::Dice;
@@ -58,9 +58,11 @@ impl ModelRow {
     }
 }
 
-/// The settings that all rows of each id have.
 #[derive(Debug)]
-pub(super) struct Draw(Vec<Value>);
+pub(super) struct Draw {
+    /// All rows of an id have the same settings.
+    settings_by_id: Vec<Value>,
+}
 
 impl Draw {
     pub(super) fn new(dice: &mut Dice) -> Self {
@@ -73,7 +75,10 @@ impl Draw {
                 _ => json!({"id_until": id_until, "limit_key": "l"}),
             }
         };
-        Self((0..IDS).map(|_| settings()).collect())
+
+        Self {
+            settings_by_id: (0..IDS).map(|_| settings()).collect(),
+        }
     }
 
     pub(super) fn transaction(&self, dice: &mut Dice) -> Vec<ModelRow> {
@@ -82,7 +87,7 @@ impl Draw {
 
     fn row(&self, dice: &mut Dice) -> ModelRow {
         let number = dice.below(IDS as u64) as usize;
-        let verb = match dice.below(12) {
+        let action = match dice.below(12) {
             0 => Verb::Cancel,
             1 | 2 => Verb::Reschedule,
             3..=5 => Verb::Enqueue(OnConflict::Keep),
@@ -91,11 +96,11 @@ impl Draw {
             _ => Verb::Enqueue(OnConflict::Reject),
         };
 
-        let mut settings = self.0[number].clone();
+        let mut settings = self.settings_by_id[number].clone();
         settings["delay"] = if dice.percent(75) { "0s" } else { "10h" }.into();
         ModelRow {
             id: format!("job-{number}"),
-            verb,
+            verb: action,
             settings,
         }
     }

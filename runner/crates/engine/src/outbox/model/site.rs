@@ -86,9 +86,8 @@ impl StoreSite {
                     durability: Durability::Normal,
                     ..SqliteOptions::default()
                 };
-                Arc::new(
-                    SqliteStore::open(&file_of(dir, *number), &namespace, options).expect("a path"),
-                )
+                let path = file_of(dir, *number);
+                Arc::new(SqliteStore::open(&path, &namespace, options).expect("a path"))
             }
             Backend::Redis(server) => Arc::new(
                 RedisStore::connect(&server.url(), &namespace, RedisOptions::default())
@@ -202,6 +201,7 @@ impl TableSite {
             ),
             Self::Server(database) => (database.kind.dialect(), database.url()),
         };
+
         self.run(&format!(
             "drop table if exists hourhand_outbox; {}",
             schema(dialect)
@@ -211,10 +211,8 @@ impl TableSite {
         }
 
         let address = Address::parse(&url).expect("a URL");
-        let table = Table::new(Arc::new(Settings::new(
-            name("shop"),
-            UrlSource::Given(Box::new(address)),
-        )));
+        let settings = Settings::new(name("shop"), UrlSource::Given(Box::new(address)));
+        let table = Table::new(Arc::new(settings));
         assert_eq!(table.check().await.expect("a table"), has_result);
         table
     }

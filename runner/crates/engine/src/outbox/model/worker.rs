@@ -15,6 +15,14 @@ use crate::run::receipt::key_of;
 
 const RETRY_MS: u64 = 36_000_000;
 
+#[derive(PartialEq)]
+enum SimulatedJobOutcome {
+    FailsBeforeWrite,
+    FailsAfterWrite,
+    KeepsRunning,
+    Completes,
+}
+
 pub(super) struct Worker {
     dice: Dice,
     /// Whether some jobs fail, or go on running.
@@ -49,23 +57,34 @@ impl Worker {
         jobs.sort_by_key(row_of);
         let has_jobs = !jobs.is_empty();
         for job in jobs {
-            let mood = if self.is_moody {
-                self.dice.below(10)
-            } else {
-                u64::MAX
-            };
-            if mood != 0 && self.receipts.insert(key_of(&name("hourhand"), &job.job)) {
+            let outcome = self.draw_outcome();
+            let reaches_write = outcome != SimulatedJobOutcome::FailsBeforeWrite;
+            if reaches_write && self.receipts.insert(key_of(&name("hourhand"), &job.job)) {
                 self.writes.push(row_of(&job));
             }
 
-            match mood {
-                // The first fails before its write, and the second after it.
-                0 | 1 => settle(store, &job, retry()).await,
-                2 | 3 => self.running.push(job),
-                _ => self.complete(store, &job).await,
+            match outcome {
+                SimulatedJobOutcome::FailsBeforeWrite | SimulatedJobOutcome::FailsAfterWrite => {
+                    settle(store, &job, retry()).await;
+                }
+                SimulatedJobOutcome::KeepsRunning => self.running.push(job),
+                SimulatedJobOutcome::Completes => self.complete(store, &job).await,
             }
         }
         has_jobs
+    }
+
+    fn draw_outcome(&mut self) -> SimulatedJobOutcome {
+        if !self.is_moody {
+            return SimulatedJobOutcome::Completes;
+        }
+
+        match self.dice.below(10) {
+            0 => SimulatedJobOutcome::FailsBeforeWrite,
+            1 => SimulatedJobOutcome::FailsAfterWrite,
+            2 | 3 => SimulatedJobOutcome::KeepsRunning,
+            _ => SimulatedJobOutcome::Completes,
+        }
     }
 
     pub(super) async fn complete_running(&mut self, store: &dyn Store) {
@@ -88,10 +107,11 @@ impl Worker {
         const DUE_MAX: usize = 20;
 
         let mut lanes = store.lanes().await.expect("lanes");
-        lanes
-            .iter_mut()
-            .for_each(|lane| *lane = lane.clone().served());
+        for lane in &mut lanes {
+            *lane = lane.clone().served();
+        }
         lanes.dedup();
+
         let request = ClaimRequest {
             session: SessionId("model".into()),
             lanes: lanes

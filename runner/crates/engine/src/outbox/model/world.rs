@@ -1,4 +1,4 @@
-//! The parts of one story, and the steps that it is made of.
+//! The parts of one simulation, and its steps.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -18,6 +18,7 @@ use super::rows::{KIND, ModelRow, Verb};
 use super::site::{Backup, StoreSite, TableSite, name};
 use super::worker::Worker;
 use crate::outbox::batch::Batches;
+use crate::outbox::clocks::StoreTimestamp;
 use crate::outbox::mark::Suspicion;
 use crate::outbox::turn::Turns;
 
@@ -44,7 +45,7 @@ pub(super) struct World<'a> {
 impl<'a> World<'a> {
     pub(super) async fn begin(
         stores: &'a mut StoreSite,
-        app: &'a TableSite,
+        database: &'a TableSite,
         mut dice: Dice,
     ) -> Self {
         let empty = stores.empty.clone();
@@ -54,8 +55,8 @@ impl<'a> World<'a> {
             store: stores.restore(&empty),
             stores,
             backups: vec![empty],
-            app,
-            table: app.create(has_result).await,
+            app: database,
+            table: database.create(has_result).await,
             has_result,
             batch_rows,
             turns: new_drainer(batch_rows),
@@ -71,10 +72,10 @@ impl<'a> World<'a> {
         }
     }
 
-    pub(super) fn say(&mut self, what: String) {
+    pub(super) fn say(&mut self, step: String) {
         let writes = &self.worker.get_mut().writes;
         self.story
-            .push(format!("{what}    (writes so far: {writes:?})"));
+            .push(format!("{step}    (writes so far: {writes:?})"));
     }
 
     pub(super) fn never_fails(&mut self) {
@@ -120,11 +121,14 @@ impl<'a> World<'a> {
         };
 
         let mut drain = self.next_turn().await;
-        let taken = self
+        let result = self
             .turns
-            .send_batch(&store, &wall_ms, &mut drain, self.suspicion)
+            .send_batch(&store, &store_now, &mut drain, self.suspicion)
             .await;
-        if taken.as_ref().is_ok_and(|end| end.counts.resent > 0) {
+        if result
+            .as_ref()
+            .is_ok_and(|summary| summary.counts.resent > 0)
+        {
             drain.end().await.expect("a commit");
             return Box::pin(self.take_turn(calls)).await;
         } else if calls < u64::MAX {
@@ -137,7 +141,7 @@ impl<'a> World<'a> {
         let reports = self.results();
         let judged = self.judge.marked(&reports, self.worker.get_mut());
         self.check(judged);
-        taken.expect("a turn").has_more
+        result.expect("a turn").has_more
     }
 
     /// While another test starts a program, its child has a copy of this table's file lock.
@@ -176,7 +180,7 @@ impl<'a> World<'a> {
 
         // A heartbeat reports it, and that takes a moment.
         tokio::time::sleep(Duration::from_millis(5)).await;
-        self.suspicion.lost_ms = wall_ms();
+        self.suspicion.lost_at = store_now();
         self.say(format!("back to backup {}", self.backups.len() - 1));
     }
 
@@ -199,11 +203,11 @@ impl<'a> World<'a> {
                 break;
             }
 
-            let place = |view: JobView| JobRef {
+            let to_job_ref = |view: JobView| JobRef {
                 queue: view.job.queue,
                 id: view.job.id,
             };
-            let jobs: Vec<JobRef> = waiting.into_iter().map(place).collect();
+            let jobs: Vec<JobRef> = waiting.into_iter().map(to_job_ref).collect();
             self.store
                 .change(&jobs, Change::Reschedule(Due::NOW), "")
                 .await
@@ -222,8 +226,10 @@ impl<'a> World<'a> {
         self.let_rows_fall_due().await;
         while self.worker.get_mut().work(&*self.store).await {}
 
-        let is_ordered =
-            |index: &usize| self.judge.rows[*index].row.columns(0).1["ordering_key"].is_string();
+        let is_ordered = |index: &usize| {
+            let (_, job) = self.judge.rows[*index].row.columns(0);
+            job["ordering_key"].is_string()
+        };
         self.worker
             .get_mut()
             .writes
@@ -263,21 +269,11 @@ impl<'a> World<'a> {
             "select case state when 0 then 'waits' when 2 then 'refused' else {word} end from hourhand_outbox order by seq"
         );
 
-        let report = |(text, judged): (String, &super::judge::JudgedRow)| match (
-            text.split(':').next()?,
-            judged.row.verb,
-        ) {
-            ("refused", _) => Some(Report::Refused),
-            ("usual", Verb::Enqueue(_)) => Some(Report::Sent(RowResult::Created)),
-            ("usual", Verb::Cancel) => Some(Report::Sent(RowResult::Cancelled)),
-            ("usual", Verb::Reschedule) => Some(Report::Sent(RowResult::Rescheduled)),
-            (word, _) => RowResult::named(word).map(Report::Sent),
-        };
         self.app
             .texts(&query)
             .into_iter()
             .zip(&self.judge.rows)
-            .map(report)
+            .map(|(text, checked)| parse_report(&text, checked.row.verb))
             .collect()
     }
 
@@ -305,8 +301,8 @@ impl<'a> World<'a> {
         self.store.list(&query).await.expect("a list").items
     }
 
-    fn check(&self, judged: Result<(), String>) {
-        if let Err(why) = judged {
+    fn check(&self, result: Result<(), String>) {
+        if let Err(reason) = result {
             let reports: Vec<_> = self
                 .judge
                 .rows
@@ -314,8 +310,25 @@ impl<'a> World<'a> {
                 .map(|row| row.report)
                 .enumerate()
                 .collect();
-            panic!("{why}\n{}\n{reports:?}", self.story.join("\n"));
+            panic!("{reason}\n{}\n{reports:?}", self.story.join("\n"));
         }
+    }
+}
+
+/// The model's store runs on this machine.
+fn store_now() -> StoreTimestamp {
+    StoreTimestamp::from_ms(wall_ms())
+}
+
+/// `None` for a waiting row.
+fn parse_report(text: &str, action: Verb) -> Option<Report> {
+    let word = text.split(':').next()?;
+    match (word, action) {
+        ("refused", _) => Some(Report::Refused),
+        ("usual", Verb::Enqueue(_)) => Some(Report::Sent(RowResult::Created)),
+        ("usual", Verb::Cancel) => Some(Report::Sent(RowResult::Cancelled)),
+        ("usual", Verb::Reschedule) => Some(Report::Sent(RowResult::Rescheduled)),
+        _ => RowResult::named(word).map(Report::Sent),
     }
 }
 

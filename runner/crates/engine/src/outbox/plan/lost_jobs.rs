@@ -34,7 +34,7 @@ pub(super) struct LostJobs<'a> {
     renewed_queues: HashSet<Name>,
     /// The batches to which new rows add jobs.
     joined_batches: &'a HashSet<&'a str>,
-    /// See [`Known`].
+    /// See [`Known::lost_at`].
     lost_ms: u64,
 }
 
@@ -48,17 +48,19 @@ struct LostJob {
 impl<'a> LostJobs<'a> {
     pub(super) fn new(
         holders: &[JobView],
-        known: &Known<'_>,
+        context: &Known<'_>,
         joined_batches: &'a HashSet<&str>,
     ) -> Self {
-        let lost_ms = known.lost_ms;
+        let lost_ms = context.lost_at.as_ms();
         let mut by_queue = HashMap::new();
         for view in holders {
-            let waits = matches!(view.state, State::Scheduled | State::Ready);
-            if waits && view.job.enqueued_ms <= lost_ms {
-                by_queue.insert(view.job.queue.clone(), LostJob::stored(view, known.now_ms));
+            let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
+            if is_waiting && view.job.enqueued_ms <= lost_ms {
+                let job = LostJob::stored(view, context.now.as_ms());
+                by_queue.insert(view.job.queue.clone(), job);
             }
         }
+
         Self {
             by_queue,
             renewed_queues: HashSet::new(),
@@ -121,8 +123,11 @@ impl<'a> LostJobs<'a> {
     }
 
     pub(super) fn note_enqueue(&mut self, request: &Request, job: &NewJob, id_rule: IdRule) {
-        let holder = self.by_queue.remove(&job.queue);
-        let holder = holder.filter(|_| matches!(id_rule, IdRule::Usual | IdRule::Merge));
+        let previous = self.by_queue.remove(&job.queue);
+        let holder = match id_rule {
+            IdRule::Usual | IdRule::Merge => previous,
+            _ => None,
+        };
 
         if request.is_new() && id_rule == IdRule::Take {
             self.renewed_queues.insert(job.queue.clone());
@@ -131,7 +136,7 @@ impl<'a> LostJobs<'a> {
         // A drainer may have applied a new row just before the loss.
         let is_before_loss = request.due_ms(Due::NOW) <= self.lost_ms;
         let may_have_been_applied =
-            !request.is_new() || is_before_loss && !self.renewed_queues.contains(&job.queue);
+            !request.is_new() || (is_before_loss && !self.renewed_queues.contains(&job.queue));
         let keeps_holder = matches!(job.on_conflict, OnConflict::Keep | OnConflict::Reject);
 
         let lost = match holder {
@@ -174,10 +179,14 @@ impl LostJob {
 
     /// The job that a row makes, or into which it turns `holder`.
     fn of_row(request: &Request, job: &NewJob, holder: Option<Self>) -> Self {
-        let enqueued_ms = holder.map_or(request.due_ms(Due::NOW), |lost| lost.enqueued_ms);
-        let latest_ms = job
-            .put_off_ms()
-            .map_or(u64::MAX, |ms| enqueued_ms.saturating_add(ms));
+        let enqueued_ms = match holder {
+            Some(holder) => holder.enqueued_ms,
+            None => request.due_ms(Due::NOW),
+        };
+        let latest_ms = match job.put_off_ms() {
+            Some(max_delay_ms) => enqueued_ms.saturating_add(max_delay_ms),
+            None => u64::MAX,
+        };
 
         Self {
             enqueued_ms,

@@ -19,30 +19,37 @@ pub(super) fn overrides_enqueue(
     request: &Request,
     job: &NewJob,
     rows: &[&Request],
-    known: &Known<'_>,
+    context: &Known<'_>,
 ) -> bool {
-    let Some(maker) = holder.job.facts().outbox_row() else {
+    let Some(creating_row) = holder.job.facts().outbox_row() else {
         // The holder was enqueued without the table.
         return !request.is_new() && is_after_insert(holder.job.enqueued_ms, request);
     };
 
     // The store records the result of a new row that finds its own job.
-    let is_own_of_new_row = maker == request.row && request.is_new();
-    maker.is_at_or_after(request.row)
+    let is_own_of_new_row = creating_row == request.row && request.is_new();
+    creating_row.is_at_or_after(request.row)
         && !is_own_of_new_row
-        && (was_applied_with(maker, request, rows, known)
-            || would_change_unstarted(holder, request, job, known.now_ms))
+        && (was_applied_with(creating_row, request, rows, context)
+            || would_change_unstarted(holder, request, job, context.now.as_ms()))
 }
 
-/// Whether a row was applied no later than the row `maker`, whose job the store has without its result.
+/// Whether a row was applied no later than `creating_row`, whose job the store has without the
+/// row's result.
 ///
 /// Version 0.4 records no results, and runners restore the jobs that they run. A new row before a sent one has committed late.
-fn was_applied_with(maker: RowId, request: &Request, rows: &[&Request], known: &Known<'_>) -> bool {
-    if known.results.contains_key(&maker) {
+fn was_applied_with(
+    creating_row: RowId,
+    request: &Request,
+    rows: &[&Request],
+    context: &Known<'_>,
+) -> bool {
+    if context.results.contains_key(&creating_row) {
         return false;
     }
+
     rows.iter()
-        .find(|later| later.row.seq == maker.seq)
+        .find(|later| later.row.seq == creating_row.seq)
         .is_some_and(|later| !request.is_new() || later.is_new())
 }
 
@@ -74,13 +81,13 @@ pub(super) fn overrides_change(view: &JobView, request: &Request) -> bool {
     let mut overruling = view.history.iter().filter(overrules);
 
     let is_enqueued_later = match view.job.facts().outbox_row() {
-        Some(maker) => maker.is_at_or_after(request.row),
+        Some(creating_row) => creating_row.is_at_or_after(request.row),
         None => is_after_insert(view.job.enqueued_ms, request),
     };
     is_enqueued_later || overruling.any(|event| is_after_insert(event.at_us / 1_000, request))
 }
 
 /// Whether a time of the store is surely after the row's insert.
-pub(super) fn is_after_insert(ms: u64, request: &Request) -> bool {
-    ms > request.due_ms(Due::In(NEWER_BY_MS))
+pub(super) fn is_after_insert(store_ms: u64, request: &Request) -> bool {
+    store_ms > request.due_ms(Due::In(NEWER_BY_MS))
 }

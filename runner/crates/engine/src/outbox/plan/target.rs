@@ -51,12 +51,14 @@ impl<'a> Targets<'a> {
         self.cancelled_queues.insert(queue.clone());
     }
 
+    /// Finds the job that a cancel or a reschedule targets. Refuses an id that is in several queues,
+    /// unless the row names one of them as its queue or kind.
     pub(super) fn find(&self, request: &Request, target: &Target) -> Found {
-        let is_meant = |view: &&JobView| means(target, &view.job.kind, &view.job.queue);
+        let is_match = |view: &&JobView| means(target, &view.job.kind, &view.job.queue);
         let (listed, unlisted): (Vec<_>, Vec<_>) = self
             .holders
             .iter()
-            .filter(is_meant)
+            .filter(is_match)
             .partition(|view| check_job_listed(self.rules, view).is_ok());
         let mut new_jobs = self.new_jobs.clone();
         new_jobs.retain(|job| means(target, &job.kind, &job.queue));
@@ -80,7 +82,7 @@ impl<'a> Targets<'a> {
                     "queue: expected the queue of the job, got none, and {id} is in both {one} and {two}"
                 ));
             }
-            // The store says what has become of a job that is no longer open.
+            // The store reports the result for a job that can no longer be changed.
             (None, []) => match (new_jobs.last(), listed.first()) {
                 (Some(job), _) => &job.queue,
                 (None, Some(view)) => &view.job.queue,
@@ -107,7 +109,7 @@ impl<'a> Targets<'a> {
     fn without_listed_job(&self, request: &Request, unlisted: &[&JobView]) -> Found {
         let unfinished = unlisted.iter().find(|view| !view.state.is_finished());
         match unfinished.map(|view| check_job_listed(self.rules, view)) {
-            Some(Err(why)) if request.is_new() => Found::Refused(why),
+            Some(Err(reason)) if request.is_new() => Found::Refused(reason),
             _ => Found::NoJob,
         }
     }
@@ -127,8 +129,8 @@ pub(in crate::outbox) fn can_change(
 }
 
 fn means(target: &Target, kind: &Name, queue: &Name) -> bool {
-    target.kind.as_ref().is_none_or(|own| own == kind)
-        && target.queue.as_ref().is_none_or(|own| own == queue)
+    target.kind.as_ref().is_none_or(|wanted| wanted == kind)
+        && target.queue.as_ref().is_none_or(|wanted| wanted == queue)
 }
 
 fn check_job_listed(rules: &Outbox, view: &JobView) -> Result<(), String> {

@@ -8,54 +8,53 @@ use hourhand_handlers::schedule::Schedule;
 
 use super::{Compared, Entry};
 
+const SETTINGS_WARNINGS_MAX: usize = 10;
+const TIME_WARNINGS_MAX: usize = 100;
+const LOGGED_NAMES_MAX: usize = 10;
+
 /// Warns of the new and changed schedules whose settings work against each other, or whose times may surprise.
 pub(super) fn log_surprises(
-    told: &BTreeMap<Name, Option<Entry>>,
+    entries: &BTreeMap<Name, Option<Entry>>,
     before: &BTreeMap<Name, Option<Entry>>,
 ) {
-    let new = told
+    let changed = entries
         .iter()
-        .filter(|(name, entry)| before.get(*name) != Some(*entry));
-    let new = new.filter_map(|(name, entry)| Some((name, &entry.as_ref()?.schedule)));
-    for (name, why) in new
+        .filter(|(name, entry)| before.get(*name) != Some(*entry))
+        .filter_map(|(name, entry)| Some((name, &entry.as_ref()?.schedule)));
+
+    let conflicting = changed
         .clone()
-        .filter_map(|(name, new)| Some((name, new.surprise()?)))
-        .take(10)
-    {
+        .filter_map(|(name, schedule)| Some((name, schedule.surprise()?)));
+    for (name, why) in conflicting.take(SETTINGS_WARNINGS_MAX) {
         tracing::warn!(schedule = %name, why, "the settings of a schedule work against each other");
     }
-    let of_times = |schedule: &Schedule| {
-        Some(
-            schedule
-                .times()
-                .ok()?
-                .surprises(wall_ms(), schedule.until_ms),
-        )
-    };
-    let surprises =
-        new.filter_map(|(name, new)| Some((name, of_times(new).filter(|all| !all.is_empty())?)));
-    for (name, why) in surprises.take(100) {
-        tracing::warn!(schedule = %name, why = why.join("; "), "a schedule may fire at unexpected times");
+
+    let unexpected = changed.filter_map(|(name, schedule)| Some((name, time_warnings(schedule)?)));
+    for (name, why) in unexpected.take(TIME_WARNINGS_MAX) {
+        tracing::warn!(schedule = %name, why, "a schedule may fire at unexpected times");
     }
 }
 
-pub(super) fn log_changes(
-    Compared {
-        added,
-        changed,
-        removed,
-        ..
-    }: &Compared,
-) {
-    let mut names = added.iter().chain(changed).chain(removed).peekable();
-    if names.peek().is_some() {
-        let first: Vec<&str> = names.take(10).map(Name::as_str).collect();
-        tracing::info!(
-            added = added.len(),
-            changed = changed.len(),
-            removed = removed.len(),
-            names = first.join(","),
-            "schedules follow the files of this runner"
-        );
+/// All warnings about the times at which a schedule fires, in one line.
+fn time_warnings(schedule: &Schedule) -> Option<String> {
+    let times = schedule.times().ok()?;
+    let warnings = times.surprises(wall_ms(), schedule.until_ms);
+
+    (!warnings.is_empty()).then(|| warnings.join("; "))
+}
+
+pub(super) fn log_changes(diff: &Compared) {
+    let names = diff.added.iter().chain(&diff.changed).chain(&diff.removed);
+    let first_names: Vec<&str> = names.take(LOGGED_NAMES_MAX).map(Name::as_str).collect();
+    if first_names.is_empty() {
+        return;
     }
+
+    tracing::info!(
+        added = diff.added.len(),
+        changed = diff.changed.len(),
+        removed = diff.removed.len(),
+        names = first_names.join(","),
+        "schedules follow the files of this runner"
+    );
 }

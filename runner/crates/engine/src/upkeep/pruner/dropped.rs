@@ -37,19 +37,24 @@ impl Dropped {
     /// Records the totals of a prune, and returns the line to log now, if any.
     pub(super) fn take_in(&mut self, pruned: &Pruned, now: Monotonic) -> Option<Line> {
         for (queue, total) in &pruned.dead_dropped {
-            let before = self.totals.insert(queue.clone(), *total);
-            let before = before.unwrap_or(if self.complete { 0 } else { *total });
+            let before = match self.totals.insert(queue.clone(), *total) {
+                Some(before) => before,
+                None if self.complete => 0,
+                None => *total,
+            };
             if *total > before {
                 *self.unlogged.entry(queue.clone()).or_default() += total - before;
             }
         }
         self.complete |= pruned.round;
-        if self
+
+        let is_throttled = self
             .logged
-            .is_some_and(|logged| now.duration_since(logged) < LINE_EVERY)
-        {
+            .is_some_and(|logged_at| now.duration_since(logged_at) < LINE_EVERY);
+        if is_throttled {
             return None;
         }
+
         let (queue, _) = self
             .unlogged
             .iter()
@@ -60,6 +65,7 @@ impl Dropped {
             queues: self.unlogged.len(),
             total: self.totals.get(queue).copied().unwrap_or(0),
         };
+
         self.unlogged.clear();
         self.logged = Some(now);
         Some(line)
@@ -86,8 +92,10 @@ mod tests {
 
     #[test]
     fn only_what_is_new_is_logged_and_once_a_minute() {
-        let (mut dropped, start) = (Dropped::default(), monotonic());
+        let mut dropped = Dropped::default();
+        let start = monotonic();
         let at = |seconds| start + Duration::from_secs(seconds);
+
         assert_eq!(
             dropped.take_in(&pruned(&[("a", 7)], false), at(0)),
             None,
@@ -98,6 +106,7 @@ mod tests {
             None,
             "b is as old as a"
         );
+
         let line = dropped
             .take_in(&pruned(&[("a", 9), ("b", 3), ("c", 5)], true), at(2))
             .expect("a line");
@@ -105,6 +114,7 @@ mod tests {
             (line.dropped, line.queue.as_str(), line.queues, line.total),
             (7, "c", 2, 5)
         );
+
         assert_eq!(
             dropped.take_in(&pruned(&[("a", 10)], true), at(30)),
             None,
@@ -127,7 +137,9 @@ mod tests {
 
     #[test]
     fn totals_of_a_store_that_went_back_in_time_are_taken_as_they_are() {
-        let (mut dropped, start) = (Dropped::default(), monotonic());
+        let mut dropped = Dropped::default();
+        let start = monotonic();
+
         assert_eq!(dropped.take_in(&pruned(&[("a", 7)], true), start), None);
         assert_eq!(dropped.take_in(&pruned(&[("a", 2)], true), start), None);
         assert_eq!(

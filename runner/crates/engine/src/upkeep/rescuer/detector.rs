@@ -12,6 +12,15 @@ use hourhand_store::{LEASE_DEFAULT, SessionId, SessionSeen};
 
 /// This many slow checks in a row mean a slow link to the store, not a stall of this process.
 const SLOW_LOOKS: usize = 8;
+/// A gap of more than this many intervals between two checks restarts a watch.
+const GAP_INTERVALS_MAX: u32 = 3;
+
+/// Whether any runner holds a lease.
+#[derive(Clone, Copy)]
+pub(super) enum FleetActivity {
+    Idle,
+    HasLeases,
+}
 
 /// What this runner has seen of the others' heartbeats.
 pub(super) struct LostSessionDetector {
@@ -33,6 +42,12 @@ struct Watch {
     since: BootTime,
 }
 
+struct SessionBeatAndLease {
+    /// `None` for a session that is not registered.
+    beat: Option<u64>,
+    lease: Duration,
+}
+
 /// The heartbeat interval: a little over a sixth of the lease, and a second at most. So for an observer with the same lease,
 /// six intervals cover a whole lease, and a crash is noticed within a lease and a sixth.
 fn beat_every(lease: Duration) -> Duration {
@@ -47,11 +62,10 @@ fn beat_idle_every(lease: Duration) -> Duration {
 impl LostSessionDetector {
     /// `lease` is that of the observer's own runner.
     pub(super) fn new(lease: Duration) -> Self {
-        let every = beat_every(lease);
         Self {
             lease,
             shortest: lease,
-            every,
+            every: beat_every(lease),
             looked: None,
             gaps: VecDeque::new(),
             watched: HashMap::new(),
@@ -64,27 +78,26 @@ impl LostSessionDetector {
         self.gaps.clear();
     }
 
-    /// How long a check takes over the link to the store: the shortest recent gap, or zero while there are too few samples.
+    /// Returns how long a check takes over the link to the store: the shortest recent gap, or zero
+    /// while there are too few samples.
     fn pace(&mut self, gap: Option<Duration>) -> Duration {
         self.gaps.extend(gap);
         if self.gaps.len() > SLOW_LOOKS {
             self.gaps.pop_front();
         }
-        let shortest = self
-            .gaps
-            .iter()
-            .min()
-            .filter(|_| self.gaps.len() == SLOW_LOOKS);
-        shortest.copied().unwrap_or_default()
+
+        if self.gaps.len() < SLOW_LOOKS {
+            return Duration::ZERO;
+        }
+        self.gaps.iter().min().copied().unwrap_or_default()
     }
 
-    /// How soon to send a heartbeat and look again. The shortest lease of all sessions decides, or a runner
-    /// with a long one would never see that a session with a short one is lost.
-    pub(super) fn next_look(&mut self, leased: bool) -> Duration {
-        self.every = if leased {
-            beat_every(self.shortest)
-        } else {
-            beat_idle_every(self.lease)
+    /// The time until the next heartbeat and check. The shortest lease of all sessions decides, or
+    /// a runner with a long lease would never detect the loss of a session with a short one.
+    pub(super) fn next_look(&mut self, activity: FleetActivity) -> Duration {
+        self.every = match activity {
+            FleetActivity::HasLeases => beat_every(self.shortest),
+            FleetActivity::Idle => beat_idle_every(self.lease),
         };
         self.every
     }
@@ -100,44 +113,68 @@ impl LostSessionDetector {
     ) -> Vec<SessionId> {
         let gap = self.looked.replace(now).map(|before| now.since(before));
         let pace = self.pace(gap).max(self.every);
-        let leases = || sessions.iter().filter_map(SessionSeen::lease);
-        self.shortest = leases().fold(self.lease, Duration::min);
-        // Each heartbeat registers its runner. So a holder that is not registered has no contact, and its
-        // entry was deleted. Its lease is presumed to be the longest of all runners.
-        let unknown = leases().fold(self.lease.max(LEASE_DEFAULT), Duration::max);
-        let mut seen: HashMap<SessionId, (Option<u64>, Duration)> =
-            holders.map(|session| (session, (None, unknown))).collect();
-        // A session that does not report its lease probably has the same lease as this runner.
-        let least = |seen: &SessionSeen| {
-            if seen.lease_ms == 0 {
-                self.lease
-            } else {
-                Duration::ZERO
-            }
-        };
-        let registered = |seen: &SessionSeen| {
-            Some((
-                seen.session.clone(),
-                (Some(seen.beat), seen.lease()?.max(least(seen))),
-            ))
-        };
-        seen.extend(sessions.iter().filter_map(registered));
-        seen.remove(own);
-        self.watched.retain(|session, _| seen.contains_key(session));
+        let leases = sessions.iter().filter_map(SessionSeen::lease);
+        self.shortest = leases.fold(self.lease, Duration::min);
+
+        let mut others = self.beats_and_leases(sessions, holders);
+        others.remove(own);
+        self.watched
+            .retain(|session, _| others.contains_key(session));
+
         let mut lost = Vec::new();
-        for (session, (beat, lease)) in seen {
+        for (session, SessionBeatAndLease { beat, lease }) in others {
             let watch = self
                 .watched
                 .entry(session.clone())
                 .or_insert(Watch { beat, since: now });
-            let unbroken = gap.is_some_and(|gap| gap <= 3 * beat_every(lease).max(pace));
-            if !unbroken || watch.beat != beat {
+            let max_gap = GAP_INTERVALS_MAX * beat_every(lease).max(pace);
+            let is_continuous = gap.is_some_and(|gap| gap <= max_gap);
+
+            if !is_continuous || watch.beat != beat {
                 *watch = Watch { beat, since: now };
             } else if now.since(watch.since) >= lease {
                 lost.push(session);
             }
         }
         lost
+    }
+
+    /// The heartbeat counter and the lease of each session that is registered or holds a job.
+    fn beats_and_leases(
+        &self,
+        sessions: &[SessionSeen],
+        holders: impl Iterator<Item = SessionId>,
+    ) -> HashMap<SessionId, SessionBeatAndLease> {
+        // Each heartbeat registers its runner. So a holder that is not registered has no contact,
+        // and its entry was deleted. Its lease is presumed to be the longest of all runners.
+        let leases = sessions.iter().filter_map(SessionSeen::lease);
+        let longest = leases.fold(self.lease.max(LEASE_DEFAULT), Duration::max);
+
+        let mut by_session = HashMap::new();
+        for session in holders {
+            let unregistered = SessionBeatAndLease {
+                beat: None,
+                lease: longest,
+            };
+            by_session.insert(session, unregistered);
+        }
+
+        for snapshot in sessions {
+            let Some(mut lease) = snapshot.lease() else {
+                continue;
+            };
+            // A session that does not report its lease probably has the same lease as this runner.
+            if snapshot.lease_ms == 0 {
+                lease = lease.max(self.lease);
+            }
+
+            let registered = SessionBeatAndLease {
+                beat: Some(snapshot.beat),
+                lease,
+            };
+            by_session.insert(snapshot.session.clone(), registered);
+        }
+        by_session
     }
 }
 
@@ -170,29 +207,36 @@ mod tests {
             }
         }
 
-        fn look(&mut self, at_ms: u64, shown: &[Shown<'_>], holders: &[&str]) -> Vec<SessionId> {
+        fn look(&mut self, at_ms: u64, sessions: &[Shown<'_>], holders: &[&str]) -> Vec<SessionId> {
             let now = self.start + Duration::from_millis(at_ms);
-            let seen = shown.iter().map(|(name, beat, lease_ms)| SessionSeen {
+            let snapshots = sessions.iter().map(|(name, beat, lease_ms)| SessionSeen {
                 session: id(name),
                 beat: *beat,
                 lease_ms: *lease_ms,
                 ..session(&[], 0)
             });
-            let seen: Vec<SessionSeen> = seen.collect();
+            let snapshots: Vec<SessionSeen> = snapshots.collect();
             self.detector
-                .observe(now, &id("me"), &seen, holders.iter().map(|s| id(s)))
+                .observe(now, &id("me"), &snapshots, holders.iter().map(|s| id(s)))
         }
 
         /// Checks at the detector's own pace until sessions are lost. Returns the time and the sessions.
-        fn until_lost(&mut self, shown: &[Shown<'_>], holders: &[&str]) -> (u64, Vec<SessionId>) {
+        fn until_lost(
+            &mut self,
+            sessions: &[Shown<'_>],
+            holders: &[&str],
+        ) -> (u64, Vec<SessionId>) {
             let mut at_ms = 0;
             loop {
-                let lost = self.look(at_ms, shown, holders);
+                let lost = self.look(at_ms, sessions, holders);
                 if !lost.is_empty() {
                     return (at_ms, lost);
                 }
                 assert!(at_ms < 10_000_000, "no session is ever lost");
-                at_ms += self.detector.next_look(true).as_millis() as u64;
+                at_ms += self
+                    .detector
+                    .next_look(FleetActivity::HasLeases)
+                    .as_millis() as u64;
             }
         }
     }
@@ -219,11 +263,16 @@ mod tests {
         assert!(at_ms >= 60_000, "{at_ms}");
         let (at_ms, _) = Scene::new(600_000).until_lost(&[("of an old version", 7, 0)], &[]);
         assert!(at_ms >= 600_000, "as long as this one's: {at_ms}");
+    }
+
+    #[test]
+    fn an_unregistered_holder_gets_the_longest_lease_of_the_fleet() {
         let (at_ms, lost) = Scene::new(1_000).until_lost(&[], &["unregistered"]);
         assert!(
             (5_000..6_000).contains(&at_ms) && lost == [id("unregistered")],
             "{at_ms}"
         );
+
         let mut scene = Scene::new(1_000);
         for at_ms in (0..30_000).step_by(160) {
             let lost = scene.look(at_ms, &[("a", at_ms, 30_000)], &["unregistered"]);
@@ -255,6 +304,7 @@ mod tests {
         for at_ms in (0..=4_800).step_by(800) {
             scene.look(at_ms, &a, &[]);
         }
+
         scene.detector.missed();
         assert_eq!(scene.look(5_600, &a, &[]), [], "the store was away");
         assert_eq!(
@@ -262,6 +312,7 @@ mod tests {
             [],
             "this process was stopped, or its machine slept, for 8 s"
         );
+
         for at_ms in (14_400..18_600).step_by(800) {
             assert_eq!(scene.look(at_ms, &a, &[]), []);
         }
@@ -287,12 +338,16 @@ mod tests {
     fn an_idle_observer_looks_as_often_as_its_own_lease_wants() {
         let mut scene = Scene::new(LEASE_MS);
         scene.look(0, &[("a", 7, 1_000)], &[]);
-        assert_eq!(scene.detector.next_look(false), Duration::from_secs(1));
         assert_eq!(
-            scene.detector.next_look(true),
+            scene.detector.next_look(FleetActivity::Idle),
+            Duration::from_secs(1)
+        );
+        assert_eq!(
+            scene.detector.next_look(FleetActivity::HasLeases),
             beat_every(Duration::from_secs(1))
         );
-        scene.detector.next_look(false);
+
+        scene.detector.next_look(FleetActivity::Idle);
         assert_eq!(
             scene.look(1_000, &[("a", 7, 1_000)], &[]),
             [id("a")],
