@@ -19,6 +19,8 @@ mod nesting;
 pub(crate) const ENTRIES_MAX: usize = 1_000;
 /// The maximum number of errors reported per file.
 pub const PROBLEMS_MAX: usize = 100;
+/// How much of a quoted key a message shows.
+const QUOTED_KEY_BYTES_MAX: usize = 100;
 
 /// A file, and its errors so far.
 pub struct Document<'a> {
@@ -26,6 +28,7 @@ pub struct Document<'a> {
     text: &'a str,
     /// The offsets of all line ends.
     line_ends: OnceCell<Vec<usize>>,
+    /// Each message with the offset that it refers to.
     problems: RefCell<Vec<(usize, String)>>,
 }
 
@@ -47,10 +50,10 @@ pub struct Keys<'a> {
 }
 
 impl<'a> Document<'a> {
-    /// `shown` is the name of the file in messages.
-    pub fn new(shown: &'a str, text: &'a str) -> Self {
+    /// `file_name` is the prefix of all messages.
+    pub fn new(file_name: &'a str, text: &'a str) -> Self {
         Self {
-            shown,
+            shown: file_name,
             text,
             line_ends: OnceCell::new(),
             problems: RefCell::default(),
@@ -61,26 +64,32 @@ impl<'a> Document<'a> {
     ///
     /// # Errors
     /// When it is not TOML, or nested too deep. The message does not quote the file.
-    pub fn table(text: &'a str, shown: &str) -> Result<DeTable<'a>, Problems> {
-        let line_of = |at| Document::new(shown, text).line_of(at);
-        if let Some(at) = nesting::too_deep_at(text) {
-            let (line, most) = (line_of(at), nesting::DEPTH_MAX);
-            let message = format!("expected at most {most} levels of tables and lists, got more");
-            return Err(Problems::one(format!("{shown}:{line}: {message}")));
+    pub fn table(text: &'a str, file_name: &str) -> Result<DeTable<'a>, Problems> {
+        let line_at = |offset| Document::new(file_name, text).line_of(offset);
+
+        if let Some(offset) = nesting::too_deep_at(text) {
+            let line = line_at(offset);
+            let max = nesting::DEPTH_MAX;
+            let message = format!("expected at most {max} levels of tables and lists, got more");
+            return Err(Problems::one(format!("{file_name}:{line}: {message}")));
         }
-        // The library's own message quotes the line, which may contain a password.
-        DeTable::parse(text)
-            .map(Spanned::into_inner)
-            .map_err(|error| {
-                let at = error.span().map_or(0, |span| span.start);
-                let (line, pasted) = (line_of(at), pasted_at(text, at));
-                Problems::one(format!(
-                    "{shown}:{line}: not valid TOML: {}{pasted}",
-                    error.message()
-                ))
-            })
+
+        let error = match DeTable::parse(text) {
+            Ok(table) => return Ok(table.into_inner()),
+            Err(error) => error,
+        };
+
+        // The error's `Display` quotes the line, which may contain a password.
+        let offset = error.span().map_or(0, |span| span.start);
+        let line = line_at(offset);
+        let hint = pasted_at(text, offset);
+        Err(Problems::one(format!(
+            "{file_name}:{line}: not valid TOML: {}{hint}",
+            error.message()
+        )))
     }
 
+    /// Starts reading the top-level table of the file.
     pub fn keys(&'a self, table: &'a DeTable<'a>) -> Keys<'a> {
         Keys {
             document: self,
@@ -105,10 +114,10 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// The errors, in the order of the file.
+    /// Takes the errors reported so far, in the order of the file.
     pub fn problems(&self) -> Problems {
         let mut problems = self.problems.take();
-        problems.sort_by_key(|(at, _)| *at);
+        problems.sort_by_key(|(offset, _)| *offset);
         Problems(problems.into_iter().map(|(_, message)| message).collect())
     }
 
@@ -122,27 +131,28 @@ impl<'a> Document<'a> {
         self.note(key.span().start, message);
     }
 
-    fn report(&self, at: usize, path: &str, message: &str) {
-        self.note(at, &format!("{path}: {message}"));
+    fn report(&self, offset: usize, path: &str, message: &str) {
+        self.note(offset, &format!("{path}: {message}"));
     }
 
-    fn note(&self, at: usize, message: &str) {
-        if !self.is_full() {
-            let message = format!(
-                "{}:{}: {}",
-                self.shown,
-                self.line_of(at),
-                cut_short(message)
-            );
-            self.problems.borrow_mut().push((at, message));
+    fn note(&self, offset: usize, message: &str) {
+        if self.is_full() {
+            return;
         }
+
+        let line = self.line_of(offset);
+        let message = format!("{}:{line}: {}", self.shown, cut_short(message));
+        self.problems.borrow_mut().push((offset, message));
     }
 
-    fn line_of(&self, at: usize) -> usize {
-        let ends = self
-            .line_ends
-            .get_or_init(|| self.text.match_indices('\n').map(|(at, _)| at).collect());
-        ends.partition_point(|end| *end < at) + 1
+    fn line_of(&self, offset: usize) -> usize {
+        let line_ends = self.line_ends.get_or_init(|| {
+            self.text
+                .match_indices('\n')
+                .map(|(offset, _)| offset)
+                .collect()
+        });
+        line_ends.partition_point(|end| *end < offset) + 1
     }
 }
 
@@ -160,10 +170,11 @@ pub fn sort_of(value: &DeValue<'_>) -> &'static str {
 }
 
 impl<'a> Keys<'a> {
+    /// Marks `key` as known. If the table has it, returns its path, its value and its offset.
     pub fn item(&self, key: &'static str) -> Option<(String, &'a Spanned<DeValue<'a>>, usize)> {
         self.known.borrow_mut().push(key);
-        let (found, value) = self.table.iter().find(|(k, _)| k.get_ref() == key)?;
-        Some((self.path_of(key), value, found.span().start))
+        let (spanned_key, value) = self.table.iter().find(|(name, _)| name.get_ref() == key)?;
+        Some((self.path_of(key), value, spanned_key.span().start))
     }
 
     /// Reads the value of an optional key. `read` reports errors in it.
@@ -172,11 +183,11 @@ impl<'a> Keys<'a> {
         key: &'static str,
         read: impl FnOnce(Item<'_>) -> Option<T>,
     ) -> Option<T> {
-        let (path, value, at) = self.item(key)?;
+        let (path, value, offset) = self.item(key)?;
         read(Item {
             document: self.document,
             path: &path,
-            at,
+            at: offset,
             value: value.get_ref(),
         })
     }
@@ -185,23 +196,19 @@ impl<'a> Keys<'a> {
     pub fn each<T>(self, mut read: impl FnMut(&str, Item<'_>) -> Option<T>) -> Vec<T> {
         if self.table.len() > ENTRIES_MAX {
             // Report the error at the first key, because the table itself may have no line.
-            let at = self
-                .table
-                .keys()
-                .map(|key| key.span().start)
-                .min()
-                .unwrap_or(0);
-            self.document
-                .report(at, &self.path, &too_many(self.table.len()));
+            let key_offsets = self.table.keys().map(|key| key.span().start);
+            let first_offset = key_offsets.min().unwrap_or(0);
+            let message = too_many(self.table.len());
+            self.document.report(first_offset, &self.path, &message);
             return Vec::new();
         }
+
         let entries = self.table.iter().filter_map(|(key, value)| {
             let path = self.path_of(key.get_ref());
-            let at = key.span().start;
             let item = Item {
                 document: self.document,
                 path: &path,
-                at,
+                at: key.span().start,
                 value: value.get_ref(),
             };
             read(key.get_ref(), item)
@@ -214,31 +221,32 @@ impl<'a> Keys<'a> {
         let mut known = self.known.take();
         known.sort_unstable();
         known.dedup();
-        let mut found = false;
-        for key in self
-            .table
-            .keys()
-            .filter(|key| !known.contains(&key.get_ref().as_ref()))
-        {
+
+        let mut has_unknown = false;
+        for key in self.table.keys() {
+            if known.contains(&key.get_ref().as_ref()) {
+                continue;
+            }
+
+            let path = self.path_of(key.get_ref());
             let message = format!("unknown key: expected one of {}", known.join(", "));
-            self.document
-                .report(key.span().start, &self.path_of(key.get_ref()), &message);
-            found = true;
+            self.document.report(key.span().start, &path, &message);
+            has_unknown = true;
         }
-        found
+        has_unknown
     }
 
     fn path_of(&self, key: &str) -> String {
         // Show the key as TOML does. A key that isn't bare may contain anything, so it is quoted.
-        let bare = !key.is_empty()
-            && key
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b));
-        let key = if bare {
+        let is_bare_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+        let is_bare = !key.is_empty() && key.bytes().all(is_bare_byte);
+        let key = if is_bare {
             key.to_owned()
         } else {
-            format!("{:?}", hourhand_core::outcome::capped(key.to_owned(), 100))
+            let truncated = hourhand_core::outcome::capped(key.to_owned(), QUOTED_KEY_BYTES_MAX);
+            format!("{truncated:?}")
         };
+
         if self.path.is_empty() {
             key
         } else {
@@ -248,14 +256,14 @@ impl<'a> Keys<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Reports an error in this value.
+    /// Reports an error in this value. Always returns `None`, for the caller to pass on.
     pub fn wrong<T>(&self, message: &str) -> Option<T> {
         self.document.report(self.at, self.path, message);
         None
     }
 
-    fn expected<T>(&self, what: &str) -> Option<T> {
-        self.wrong(&format!("expected {what}, got {}", sort_of(self.value)))
+    fn expected<T>(&self, expected: &str) -> Option<T> {
+        self.wrong(&format!("expected {expected}, got {}", sort_of(self.value)))
     }
 
     pub fn value(&self) -> &'a DeValue<'a> {
@@ -287,21 +295,21 @@ impl<'a> Item<'a> {
         matches!(self.value, DeValue::Table(_))
     }
 
-    /// A text. `what` describes it in messages, which do not quote the value.
-    pub fn text(&self, what: &str) -> Option<&'a str> {
+    /// A text. `expected` describes it in messages, which do not quote the value.
+    pub fn text(&self, expected: &str) -> Option<&'a str> {
         match self.value {
             DeValue::String(text) => Some(text),
-            _ => self.expected(what),
+            _ => self.expected(expected),
         }
     }
 
     /// A text that `parse` accepts. The message of `parse` may quote it.
     pub fn parsed<T>(
         &self,
-        what: &str,
+        expected: &str,
         parse: impl FnOnce(&str) -> Result<T, String>,
     ) -> Option<T> {
-        match parse(self.text(what)?) {
+        match parse(self.text(expected)?) {
             Ok(value) => Some(value),
             Err(message) => self.wrong(&message),
         }
@@ -311,34 +319,36 @@ impl<'a> Item<'a> {
         self.boolean_or("true or false")
     }
 
-    /// Like `boolean`, for a key that also accepts other types. `what` lists them for the message.
-    pub fn boolean_or(&self, what: &str) -> Option<bool> {
+    /// Like `boolean`, for a key that also accepts other types. `expected` lists them for the message.
+    pub fn boolean_or(&self, expected: &str) -> Option<bool> {
         match self.value {
             DeValue::Boolean(value) => Some(*value),
-            _ => self.expected(what),
+            _ => self.expected(expected),
         }
     }
 
+    /// A whole number within `bounds`, written as `3`, `3.0` or `"3"`.
     pub fn whole(&self, bounds: RangeInclusive<u64>) -> Option<u64> {
-        let what = format!("a whole number from {} to {}", bounds.start(), bounds.end());
-        let (value, number) = match self.value {
-            DeValue::Integer(number) => (
-                u64::from_str_radix(number.as_str(), number.radix()).ok(),
-                number.to_string(),
-            ),
+        let expected = format!("a whole number from {} to {}", bounds.start(), bounds.end());
+        let (value, literal) = match self.value {
+            DeValue::Integer(number) => {
+                let value = u64::from_str_radix(number.as_str(), number.radix()).ok();
+                (value, number.to_string())
+            }
             DeValue::Float(number) => (units::whole(number.as_str()).ok(), number.to_string()),
             DeValue::String(text) if units::whole(text).is_ok() => {
                 (units::whole(text).ok(), text.to_string())
             }
-            _ => return self.expected(&what),
+            _ => return self.expected(&expected),
         };
-        match value.filter(|value| bounds.contains(value)) {
-            Some(value) => Some(value),
-            None => self.wrong(&format!("expected {what}, got {number}")),
+
+        match value {
+            Some(value) if bounds.contains(&value) => Some(value),
+            _ => self.wrong(&format!("expected {expected}, got {literal}")),
         }
     }
 
-    /// Like `whole`, for `u32`.
+    /// Like [`Self::whole`], for `u32`.
     pub fn whole_u32(&self, bounds: RangeInclusive<u32>) -> Option<u32> {
         let wide = u64::from(*bounds.start())..=u64::from(*bounds.end());
         self.whole(wide).and_then(|value| u32::try_from(value).ok())
@@ -346,29 +356,21 @@ impl<'a> Item<'a> {
 
     /// A fraction from 0 to 1, or a percentage.
     pub fn part(&self) -> Option<f64> {
-        const WHAT: &str = "a fraction from 0.0 to 1.0, or a text such as \"20%\"";
-        let (value, shown) = match self.value {
+        const EXPECTED: &str = "a fraction from 0.0 to 1.0, or a text such as \"20%\"";
+
+        let (value, literal) = match self.value {
             DeValue::Float(number) => (number.as_str().parse::<f64>().ok(), number.to_string()),
-            DeValue::Integer(number) => (
-                i64::from_str_radix(number.as_str(), number.radix())
-                    .ok()
-                    .map(|n| n as f64),
-                number.to_string(),
-            ),
-            DeValue::String(text) => {
-                let digits = text.strip_suffix('%').map(str::trim);
-                (
-                    digits
-                        .and_then(|d| d.parse::<u32>().ok())
-                        .map(|n| f64::from(n) / 100.0),
-                    format!("{text:?}"),
-                )
+            DeValue::Integer(number) => {
+                let integer = i64::from_str_radix(number.as_str(), number.radix()).ok();
+                (integer.map(|integer| integer as f64), number.to_string())
             }
-            _ => return self.expected(WHAT),
+            DeValue::String(text) => (parse_percentage(text), format!("{text:?}")),
+            _ => return self.expected(EXPECTED),
         };
-        match value.filter(|value| (0.0..=1.0).contains(value)) {
-            Some(value) => Some(value),
-            None => self.wrong(&format!("expected {WHAT}, got {shown}")),
+
+        match value {
+            Some(value) if (0.0..=1.0).contains(&value) => Some(value),
+            _ => self.wrong(&format!("expected {EXPECTED}, got {literal}")),
         }
     }
 
@@ -393,15 +395,19 @@ impl<'a> Item<'a> {
     fn within(
         &self,
         bounds: &RangeInclusive<u64>,
-        what: &str,
+        expected: &str,
         parse: fn(&str) -> Result<u64, String>,
-        shown: fn(u64) -> String,
+        format_bound: fn(u64) -> String,
     ) -> Option<u64> {
-        self.parsed(what, |text| {
+        self.parsed(expected, |text| {
             let value = parse(text)?;
-            let (least, most) = (shown(*bounds.start()), shown(*bounds.end()));
-            let is_within = bounds.contains(&value).then_some(value);
-            is_within.ok_or_else(|| format!("expected {least} to {most}, got {text:?}"))
+            if bounds.contains(&value) {
+                return Ok(value);
+            }
+
+            let min = format_bound(*bounds.start());
+            let max = format_bound(*bounds.end());
+            Err(format!("expected {min} to {max}, got {text:?}"))
         })
     }
 
@@ -413,6 +419,7 @@ impl<'a> Item<'a> {
             DeValue::Float(number) if units::whole(number.as_str()).is_ok() => number.to_string(),
             _ => return self.expected("a text in quotes or a whole number"),
         };
+
         match units::limit(&text, parse) {
             Ok(limit) => Some(limit),
             Err(message) => self.wrong(&message),
@@ -422,16 +429,17 @@ impl<'a> Item<'a> {
     /// A list. `read` reports errors in an item, each at its own line.
     pub fn list<T>(
         &self,
-        what: &str,
+        expected: &str,
         mut read: impl FnMut(Item<'_>) -> Option<T>,
     ) -> Option<Vec<T>> {
         let DeValue::Array(items) = self.value else {
-            return self.expected(what);
+            return self.expected(expected);
         };
         if items.len() > ENTRIES_MAX {
             return self.wrong(&too_many(items.len()));
         }
-        let read = |item: &'a Spanned<DeValue<'a>>| {
+
+        let read_item = |item: &'a Spanned<DeValue<'a>>| {
             read(Item {
                 document: self.document,
                 path: self.path,
@@ -439,30 +447,37 @@ impl<'a> Item<'a> {
                 value: item.get_ref(),
             })
         };
-        let all: Vec<Option<T>> = items.iter().map(read).collect();
-        all.into_iter().collect()
+        // Two steps, so that the items after an invalid one report their errors too.
+        let values: Vec<Option<T>> = items.iter().map(read_item).collect();
+        values.into_iter().collect()
     }
 
-    pub fn keys(&self, what: &str) -> Option<Keys<'a>> {
-        match self.value {
-            DeValue::Table(table) => {
-                let path = self.path.to_owned();
-                Some(Keys {
-                    document: self.document,
-                    path,
-                    table,
-                    known: RefCell::default(),
-                })
-            }
-            _ => self.expected(what),
-        }
+    /// Starts reading this value as a table.
+    pub fn keys(&self, expected: &str) -> Option<Keys<'a>> {
+        let DeValue::Table(table) = self.value else {
+            return self.expected(expected);
+        };
+
+        Some(Keys {
+            document: self.document,
+            path: self.path.to_owned(),
+            table,
+            known: RefCell::default(),
+        })
     }
+}
+
+/// Parses `20%` as 0.2.
+fn parse_percentage(text: &str) -> Option<f64> {
+    let percent: u32 = text.strip_suffix('%')?.trim().parse().ok()?;
+    Some(f64::from(percent) / 100.0)
 }
 
 fn too_many(entries: usize) -> String {
     format!("expected at most {ENTRIES_MAX} entries, got {entries}")
 }
 
+/// A duration as a setting would have it, in the largest unit that divides it: `90s`.
 pub fn units_of_ms(ms: u64) -> String {
     for (unit, name) in [
         (86_400_000, "d"),
@@ -477,6 +492,7 @@ pub fn units_of_ms(ms: u64) -> String {
     format!("{ms}ms")
 }
 
+/// A size as a setting would have it, in the largest unit that divides it: `64MiB`.
 pub fn units_of_bytes(bytes: u64) -> String {
     for (shift, name) in [(30, "GiB"), (20, "MiB"), (10, "KiB")] {
         if bytes >= 1 << shift && bytes.trailing_zeros() >= shift {

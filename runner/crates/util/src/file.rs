@@ -21,17 +21,18 @@ pub fn read_open(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
         let message = format!("too large: expected at most {bytes_max} bytes, got {got}");
         Err(io::Error::new(io::ErrorKind::FileTooLarge, message))
     };
+
     let size = file.metadata()?.len();
     if size > bytes_max {
         return too_large(&size.to_string());
     }
+
     let mut bytes = Vec::with_capacity(size as usize);
     file.take(bytes_max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
-        too_large("more")
-    } else {
-        Ok(bytes)
+        return too_large("more");
     }
+    Ok(bytes)
 }
 
 /// Whether a process of this machine has the file open for writing. `None` if that can't be seen: it needs Linux, and a
@@ -42,20 +43,26 @@ pub fn is_open_for_writing(path: &Path) -> Option<bool> {
         use std::os::fd::AsRawFd;
         use std::os::unix::fs::OpenOptionsExt;
         const F_SETSIG: libc::c_int = 10;
+
         let file = File::options()
             .read(true)
             .custom_flags(libc::O_NONBLOCK)
             .open(path)
             .ok()?;
-        // A lease for reading is refused while there is a writer. It ends with `file`. A writer that comes before that
-        // sends a signal: SIGURG is ignored, while the default would end this process.
+
+        // Linux refuses a read lease while there is a writer. The lease ends when `file` is dropped.
+        // A writer that opens the file before then triggers a signal: SIGURG is ignored, while the
+        // default signal would end this process.
         // SAFETY: the descriptor is open, and both calls take a number.
         let has_lease = unsafe {
             libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG) == 0
                 && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_RDLCK) == 0
         };
-        if has_lease || std::io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN) {
-            return Some(!has_lease);
+        if has_lease {
+            return Some(false);
+        }
+        if io::Error::last_os_error().raw_os_error() == Some(libc::EAGAIN) {
+            return Some(true);
         }
     }
     None

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// How long a TCP connect runs before the next address is tried too.
 pub const HEAD_START: Duration = Duration::from_millis(250);
-/// A name can have any number of addresses. So many are tried, and so many have a socket at once.
+/// A name can have any number of addresses. Only this many are tried.
 const ADDRESSES_MAX: usize = 64;
 const OPEN_MAX: usize = 4;
 
@@ -21,33 +21,48 @@ pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
     head_start: Duration,
     connect: impl Fn(SocketAddr) -> F,
 ) -> Result<T, Option<E>> {
-    let mut rest = interleaved(addresses).into_iter().take(ADDRESSES_MAX);
-    let (mut open, mut failure) = (Vec::<Pin<Box<F>>>::new(), None);
+    let mut untried = interleaved(addresses).into_iter().take(ADDRESSES_MAX);
+    let mut attempts: Vec<Pin<Box<F>>> = Vec::new();
+    let mut last_error = None;
+
     loop {
-        open.extend(rest.next().map(|address| Box::pin(connect(address))));
-        open.drain(..open.len().saturating_sub(OPEN_MAX));
-        if open.is_empty() {
-            return Err(failure);
+        if let Some(address) = untried.next() {
+            attempts.push(Box::pin(connect(address)));
         }
-        let ended = poll_fn(|cx| {
-            let mut polled =
-                (0..open.len()).map(|at| open[at].as_mut().poll(cx).map(|end| (at, end)));
-            polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        // The oldest attempt makes room for the new one.
+        let excess = attempts.len().saturating_sub(OPEN_MAX);
+        attempts.drain(..excess);
+        if attempts.is_empty() {
+            return Err(last_error);
+        }
+
+        let first_finished = poll_fn(|cx| {
+            for (index, attempt) in attempts.iter_mut().enumerate() {
+                if let Poll::Ready(result) = attempt.as_mut().poll(cx) {
+                    return Poll::Ready((index, result));
+                }
+            }
+            Poll::Pending
         });
-        match tokio::time::timeout(head_start, ended).await {
+        match tokio::time::timeout(head_start, first_finished).await {
             Ok((_, Ok(connection))) => return Ok(connection),
-            Ok((at, Err(error))) => (_, failure) = (open.remove(at), Some(error)),
-            Err(_) => {}
+            Ok((index, Err(error))) => {
+                attempts.remove(index);
+                last_error = Some(error);
+            }
+            Err(_head_start_elapsed) => {}
         }
     }
 }
 
+/// Alternates between IPv6 and IPv4, beginning with the family of the first address.
 fn interleaved(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let (first, other): (Vec<_>, Vec<_>) = addresses
+    let (first_family, other_family): (Vec<_>, Vec<_>) = addresses
         .iter()
-        .partition(|it| it.is_ipv6() == addresses[0].is_ipv6());
+        .partition(|address| address.is_ipv6() == addresses[0].is_ipv6());
+
     (0..addresses.len())
-        .flat_map(|at| [first.get(at), other.get(at)])
+        .flat_map(|index| [first_family.get(index), other_family.get(index)])
         .flatten()
         .copied()
         .collect()
@@ -70,11 +85,13 @@ mod tests {
 
     #[tokio::test]
     async fn families_alternate_and_a_failure_starts_the_next_try_at_once() {
-        let (tried, hour) = (RefCell::new(Vec::new()), Duration::from_secs(3_600));
+        let tried = RefCell::new(Vec::new());
+        let hour = Duration::from_secs(3_600);
         let refuse = |address: SocketAddr| {
             tried.borrow_mut().push(address.port());
             std::future::ready(Err::<(), _>(address.port()))
         };
+
         assert_eq!(first(addresses(), hour, refuse).await, Err(Some(10)));
         assert_eq!(first(Vec::new(), hour, refuse).await, Err(None));
         assert_eq!(*tried.borrow(), [1, 11, 2, 12, 3, 4, 5, 6, 7, 8, 9, 10]);

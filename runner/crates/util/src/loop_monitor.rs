@@ -16,7 +16,7 @@ mod watch;
 
 pub use watch::Watch;
 
-/// The loops of a runner. Clones are the same list.
+/// The loops of a runner. Clones share one registry.
 #[derive(Debug, Clone, Default)]
 pub struct LoopMonitor(Arc<List>);
 
@@ -38,6 +38,9 @@ struct Loop {
 const GOING: u8 = 0;
 const IDLE: u8 = 1;
 const BLOCKED: u8 = 2;
+
+/// The value of [`Loop::fault`] while no [`Fault`] is injected.
+const NO_FAULT: u8 = 0;
 
 /// The state of one loop at a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,9 +70,10 @@ impl LoopMonitor {
             name,
             steps: 0.into(),
             state: AtomicU8::new(GOING),
-            fault: AtomicU8::new(0),
+            fault: AtomicU8::new(NO_FAULT),
         });
         self.0.loops.lock().push(Arc::clone(&entry));
+
         MonitoredLoop {
             list: self.clone(),
             entry,
@@ -78,20 +82,19 @@ impl LoopMonitor {
 
     /// The name and current state of each loop.
     pub fn signs(&self) -> Vec<(&'static str, Sign)> {
-        self.0
-            .loops
-            .lock()
+        let loops = self.0.loops.lock();
+        loops
             .iter()
             .map(|entry| (entry.name, entry.sign()))
             .collect()
     }
 
-    /// Resolves when a loop has broken, with its name.
+    /// Resolves when a loop has panicked, with its name.
     pub async fn broken(&self) -> &'static str {
         let mut broken = self.0.broken.subscribe();
         match broken.wait_for(Option::is_some).await {
             Ok(name) => name.unwrap_or_default(),
-            // The sender lives as long as we do.
+            // Unreachable: `self` keeps the sender alive.
             Err(_) => std::future::pending().await,
         }
     }
@@ -105,14 +108,10 @@ impl LoopMonitor {
     /// Makes a loop fail at its next step, for tests.
     #[doc(hidden)]
     pub fn inject(&self, name: &str, fault: Fault) {
-        for entry in self
-            .0
-            .loops
-            .lock()
-            .iter()
-            .filter(|entry| entry.name == name)
-        {
-            entry.fault.store(fault as u8, Relaxed);
+        for entry in self.0.loops.lock().iter() {
+            if entry.name == name {
+                entry.fault.store(fault as u8, Relaxed);
+            }
         }
     }
 }
@@ -129,19 +128,20 @@ impl Loop {
 
     fn step(&self) {
         self.steps.fetch_add(1, Relaxed);
-        if self.fault.load(Relaxed) != 0 {
+        if self.fault.load(Relaxed) != NO_FAULT {
             self.fail();
         }
     }
 
     #[cold]
     fn fail(&self) {
-        let fault = self.fault.swap(0, Relaxed);
+        let fault = self.fault.swap(NO_FAULT, Relaxed);
         assert!(
             fault != Fault::Panic as u8,
             "the loop {} was made to fail",
             self.name
         );
+
         if fault == Fault::Hang as u8 {
             loop {
                 std::thread::sleep(Duration::from_secs(1));
@@ -150,7 +150,8 @@ impl Loop {
     }
 }
 
-/// A loop's own entry. Dropping it removes the loop from the list; if a panic drops it, the loop has broken.
+/// The handle through which a loop reports its progress. Dropping it unregisters the loop, and
+/// reports a panic if one caused the drop.
 #[derive(Debug)]
 pub struct MonitoredLoop {
     list: LoopMonitor,
@@ -182,18 +183,19 @@ impl MonitoredLoop {
 
 impl Drop for MonitoredLoop {
     fn drop(&mut self) {
-        self.list
-            .0
+        let LoopMonitor(registry) = &self.list;
+        registry
             .loops
             .lock()
             .retain(|entry| !Arc::ptr_eq(entry, &self.entry));
+
         if std::thread::panicking() {
-            self.list.0.broken.send_replace(Some(self.entry.name));
+            registry.broken.send_replace(Some(self.entry.name));
         }
     }
 }
 
-/// See [`MonitoredLoop::idle`].
+/// Keeps a loop marked as idle or blocked. See [`MonitoredLoop::idle`].
 pub struct Pause<'a>(&'a Loop);
 
 impl Drop for Pause<'_> {
@@ -211,18 +213,22 @@ mod tests {
     #[test]
     fn a_loop_shows_its_steps_and_where_it_is_until_it_leaves() {
         let loops = LoopMonitor::default();
-        let (a, b) = (loops.enter("a"), loops.enter("b"));
+        let a = loops.enter("a");
+        let b = loops.enter("b");
         a.step();
         assert_eq!(loops.signs(), [("a", Steps(1)), ("b", Steps(0))]);
+
         let idle = a.idle();
         let blocked = b.blocked_on_os();
         assert_eq!(loops.signs(), [("a", Idle), ("b", Blocked(0))]);
+
         drop((idle, blocked));
         assert_eq!(
             loops.signs(),
             [("a", Steps(3)), ("b", Steps(1))],
             "new work, a moment ago"
         );
+
         drop(a);
         assert_eq!(loops.signs(), [("b", Steps(1))]);
         drop(b);

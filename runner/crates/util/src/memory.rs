@@ -3,6 +3,8 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
+const FALLBACK_TOTAL_BYTES: u64 = 1 << 30;
+
 /// The memory limit of a cgroup that this process is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CgroupLimit {
@@ -20,7 +22,12 @@ pub fn total_bytes() -> u64 {
     let limits = cgroup_files()
         .into_iter()
         .filter_map(|file| limit_in(&file));
-    machine.into_iter().chain(limits).min().unwrap_or(1 << 30)
+
+    machine
+        .into_iter()
+        .chain(limits)
+        .min()
+        .unwrap_or(FALLBACK_TOTAL_BYTES)
 }
 
 /// The limit that leaves the least memory free now.
@@ -37,27 +44,25 @@ pub fn tightest_limit() -> Option<CgroupLimit> {
 }
 
 fn limit_in(file: &Path) -> Option<u64> {
-    read_to_string(file)
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
-        .filter(|bytes| *bytes > 0)
+    let bytes: u64 = read_to_string(file).ok()?.trim().parse().ok()?;
+    (bytes > 0).then_some(bytes)
 }
 
 /// The memory in a `memory.stat` that the kernel can't drop.
 fn used_bytes(stat: &str) -> u64 {
-    let of = |key: &str| {
+    let value = |key: &str| {
         stat.lines()
             .find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok())
     };
-    // Version 1 of cgroups has the first name, and version 2 the second.
-    let either = |first, second| of(first).or_else(|| of(second)).unwrap_or(0);
-    either("total_rss ", "anon ") + either("total_shmem ", "shmem ")
+    let v1_or_v2 = |v1_key, v2_key| value(v1_key).or_else(|| value(v2_key)).unwrap_or(0);
+
+    v1_or_v2("total_rss ", "anon ") + v1_or_v2("total_shmem ", "shmem ")
 }
 
 fn meminfo_total(text: &str) -> Option<u64> {
-    let line = text.lines().find_map(|l| l.strip_prefix("MemTotal:"))?;
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kib.checked_mul(1_024)
 }
@@ -68,12 +73,13 @@ fn cgroup_files() -> Vec<PathBuf> {
 
 /// The files that may have a memory limit for this process: in its cgroup and all above it, for cgroup versions 1 and
 /// 2. In a container the root of the mount is its own cgroup.
-fn limit_files(own: &str) -> Vec<PathBuf> {
+fn limit_files(proc_self_cgroup: &str) -> Vec<PathBuf> {
     let mut files = vec![
         PathBuf::from("/sys/fs/cgroup/memory.max"),
         PathBuf::from("/sys/fs/cgroup/memory/memory.limit_in_bytes"),
     ];
-    for line in own.lines() {
+
+    for line in proc_self_cgroup.lines() {
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
             continue;
@@ -83,14 +89,16 @@ fn limit_files(own: &str) -> Vec<PathBuf> {
             "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
             _ => continue,
         };
+
         let path = Path::new(path.trim_start_matches('/'));
         // A path outside this container starts with `..`: only the root is visible.
-        if !path.starts_with("..") {
-            files.extend(
-                path.ancestors()
-                    .filter(|a| !a.as_os_str().is_empty())
-                    .map(|a| Path::new(root).join(a).join(file)),
-            );
+        if path.starts_with("..") {
+            continue;
+        }
+        for cgroup in path.ancestors() {
+            if !cgroup.as_os_str().is_empty() {
+                files.push(Path::new(root).join(cgroup).join(file));
+            }
         }
     }
     files

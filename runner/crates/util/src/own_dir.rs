@@ -8,15 +8,25 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Bits of a mode: others may write; only owners may remove files.
+/// The mode bits that let the group or all users write.
 const OTHERS_WRITE: u32 = 0o022;
+/// The mode bit with which only a file's owner may remove it from the directory.
 const STICKY: u32 = 0o1000;
+const ROOT_UID: u32 = 0;
 
-/// The fix where no mode lasts: Kubernetes opens a volume to all users, or to a group, at each mount.
+/// The fix for volumes on which `chmod` doesn't last: Kubernetes opens them to all users, or to a
+/// group, at each mount.
 pub const IN_A_POD: &str =
     "on a volume that no other user can reach, as in a pod, set private_volumes to on";
 
 static PRIVATE_VOLUMES: AtomicBool = AtomicBool::new(false);
+
+/// Whether a directory is the private one, or only lies above it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DirectoryRole {
+    Private,
+    Ancestor,
+}
 
 /// Applies the setting `private_volumes` to this process: with it, owners and modes are not checked.
 pub fn set_private_volumes(on: bool) {
@@ -44,24 +54,30 @@ pub fn make(dir: &Path) -> io::Result<PathBuf> {
 /// # Errors
 /// When it is missing, belongs to another user, or other users may write it or a directory above it.
 pub fn check(dir: &Path) -> io::Result<PathBuf> {
-    let real = fs::canonicalize(dir)?;
-    guard(&real, true, own_user())?;
-    Ok(real)
+    let canonical = fs::canonicalize(dir)?;
+    guard(&canonical, DirectoryRole::Private, own_user())?;
+    Ok(canonical)
 }
 
 /// Finds out whether a runner could [`make`] and write the directory, and creates nothing. Root gets the answer for the
 /// directory's owner.
 ///
 /// # Errors
-/// What the runner would get.
+/// The error that the runner would get.
 pub fn foresee(dir: &Path) -> io::Result<()> {
-    let (real, exists) = writable_part(dir)?;
-    let us = if own_user() == 0 {
-        fs::metadata(&real)?.uid()
+    let (nearest, dir_exists) = writable_part(dir)?;
+    let role = if dir_exists {
+        DirectoryRole::Private
+    } else {
+        DirectoryRole::Ancestor
+    };
+    let runner_uid = if own_user() == ROOT_UID {
+        fs::metadata(&nearest)?.uid()
     } else {
         own_user()
     };
-    guard(&real, exists, us)
+
+    guard(&nearest, role, runner_uid)
 }
 
 /// The nearest directory that exists at or above `dir`, without links, and whether it is `dir` itself.
@@ -71,6 +87,7 @@ pub fn foresee(dir: &Path) -> io::Result<()> {
 pub fn writable_part(dir: &Path) -> io::Result<(PathBuf, bool)> {
     let dir = std::path::absolute(dir)?;
     let existing = dir.ancestors().find(|above| above.exists()).unwrap_or(&dir);
+
     // With the dot, a file in place of a directory is an error too.
     let name = CString::new(existing.join(".").as_os_str().as_bytes())?;
     // SAFETY: the call only reads the name, which ends with a zero.
@@ -81,34 +98,40 @@ pub fn writable_part(dir: &Path) -> io::Result<(PathBuf, bool)> {
             format!("cannot write {}: {error}", existing.display()),
         ));
     }
+
     Ok((fs::canonicalize(existing)?, existing == dir))
 }
 
-/// Refuses `real` if another user than `us` could replace what is kept there. Unless it `is_own`, it only has to be fit
-/// to hold a directory of `us`.
-fn guard(real: &Path, is_own: bool, us: u32) -> io::Result<()> {
+/// Rejects the canonical path `dir` if a user other than `uid` could replace the files in it.
+fn guard(dir: &Path, role: DirectoryRole, uid: u32) -> io::Result<()> {
     if has_private_volumes() {
         return Ok(());
     }
-    let metadata = fs::metadata(real)?;
-    let (owner, mode) = (metadata.uid(), metadata.mode() & 0o777);
-    if is_own && (owner != us || mode & OTHERS_WRITE != 0) {
+
+    let metadata = fs::metadata(dir)?;
+    let owner = metadata.uid();
+    let mode = metadata.mode() & 0o777;
+    let must_be_private = role == DirectoryRole::Private;
+    let is_private = owner == uid && mode & OTHERS_WRITE == 0;
+    if must_be_private && !is_private {
         return Err(denied(format!(
-            "expected a directory that belongs to this user ({us}) and that no other user may write, got one of user \
+            "expected a directory that belongs to this user ({uid}) and that no other user may write, got one of user \
              {owner} with mode {mode:03o}; {IN_A_POD}"
         )));
     }
-    for above in real.ancestors().skip(usize::from(is_own)) {
-        let metadata = fs::metadata(above)?;
-        if let Some(why) = distrust(&metadata, us) {
-            let above = above.display();
-            let fix = if metadata.uid() == us {
-                format!("`chmod go-w {above}`, or ")
+
+    // `ancestors` begins with `dir` itself.
+    for ancestor in dir.ancestors().skip(usize::from(must_be_private)) {
+        let metadata = fs::metadata(ancestor)?;
+        if let Some(reason) = distrust(&metadata, uid) {
+            let ancestor = ancestor.display();
+            let fix = if metadata.uid() == uid {
+                format!("`chmod go-w {ancestor}`, or ")
             } else {
                 String::new()
             };
             return Err(denied(format!(
-                "{above} {why}, so that another user could replace what is kept below it: {fix}choose another cache \
+                "{ancestor} {reason}, so that another user could replace what is kept below it: {fix}choose another cache \
                  directory; {IN_A_POD}"
             )));
         }
@@ -127,12 +150,14 @@ pub fn write_whole(
     finish: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    // A random number, because runners in containers may share a process id. No other user can have planted a link under this name.
+    // A random number, because runners in containers may share a process id. No other user can
+    // have planted a link under this name.
     let number = getrandom::u64().map_err(io::Error::other)?;
     let temporary = path.with_file_name(format!(
         ".{}.{number:016x}.tmp",
         name.trim_start_matches('.')
     ));
+
     let mut file = File::create_new(&temporary)?;
     let written = file
         .write_all(bytes)
@@ -146,15 +171,17 @@ pub fn write_whole(
 }
 
 /// Why another user could replace a directory below this one.
-fn distrust(metadata: &Metadata, us: u32) -> Option<String> {
-    let (owner, mode) = (metadata.uid(), metadata.mode());
-    if owner != 0 && owner != us {
+fn distrust(metadata: &Metadata, uid: u32) -> Option<String> {
+    let owner = metadata.uid();
+    if owner != ROOT_UID && owner != uid {
         return Some(format!(
-            "belongs to user {owner}, who is neither root nor the runner's user {us}"
+            "belongs to user {owner}, who is neither root nor the runner's user {uid}"
         ));
     }
-    (mode & OTHERS_WRITE != 0 && mode & STICKY == 0)
-        .then(|| format!("may be written by others (mode {:03o})", mode & 0o777))
+
+    let mode = metadata.mode();
+    let others_can_replace = mode & OTHERS_WRITE != 0 && mode & STICKY == 0;
+    others_can_replace.then(|| format!("may be written by others (mode {:03o})", mode & 0o777))
 }
 
 fn denied(message: String) -> io::Error {
@@ -177,13 +204,14 @@ mod tests {
     fn what_others_may_put_in_its_place_is_not_trusted() {
         let root = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(root.path()).unwrap();
-        let set = |path: &Path, mode| {
+        let chmod = |path: &Path, mode| {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap()
         };
         let code = root.join("a/b/code");
         assert_eq!(make(&code).unwrap(), code);
+
         for mode in [0o777, 0o775, 0o757] {
-            set(&root.join("a"), mode);
+            chmod(&root.join("a"), mode);
             let error = make(&code).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
             let named = format!(
@@ -192,30 +220,33 @@ mod tests {
             );
             assert!(error.to_string().contains(&named), "{error}");
         }
+
         // Like the system's directory for temporary files.
-        set(&root.join("a"), 0o1777);
+        chmod(&root.join("a"), 0o1777);
         assert_eq!(check(&code).unwrap(), code);
-        set(&root.join("a"), 0o755);
+        chmod(&root.join("a"), 0o755);
 
         // A link is followed once. Its target is checked and used.
         symlink(root.join("a"), root.join("link")).unwrap();
         assert_eq!(check(&root.join("link/b/code")).unwrap(), code);
-        set(&root.join("a"), 0o777);
+        chmod(&root.join("a"), 0o777);
         assert!(check(&root.join("link/b/code")).is_err());
     }
 
     #[test]
     fn a_folder_of_somebody_else_above_it_is_named() {
         let root = fs::metadata("/").unwrap();
-        assert!(distrust(&root, own_user()).is_none_or(|why| why.contains("belongs to user")));
+        assert!(
+            distrust(&root, own_user()).is_none_or(|reason| reason.contains("belongs to user"))
+        );
         let mine = tempfile::tempdir().unwrap();
         let metadata = fs::metadata(mine.path()).unwrap();
         assert_eq!(distrust(&metadata, metadata.uid()), None);
         if metadata.uid() != 0 {
-            let why = distrust(&metadata, metadata.uid() + 1).unwrap();
+            let reason = distrust(&metadata, metadata.uid() + 1).unwrap();
             assert!(
-                why.contains(&format!("belongs to user {}", metadata.uid())),
-                "{why}"
+                reason.contains(&format!("belongs to user {}", metadata.uid())),
+                "{reason}"
             );
         }
     }

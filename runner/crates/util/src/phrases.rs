@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use crate::units::counted;
 
-/// Most names in a text.
+/// The maximum number of names that a text lists.
 pub const NAMED_MAX: usize = 10;
 
 /// A duration for people, in one unit.
-pub fn span(span: Duration) -> String {
-    match span.as_secs() {
+pub fn span(duration: Duration) -> String {
+    match duration.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} min", seconds / 60),
         seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
@@ -30,6 +30,7 @@ pub fn listed<T: ToString>(names: impl IntoIterator<Item = T>) -> String {
         .take(NAMED_MAX)
         .map(|name| name.to_string())
         .collect();
+
     match names.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),

@@ -13,15 +13,14 @@ pub fn cut_short(message: impl Into<String>) -> String {
     if message.len() <= HEAD_BYTES + TAIL_BYTES {
         return message;
     }
-    let (from, to) = (
-        message.floor_char_boundary(HEAD_BYTES),
-        message.ceil_char_boundary(message.len() - TAIL_BYTES),
-    );
+
+    let cut_start = message.floor_char_boundary(HEAD_BYTES);
+    let cut_end = message.ceil_char_boundary(message.len() - TAIL_BYTES);
     format!(
         "{}... ({} bytes cut) ...{}",
-        &message[..from],
-        to - from,
-        &message[to..]
+        &message[..cut_start],
+        cut_end - cut_start,
+        &message[cut_end..]
     )
 }
 

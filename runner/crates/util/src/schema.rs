@@ -1,4 +1,5 @@
-//! The schemas of values whose Rust types have none, or one that says too little. A field names one in `#[schemars(with)]`.
+//! JSON schemas for values whose Rust types have none, or only an imprecise one. A field selects
+//! one with `#[schemars(with)]`.
 
 use hourhand_core::job;
 use hourhand_core::names::ID_BYTES_MAX;

@@ -29,8 +29,9 @@ pub enum SecretSource {
 impl SecretSource {
     /// Parses a table with `env` or `file`.
     pub fn parse(item: Item<'_>) -> Option<Self> {
-        const WHAT: &str = "{ env = \"VARIABLE\" } or { file = \"/path\" }";
-        let keys = item.keys(WHAT)?;
+        const EXPECTED: &str = "{ env = \"VARIABLE\" } or { file = \"/path\" }";
+
+        let keys = item.keys(EXPECTED)?;
         let env = keys.take("env", |item| {
             variable(&item, item.text("the name of a variable in quotes")?)
         });
@@ -39,14 +40,15 @@ impl SecretSource {
                 absolute(text).map_err(|_| EXPECTED_PATH.to_owned())
             })
         });
-        let given = ["env", "file"]
+        let source_count = ["env", "file"]
             .into_iter()
             .filter(|key| keys.item(key).is_some())
             .count();
         keys.end();
-        if given != 1 {
-            let got = if given == 0 { "neither" } else { "both" };
-            return item.wrong(&format!("expected {WHAT}, got {got}"));
+
+        if source_count != 1 {
+            let got = if source_count == 0 { "neither" } else { "both" };
+            return item.wrong(&format!("expected {EXPECTED}, got {got}"));
         }
         env.map(Self::Variable).or(file.map(Self::File))
     }
@@ -69,19 +71,16 @@ impl SecretSource {
         read: impl Fn(&Path) -> io::Result<Vec<u8>>,
     ) -> Result<String, String> {
         let text = match self {
-            Self::Variable(of) => {
-                variable(of).ok_or_else(|| format!("the variable {of} is not set, or not UTF-8"))
+            Self::Variable(name) => variable(name)
+                .ok_or_else(|| format!("the variable {name} is not set, or not UTF-8"))?,
+            Self::File(path) => {
+                let bytes = read(path).map_err(|error| describe_read_error(path, &error))?;
+                let text = text::decoded(&bytes)
+                    .map_err(|message| format!("{}: {message}", path.display()))?;
+                without_line_end(text)
             }
-            Self::File(path) => match read(path) {
-                Ok(bytes) => text::decoded(&bytes)
-                    .map(without_line_end)
-                    .map_err(|message| format!("{}: {message}", path.display())),
-                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err(format!(
-                    "it is too large, expected at most {SECRET_BYTES_MAX} bytes"
-                )),
-                Err(error) => Err(format!("cannot read {}: {error}", path.display())),
-            },
-        }?;
+        };
+
         match text.len() {
             0 => Err("it is empty".to_owned()),
             len if len > SECRET_BYTES_MAX => Err(format!(
@@ -100,6 +99,14 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     file::read(path, FILE_BYTES_MAX)
 }
 
+fn describe_read_error(path: &Path, error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::FileTooLarge {
+        format!("it is too large, expected at most {SECRET_BYTES_MAX} bytes")
+    } else {
+        format!("cannot read {}: {error}", path.display())
+    }
+}
+
 /// Strips one trailing line break (LF, CRLF or CR).
 fn without_line_end(mut text: String) -> String {
     let rest = text.strip_suffix('\n').unwrap_or(&text);
@@ -110,14 +117,15 @@ fn without_line_end(mut text: String) -> String {
 
 /// Validates the name of an environment variable.
 pub fn variable(item: &Item<'_>, text: &str) -> Option<String> {
-    let letter = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    let good = !text.is_empty()
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    let is_valid = !text.is_empty()
         && text.len() <= NAME_BYTES_MAX
-        && text.bytes().all(letter)
+        && text.bytes().all(is_name_byte)
         && !text.starts_with(|c: char| c.is_ascii_digit());
-    if good {
+    if is_valid {
         return Some(text.to_owned());
     }
+
     item.wrong("expected the name of a variable: at most 128 characters of A-Z a-z 0-9 _, the first no digit")
 }
 
@@ -127,14 +135,15 @@ pub fn variable(item: &Item<'_>, text: &str) -> Option<String> {
 /// What was expected. Unlike the other messages, this one quotes the text.
 pub fn absolute(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
-    let plain = path
+    let has_normal_components = path
         .components()
         .all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
-    let up = text.split('/').any(|part| part == ".." || part == ".");
-    if !path.is_absolute() || !plain || up || text.contains('\0') {
+    let has_dot_segment = text.split('/').any(|part| part == ".." || part == ".");
+    if !path.is_absolute() || !has_normal_components || has_dot_segment || text.contains('\0') {
         return Err(format!(
             "expected an absolute path without .. and ., got {text:?}"
         ));
     }
+
     Ok(path.components().collect())
 }

@@ -4,11 +4,14 @@
 //! encoding is an error that names it. No message quotes the text, which may be a secret.
 
 use std::io::{self, Read};
+use std::ops::Range;
 
 /// Bytes that are decoded at once.
 const CHUNK_BYTES: usize = 8 << 10;
 /// Bytes that show how a text is encoded.
 const HEAD_BYTES: usize = 4;
+/// The UTF-16 code units that begin a character of two units.
+const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
 
 /// Reads text as UTF-8 without its byte order mark. Bytes that are not UTF-8 pass unchanged: see [`not_utf8`].
 pub struct TextReader<R> {
@@ -41,8 +44,13 @@ impl<R: Read> TextReader<R> {
 
     /// Reads the first bytes and detects the encoding.
     fn begin(&mut self) -> io::Result<Encoding> {
-        while self.raw.len() < HEAD_BYTES && read_some(&mut self.input, &mut self.raw)? > 0 {}
-        let (encoding, mark) = match self.raw[..] {
+        while self.raw.len() < HEAD_BYTES {
+            if read_some(&mut self.input, &mut self.raw)? == 0 {
+                break;
+            }
+        }
+
+        let (encoding, bom_bytes) = match self.raw[..] {
             [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
                 return Err(invalid(
                     "expected UTF-8, got UTF-32: save the file as UTF-8",
@@ -59,7 +67,8 @@ impl<R: Read> TextReader<R> {
             [0xfe, 0xff, ..] => (Encoding::Utf16Be, 2),
             _ => (Encoding::Utf8, 0),
         };
-        self.raw.drain(..mark);
+
+        self.raw.drain(..bom_bytes);
         if encoding == Encoding::Utf8 {
             self.text = std::mem::take(&mut self.raw);
         }
@@ -68,40 +77,39 @@ impl<R: Read> TextReader<R> {
     }
 
     /// Decodes the next bytes of UTF-16. Half a character waits for its other half.
-    fn decode(&mut self, unit: fn([u8; 2]) -> u16) -> io::Result<()> {
+    fn decode(&mut self, unit_from_bytes: fn([u8; 2]) -> u16) -> io::Result<()> {
         self.text.clear();
         self.used = 0;
+
         while self.text.is_empty() {
             let mut units: Vec<u16> = self
                 .raw
                 .chunks_exact(2)
-                .map(|pair| unit([pair[0], pair[1]]))
+                .map(|pair| unit_from_bytes([pair[0], pair[1]]))
                 .collect();
-            if units
+            let ends_within_character = units
                 .last()
-                .is_some_and(|last| (0xd800..0xdc00).contains(last))
-            {
+                .is_some_and(|last| HIGH_SURROGATES.contains(last));
+            if ends_within_character {
                 units.pop();
             }
+
             if units.is_empty() {
-                match (
-                    read_some(&mut self.input, &mut self.raw)?,
-                    self.raw.is_empty(),
-                ) {
-                    (0, true) => return Ok(()),
-                    (0, false) => {
-                        return Err(invalid(
-                            "expected UTF-16, got a file that ends within a character",
-                        ));
-                    }
-                    _ => continue,
+                if read_some(&mut self.input, &mut self.raw)? > 0 {
+                    continue;
                 }
+                if self.raw.is_empty() {
+                    return Ok(());
+                }
+                return Err(invalid(
+                    "expected UTF-16, got a file that ends within a character",
+                ));
             }
+
             self.raw.drain(..units.len() * 2);
-            let text = String::from_utf16(&units);
-            self.text = text
-                .map_err(|_| invalid("expected UTF-16, got half a character"))?
-                .into_bytes();
+            let text = String::from_utf16(&units)
+                .map_err(|_| invalid("expected UTF-16, got half a character"))?;
+            self.text = text.into_bytes();
         }
         Ok(())
     }
@@ -113,6 +121,7 @@ impl<R: Read> Read for TextReader<R> {
             Some(encoding) => encoding,
             None => self.begin()?,
         };
+
         if self.used == self.text.len() {
             match encoding {
                 Encoding::Utf8 => return self.input.read(buffer),
@@ -120,6 +129,7 @@ impl<R: Read> Read for TextReader<R> {
                 Encoding::Utf16Be => self.decode(u16::from_be_bytes)?,
             }
         }
+
         let read = (&self.text[self.used..]).read(buffer)?;
         self.used += read;
         Ok(read)
@@ -130,12 +140,14 @@ impl<R: Read> Read for TextReader<R> {
 fn read_some(mut input: impl Read, bytes: &mut Vec<u8>) -> io::Result<usize> {
     let before = bytes.len();
     bytes.resize(before + CHUNK_BYTES, 0);
+
     let read = loop {
         match input.read(&mut bytes[before..]) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             read => break read,
         }
     };
+
     bytes.truncate(before + *read.as_ref().unwrap_or(&0));
     read
 }
@@ -153,9 +165,11 @@ pub fn decoded(bytes: &[u8]) -> Result<String, String> {
     TextReader::new(bytes)
         .read_to_end(&mut text)
         .map_err(|error| error.to_string())?;
+
     String::from_utf8(text).map_err(|error| {
-        let (bytes, valid) = (error.as_bytes(), error.utf8_error().valid_up_to());
-        let line = bytes[..valid].iter().filter(|byte| **byte == b'\n').count() + 1;
+        let bytes = error.as_bytes();
+        let valid_prefix = &bytes[..error.utf8_error().valid_up_to()];
+        let line = valid_prefix.iter().filter(|byte| **byte == b'\n').count() + 1;
         format!("line {line}: {}", not_utf8(bytes))
     })
 }
@@ -173,7 +187,7 @@ pub fn not_utf8(bytes: &[u8]) -> String {
 /// A hint for a syntax error, if the text has a character that is typically pasted from a web page, a chat or a word processor.
 /// Such characters are fine in quotes and comments. Empty if there is none.
 pub fn pasted(text: &str) -> &'static str {
-    let cause = |c: char| match c {
+    let hint_for = |c: char| match c {
         '`' => Some(": delete the code fence (```)"),
         '“' | '”' | '„' | '‘' | '’' => {
             Some(": write plain quotation marks (\") instead of curly ones")
@@ -184,21 +198,22 @@ pub fn pasted(text: &str) -> &'static str {
         }
         _ => None,
     };
-    let mut bare = text
-        .split('"')
-        .step_by(2)
-        .flat_map(str::chars)
-        .take_while(|c| *c != '#');
-    bare.find_map(cause).unwrap_or_default()
+
+    let unquoted = text.split('"').step_by(2).flat_map(str::chars);
+    let mut before_comment = unquoted.take_while(|c| *c != '#');
+    before_comment.find_map(hint_for).unwrap_or_default()
 }
 
-/// As [`pasted`], for the line with this byte.
-pub fn pasted_at(text: &str, at: usize) -> &'static str {
-    let start = text.as_bytes()[..at.min(text.len())]
-        .iter()
-        .rposition(|byte| *byte == b'\n')
-        .map_or(0, |end| end + 1);
-    pasted(text[start..].lines().next().unwrap_or_default())
+/// As [`pasted`], for the line that contains the byte at `offset`.
+pub fn pasted_at(text: &str, offset: usize) -> &'static str {
+    let before = &text.as_bytes()[..offset.min(text.len())];
+    let line_start = match before.iter().rposition(|byte| *byte == b'\n') {
+        Some(newline) => newline + 1,
+        None => 0,
+    };
+
+    let line = text[line_start..].lines().next().unwrap_or_default();
+    pasted(line)
 }
 
 #[cfg(test)]
@@ -236,11 +251,13 @@ mod tests {
                 .expect("text");
             assert_eq!(slowly, TEXT, "{bytes:?}");
         }
+
         let long = "é😀".repeat(3 * CHUNK_BYTES);
         assert_eq!(
             decoded(&utf16(&format!("\u{feff}{long}"), u16::to_le_bytes)),
             Ok(long)
         );
+
         for short in ["", "a", "ab"] {
             assert_eq!(decoded(short.as_bytes()).as_deref(), Ok(short));
             let marked = utf16(&format!("\u{feff}{short}"), u16::to_le_bytes);

@@ -18,6 +18,12 @@ pub use shown::{counted, exact_size, rounded_size};
 
 /// Stands in messages for a date that RFC 3339 cannot express.
 const BEYOND: &str = "beyond all calendars";
+/// The length of `2026-12-01`.
+const DATE_BYTES: usize = 10;
+/// A bare number below this is taken for seconds since 1970, and others for milliseconds.
+const EPOCH_SECONDS_END: u64 = 100_000_000_000;
+/// The digits that a [`Decimal`] keeps, so that its product with a unit does not overflow.
+const DIGITS_MAX: usize = 18;
 
 /// Units of sizes, in bytes.
 const SIZE_UNITS: [(&str, u64); 9] = [
@@ -42,19 +48,22 @@ pub fn size_bytes(text: &str) -> Result<u64, String> {
             "expected a size such as 512KiB, 64MiB or 2GiB, got {text:?}{hint}"
         )))
     };
+
     if text == "0" {
         return Ok(0);
     }
     if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) {
         return fail(&format!(": it needs a unit, as in {text}B or {text}MiB"));
     }
+
     let Some((number, unit)) = split_number(text) else {
         return fail("");
     };
-    let Some((_, bytes)) = SIZE_UNITS.iter().find(|(name, _)| *name == unit) else {
+    let Some((_, unit_bytes)) = SIZE_UNITS.iter().find(|(name, _)| *name == unit) else {
         return fail(": units are B KiB MiB GiB TiB KB MB GB TB");
     };
-    match number.times(*bytes) {
+
+    match number.times(*unit_bytes) {
         Ok(bytes) => Ok(bytes),
         Err(Unfit::TooFine) => fail(": it is not a whole number of bytes"),
         Err(Unfit::TooLarge) => fail(": it is too large"),
@@ -71,7 +80,7 @@ pub fn limit(
     }
     parse(text)
         .map(Some)
-        .map_err(|e| format!("{e} (or none for no limit)"))
+        .map_err(|error| format!("{error} (or none for no limit)"))
 }
 
 /// Parses a whole number, also one such as `3.0`.
@@ -103,6 +112,7 @@ pub fn delay_ms(text: &str, now_ms: u64) -> Result<u64, String> {
             "expected a delay of at most 100 years, got {text:?}: that is {date}"
         ))
     };
+
     match rounded_ms(text) {
         Ok(ms) if ms > DELAY_MS_MAX => Err(too_far(Some(ms))),
         Ok(ms) => Ok(ms),
@@ -124,9 +134,11 @@ pub fn due_instant_ms(text: &str, now_ms: u64) -> Result<u64, String> {
             "expected an instant at most 100 years ahead, got {text:?}: that is {date}"
         ))
     };
+
     if is_beyond(text) {
         return Err(too_far(BEYOND));
     }
+
     let ms = instant_ms(text)?;
     if ms > now_ms.saturating_add(DELAY_MS_MAX) {
         return Err(too_far(&date_of(ms).unwrap_or_else(|| BEYOND.to_owned())));
@@ -137,21 +149,28 @@ pub fn due_instant_ms(text: &str, now_ms: u64) -> Result<u64, String> {
 /// Whether this is a time after the last one that can be represented.
 fn is_beyond(text: &str) -> bool {
     let year_digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (date, rest) = text.split_at(year_digits);
+    let (year, rest) = text.split_at(year_digits);
+
     match year_digits {
-        4 if date == "9999" => {
-            // The last hours of the year 9999 depend on the offset.
-            let plain = text.trim_end_matches(['Z', 'z']);
-            let plain = match plain.rfind(['+', '-']) {
-                Some(at) if at > 10 => &plain[..at],
-                _ => plain,
-            };
+        4 if year == "9999" => {
+            // Whether the last hours of the year 9999 are in range depends on the offset.
+            let local_time = strip_offset(text);
+            let has_offset = local_time.len() < text.len();
             text.parse::<jiff::Timestamp>().is_err()
-                && plain.len() < text.len()
-                && plain.parse::<jiff::civil::DateTime>().is_ok()
+                && has_offset
+                && local_time.parse::<jiff::civil::DateTime>().is_ok()
         }
         5.. => rest.starts_with('-') && rest.contains(['T', 't', ' ']),
         _ => false,
+    }
+}
+
+/// A timestamp without its final `Z` or `+02:00`.
+fn strip_offset(timestamp: &str) -> &str {
+    let timestamp = timestamp.trim_end_matches(['Z', 'z']);
+    match timestamp.rfind(['+', '-']) {
+        Some(sign) if sign > DATE_BYTES => &timestamp[..sign],
+        _ => timestamp,
     }
 }
 
@@ -160,14 +179,13 @@ fn is_leap_second(text: &str) -> bool {
     let Some((_, time)) = text.split_once(['T', 't', ' ']) else {
         return false;
     };
-    let digits: String = time
+
+    let hhmmss = time
         .chars()
         .filter(|c| *c != ':')
-        .take_while(char::is_ascii_digit)
-        .skip(4)
-        .take(2)
-        .collect();
-    digits == "60"
+        .take_while(char::is_ascii_digit);
+    let seconds: String = hhmmss.skip(4).take(2).collect();
+    seconds == "60"
 }
 
 /// Parses a time, in milliseconds since 1970, rounded up.
@@ -180,23 +198,24 @@ pub fn instant_ms(text: &str) -> Result<u64, String> {
             "expected an instant such as 2026-12-01T09:00:00Z, got {text:?}{hint}"
         )))
     };
+
     if let Some(hint) = epoch_hint(text) {
         return fail(&hint);
     }
     if is_leap_second(text) {
         return fail(": it is a leap second: write the second before or after it");
     }
-    // jiff also takes Java's `…+01:00[Europe/Paris]`, where the offset counts.
-    if let Ok(stamp) = text
-        .parse::<jiff::Timestamp>()
-        .or_else(|error| joined(text).ok_or(error)?.parse())
-    {
-        let ns = stamp.as_nanosecond();
+
+    // jiff also accepts Java's `…+01:00[Europe/Paris]`, and uses its offset.
+    let parse = |text: &str| text.parse::<jiff::Timestamp>().ok();
+    if let Some(timestamp) = parse(text).or_else(|| parse(&joined(text)?)) {
+        let ns = timestamp.as_nanosecond();
         if ns < 0 {
             return fail(": it is before 1970");
         }
         return Ok(u64::try_from((ns + 999_999) / 1_000_000).unwrap_or(u64::MAX));
     }
+
     if text.parse::<jiff::civil::DateTime>().is_ok() {
         return fail(": it needs an offset, Z for UTC or as in +02:00");
     }
@@ -208,7 +227,7 @@ fn joined(text: &str) -> Option<String> {
     match text.splitn(6, ' ').collect::<Vec<_>>()[..] {
         // A `+` in a URL arrives as a space.
         [time, offset] if time.contains('T') => Some(format!("{time}+{offset}")),
-        // Ruby's `to_s`, and Go's `String`, which goes on with the name of the zone and the monotonic clock.
+        // Ruby's `to_s`, and Go's `String`, which appends the zone's name and the monotonic clock.
         [day, time, "UTC"] => Some(format!("{day}T{time}Z")),
         [day, time, offset, ref rest @ ..] if offset.starts_with(['+', '-']) && rest.len() <= 2 => {
             Some(format!("{day}T{time}{offset}"))
@@ -219,8 +238,8 @@ fn joined(text: &str) -> Option<String> {
 
 /// `ms` since 1970 as RFC 3339 in UTC with milliseconds. `None` after the year 9999.
 pub fn date_of(ms: u64) -> Option<String> {
-    let stamp = jiff::Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
-    Some(format!("{stamp:.3}"))
+    let timestamp = jiff::Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
+    Some(format!("{timestamp:.3}"))
 }
 
 /// As [`date_of`], with the last possible time for later ones.
@@ -234,16 +253,15 @@ fn epoch_hint(text: &str) -> Option<String> {
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    let seconds = text
-        .strip_prefix(['+', '@'])
-        .unwrap_or(text)
-        .parse::<u64>()
-        .ok()?;
-    let (unit, ms) = if seconds < 100_000_000_000 {
-        ("seconds", seconds.saturating_mul(1_000))
+
+    let unsigned = text.strip_prefix(['+', '@']).unwrap_or(text);
+    let number: u64 = unsigned.parse().ok()?;
+    let (unit, ms) = if number < EPOCH_SECONDS_END {
+        ("seconds", number.saturating_mul(1_000))
     } else {
-        ("milliseconds", seconds)
+        ("milliseconds", number)
     };
+
     Some(match date_of(ms) {
         Some(date) => format!(": if these are {unit} since 1970, write {date}"),
         None => ": a number is no date".to_owned(),
@@ -276,31 +294,32 @@ impl Decimal {
     }
 }
 
-/// Splits off the number at the start of `text`. It gets at most 18 digits, so that later products do not overflow:
-/// a longer fraction is rounded up.
+/// Splits off the number at the start of `text`. A fraction that takes it over [`DIGITS_MAX`]
+/// digits is rounded up.
 fn split_number(text: &str) -> Option<(Decimal, &str)> {
     let end = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
     let (number, rest) = text.split_at(end);
-    let (whole, part) = match number.split_once('.') {
+    let (integer, fraction) = match number.split_once('.') {
         Some((_, "")) => return None,
         Some(parts) => parts,
         None => (number, ""),
     };
-    if whole.is_empty() || whole.len() > 18 || part.contains('.') {
+    if integer.is_empty() || integer.len() > DIGITS_MAX || fraction.contains('.') {
         return None;
     }
-    let (part, more) = part.split_at(part.len().min(18 - whole.len()));
-    let digits = format!("{whole}{part}").parse::<u128>().ok()?
-        + u128::from(more.bytes().any(|b| b != b'0'));
-    Some((
-        Decimal {
-            digits,
-            places: part.len() as u32,
-        },
-        rest,
-    ))
+
+    let places = fraction.len().min(DIGITS_MAX - integer.len());
+    let (fraction, dropped) = fraction.split_at(places);
+    let truncated: u128 = format!("{integer}{fraction}").parse().ok()?;
+    let rounds_up = dropped.bytes().any(|digit| digit != b'0');
+
+    let decimal = Decimal {
+        digits: truncated + u128::from(rounds_up),
+        places: places as u32,
+    };
+    Some((decimal, rest))
 }
 
 #[cfg(test)]
@@ -321,6 +340,7 @@ mod tests {
         ] {
             assert_eq!(size_bytes(text), Ok(bytes), "{text}");
         }
+
         for text in [
             "",
             "64",
@@ -349,6 +369,7 @@ mod tests {
                 .expect_err("too far")
                 .contains("beyond all calendars")
         );
+
         for text in [
             "1e18s",
             "1E300y",
@@ -368,6 +389,7 @@ mod tests {
                 .contains("2343-"),
             "the date of it"
         );
+
         for text in ["1e3s", "infs", "NaNs", "1e18", "-1e18s"] {
             assert!(
                 delay_ms(text, NOW)
@@ -388,6 +410,7 @@ mod tests {
         ] {
             assert_eq!(due_instant_ms(text, NOW), Ok(ms), "{text}");
         }
+
         for (text, hint) in [
             ("1969-12-31T23:59:59Z", "before 1970"),
             ("0001-01-01T00:00:00Z", "before 1970"),

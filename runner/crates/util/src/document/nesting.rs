@@ -6,33 +6,35 @@
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
-/// The most levels of a value: brackets and dots of keys together.
+/// The maximum depth of a value: brackets and dots of keys together.
 pub(super) const DEPTH_MAX: usize = 128;
 
 /// The offset at which `text` is first nested too deep.
 pub(super) fn too_deep_at(text: &str) -> Option<usize> {
     // For each open bracket: the token that closes it, and the depth inside it.
-    let mut open: Vec<(TokenKind, usize)> = Vec::new();
+    let mut open_brackets: Vec<(TokenKind, usize)> = Vec::new();
     let mut depth = 0;
+
     for token in Source::new(text).lex() {
-        match (token.kind(), open.last().copied()) {
+        match (token.kind(), open_brackets.last().copied()) {
             (TokenKind::Dot, _) => depth += 1,
             (TokenKind::LeftCurlyBracket, _) => {
                 depth += 1;
-                open.push((TokenKind::RightCurlyBracket, depth));
+                open_brackets.push((TokenKind::RightCurlyBracket, depth));
             }
             (TokenKind::LeftSquareBracket, _) => {
                 depth += 1;
-                open.push((TokenKind::RightSquareBracket, depth));
+                open_brackets.push((TokenKind::RightSquareBracket, depth));
             }
-            (TokenKind::Comma, Some((_, inside))) => depth = inside,
+            (TokenKind::Comma, Some((_, depth_inside))) => depth = depth_inside,
             (TokenKind::Newline, None) => depth = 0,
-            (kind, Some((closing, inside))) if kind == closing => {
-                open.pop();
-                depth = inside - 1;
+            (kind, Some((closing, depth_inside))) if kind == closing => {
+                open_brackets.pop();
+                depth = depth_inside - 1;
             }
             _ => {}
         }
+
         if depth > DEPTH_MAX {
             return Some(token.span().start());
         }
@@ -49,6 +51,7 @@ mod tests {
         let nested = |levels| format!("a = {}1{}", "{b.c = ".repeat(levels), "}".repeat(levels));
         assert_eq!(too_deep_at(&nested(DEPTH_MAX / 2)), None);
         assert!(too_deep_at(&nested(DEPTH_MAX / 2 + 1)).is_some());
+
         let flat = format!(
             "a = [{}]\nb = '{1}' # {1}\n",
             "{b.c = [1.5]},".repeat(200),

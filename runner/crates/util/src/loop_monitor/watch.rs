@@ -15,10 +15,11 @@ const BLOCKED_MAX: Duration = Duration::from_secs(60);
 /// Minimum time between log lines for one loop.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 
-/// What was seen of each loop.
+/// Remembers each loop's progress between checks.
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// Each loop's step count when `all_went_on` last returned true. `None` for a loop that was idle or blocked.
+    /// Each loop's step count when [`Self::all_went_on`] last returned true. `None` for a loop that
+    /// was idle or blocked.
     signed: BTreeMap<&'static str, Option<u64>>,
     still: BTreeMap<&'static str, Still>,
 }
@@ -28,6 +29,16 @@ struct Still {
     sign: Sign,
     since: Monotonic,
     logged: Option<Monotonic>,
+}
+
+impl Still {
+    fn new(progress: Sign, now: Monotonic) -> Self {
+        Self {
+            sign: progress,
+            since: now,
+            logged: None,
+        }
+    }
 }
 
 /// A stalled loop to log.
@@ -42,39 +53,41 @@ struct Stuck {
 impl Watch {
     /// Whether every loop is idle or blocked, or has made progress since this last returned true. The watchdog is pinged only
     /// then, and restarts a runner that stops pinging.
-    pub fn all_went_on(&mut self, signs: &[(&'static str, Sign)]) -> bool {
-        let steps = |sign: &Sign| match sign {
+    pub fn all_went_on(&mut self, loops: &[(&'static str, Sign)]) -> bool {
+        let steps_if_running = |progress: &Sign| match progress {
             Sign::Steps(steps) => Some(*steps),
             Sign::Idle | Sign::Blocked(_) => None,
         };
-        let stuck = signs.iter().any(|(name, sign)| {
-            steps(sign).is_some_and(|now| self.signed.get(name).copied().flatten() == Some(now))
+        let is_any_stalled = loops.iter().any(|(name, progress)| {
+            let steps = steps_if_running(progress);
+            steps.is_some() && self.signed.get(name) == Some(&steps)
         });
-        if stuck {
-            // A loop that is idle or blocked now starts afresh: its old step count no longer applies.
-            for (name, sign) in signs.iter().filter(|(_, sign)| steps(sign).is_none()) {
-                self.signed.insert(name, steps(sign));
+
+        if is_any_stalled {
+            // The old step count of a loop that is idle or blocked now no longer applies.
+            for (name, progress) in loops {
+                if steps_if_running(progress).is_none() {
+                    self.signed.insert(name, None);
+                }
             }
-        } else {
-            self.signed = signs
-                .iter()
-                .map(|(name, sign)| (*name, steps(sign)))
-                .collect();
+            return false;
         }
-        !stuck
+
+        self.signed = loops
+            .iter()
+            .map(|(name, progress)| (*name, steps_if_running(progress)))
+            .collect();
+        true
     }
 
     /// Logs the stalled loops.
-    pub fn log_stalled(&mut self, signs: &[(&'static str, Sign)], now: Monotonic) {
-        for Stuck {
-            name,
-            since,
-            blocked,
-        } in self.stuck(signs, now)
-        {
-            let seconds = since.as_secs();
+    pub fn log_stalled(&mut self, loops: &[(&'static str, Sign)], now: Monotonic) {
+        for stalled in self.stuck(loops, now) {
+            let name = stalled.name;
+            let seconds = stalled.since.as_secs();
             Trouble::Stalled.recur(name, format_args!("no progress for {seconds} s"));
-            if blocked {
+
+            if stalled.blocked {
                 tracing::warn!(
                     name,
                     seconds,
@@ -87,43 +100,40 @@ impl Watch {
     }
 
     /// The stalled loops that are due to be logged now.
-    fn stuck(&mut self, signs: &[(&'static str, Sign)], now: Monotonic) -> Vec<Stuck> {
+    fn stuck(&mut self, loops: &[(&'static str, Sign)], now: Monotonic) -> Vec<Stuck> {
         self.still
-            .retain(|name, _| signs.iter().any(|(it, _)| it == name));
-        let mut stuck = Vec::new();
-        for &(name, sign) in signs {
-            let still = self.still.entry(name).or_insert(Still {
-                sign,
-                since: now,
-                logged: None,
-            });
-            if still.sign != sign {
-                *still = Still {
-                    sign,
-                    since: now,
-                    logged: None,
-                };
+            .retain(|name, _| loops.iter().any(|(current, _)| current == name));
+
+        let mut stalled = Vec::new();
+        for &(name, progress) in loops {
+            let last = self.still.entry(name).or_insert(Still::new(progress, now));
+            if last.sign != progress {
+                *last = Still::new(progress, now);
             }
-            let since = now.duration_since(still.since);
-            let (blocked, most) = match sign {
+
+            let stalled_for = now.duration_since(last.since);
+            let limit = match progress {
                 Sign::Idle => continue,
-                Sign::Steps(_) => (false, STILL_MAX),
-                Sign::Blocked(_) => (true, BLOCKED_MAX),
+                Sign::Steps(_) => STILL_MAX,
+                Sign::Blocked(_) => BLOCKED_MAX,
             };
-            if since >= most
-                && still
-                    .logged
-                    .is_none_or(|logged| now.duration_since(logged) >= AGAIN_AFTER)
-            {
-                still.logged = Some(now);
-                stuck.push(Stuck {
+            if stalled_for < limit {
+                continue;
+            }
+
+            let is_log_due = last
+                .logged
+                .is_none_or(|logged_at| now.duration_since(logged_at) >= AGAIN_AFTER);
+            if is_log_due {
+                last.logged = Some(now);
+                stalled.push(Stuck {
                     name,
-                    since,
-                    blocked,
+                    since: stalled_for,
+                    blocked: matches!(progress, Sign::Blocked(_)),
                 });
             }
         }
-        stuck
+        stalled
     }
 }
 
@@ -133,22 +143,22 @@ mod tests {
     use Sign::{Blocked, Idle, Steps};
     use hourhand_core::clock::monotonic;
 
-    fn three(signs: [Sign; 3]) -> [(&'static str, Sign); 3] {
-        [("a", signs[0]), ("b", signs[1]), ("c", signs[2])]
+    fn three(progress: [Sign; 3]) -> [(&'static str, Sign); 3] {
+        [("a", progress[0]), ("b", progress[1]), ("c", progress[2])]
     }
 
     #[test]
     fn one_loop_that_stands_still_is_enough_to_give_no_sign() {
         for stuck in 0..3 {
-            let mut watch = Watch::default();
-            assert!(watch.all_went_on(&three([Steps(0); 3])));
+            let mut detector = Watch::default();
+            assert!(detector.all_went_on(&three([Steps(0); 3])));
             for steps in 1..100 {
-                let mut signs = [Steps(steps); 3];
-                signs[stuck] = Steps(0);
-                assert!(!watch.all_went_on(&three(signs)), "loop {stuck}");
+                let mut progress = [Steps(steps); 3];
+                progress[stuck] = Steps(0);
+                assert!(!detector.all_went_on(&three(progress)), "loop {stuck}");
             }
             assert!(
-                watch.all_went_on(&three([Steps(100); 3])),
+                detector.all_went_on(&three([Steps(100); 3])),
                 "it was only slow"
             );
         }
@@ -156,44 +166,44 @@ mod tests {
 
     #[test]
     fn a_loop_at_rest_is_not_stuck_and_begins_anew() {
-        let mut watch = Watch::default();
-        assert!(watch.all_went_on(&three([Steps(1), Steps(1), Steps(5)])));
-        assert!(watch.all_went_on(&three([Steps(2), Steps(2), Idle])));
+        let mut detector = Watch::default();
+        assert!(detector.all_went_on(&three([Steps(1), Steps(1), Steps(5)])));
+        assert!(detector.all_went_on(&three([Steps(2), Steps(2), Idle])));
         assert!(
-            watch.all_went_on(&three([Steps(3), Steps(3), Steps(5)])),
+            detector.all_went_on(&three([Steps(3), Steps(3), Steps(5)])),
             "new work, a moment ago"
         );
-        assert!(!watch.all_went_on(&three([Steps(4), Steps(4), Steps(5)])));
+        assert!(!detector.all_went_on(&three([Steps(4), Steps(4), Steps(5)])));
         assert!(
-            !watch.all_went_on(&three([Steps(3), Steps(9), Idle])),
+            !detector.all_went_on(&three([Steps(3), Steps(9), Idle])),
             "another one is stuck"
         );
-        assert!(watch.all_went_on(&three([Idle, Blocked(9), Steps(5)])));
+        assert!(detector.all_went_on(&three([Idle, Blocked(9), Steps(5)])));
         assert!(
-            watch.all_went_on(&[("d", Steps(0))]),
+            detector.all_went_on(&[("d", Steps(0))]),
             "others came in their place"
         );
-        assert!(!watch.all_went_on(&[("d", Steps(0))]));
+        assert!(!detector.all_went_on(&[("d", Steps(0))]));
     }
 
     #[test]
     fn one_that_stands_still_is_told_of_after_a_while_and_now_and_then() {
-        let (mut watch, start) = (Watch::default(), monotonic());
+        let mut detector = Watch::default();
+        let start = monotonic();
+
         let mut logged = Vec::new();
         for second in 0..=200u64 {
-            let signs = three([
+            let progress = three([
                 Steps(second),
                 if second < 100 { Steps(7) } else { Idle },
                 Blocked(3),
             ]);
             let now = start + Duration::from_secs(second);
-            logged.extend(
-                watch
-                    .stuck(&signs, now)
-                    .into_iter()
-                    .map(|it| (second, it.name, it.blocked)),
-            );
+            for stalled in detector.stuck(&progress, now) {
+                logged.push((second, stalled.name, stalled.blocked));
+            }
         }
+
         assert_eq!(
             logged,
             [

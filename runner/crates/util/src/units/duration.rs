@@ -46,17 +46,19 @@ pub fn rounded_ms(text: &str) -> Result<u64, String> {
     in_ms(text, |ns| Ok(ns.div_ceil(MS)))
 }
 
-fn in_ms(text: &str, ms_of: fn(u128) -> Result<u128, &'static str>) -> Result<u64, String> {
-    let ms = nanoseconds(text)
-        .and_then(|ns| Ok(u64::try_from(ms_of(ns)?).map_err(|_| ": it is too long")?));
-    ms.map_err(|hint| {
+fn in_ms(text: &str, ns_to_ms: fn(u128) -> Result<u128, &'static str>) -> Result<u64, String> {
+    let message_with = |hint: &str| {
         cut_short(format!(
             "expected a duration such as 500ms, 3s or 1h30m, got {text:?}{hint}"
         ))
-    })
+    };
+
+    let ns = nanoseconds(text).map_err(|hint| message_with(&hint))?;
+    let ms = ns_to_ms(ns).map_err(message_with)?;
+    u64::try_from(ms).map_err(|_| message_with(": it is too long"))
 }
 
-/// The error is the end of a message.
+/// Parses a duration in any form. The error is a hint to append to the message, and may be empty.
 fn nanoseconds(text: &str) -> Result<u128, Cow<'static, str>> {
     if text.is_empty() || text.len() > BYTES_MAX {
         return Err("".into());
@@ -69,93 +71,109 @@ fn nanoseconds(text: &str) -> Result<u128, Cow<'static, str>> {
         Some((_, "")) => return Err(format!(": it needs a unit, as in {text}s or {text}ms").into()),
         _ => {}
     }
-    let own = match text.strip_prefix('P') {
+
+    let normalized = match text.strip_prefix('P') {
         Some(period) => of_iso(period)?,
         None if text.contains(':') => {
             of_clock(text).ok_or(": with colons it is hours:minutes:seconds")?
         }
         None => text.to_owned(),
     };
-    let (mut rest, mut units, mut total) = (own.as_str(), UNITS.as_slice(), 0);
-    while !rest.is_empty() {
-        let (number, after) = split_number(rest).ok_or("")?;
-        let (unit, tail) = after.split_at(
-            after
-                .find(|c: char| !c.is_alphabetic())
-                .unwrap_or(after.len()),
-        );
-        let Some(at) = units.iter().position(|(name, _)| *name == unit) else {
-            let known = UNITS.iter().any(|(name, _)| *name == unit);
-            return Err(if known {
-                ": larger units come first, each once"
-            } else {
-                ": units are y w d h m s ms"
-            }
-            .into());
-        };
-        total += (number.digits * units[at].1).div_ceil(10u128.pow(number.places));
-        (rest, units) = (tail, &units[at + 1..]);
-    }
-    Ok(total)
+    sum_terms_ns(&normalized).map_err(Cow::from)
 }
 
-/// ISO 8601 after its `P`, as Java, Ruby and .NET write it, in our own form. A day has 24 hours.
+/// Adds up the terms of a duration such as `1h30m`. The error is as in [`nanoseconds`].
+fn sum_terms_ns(text: &str) -> Result<u128, &'static str> {
+    let mut rest = text;
+    let mut allowed_units = UNITS.as_slice();
+    let mut total_ns = 0;
+
+    while !rest.is_empty() {
+        let (number, after_number) = split_number(rest).ok_or("")?;
+        let unit_end = after_number
+            .find(|c: char| !c.is_alphabetic())
+            .unwrap_or(after_number.len());
+        let (unit, after_unit) = after_number.split_at(unit_end);
+
+        let Some(index) = allowed_units.iter().position(|(name, _)| *name == unit) else {
+            if UNITS.iter().any(|(name, _)| *name == unit) {
+                return Err(": larger units come first, each once");
+            }
+            return Err(": units are y w d h m s ms");
+        };
+
+        let (_, unit_ns) = allowed_units[index];
+        total_ns += (number.digits * unit_ns).div_ceil(10u128.pow(number.places));
+        rest = after_unit;
+        allowed_units = &allowed_units[index + 1..];
+    }
+    Ok(total_ns)
+}
+
+/// Rewrites ISO 8601 after its `P`, as Java, Ruby and .NET write it, in the form `1d2h`. A day has
+/// 24 hours.
 fn of_iso(period: &str) -> Result<String, &'static str> {
-    const FORM: &str = ": in ISO 8601 it is as in PT30M or P1DT2H";
     let (date, time) = period.split_once('T').unwrap_or((period, ""));
     // PHP writes the parts that are 0 too.
-    let date = ["0Y", "0M"]
-        .iter()
-        .fold(date, |date, zero| date.strip_prefix(zero).unwrap_or(date));
+    let date = date.strip_prefix("0Y").unwrap_or(date);
+    let date = date.strip_prefix("0M").unwrap_or(date);
     if date.contains(['Y', 'M']) {
         return Err(
             ": months and years have no fixed length: write days, as in P30D, or minutes, as in PT30M",
         );
     }
+
     let has_only = |part: &str, units: &str| {
         part.chars()
             .all(|c| c.is_ascii_digit() || ".,".contains(c) || units.contains(c))
             && part.chars().last().is_none_or(|last| units.contains(last))
     };
-    let own = format!("{date}{time}")
+    let has_valid_units = has_only(date, "WD") && has_only(time, "HMS");
+    let normalized = format!("{date}{time}")
         .to_ascii_lowercase()
         .replace(',', ".");
-    (has_only(date, "WD") && has_only(time, "HMS") && !own.is_empty() && !own.contains("ms"))
-        .then_some(own)
-        .ok_or(FORM)
+    if !has_valid_units || normalized.is_empty() || normalized.contains("ms") {
+        return Err(": in ISO 8601 it is as in PT30M or P1DT2H");
+    }
+
+    Ok(normalized)
 }
 
-/// Python's `1 day, 2:30:00` or .NET's `1.02:30:00` in our own form.
+/// Rewrites Python's `1 day, 2:30:00` or .NET's `1.02:30:00` in the form `1d2h30m00s`.
 fn of_clock(text: &str) -> Option<String> {
-    let [start, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] else {
+    let [days_and_hours, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] else {
         return None;
     };
     let (days, hours) = [" days, ", " day, ", "."]
         .iter()
-        .find_map(|between| start.split_once(between))
-        .unwrap_or(("0", start));
+        .find_map(|separator| days_and_hours.split_once(separator))
+        .unwrap_or(("0", days_and_hours));
     let whole_seconds = seconds.split('.').next()?;
+
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    let is_clock = [days, hours, minutes, &seconds.replace('.', "")]
+    let is_00_to_59 = |part: &str| part.len() == 2 && part < "60";
+    let is_numeric = [days, hours, minutes, &seconds.replace('.', "")]
         .into_iter()
-        .all(is_digits)
-        && [minutes, whole_seconds]
-            .iter()
-            .all(|part| part.len() == 2 && *part < "60");
-    is_clock.then(|| format!("{days}d{hours}h{minutes}m{seconds}s"))
+        .all(is_digits);
+    let is_valid = is_numeric && is_00_to_59(minutes) && is_00_to_59(whole_seconds);
+
+    is_valid.then(|| format!("{days}d{hours}h{minutes}m{seconds}s"))
 }
 
 /// The approximate milliseconds of a duration that is too large for exact numbers, or has an exponent.
 pub(super) fn rough_ms(text: &str) -> Option<f64> {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let (_, unit) = UNITS
-        .iter()
-        .find(|(name, _)| *name == &text[number.len()..])?;
-    number
-        .bytes()
-        .all(|b| b.is_ascii_digit() || matches!(b, b'.' | b'e' | b'E' | b'+'))
-        .then_some(())?;
-    Some(number.parse::<f64>().ok()? * (*unit as f64 / MS as f64))
+    let unit = &text[number.len()..];
+    let (_, unit_ns) = UNITS.iter().find(|(name, _)| *name == unit)?;
+
+    let is_number_byte =
+        |byte: u8| byte.is_ascii_digit() || matches!(byte, b'.' | b'e' | b'E' | b'+');
+    if !number.bytes().all(is_number_byte) {
+        return None;
+    }
+
+    let unit_ms = *unit_ns as f64 / MS as f64;
+    Some(number.parse::<f64>().ok()? * unit_ms)
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
-//! Formats sizes, durations and counts for messages.
+//! Formats sizes and counts for messages.
 
 const SIZES: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
 
 /// A limit, without rounding: `64 MiB`, `1.5 MiB`, `1048577 bytes`. Two sizes that differ never look the same.
 pub fn exact_size(bytes: u64) -> String {
-    // At most one digit after the point.
-    match SIZES
+    let fits_one_decimal = |unit: u64| u128::from(bytes) * 10 % u128::from(unit) == 0;
+    let largest_unit = SIZES
         .into_iter()
-        .find(|&(unit, _)| bytes >= unit && u128::from(bytes) * 10 % u128::from(unit) == 0)
-    {
+        .find(|&(unit, _)| bytes >= unit && fits_one_decimal(unit));
+
+    match largest_unit {
         Some((unit, name)) => format!("{} {name}", bytes as f64 / unit as f64),
         None => format!("{bytes} bytes"),
     }
@@ -24,7 +25,8 @@ pub fn rounded_size(bytes: u64) -> String {
 
 /// A number with its noun: `1 job`, `2 jobs`.
 pub fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{plural}")
 }
 
 #[cfg(test)]
@@ -33,7 +35,7 @@ mod tests {
 
     #[test]
     fn a_size_is_said_exactly() {
-        for (bytes, said) in [
+        for (bytes, expected) in [
             (0, "0 bytes"),
             (1_000, "1000 bytes"),
             (1 << 20, "1 MiB"),
@@ -43,7 +45,7 @@ mod tests {
             (4 << 30, "4 GiB"),
             (u64::MAX, "18446744073709551615 bytes"),
         ] {
-            assert_eq!(exact_size(bytes), said);
+            assert_eq!(exact_size(bytes), expected);
         }
     }
 }
