@@ -1,4 +1,4 @@
-//! The settings of alerts. The webhook's URL is a secret: whoever knows it can post there.
+//! The settings of alerts. The webhook's URL is a secret: it is all that a sender needs.
 
 use std::fmt;
 use std::path::Path;
@@ -12,7 +12,7 @@ use url::Url;
 
 use crate::machine::Machine;
 use crate::reader::Reader;
-use crate::values::{runner_name, seconds};
+use crate::values::{is_off, runner_name, seconds};
 use crate::{Layers, Problems};
 
 /// The largest file with a secret, in bytes.
@@ -27,7 +27,7 @@ pub struct AlertSettings {
     pub after: Option<Duration>,
     /// Where alerts are sent: to no receiver, to one, or to each member of an Alertmanager cluster.
     pub webhooks: Vec<Webhook>,
-    /// The proxy on the way there.
+    /// The proxy for requests to the webhooks.
     pub proxy: Option<Proxy>,
 }
 
@@ -36,14 +36,14 @@ pub struct AlertSettings {
 pub struct Webhook {
     /// An `http` or `https` URL with a host, and without user or password.
     pub url: Url,
-    /// The form of the calls.
+    /// The format of the requests.
     pub format: Format,
-    /// The secret by which the receiver can tell that a call is ours. Its use depends on the format.
+    /// The secret with which the receiver authenticates a request. Its use depends on the format.
     pub secret: Option<SecretText>,
 }
 
 spelled! {
-    /// The form of the calls of a webhook.
+    /// The format of the requests to an alert webhook.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum Format {
         /// A text for people, and fields for programs.
@@ -77,10 +77,8 @@ impl Format {
 
     fn parse(text: &str) -> Result<Self, String> {
         words::named(&Self::ALL, Self::as_str, &text.replace('-', "_")).ok_or_else(|| {
-            format!(
-                "expected one of {}, got {text:?}",
-                Self::ALL.map(Self::as_str).join(", ")
-            )
+            let allowed = Self::ALL.map(Self::as_str).join(", ");
+            format!("expected one of {allowed}, got {text:?}")
         })
     }
 }
@@ -111,38 +109,10 @@ pub(super) fn read(reader: &mut Reader<'_>, name: &str, proxy: Option<Proxy>) ->
     let format = reader.value("alert_format", Format::parse);
     let urls = reader.given("alert_webhook", |text| webhook_urls(&secret(text)?, format));
     let secret = reader.given("alert_secret", secret);
-    let problem = match (
-        reader.origin("alert_webhook"),
-        reader.origin("alert_secret"),
-        format,
-    ) {
-        (None, Some(origin), _) => Some(format!(
-            "{origin}: it signs calls of alert_webhook, which is not set"
-        )),
-        (
-            Some(_),
-            Some(origin),
-            Format::Slack | Format::Teams | Format::GoogleChat | Format::WeCom,
-        ) => Some(format!(
-            "{origin}: the format {} has no secret beside its URL: remove this one",
-            format.as_str()
-        )),
-        (Some(_), Some(origin), Format::Alertmanager)
-            if secret.iter().any(|text| text.contains(char::is_control)) =>
-        {
-            Some(format!(
-                "{origin}: expected USER:PASSWORD or a token, got a text with control characters"
-            ))
-        }
-        (Some(_), None, Format::PagerDuty) => Some(
-            "the format pagerduty needs the service's integration key: set alert_secret to it"
-                .to_owned(),
-        ),
-        _ => None,
-    };
-    if let Some(problem) = problem {
+    if let Some(problem) = secret_problem(reader, format, secret.as_deref()) {
         reader.problems.push(problem);
     }
+
     let webhook = |url| Webhook {
         url,
         format,
@@ -156,28 +126,56 @@ pub(super) fn read(reader: &mut Reader<'_>, name: &str, proxy: Option<Proxy>) ->
     }
 }
 
+/// The error if `alert_secret` is missing, needless or malformed for the webhook's format.
+fn secret_problem(reader: &Reader<'_>, format: Format, secret: Option<&str>) -> Option<String> {
+    let has_webhook = reader.origin("alert_webhook").is_some();
+    let Some(origin) = reader.origin("alert_secret") else {
+        let needs_secret = has_webhook && format == Format::PagerDuty;
+        return needs_secret.then(|| {
+            "the format pagerduty needs the service's integration key: set alert_secret to it"
+                .to_owned()
+        });
+    };
+    if !has_webhook {
+        return Some(format!(
+            "{origin}: it signs calls of alert_webhook, which is not set"
+        ));
+    }
+
+    let has_control_characters = secret.is_some_and(|text| text.contains(char::is_control));
+    match format {
+        Format::Slack | Format::Teams | Format::GoogleChat | Format::WeCom => Some(format!(
+            "{origin}: the format {} has no secret beside its URL: remove this one",
+            format.as_str()
+        )),
+        Format::Alertmanager if has_control_characters => Some(format!(
+            "{origin}: expected USER:PASSWORD or a token, got a text with control characters"
+        )),
+        _ => None,
+    }
+}
+
 fn duration_or_off(text: &str) -> Result<Option<Duration>, String> {
-    if words::is(text, "off") || words::is(text, "none") {
+    if is_off(text) {
         return Ok(None);
     }
     seconds(text, 1..=86_400).map(Some)
 }
 
-/// The text itself, or with `@FILE` that of a file, without white space around it. No message has it.
+/// The text itself, or with `@FILE` the trimmed contents of that file. No error quotes the secret.
 pub(super) fn secret(text: &str) -> Result<String, String> {
+    if text.is_empty() {
+        return Err("expected a text, got nothing".to_owned());
+    }
     let Some(path) = text.strip_prefix('@') else {
-        return if text.is_empty() {
-            Err("expected a text, got nothing".to_owned())
-        } else {
-            Ok(text.to_owned())
-        };
+        return Ok(text.to_owned());
     };
-    let bytes = file::read(Path::new(path), FILE_BYTES_MAX).map_err(|error| error.to_string());
-    let text = bytes.and_then(|bytes| text::decoded(&bytes));
-    match text
-        .map_err(|error| format!("cannot read {path}: {error}"))?
-        .trim()
-    {
+
+    let contents = file::read(Path::new(path), FILE_BYTES_MAX)
+        .map_err(|error| error.to_string())
+        .and_then(|bytes| text::decoded(&bytes))
+        .map_err(|error| format!("cannot read {path}: {error}"))?;
+    match contents.trim() {
         "" => Err(format!("{path} is empty")),
         text => Ok(text.to_owned()),
     }
@@ -186,16 +184,22 @@ pub(super) fn secret(text: &str) -> Result<String, String> {
 /// Commas or white space separate the URLs of Alertmanager. The URL of another receiver may have commas.
 fn webhook_urls(text: &str, format: Format) -> Result<Vec<Url>, String> {
     let spaced = text.replace(',', " ");
-    match &spaced.split_whitespace().collect::<Vec<_>>()[..] {
-        urls @ [_, ..] if format == Format::Alertmanager => {
-            urls.iter().map(|url| webhook_url(url)).collect()
-        }
-        [first, second, ..] if !first.contains('?') && webhook_url(second).is_ok() => Err(
+    let parts: Vec<&str> = spaced.split_whitespace().collect();
+    if format == Format::Alertmanager && !parts.is_empty() {
+        return parts.into_iter().map(webhook_url).collect();
+    }
+
+    // After a `?`, a second URL can be part of the first one's query.
+    if let [first, second, ..] = parts[..]
+        && !first.contains('?')
+        && webhook_url(second).is_ok()
+    {
+        return Err(
             "expected one URL, got several: only the alert_format alertmanager takes a list"
                 .to_owned(),
-        ),
-        _ => Ok(vec![webhook_url(text)?]),
+        );
     }
+    Ok(vec![webhook_url(text)?])
 }
 
 fn webhook_url(text: &str) -> Result<Url, String> {
@@ -204,6 +208,7 @@ fn webhook_url(text: &str) -> Result<Url, String> {
             "expected a URL such as https://hooks.example.com/path, or @FILE with one in it, got {got}"
         )
     };
+
     let url = Url::parse(text).map_err(|error| expected(&format!("another text ({error})")))?;
     if !matches!(url.scheme(), "http" | "https") || url.host_str().is_none_or(str::is_empty) {
         return Err(expected("a URL of another kind"));
@@ -213,6 +218,7 @@ fn webhook_url(text: &str) -> Result<Url, String> {
             "one with a user or password, which is not sent: for Alertmanager, put them into alert_secret",
         ));
     }
+
     Ok(url)
 }
 
@@ -231,6 +237,7 @@ mod tests {
             url,
             read("https://hooks.example.com/T0/s3cret").expect("a URL")
         );
+
         let shown = format!(
             "{:?}",
             Webhook {
@@ -240,6 +247,7 @@ mod tests {
             }
         );
         assert_eq!(shown, "Webhook(***)");
+
         for bad in [
             "hooks.example.com/s3cret",
             "ftp://h/s3cret",
@@ -253,6 +261,7 @@ mod tests {
                 "{bad}: {error}"
             );
         }
+
         assert!(
             read("@/nowhere/webhook")
                 .expect_err("no file")

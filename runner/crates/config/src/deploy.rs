@@ -1,5 +1,7 @@
 //! The settings of releases: where a runner's handlers come from, who may sign them, and how large they may be.
 
+use std::ops::RangeInclusive;
+
 use hourhand_core::words;
 use hourhand_handlers::release::PublicKey;
 use hourhand_util::units;
@@ -7,8 +9,8 @@ use hourhand_util::units;
 use crate::reader::Reader;
 use crate::{Layers, Problems};
 
-/// The lowest and the highest limit of bytes.
-const BYTES: (u64, u64) = (64 << 10, 16 << 30);
+/// The valid values of `deploy_bytes`.
+const BYTES: RangeInclusive<u64> = (64 << 10)..=(16 << 30);
 /// The settings that only a handlers directory has.
 const OF_DIRECTORY: [&str; 3] = ["handlers", "handlers_scan", "handlers_events"];
 
@@ -26,9 +28,9 @@ pub enum HandlersFrom {
 pub struct DeploySettings {
     /// Where the handlers come from.
     pub from: HandlersFrom,
-    /// If there are any, only sets that one of them has signed are loaded.
+    /// If there are any, only releases signed with one of these keys are loaded.
     pub keys: Vec<PublicKey>,
-    /// Most bytes of all releases together.
+    /// The maximum size of all releases together.
     pub bytes: u64,
 }
 
@@ -55,17 +57,19 @@ fn read(reader: &mut Reader<'_>) -> DeploySettings {
         keys: reader.given("deploy_keys", keys).unwrap_or_default(),
         bytes: reader.value("deploy_bytes", bytes),
     };
-    if let Some(source) = reader
-        .origin("handlers_from")
-        .filter(|_| settings.is_from_store())
+
+    if settings.is_from_store()
+        && let Some(source) = reader.origin("handlers_from")
     {
-        // The image and the service have a default directory, whatever their source is.
-        let given = OF_DIRECTORY.map(|key| {
-            reader
-                .origin(key)
-                .filter(|at| !at.starts_with("HOURHAND_DEFAULT_"))
-        });
-        for origin in given.into_iter().flatten() {
+        for key in OF_DIRECTORY {
+            let Some(origin) = reader.origin(key) else {
+                continue;
+            };
+            // The image and the service set a default directory, whatever their source is.
+            if origin.starts_with("HOURHAND_DEFAULT_") {
+                continue;
+            }
+
             reader.problems.push(format!(
                 "{origin}: expected no setting of the handlers directory, because the handlers come from the store \
                  ({source}): remove one of the two"
@@ -75,16 +79,13 @@ fn read(reader: &mut Reader<'_>) -> DeploySettings {
     settings
 }
 
-/// Reads them for a runner, which must not seem to check signatures while it loads any file of a directory.
+/// Reads the settings for a runner. Rejects `deploy_keys` with a handlers directory, because the
+/// runner would seem to check signatures while it loads any file. A flag may override the source.
 pub(super) fn read_for_runner(reader: &mut Reader<'_>) -> DeploySettings {
     let settings = read(reader);
-    let is_overridden = reader
-        .origin("handlers_from")
-        .is_some_and(|origin| origin.starts_with("--"));
-    if let Some(origin) = reader
-        .origin("deploy_keys")
-        .filter(|_| !settings.is_from_store() && !is_overridden)
-    {
+
+    let ignores_keys = !settings.is_from_store() && !reader.is_set_by_flag("handlers_from");
+    if ignores_keys && let Some(origin) = reader.origin("deploy_keys") {
         reader.problems.push(format!(
             "{origin}: expected handlers_from = \"store\" with it, got a handlers directory, whose files have no \
              signatures: set handlers_from, or remove the keys"
@@ -94,12 +95,9 @@ pub(super) fn read_for_runner(reader: &mut Reader<'_>) -> DeploySettings {
 }
 
 fn source(text: &str) -> Result<HandlersFrom, String> {
-    let word = |from| {
-        if from == HandlersFrom::Store {
-            "store"
-        } else {
-            "directory"
-        }
+    let word = |source| match source {
+        HandlersFrom::Store => "store",
+        HandlersFrom::Directory => "directory",
     };
     words::named(&[HandlersFrom::Directory, HandlersFrom::Store], word, text)
         .ok_or_else(|| format!("expected directory or store, got {text:?}"))
@@ -115,7 +113,7 @@ fn keys(text: &str) -> Result<Vec<PublicKey>, String> {
 
 fn bytes(text: &str) -> Result<u64, String> {
     let bytes = units::size_bytes(text)?;
-    if !(BYTES.0..=BYTES.1).contains(&bytes) {
+    if !BYTES.contains(&bytes) {
         return Err(format!("expected 64KiB to 16GiB, got {text:?}"));
     }
     Ok(bytes)

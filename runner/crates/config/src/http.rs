@@ -5,11 +5,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use hourhand_core::words;
-use hourhand_util::units::whole;
-
 use crate::reader::Reader;
-use crate::values::on_or_off;
+use crate::values::{is_off, on_or_off, parse_number_within};
 
 /// Where the API is served, and to whom.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +17,7 @@ pub struct HttpSettings {
     pub tls: Option<TlsFiles>,
     /// Names that requests may be addressed to, beside this machine's own.
     pub hosts: BTreeSet<String>,
-    /// Most requests a second of one token.
+    /// The rate limit of each token, in requests/s.
     pub rate: u32,
 }
 
@@ -65,39 +62,44 @@ pub(super) fn read(reader: &mut Reader<'_>) -> HttpSettings {
     let address = reader.value("http", address);
     let certificate = reader.given("http_cert", file);
     let key = reader.given("http_key", file);
-    let plain = reader.value("http_plain", on_or_off);
+    let allows_plain = reader.value("http_plain", on_or_off);
     let hosts = reader.given("http_hosts", hosts).unwrap_or_default();
     let rate = reader.value("http_rate", rate);
+
     let tls = match (certificate, key) {
         (Some(certificate), Some(key)) => Some(TlsFiles { certificate, key }),
         (None, None) => None,
         (given, _) => {
-            let (there, missing) = if given.is_some() {
+            let (present, missing) = if given.is_some() {
                 ("http_cert", "http_key")
             } else {
                 ("http_key", "http_cert")
             };
             reader
                 .problems
-                .push(format!("{there}: expected {missing} beside it, got none"));
+                .push(format!("{present}: expected {missing} beside it, got none"));
             None
         }
     };
+
     if let (Some(HttpAddress::Unix(_)), Some(_)) = (&address, &tls) {
         reader.problems.push(
             "http_cert: a socket in the file system has no TLS: leave http_cert and http_key out"
                 .to_owned(),
         );
     }
-    if let Some(open) = address
-        .as_ref()
-        .filter(|address| !address.is_local() && tls.is_none() && !plain)
+
+    let must_be_local = tls.is_none() && !allows_plain;
+    if must_be_local
+        && let Some(address) = &address
+        && !address.is_local()
     {
         reader.problems.push(format!(
-            "http: other machines can reach {open}, and without TLS anyone on the way can read tokens and payloads: set \
+            "http: other machines can reach {address}, and without TLS anyone on the way can read tokens and payloads: set \
              http_cert and http_key, or http_plain = on if a proxy before it has TLS"
         ));
     }
+
     HttpSettings {
         address,
         tls,
@@ -107,19 +109,23 @@ pub(super) fn read(reader: &mut Reader<'_>) -> HttpSettings {
 }
 
 fn address(text: &str) -> Result<Option<HttpAddress>, String> {
-    if words::is(text, "off") || words::is(text, "none") {
+    if is_off(text) {
         return Ok(None);
     }
     if let Some(path) = text.strip_prefix("unix:").filter(|path| !path.is_empty()) {
         return Ok(Some(HttpAddress::Unix(PathBuf::from(path))));
     }
-    let numbers = text
-        .strip_prefix("localhost:")
-        .map(|port| format!("127.0.0.1:{port}"));
-    let address = numbers.as_deref().unwrap_or(text).parse();
-    address.map(|address| Some(HttpAddress::Tcp(address))).map_err(|_| {
-        format!("expected an address and a port such as 127.0.0.1:7676, unix:PATH or off, got {text:?}")
-    })
+
+    let numeric = match text.strip_prefix("localhost:") {
+        Some(port) => format!("127.0.0.1:{port}"),
+        None => text.to_owned(),
+    };
+    match numeric.parse() {
+        Ok(address) => Ok(Some(HttpAddress::Tcp(address))),
+        Err(_) => Err(format!(
+            "expected an address and a port such as 127.0.0.1:7676, unix:PATH or off, got {text:?}"
+        )),
+    }
 }
 
 fn file(text: &str) -> Result<PathBuf, String> {
@@ -137,6 +143,7 @@ fn hosts(text: &str) -> Result<BTreeSet<String>, String> {
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'))
     };
+
     let names: BTreeSet<String> = text
         .split(',')
         .map(|name| name.trim().to_lowercase())
@@ -150,11 +157,8 @@ fn hosts(text: &str) -> Result<BTreeSet<String>, String> {
 }
 
 fn rate(text: &str) -> Result<u32, String> {
-    let number = whole(text)
-        .ok()
-        .and_then(|n| u32::try_from(n).ok())
-        .filter(|n| (1..=1_000_000).contains(n));
-    number.ok_or_else(|| format!("expected a number of requests from 1 to 1000000, got {text:?}"))
+    parse_number_within(text, 1..=1_000_000)
+        .ok_or_else(|| format!("expected a number of requests from 1 to 1000000, got {text:?}"))
 }
 
 #[cfg(test)]
@@ -184,6 +188,7 @@ mod tests {
             settings(&[]).map(|http| http.address),
             Ok(Some(HttpAddress::Tcp(([127, 0, 0, 1], 7676).into())))
         );
+
         for (text, shown) in [
             ("localhost:80", "127.0.0.1:80"),
             ("[::1]:80", "[::1]:80"),
@@ -192,6 +197,7 @@ mod tests {
             assert_eq!(address(text), Ok(Some(shown.to_owned())));
         }
         assert_eq!(address("OFF"), Ok(None));
+
         for wrong in [
             "7676",
             ":7676",
@@ -215,12 +221,14 @@ mod tests {
             settings(&[open, ("HTTP_PLAIN", "on")]).map(|http| http.tls),
             Ok(None)
         );
+
         let files = TlsFiles {
             certificate: "c".into(),
             key: "k".into(),
         };
         let tls = [open, ("HTTP_CERT", "c"), ("HTTP_KEY", "k")];
         assert_eq!(settings(&tls).map(|http| http.tls), Ok(Some(files)));
+
         for (one, other) in [("HTTP_CERT", "http_key"), ("HTTP_KEY", "http_cert")] {
             assert!(
                 settings(&[(one, "x")])

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use hourhand_handlers::manifest::{OperatorSettings, operator};
 use hourhand_util::document::{Document, sort_of};
-use hourhand_util::{file, text};
+use hourhand_util::{file, text, units};
 use toml::de::DeValue;
 
 use crate::Problems;
@@ -23,7 +23,10 @@ pub const FILE_DEFAULT: &str = "hourhand.toml";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Tables of the file. They have no flags and no variables.
-pub const TABLES: [&str; 3] = ["ceiling", "secrets", "databases"];
+pub const TABLES: [&str; 3] = [CEILING_TABLE, SECRETS_TABLE, DATABASES_TABLE];
+const CEILING_TABLE: &str = "ceiling";
+const SECRETS_TABLE: &str = "secrets";
+const DATABASES_TABLE: &str = "databases";
 
 /// A setting that was given.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,8 +47,10 @@ pub struct Layers {
     operator: OperatorSettings,
     /// Problems of the file, such as unknown keys. They are reported with the wrong settings.
     file_problems: Problems,
-    /// Where to read the file again: its name if it was given, and the working directory.
-    source: (Option<String>, PathBuf),
+    /// The file's path, if a flag or a variable gave one. Kept to read the file again.
+    explicit_path: Option<String>,
+    /// Where to look for [`FILE_DEFAULT`] otherwise.
+    working_dir: PathBuf,
 }
 
 impl fmt::Debug for Layers {
@@ -68,67 +73,72 @@ impl Layers {
         variables: impl IntoIterator<Item = (std::ffi::OsString, std::ffi::OsString)>,
     ) -> Result<Self, Problems> {
         let mut problems = Problems::default();
-        let mut ours = BTreeMap::new();
+        let mut relevant = BTreeMap::new();
         for (key, value) in variables {
-            let Some(key) = key
-                .to_str()
-                .filter(|k| k.starts_with("HOURHAND_") || *k == "REDIS_URL")
-            else {
+            let Some(key) = key.to_str() else {
                 continue;
             };
+            if !key.starts_with("HOURHAND_") && key != "REDIS_URL" {
+                continue;
+            }
+
             match value.into_string() {
                 Ok(value) if value.trim().is_empty() => {}
                 Ok(value) => {
-                    ours.insert(key.to_owned(), value.trim().to_owned());
+                    relevant.insert(key.to_owned(), value.trim().to_owned());
                 }
                 Err(_) => problems.push(format!("{key}: expected UTF-8 text, got other bytes")),
             }
         }
+
         problems.or(Self {
             flags,
-            variables: ours,
+            variables: relevant,
             ..Self::default()
         })
     }
 
-    /// Adds the settings file: `named`, or the one in `HOURHAND_CONFIG`, or [`FILE_DEFAULT`] in `dir` if it exists.
+    /// Adds the settings file: `path`, or the one in `HOURHAND_CONFIG`, or [`FILE_DEFAULT`] in `dir`
+    /// if it exists.
     ///
     /// # Errors
     /// When the file cannot be read or is not TOML. Unknown keys are reported when a setting is read.
-    pub fn with_file(mut self, named: Option<&str>, dir: &Path) -> Result<Self, Problems> {
-        let named = named
+    pub fn with_file(mut self, path: Option<&str>, dir: &Path) -> Result<Self, Problems> {
+        self.explicit_path = path
             .map(str::to_owned)
             .or_else(|| self.variables.get("HOURHAND_CONFIG").cloned());
-        self.source = (named.clone(), dir.to_owned());
-        let path = named
-            .as_ref()
-            .map_or_else(|| dir.join(FILE_DEFAULT), PathBuf::from);
-        let shown = named.as_deref().unwrap_or(FILE_DEFAULT);
-        // A link that leads nowhere, or that this user may not follow, is a mistake and no missing file.
-        if named.is_none() && path.symlink_metadata().is_err() {
+        self.working_dir = dir.to_owned();
+
+        let path = match &self.explicit_path {
+            Some(path) => PathBuf::from(path),
+            None => dir.join(FILE_DEFAULT),
+        };
+        // A dangling link, or one that this user may not follow, is an error and not a missing file.
+        if self.explicit_path.is_none() && path.symlink_metadata().is_err() {
             return Ok(self);
         }
-        let text =
-            read(&path).map_err(|e| Problems::one(format!("{shown}: cannot be read: {e}")))?;
-        let parsed = parse(
-            shown,
-            &text,
-            std::path::absolute(&path)
-                .unwrap_or(path)
-                .parent()
-                .unwrap_or(dir),
-        )?;
-        (self.file, self.operator, self.file_problems) =
-            (parsed.found, parsed.operator, parsed.problems);
+
+        let file_name = self.explicit_path.as_deref().unwrap_or(FILE_DEFAULT);
+        let text = read(&path)
+            .map_err(|error| Problems::one(format!("{file_name}: cannot be read: {error}")))?;
+        let absolute_path = std::path::absolute(&path).unwrap_or(path);
+        let file_dir = absolute_path.parent().unwrap_or(dir);
+        let parsed = parse(file_name, &text, file_dir)?;
+
+        self.file = parsed.found;
+        self.operator = parsed.operator;
+        self.file_problems = parsed.problems;
         Ok(self)
     }
 
-    /// Why it is unknown whether the working directory has a settings file.
+    /// The permission error, if one hides whether the working directory has a settings file.
     pub fn cannot_look(&self) -> Option<std::io::Error> {
-        let (None, dir) = &self.source else {
+        if self.explicit_path.is_some() {
             return None;
-        };
-        let error = dir.join(FILE_DEFAULT).symlink_metadata().err()?;
+        }
+
+        let default_path = self.working_dir.join(FILE_DEFAULT);
+        let error = default_path.symlink_metadata().err()?;
         (error.kind() == std::io::ErrorKind::PermissionDenied).then_some(error)
     }
 
@@ -137,23 +147,24 @@ impl Layers {
     /// # Errors
     /// As [`with_file`](Self::with_file).
     pub fn reread(&self) -> Result<Self, Problems> {
-        let (named, dir) = &self.source;
-        let bare = Self {
+        let without_file = Self {
             flags: self.flags.clone(),
             variables: self.variables.clone(),
             ..Self::default()
         };
-        bare.with_file(named.as_deref(), dir)
+        without_file.with_file(self.explicit_path.as_deref(), &self.working_dir)
     }
 
     /// The keys that differ between the two, and `ceiling` if that table does.
     pub fn differences(&self, other: &Self) -> Vec<&'static str> {
         let text = |layers: &Self, key| layers.find(key).map(|found| found.text);
-        let keys = settings::keys()
-            .into_iter()
-            .filter(|key| text(self, key) != text(other, key));
-        keys.chain((self.operator.limits != other.operator.limits).then_some(TABLES[0]))
-            .collect()
+        let mut changed = settings::keys();
+        changed.retain(|key| text(self, *key) != text(other, *key));
+
+        if self.operator.limits != other.operator.limits {
+            changed.push(CEILING_TABLE);
+        }
+        changed
     }
 
     /// Operator limits, secrets and databases for all handlers.
@@ -176,37 +187,47 @@ impl Layers {
                 origin: setting.flag(),
             });
         }
+
         let variable = setting.variable();
-        if let Some(text) = self.variables.get(&variable) {
-            return Some(Found {
-                text: text.clone(),
-                origin: variable,
-            });
+        if let Some(found) = self.find_variable(&variable) {
+            return Some(found);
         }
+
         if let Some(found) = self.file.get(key) {
             return Some(found.clone());
         }
-        let shared = (key == "store").then(|| "REDIS_URL".to_owned());
-        let packaged = variable.replacen("HOURHAND_", "HOURHAND_DEFAULT_", 1);
-        shared.into_iter().chain([packaged]).find_map(|origin| {
-            let text = self.variables.get(&origin)?.clone();
-            Some(Found { text, origin })
+
+        if key == "store"
+            && let Some(found) = self.find_variable("REDIS_URL")
+        {
+            return Some(found);
+        }
+
+        let package_default = variable.replacen("HOURHAND_", "HOURHAND_DEFAULT_", 1);
+        self.find_variable(&package_default)
+    }
+
+    fn find_variable(&self, name: &str) -> Option<Found> {
+        Some(Found {
+            text: self.variables.get(name)?.clone(),
+            origin: name.to_owned(),
         })
     }
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    let facts = std::fs::metadata(path).map_err(|error| match path.read_link() {
+    let metadata = std::fs::metadata(path).map_err(|error| match path.read_link() {
         Ok(target) => format!("it is a link to {}: {error}", target.display()),
         Err(_) => error.to_string(),
     })?;
-    if !facts.is_file() {
+    if !metadata.is_file() {
         return Err("it is not a file".to_owned());
     }
-    text::decoded(&file::read(path, FILE_BYTES_MAX).map_err(|e| e.to_string())?)
+
+    let bytes = file::read(path, FILE_BYTES_MAX).map_err(|error| error.to_string())?;
+    text::decoded(&bytes)
 }
 
-/// The contents of a file.
 struct Parsed {
     found: BTreeMap<&'static str, Found>,
     operator: OperatorSettings,
@@ -214,85 +235,81 @@ struct Parsed {
 }
 
 /// `dir` is the directory of the file.
-fn parse(shown: &str, text: &str, dir: &Path) -> Result<Parsed, Problems> {
-    let table = Document::table(text, shown)?;
-    let document = Document::new(shown, text);
-    let mut found = BTreeMap::new();
+fn parse(file_name: &str, text: &str, dir: &Path) -> Result<Parsed, Problems> {
+    let table = Document::table(text, file_name)?;
+    let document = Document::new(file_name, text);
+    let mut values = BTreeMap::new();
     let mut operator = OperatorSettings::default();
+
     for (key, value) in &table {
         let name: &str = key.get_ref();
         let item = document.item(name, key, value);
         if let Some(setting) = settings::find(name) {
             match text_of(setting, value.get_ref()) {
                 Ok(text) => {
-                    _ = found.insert(
-                        setting.key,
-                        Found {
-                            text,
-                            origin: item.origin(),
-                        },
-                    )
+                    let origin = item.origin();
+                    values.insert(setting.key, Found { text, origin });
                 }
-                Err(message) => _ = item.wrong::<()>(&message),
+                Err(message) => {
+                    item.wrong::<()>(&message);
+                }
             }
-        } else if name == TABLES[0] {
-            operator.limits = operator::read_limits(item).unwrap_or_default();
-        } else if name == TABLES[1] {
-            operator.secrets = operator::read_secrets(item).unwrap_or_default();
-        } else if name == TABLES[2] {
-            operator.databases = operator::read_databases(item, dir).unwrap_or_default();
-        } else if !document.is_full() {
-            let allowed = [
-                settings::keys().join(", "),
-                TABLES.map(|table| format!("[{table}]")).join(", "),
-            ]
-            .join(", ");
-            document.stray(
-                key,
-                &format!("unknown key {name:?}: expected one of {allowed}"),
-            );
+            continue;
+        }
+
+        match name {
+            CEILING_TABLE => operator.limits = operator::read_limits(item).unwrap_or_default(),
+            SECRETS_TABLE => operator.secrets = operator::read_secrets(item).unwrap_or_default(),
+            DATABASES_TABLE => {
+                operator.databases = operator::read_databases(item, dir).unwrap_or_default();
+            }
+            _ if document.is_full() => {}
+            _ => document.stray(key, &unknown_key_message(name)),
         }
     }
+
     let mut problems = document.problems();
-    problems.0.extend(
-        operator
-            .exposed_urls()
-            .map(|problem| format!("{shown}: {problem}")),
-    );
+    for problem in operator.exposed_urls() {
+        problems.push(format!("{file_name}: {problem}"));
+    }
     Ok(Parsed {
-        found,
+        found: values,
         operator,
         problems,
     })
 }
 
+fn unknown_key_message(name: &str) -> String {
+    let keys = settings::keys().join(", ");
+    let tables = TABLES.map(|table| format!("[{table}]")).join(", ");
+    format!("unknown key {name:?}: expected one of {keys}, {tables}")
+}
+
 /// A value in the file as the text of a flag.
 fn text_of(setting: &Setting, value: &DeValue<'_>) -> Result<String, String> {
-    let list = setting.is_list();
-    let got = match value {
-        DeValue::String(text) => return Ok(text.trim().to_owned()),
-        DeValue::Integer(number) if !list => return Ok(number.to_string()),
-        DeValue::Float(number) if !list => {
-            match hourhand_util::units::whole_digits(number.as_str()) {
-                Some(digits) => return Ok(digits.to_owned()),
-                None => sort_of(value),
-            }
-        }
-        DeValue::Array(items) if list => {
-            let texts: Option<Vec<&str>> = items.iter().map(|i| i.get_ref().as_str()).collect();
-            match texts {
-                Some(texts) => return Ok(texts.join(",")),
-                None => "a list with other things in it",
-            }
-        }
-        other => sort_of(other),
+    let is_list = setting.is_list();
+    let expected = if is_list {
+        "a list of texts"
+    } else {
+        "a text in quotes or a whole number"
     };
-    Err(format!(
-        "expected {}, got {got}",
-        if list {
-            "a list of texts"
-        } else {
-            "a text in quotes or a whole number"
+    let wrong_type = |got: &str| Err(format!("expected {expected}, got {got}"));
+
+    match value {
+        DeValue::String(text) => Ok(text.trim().to_owned()),
+        DeValue::Integer(number) if !is_list => Ok(number.to_string()),
+        DeValue::Float(number) if !is_list => match units::whole_digits(number.as_str()) {
+            Some(digits) => Ok(digits.to_owned()),
+            None => wrong_type(sort_of(value)),
+        },
+        DeValue::Array(items) if is_list => {
+            let texts: Option<Vec<&str>> =
+                items.iter().map(|item| item.get_ref().as_str()).collect();
+            match texts {
+                Some(texts) => Ok(texts.join(",")),
+                None => wrong_type("a list with other things in it"),
+            }
         }
-    ))
+        _ => wrong_type(sort_of(value)),
+    }
 }

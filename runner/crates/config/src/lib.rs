@@ -47,30 +47,6 @@ use values::{
 /// The default namespace.
 pub const NAMESPACE_DEFAULT: &str = "hourhand";
 
-impl LogSettings {
-    /// Reads the settings of the log. `level` and `format` are the defaults.
-    ///
-    /// # Errors
-    /// When a setting is wrong.
-    pub fn resolve(layers: &Layers, level: &str, format: LogFormat) -> Result<Self, Problems> {
-        let mut reader = Reader::new(layers);
-        // Directives have names of modules, and stay as they are.
-        let lower = |text: &str| {
-            if text.contains('=') {
-                text.to_owned()
-            } else {
-                text.to_lowercase()
-            }
-        };
-        let filter = reader.given("log", |text| log::checked_filter(&lower(text)));
-        let filter = filter.unwrap_or_else(|| level.to_owned());
-        let format = reader
-            .given("log_format", |text| lower(text).parse())
-            .unwrap_or(format);
-        reader.problems.or(Self { filter, format })
-    }
-}
-
 /// How long finished jobs are kept (rule 14).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetentionSettings {
@@ -118,7 +94,7 @@ pub struct RunSettings {
     pub kinds: Option<BTreeSet<Name>>,
     /// Queues to take jobs from; all if `None`.
     pub queues: Option<BTreeSet<Name>>,
-    /// Most of the fleet's jobs that it takes, in percent.
+    /// The largest percentage of the fleet's jobs that this runner takes.
     pub share: u8,
     /// Whether to stop once no job is left to run.
     pub until_idle: bool,
@@ -149,44 +125,45 @@ impl RunSettings {
     /// When a setting is wrong.
     pub fn resolve(layers: &Layers, machine: &Machine, until_idle: bool) -> Result<Self, Problems> {
         let mut reader = Reader::new(layers);
-        let r = &mut reader;
-        let lease = r.value("lease", |text| seconds(text, LEASE_MIN.as_secs()..=3_600));
-        let state_dir = read_state_dir(r, machine);
-        let name = r
+        let lease = reader.value("lease", |text| seconds(text, LEASE_MIN.as_secs()..=3_600));
+        let state_dir = read_state_dir(&mut reader, machine);
+        let name = reader
             .given("name", runner_name)
             .unwrap_or_else(|| machine.runner_name());
-        let proxy = proxy::read(r);
+        let proxy = proxy::read(&mut reader);
+
         let settings = Self {
             store: StoreSettings {
                 lease: Some(lease),
-                ..store::read(r)
+                ..store::read(&mut reader)
             },
-            deploy: deploy::read_for_runner(r),
-            handlers: r.value("handlers", dir),
-            handlers_scan: r.value("handlers_scan", |text| seconds(text, 1..=3_600)),
-            handlers_events: r.value("handlers_events", on_or_off),
+            deploy: deploy::read_for_runner(&mut reader),
+            handlers: reader.value("handlers", dir),
+            handlers_scan: reader.value("handlers_scan", |text| seconds(text, 1..=3_600)),
+            handlers_events: reader.value("handlers_events", on_or_off),
             handlers_follow: None,
-            alerts: alerts::read(r, &name, proxy.clone()),
+            alerts: alerts::read(&mut reader, &name, proxy.clone()),
             proxy,
             name,
             host: machine.host.clone(),
-            concurrency: r.value("concurrency", concurrency),
+            concurrency: reader.value("concurrency", concurrency),
             lease,
-            grace: r.value("grace", |text| seconds(text, 0..=86_400)),
-            kinds: r.given("kinds", names),
-            queues: r.given("queues", names),
-            share: r.value("share", percent),
+            grace: reader.value("grace", |text| seconds(text, 0..=86_400)),
+            kinds: reader.given("kinds", names),
+            queues: reader.given("queues", names),
+            share: reader.value("share", percent),
             until_idle,
-            retention: read_retention(r),
-            memory_bytes_total: r
+            retention: read_retention(&mut reader),
+            memory_bytes_total: reader
                 .given("memory_total", memory_total)
                 .unwrap_or(machine.memory_bytes / 2),
-            cache_dir: read_cache_dir(r, machine),
-            spool: spool::read(r, &state_dir),
-            http: http::read(r),
+            cache_dir: read_cache_dir(&mut reader, machine),
+            spool: spool::read(&mut reader, &state_dir),
+            http: http::read(&mut reader),
             state_dir,
             operator: layers.operator().clone(),
         };
+
         reader.problems.or(settings)
     }
 
@@ -197,7 +174,8 @@ impl RunSettings {
 
     /// Takes the handlers from this directory, whatever source is configured: for a command's own runner.
     pub fn use_directory(&mut self, dir: PathBuf) {
-        (self.deploy.from, self.handlers) = (HandlersFrom::Directory, dir);
+        self.deploy.from = HandlersFrom::Directory;
+        self.handlers = dir;
     }
 }
 
@@ -205,13 +183,15 @@ impl RunSettings {
 pub fn all_problems(layers: &Layers, machine: &Machine) -> Problems {
     let log = LogSettings::resolve(layers, "", LogFormat::Text).err();
     let run = RunSettings::resolve(layers, machine, false).err();
-    let mut all = Problems::default();
+
+    // Both lists begin with the problems of the file.
+    let mut distinct = Vec::new();
     for problem in log.into_iter().chain(run).flat_map(|problems| problems.0) {
-        if !all.0.contains(&problem) {
-            all.push(problem);
+        if !distinct.contains(&problem) {
+            distinct.push(problem);
         }
     }
-    all
+    Problems(distinct)
 }
 
 /// The directories of handlers and of compiled handlers, for a command without a store.
@@ -242,12 +222,12 @@ pub fn http(layers: &Layers, machine: &Machine) -> Result<(HttpSettings, PathBuf
 /// Whether no other user can reach the cache and state directories, whatever their modes.
 ///
 /// # Errors
-/// When this setting is wrong. Problems of other settings are left to those who read them.
+/// When this setting is wrong. Other settings are not checked.
 pub fn private_volumes(layers: &Layers) -> Result<bool, Problems> {
     let Some(found) = layers.find("private_volumes") else {
         return Ok(false);
     };
-    on_or_off(&found.text).map_err(|why| Problems::one(format!("{}: {why}", found.origin)))
+    on_or_off(&found.text).map_err(|reason| Problems::one(format!("{}: {reason}", found.origin)))
 }
 
 /// How long finished jobs are kept, for a command that cancels jobs.
@@ -276,6 +256,7 @@ fn read_retention(reader: &mut Reader<'_>) -> RetentionSettings {
     let age = |text: &str| limit(text, units::duration_ms);
     let bytes = |text: &str| limit(text, units::size_bytes);
     let count = |text: &str| limit(text, whole);
+
     RetentionSettings {
         finished: Retention {
             age_ms: reader.value("completed_age", age),

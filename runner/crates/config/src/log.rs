@@ -4,6 +4,9 @@ use std::str::FromStr;
 
 use tracing_subscriber::EnvFilter;
 
+use crate::reader::Reader;
+use crate::{Layers, Problems};
+
 /// How a process writes its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogSettings {
@@ -11,6 +14,36 @@ pub struct LogSettings {
     pub filter: String,
     /// The format of log lines.
     pub format: LogFormat,
+}
+
+impl LogSettings {
+    /// Reads the settings of the log.
+    ///
+    /// # Errors
+    /// When a setting is wrong.
+    pub fn resolve(
+        layers: &Layers,
+        default_level: &str,
+        default_format: LogFormat,
+    ) -> Result<Self, Problems> {
+        let mut reader = Reader::new(layers);
+        let filter = reader.given("log", |text| checked_filter(&normalize_case(text)));
+        let format = reader.given("log_format", |text| normalize_case(text).parse());
+
+        reader.problems.or(Self {
+            filter: filter.unwrap_or_else(|| default_level.to_owned()),
+            format: format.unwrap_or(default_format),
+        })
+    }
+}
+
+/// Converts a word to lower case. Directives stay as they are, because they name modules.
+fn normalize_case(text: &str) -> String {
+    if text.contains('=') {
+        text.to_owned()
+    } else {
+        text.to_lowercase()
+    }
 }
 
 /// The format of log lines.
@@ -74,22 +107,22 @@ const MOVED_IN_0_5: [(&str, &str); 4] = [
 /// # Errors
 /// What was expected.
 pub fn checked_filter(text: &str) -> Result<String, String> {
-    let expected = || {
-        format!(
+    // `tracing` takes a bare word that is no level for the name of a module.
+    let is_level_or_directive = |part: &str| part.contains('=') || LEVELS.contains(&part);
+    let is_valid = !text.is_empty()
+        && text.split(',').all(is_level_or_directive)
+        && EnvFilter::builder().parse(text).is_ok();
+
+    if !is_valid {
+        return Err(format!(
             "expected off, error, warn, info, debug, trace or directives such as hourhand=debug, got {text:?}"
-        )
-    };
-    // `tracing` takes any other bare word for the name of a module.
-    let plain = text
-        .split(',')
-        .all(|d| d.contains('=') || LEVELS.contains(&d));
-    if text.is_empty() || !plain || EnvFilter::builder().parse(text).is_err() {
-        return Err(expected());
+        ));
     }
     Ok(text.to_owned())
 }
 
-/// A bare level counts for Hourhand. Libraries log warnings and errors only.
+/// Expands the setting `log` to directives for `tracing`. A bare level applies to Hourhand, while
+/// libraries log only warnings and errors.
 pub fn directives(filter: &str) -> String {
     match filter {
         "off" | "error" | "warn" => filter.to_owned(),
@@ -104,22 +137,22 @@ pub fn directives(filter: &str) -> String {
 /// A directive, and one more for each module that it covered in a released version and that has moved since.
 fn with_moved_modules(directive: &str) -> Vec<String> {
     let mut directive = directive.to_owned();
-    for (before, now) in MOVED_IN_0_4 {
-        directive = directive.replace(before, now);
+    for (old_path, new_path) in MOVED_IN_0_4 {
+        directive = directive.replace(old_path, new_path);
     }
     let Some((target, level)) = directive.split_once('=') else {
         return vec![directive];
     };
 
-    let mut all = vec![directive.clone()];
-    for (before, now) in MOVED_IN_0_5 {
-        if let Some(submodule) = target.strip_prefix(before) {
-            all.push(format!("{now}{submodule}={level}"));
-        } else if before.starts_with(target) && !now.starts_with(target) {
-            all.push(format!("{now}={level}"));
+    let mut expanded = vec![directive.clone()];
+    for (old_path, new_path) in MOVED_IN_0_5 {
+        if let Some(submodule) = target.strip_prefix(old_path) {
+            expanded.push(format!("{new_path}{submodule}={level}"));
+        } else if old_path.starts_with(target) && !new_path.starts_with(target) {
+            expanded.push(format!("{new_path}={level}"));
         }
     }
-    all
+    expanded
 }
 
 #[cfg(test)]

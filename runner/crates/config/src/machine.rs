@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+const HOST_NAME_CHARS_MAX: usize = 64;
+
 /// Facts about the machine and the user, read once at start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
@@ -22,13 +24,9 @@ pub struct Machine {
 impl Machine {
     /// Reads them from the operating system.
     pub fn read() -> Self {
-        let variable = |key: &str| std::env::var(key).ok().filter(|v| !v.is_empty());
-        // SAFETY: geteuid has no precondition and cannot fail.
-        #[allow(
-            unsafe_code,
-            reason = "the standard library has no way to ask for the user id"
-        )]
-        let uid = unsafe { libc::geteuid() };
+        let variable = |key: &str| std::env::var(key).ok().filter(|value| !value.is_empty());
+        let uid = hourhand_util::own_dir::own_user();
+
         Self {
             host: host(),
             pid: std::process::id(),
@@ -80,6 +78,7 @@ pub fn raise_open_files() -> std::io::Result<()> {
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limits) } != 0 {
         return Err(std::io::Error::last_os_error());
     }
+
     limits.rlim_cur = limits.rlim_max;
     // SAFETY: the pointer is to an rlimit of ours, which the call reads.
     match unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limits) } {
@@ -88,7 +87,7 @@ pub fn raise_open_files() -> std::io::Result<()> {
     }
 }
 
-/// Turns off glibc's lists of small free blocks. It merges them at each large allocation, and each job makes several.
+/// Turns off glibc's fastbins. It merges them at each large allocation, and each job makes several.
 #[allow(
     unsafe_code,
     reason = "the standard library has no way to tune the allocator"
@@ -110,8 +109,9 @@ fn host() -> String {
         .trim()
         .chars()
         .filter(|c| !c.is_control())
-        .take(64)
+        .take(HOST_NAME_CHARS_MAX)
         .collect();
+
     if name.is_empty() {
         "localhost".to_owned()
     } else {
@@ -122,10 +122,10 @@ fn host() -> String {
 /// The user's directory by the XDG rules, which ignore relative paths. Without a home, as for a service user, it is a
 /// directory in the temporary one. Its creator makes it private.
 fn user_dir(xdg: Option<String>, home: Option<String>, below_home: &str, uid: u32) -> PathBuf {
-    if let Some(dir) = xdg.map(PathBuf::from).filter(|d| d.is_absolute()) {
+    if let Some(dir) = xdg.map(PathBuf::from).filter(|path| path.is_absolute()) {
         return dir.join("hourhand");
     }
-    match home.map(PathBuf::from).filter(|d| d.is_absolute()) {
+    match home.map(PathBuf::from).filter(|path| path.is_absolute()) {
         Some(home) => home.join(below_home).join("hourhand"),
         None => std::env::temp_dir().join(format!("hourhand-{uid}")),
     }
@@ -144,7 +144,8 @@ mod tests {
             .find_map(|line| line.strip_prefix("Max open files"))
             .expect("a line");
         let mut words = line.split_whitespace();
-        let (soft, hard) = (words.next(), words.next());
+        let soft = words.next();
+        let hard = words.next();
         assert!(soft.is_some() && soft == hard, "{line}");
     }
 

@@ -50,4 +50,9 @@ impl<'a> Reader<'a> {
     pub(super) fn origin(&self, key: &'static str) -> Option<String> {
         self.layers.find(key).map(|found| found.origin)
     }
+
+    pub(super) fn is_set_by_flag(&self, key: &'static str) -> bool {
+        self.origin(key)
+            .is_some_and(|origin| origin.starts_with("--"))
+    }
 }

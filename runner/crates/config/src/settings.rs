@@ -1,8 +1,10 @@
 //! Every setting, declared once.
 //!
-//! From its row follow the flag (`--completed-age`) with its line of `--help`, the variable (`HOURHAND_COMPLETED_AGE`),
-//! the key of `hourhand.toml` (`completed_age`) and the default. What reads it is in [`config`](super), for a runner in
-//! [`RunSettings`](super::RunSettings). `make reference` writes the rows into docs/reference/settings.md.
+//! A setting's row defines its flag (`--completed-age`) with its line of `--help`, its variable
+//! (`HOURHAND_COMPLETED_AGE`), its key in `hourhand.toml` (`completed_age`) and its default. The
+//! other modules of [`config`](super) read the values, for a runner into
+//! [`RunSettings`](super::RunSettings). `make reference` writes the rows into
+//! docs/reference/settings.md.
 
 use crate::NAMESPACE_DEFAULT;
 use crate::store::STORE_DEFAULT;
@@ -12,7 +14,7 @@ use crate::store::STORE_DEFAULT;
 pub struct Setting {
     /// Its name in `hourhand.toml`.
     pub key: &'static str,
-    /// What stands for its value in `--help`.
+    /// The placeholder for its value in `--help`.
     pub value: &'static str,
     /// The default as a user would write it; in words where it depends on the machine or the command.
     pub default: &'static str,
@@ -30,7 +32,7 @@ pub struct Section {
     pub settings: &'static [Setting],
 }
 
-/// Every command: the flags of the binary itself count for those below it.
+/// Every command: subcommands inherit the flags of the binary itself.
 pub const EVERY: &[&str] = &[""];
 const RUN: &[&str] = &["run"];
 const API: &[&str] = &["run", "api", "dashboard"];
@@ -64,7 +66,7 @@ const HANDLERS: &[&str] = &[
     "handler unpin",
 ];
 
-/// What stands for a list of names.
+/// The placeholder for a list of names.
 const LIST: &str = "A,B";
 
 /// All settings: key, value, default, commands and help of each.

@@ -1,5 +1,5 @@
-//! From settings to the parts that they name: the store, the spool, the operator's terms. For runners and
-//! commands alike.
+//! Builds what the settings describe, for runners and commands alike: the store, the spool, and the
+//! operator's limits, secrets and databases.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,32 +15,39 @@ use hourhand_util::secret_source;
 
 use crate::{Problems, SpoolSettings, StoreSettings};
 
-/// The store that the settings name. A Redis need not be there yet; the file of an embedded store is made
-/// when it is missing.
+/// Opens the configured store. Redis need not be available yet. The file of an embedded store is
+/// created if it is missing.
 ///
 /// # Errors
 /// When the URL or the file cannot be used.
 pub fn open_store(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError> {
-    open(settings, false)
+    open(settings, redis_options(settings))
 }
 
-/// The same store once more: on Redis, with connections of its own.
+/// Opens the configured store a second time: on Redis, with connections of its own.
 ///
 /// # Errors
 /// As [`open_store`].
 pub fn open_again(settings: &StoreSettings) -> Result<Arc<dyn Store>, StoreError> {
-    open(settings, true)
+    let options = RedisOptions {
+        is_second: true,
+        ..redis_options(settings)
+    };
+    open(settings, options)
 }
 
-/// The same store with what only a Redis Cluster has; `None` for any other store.
+/// Opens the configured store as a Redis Cluster, for its cluster-only operations. `None` for any
+/// other store.
 ///
 /// # Errors
 /// As [`open_store`].
 pub fn open_cluster(settings: &StoreSettings) -> Result<Option<ClusterStore>, StoreError> {
     let url = &settings.url;
-    url.is_cluster()
-        .then(|| ClusterStore::connect_to(&url.redis, &settings.namespace, redis_options(settings)))
-        .transpose()
+    if !url.is_cluster() {
+        return Ok(None);
+    }
+
+    ClusterStore::connect_to(&url.redis, &settings.namespace, redis_options(settings)).map(Some)
 }
 
 fn redis_options(settings: &StoreSettings) -> RedisOptions {
@@ -52,32 +59,32 @@ fn redis_options(settings: &StoreSettings) -> RedisOptions {
     }
 }
 
-fn open(settings: &StoreSettings, is_second: bool) -> Result<Arc<dyn Store>, StoreError> {
-    let (url, namespace) = (&settings.url, &settings.namespace);
-    let Some(file) = url.file() else {
-        let options = RedisOptions {
-            is_second,
-            ..redis_options(settings)
+fn open(
+    settings: &StoreSettings,
+    redis_options: RedisOptions,
+) -> Result<Arc<dyn Store>, StoreError> {
+    let StoreSettings { url, namespace, .. } = settings;
+
+    if let Some(file) = url.file() {
+        let options = SqliteOptions {
+            durability: settings.durability,
+            id_memory: settings.id_memory,
+            lease: settings.lease,
+            ..SqliteOptions::default()
         };
-        if url.is_cluster() {
-            return Ok(Arc::new(ClusterStore::connect_to(
-                &url.redis, namespace, options,
-            )?));
-        }
-        return Ok(Arc::new(RedisStore::connect_to(
-            &url.redis, namespace, options,
-        )?));
-    };
-    let options = SqliteOptions {
-        durability: settings.durability,
-        id_memory: settings.id_memory,
-        lease: settings.lease,
-        ..SqliteOptions::default()
-    };
-    Ok(Arc::new(SqliteStore::open(file, namespace, options)?))
+        return Ok(Arc::new(SqliteStore::open(file, namespace, options)?));
+    }
+
+    if url.is_cluster() {
+        let store = ClusterStore::connect_to(&url.redis, namespace, redis_options)?;
+        return Ok(Arc::new(store));
+    }
+
+    let store = RedisStore::connect_to(&url.redis, namespace, redis_options)?;
+    Ok(Arc::new(store))
 }
 
-/// The spool that the settings name. Touches nothing.
+/// The configured spool. Does no IO.
 pub fn spool(settings: &SpoolSettings) -> Spool {
     let options = SpoolOptions {
         jobs: settings.jobs,
@@ -87,38 +94,43 @@ pub fn spool(settings: &SpoolSettings) -> Spool {
     Spool::new(&settings.dir, options)
 }
 
-/// The operator's terms, with the secrets looked up. Blocking.
+/// The operator's settings, with the secrets read. Blocking.
 ///
 /// # Errors
 /// All secrets that cannot be read.
 pub fn operator(settings: &OperatorSettings) -> Result<Operator, Problems> {
-    let variable = |name: &str| std::env::var(name).ok();
-    Ok(settings
-        .resolve(variable, secret_source::read_file)?
-        .with_real_dirs(|dir| std::fs::canonicalize(dir)))
+    let operator = settings.resolve(env_variable, secret_source::read_file)?;
+    Ok(operator.with_real_dirs(|dir| std::fs::canonicalize(dir)))
 }
 
-/// The same for a runner, which also needs the URL of each database.
+fn env_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+/// Like [`operator`], for a runner, which also needs the URL of each database.
 ///
 /// # Errors
 /// All secrets and URLs that cannot be read.
 pub fn operator_for_runner(settings: &OperatorSettings) -> Result<Operator, Problems> {
     let operator = operator(settings);
     let mut problems = operator.as_ref().err().cloned().unwrap_or_default();
+
     let mut databases = settings.databases.clone();
     for (name, database) in &mut databases {
         match database.resolved() {
             Ok(resolved) => *database = resolved,
-            Err(why) => problems.push(format!("databases.{name}.url: {why}")),
+            Err(reason) => problems.push(format!("databases.{name}.url: {reason}")),
         }
     }
+
+    problems.or(())?;
     Ok(Operator {
         databases,
-        ..problems.or(operator)??
+        ..operator?
     })
 }
 
-/// The same for tests of handlers: they need no database of the settings.
+/// Like [`operator`], for tests of handlers, which use none of the configured databases.
 ///
 /// # Errors
 /// All secrets that cannot be read.
@@ -129,7 +141,7 @@ pub fn operator_for_tests(settings: &OperatorSettings) -> Result<Operator, Probl
     })
 }
 
-/// The same for replays: they need no secret that is missing here.
+/// Like [`operator`], for replays, which work without the secrets that this machine lacks.
 pub fn operator_for_replays(settings: &OperatorSettings) -> Operator {
     Operator {
         stands_in: true,
@@ -137,30 +149,30 @@ pub fn operator_for_replays(settings: &OperatorSettings) -> Operator {
     }
 }
 
-/// The same with the secrets that can be read here, so that one of the wrong form is found.
+/// Like [`operator`], but skips unreadable secrets. The others are read, so that a malformed one is
+/// found.
 pub fn operator_with_known_secrets(settings: &OperatorSettings) -> Operator {
-    let variable = |name: &str| std::env::var(name).ok();
     // A named pipe would block.
-    let file = |path: &Path| {
+    let read_regular_file = |path: &Path| {
         if path.is_file() {
             secret_source::read_file(path)
         } else {
             Err(std::io::ErrorKind::NotFound.into())
         }
     };
-    let (operator, _) = settings.resolve_some(variable, file);
+
+    let (operator, _) = settings.resolve_some(env_variable, read_regular_file);
     operator.with_real_dirs(|dir| std::fs::canonicalize(dir))
 }
 
-/// The same without secrets, for a command that runs no jobs.
+/// Like [`operator`], but without secrets, for a command that runs no jobs.
 pub fn operator_without_secrets(settings: &OperatorSettings) -> Operator {
-    let variable = |name: &str| std::env::var(name).ok();
     settings
-        .without_secrets(variable)
+        .without_secrets(env_variable)
         .with_real_dirs(|dir| std::fs::canonicalize(dir))
 }
 
-/// The largest memory of a handler, in bytes, for which the sandbox's pool is made.
+/// The maximum memory of a handler, in bytes, which sizes the sandbox's pool.
 pub fn memory_bytes_max(operator: &OperatorSettings) -> u64 {
     operator
         .limits

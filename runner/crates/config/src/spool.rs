@@ -1,18 +1,19 @@
 //! The settings of the spool, in which jobs wait on this machine while the store is unavailable.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use hourhand_util::units::{self, whole};
+use hourhand_util::units;
 
 use crate::machine::Machine;
 use crate::reader::Reader;
-use crate::values::{dir, on_or_off};
+use crate::values::{dir, on_or_off, parse_number_within};
 use crate::{Layers, Problems};
 
 /// The highest limit of jobs.
 const JOBS_MAX: u64 = 100_000_000;
-/// The lowest and the highest limit of bytes.
-const BYTES: (u64, u64) = (1 << 10, 1 << 40);
+/// The valid values of `spool_bytes`.
+const BYTES: RangeInclusive<u64> = (1 << 10)..=(1 << 40);
 
 /// The spool's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,9 +24,9 @@ pub struct SpoolSettings {
     pub drained: bool,
     /// Its directory.
     pub dir: PathBuf,
-    /// Most jobs.
+    /// The maximum number of jobs.
     pub jobs: u64,
-    /// Most bytes of jobs.
+    /// The maximum size of all jobs together.
     pub bytes: u64,
 }
 
@@ -43,27 +44,26 @@ impl SpoolSettings {
 }
 
 pub(super) fn read(reader: &mut Reader<'_>, state_dir: &Path) -> SpoolSettings {
-    let switch = reader.given("spool", on_or_off);
-    let named = reader.given("spool_dir", dir);
+    let enabled = reader.given("spool", on_or_off);
+    let explicit_dir = reader.given("spool_dir", dir);
+
     SpoolSettings {
-        on: switch.unwrap_or(false),
-        drained: switch.unwrap_or(named.is_some()),
-        dir: named.unwrap_or_else(|| state_dir.join("spool")),
+        on: enabled.unwrap_or(false),
+        drained: enabled.unwrap_or(explicit_dir.is_some()),
+        dir: explicit_dir.unwrap_or_else(|| state_dir.join("spool")),
         jobs: reader.value("spool_jobs", jobs),
         bytes: reader.value("spool_bytes", bytes),
     }
 }
 
 fn jobs(text: &str) -> Result<u64, String> {
-    let number = whole(text)
-        .ok()
-        .filter(|jobs| (1..=JOBS_MAX).contains(jobs));
-    number.ok_or_else(|| format!("expected a number of jobs from 1 to {JOBS_MAX}, got {text:?}"))
+    parse_number_within(text, 1..=JOBS_MAX)
+        .ok_or_else(|| format!("expected a number of jobs from 1 to {JOBS_MAX}, got {text:?}"))
 }
 
 fn bytes(text: &str) -> Result<u64, String> {
     let bytes = units::size_bytes(text)?;
-    if !(BYTES.0..=BYTES.1).contains(&bytes) {
+    if !BYTES.contains(&bytes) {
         return Err(format!("expected 1KiB to 1TiB, got {text:?}"));
     }
     Ok(bytes)

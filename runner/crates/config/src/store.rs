@@ -27,7 +27,7 @@ const REDIS_FORM: &str = "redis://host:port/db or rediss://host:port/db";
 const SENTINEL_FORM: &str = "redis+sentinel://host:port,host:port/master-name/db";
 /// The URL of the nodes of a cluster.
 const CLUSTER_FORM: &str = "redis+cluster://host:port,host:port";
-/// Most replicas that an enqueue may wait for.
+/// The maximum number of replicas that an enqueue may wait for.
 const REPLICAS_MAX: u32 = 100;
 
 /// The URL of a store. Printing it hides user and password.
@@ -38,7 +38,7 @@ pub struct StoreUrl {
     file: Option<PathBuf>,
     /// The file that has the URL.
     source: Option<SecretSource>,
-    /// The same URL for connections to Redis, with the logins that came later.
+    /// The URL for connections to Redis, which picks up rotated credentials from `source`.
     pub redis: RedisUrl,
 }
 
@@ -57,7 +57,8 @@ impl StoreUrl {
     pub fn new(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let shown = cut_short(format!("{:?}", redacted(text)));
-        let (form, read) = match text.split_once("://") {
+
+        let (form, checked_path) = match text.split_once("://") {
             Some(("sqlite", "")) => (SQLITE_FORM, Err("there is no path")),
             Some(("sqlite", _)) => (SQLITE_FORM, sqlite::path_of(text).map(Some)),
             Some(("redis" | "rediss", "")) => (REDIS_FORM, Err("there is no host")),
@@ -74,7 +75,9 @@ impl StoreUrl {
                 ));
             }
         };
-        let file = read.map_err(|problem| format!("expected {form}, got {shown}: {problem}"))?;
+        let file =
+            checked_path.map_err(|problem| format!("expected {form}, got {shown}: {problem}"))?;
+
         Ok(Self {
             text: text.to_owned(),
             file,
@@ -88,27 +91,33 @@ impl StoreUrl {
         let Some(path) = text.strip_prefix('@') else {
             return Self::new(text);
         };
-        if Path::new(path).metadata().is_ok_and(|it| !it.is_file()) {
+        if Path::new(path)
+            .metadata()
+            .is_ok_and(|metadata| !metadata.is_file())
+        {
             return Err(format!(
                 "expected a regular file, got {path}: put the URL into one, or into HOURHAND_STORE"
             ));
         }
+
         let source = SecretSource::File(path.into());
         let url = Self {
             source: Some(source.clone()),
             ..Self::read(&source)?
         };
-        let again = url.clone();
+
+        let original = url.clone();
+        let read_current_url = move || Some(original.reread().ok()?.text);
         Ok(Self {
-            redis: RedisUrl::new(&url.text, move || Some(again.reread().ok()?.text)),
+            redis: RedisUrl::new(&url.text, read_current_url),
             ..url
         })
     }
 
     fn read(source: &SecretSource) -> Result<Self, String> {
         // In a part of a URL, the password cannot be found, so the message quotes nothing.
-        let wrong = "expected a whole URL in the file, such as redis://USER:PASSWORD@HOST:PORT, got other text";
-        Self::new(&source.read()?).map_err(|_| wrong.to_owned())
+        let message = "expected a whole URL in the file, such as redis://USER:PASSWORD@HOST:PORT, got other text";
+        Self::new(&source.read()?).map_err(|_| message.to_owned())
     }
 
     /// The URL that its file has now, or else the same URL. Blocking.
@@ -116,9 +125,10 @@ impl StoreUrl {
     /// # Errors
     /// When the file has no URL of a store.
     pub fn reread(&self) -> Result<Self, String> {
-        self.source
-            .as_ref()
-            .map_or_else(|| Ok(self.clone()), Self::read)
+        match &self.source {
+            Some(source) => Self::read(source),
+            None => Ok(self.clone()),
+        }
     }
 
     /// The whole URL with its password, to connect.
@@ -162,49 +172,61 @@ impl fmt::Debug for StoreUrl {
 /// everything after the scheme is hidden, as the end of a password cannot be found.
 pub fn redacted(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else {
-        return match text.split_once(':') {
-            Some((scheme, rest))
-                if !rest.is_empty() && !rest.bytes().all(|b| b.is_ascii_digit()) =>
-            {
-                format!("{scheme}:***")
-            }
-            _ if text.contains('@') => "***".to_owned(),
-            _ => text.to_owned(),
-        };
+        return redact_malformed_url(text);
     };
-    // The query may have another password, with any characters.
-    let has_several = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");
-    if has_several && rest.find('?').is_some_and(|at| rest[at..].contains('@')) {
+
+    // With several hosts, the query may have another password, with any characters.
+    let has_several_hosts = scheme.ends_with("+sentinel") || scheme.ends_with("+cluster");
+    let query_has_at_sign = rest
+        .split_once('?')
+        .is_some_and(|(_, query)| query.contains('@'));
+    if has_several_hosts && query_has_at_sign {
         return format!("{scheme}://***");
     }
-    let rest = match rest.rsplit_once('@') {
+
+    let without_login = match rest.rsplit_once('@') {
         Some((_, host)) => format!("***@{host}"),
         None => rest.to_owned(),
     };
-    let shown = match rest.find(['?', '#']) {
-        Some(at) => format!("{}{}***", &rest[..at], &rest[at..=at]),
-        None => rest,
+    let mut shown = match without_login.find(['?', '#']) {
+        Some(delimiter) => format!("{}***", &without_login[..=delimiter]),
+        None => without_login,
     };
-    if has_several {
+
+    if has_several_hosts {
         // In a mistyped URL the query may be part of the path or the hosts.
-        let shown = clean(&shown);
-        return if shown.contains("password") {
-            format!("{scheme}://***")
-        } else {
-            format!("{scheme}://{shown}")
-        };
+        shown = clean(&shown);
+        if shown.contains("password") {
+            return format!("{scheme}://***");
+        }
     }
     format!("{scheme}://{shown}")
 }
 
+/// Hides possible secrets in a text without `://`. A `host:port` stays visible.
+fn redact_malformed_url(text: &str) -> String {
+    let is_port = |rest: &str| rest.bytes().all(|byte| byte.is_ascii_digit());
+
+    match text.split_once(':') {
+        Some((scheme, rest)) if !is_port(rest) => format!("{scheme}:***"),
+        _ if text.contains('@') => "***".to_owned(),
+        _ => text.to_owned(),
+    }
+}
+
 /// Hosts and path, up to the first character that no URL with several hosts has.
 fn clean(rest: &str) -> String {
-    let path = rest.find('/').unwrap_or(rest.len());
-    let fits = |at: usize, c: char| {
-        c.is_ascii_alphanumeric() || "._/-".contains(c) || at < path && "*@:,[]%".contains(c)
+    let path_start = rest.find('/').unwrap_or(rest.len());
+    let is_expected = |index: usize, c: char| {
+        let is_host_punctuation = index < path_start && "*@:,[]%".contains(c);
+        c.is_ascii_alphanumeric() || "._/-".contains(c) || is_host_punctuation
     };
-    match rest.char_indices().find(|(at, c)| !fits(*at, *c)) {
-        Some((at, c)) if !['?', '#'].contains(&c) => format!("{}***", &rest[..at]),
+
+    match rest
+        .char_indices()
+        .find(|&(index, c)| !is_expected(index, c))
+    {
+        Some((index, c)) if !['?', '#'].contains(&c) => format!("{}***", &rest[..index]),
         _ => rest.to_owned(),
     }
 }
@@ -246,25 +268,29 @@ impl StoreSettings {
         let namespace = reader.value("namespace", namespace);
         let durability = reader.value("durability", durability);
         let id_memory = read_id_memory(&mut reader);
-        let mut url = |flag: &str, text: &str| {
-            StoreUrl::of_setting(text)
-                .map_err(|message| reader.problems.push(format!("{flag}: {message}")))
-                .ok()
-        };
-        let urls = url("--from", from).zip(url("--to", to));
-        for (key, why) in [
-            ("store", "has --from and --to instead"),
-            ("durability", "copies into no embedded store"),
-        ] {
-            let beside = key == "store" || urls.as_ref().is_some_and(|(_, to)| to.file().is_none());
-            if beside
-                && reader
-                    .origin(key)
-                    .is_some_and(|origin| origin.starts_with("--"))
-            {
-                reader.problems.push(format!("--{key}: store copy {why}"));
+
+        let mut parse_url = |flag: &str, text: &str| match StoreUrl::of_setting(text) {
+            Ok(url) => Some(url),
+            Err(message) => {
+                reader.problems.push(format!("{flag}: {message}"));
+                None
             }
+        };
+        let urls = parse_url("--from", from).zip(parse_url("--to", to));
+
+        let mut reject_flag = |key: &'static str, reason: &str| {
+            if reader.is_set_by_flag(key) {
+                reader
+                    .problems
+                    .push(format!("--{key}: store copy {reason}"));
+            }
+        };
+        reject_flag("store", "has --from and --to instead");
+        let copies_into_redis = urls.as_ref().is_some_and(|(_, to)| to.file().is_none());
+        if copies_into_redis {
+            reject_flag("durability", "copies into no embedded store");
         }
+
         let (from, to) = reader
             .problems
             .or(urls)?
@@ -289,9 +315,10 @@ impl StoreSettings {
 }
 
 pub(super) fn read(reader: &mut Reader<'_>) -> StoreSettings {
-    let problems = reader.problems.0.len();
+    let problems_before = reader.problems.0.len();
     let url = reader.value("store", StoreUrl::of_setting);
-    let is_known = reader.problems.0.len() == problems;
+    let is_url_valid = reader.problems.0.len() == problems_before;
+
     let settings = StoreSettings {
         url,
         namespace: reader.value("namespace", namespace),
@@ -300,9 +327,10 @@ pub(super) fn read(reader: &mut Reader<'_>) -> StoreSettings {
         id_memory: read_id_memory(reader),
         lease: None,
     };
-    if is_known {
-        let unfit = wrong_store(reader, &settings);
-        reader.problems.0.extend(unfit);
+
+    // After an invalid URL, `settings` has the default store, which the user didn't ask for.
+    if is_url_valid && let Some(problem) = wrong_store(reader, &settings) {
+        reader.problems.push(problem);
     }
     settings
 }
@@ -312,21 +340,24 @@ fn wrong_store(reader: &Reader<'_>, settings: &StoreSettings) -> Option<String> 
     let StoreSettings {
         url, wait_replicas, ..
     } = settings;
-    let by = reader
+    let store_origin = reader
         .origin("store")
         .unwrap_or_else(|| "default".to_owned());
+
     if url.file().is_none() {
         let origin = reader.origin("durability")?;
         return Some(format!(
-            "{origin}: only the embedded store (sqlite://path) has it, and the store is {url} (by {by}): Redis is told \
+            "{origin}: only the embedded store (sqlite://path) has it, and the store is {url} (by {store_origin}): Redis is told \
              by its own settings, appendonly and appendfsync"
         ));
     }
-    let origin = reader
-        .origin("wait_replicas")
-        .filter(|_| *wait_replicas > 0)?;
+
+    if *wait_replicas == 0 {
+        return None;
+    }
+    let origin = reader.origin("wait_replicas")?;
     Some(format!(
-        "{origin}: only a Redis store has replicas, and the store is {url} (by {by}): the embedded store is told by \
+        "{origin}: only a Redis store has replicas, and the store is {url} (by {store_origin}): the embedded store is told by \
          durability what an acknowledged job survives"
     ))
 }

@@ -29,13 +29,14 @@ fn layers(
         let mut out = std::fs::File::create(dir.path().join("hourhand.toml")).expect("a file");
         out.write_all(file.as_bytes()).expect("written");
     }
+
     let flags = flags
         .iter()
-        .map(|(k, v)| (*k, (*v).to_owned()))
+        .map(|(key, value)| (*key, (*value).to_owned()))
         .collect::<BTreeMap<_, _>>();
     let variables = variables
         .iter()
-        .map(|(k, v)| (OsString::from(k), OsString::from(v)));
+        .map(|(key, value)| (OsString::from(key), OsString::from(value)));
     Layers::new(flags, variables.collect::<Vec<_>>())?.with_file(None, dir.path())
 }
 
@@ -83,6 +84,7 @@ fn a_flag_beats_a_variable_beats_the_file_beats_redis_url() {
         ("HOURHAND_STORE", "redis://variable"),
         ("REDIS_URL", "redis://shared"),
     ];
+
     assert_eq!(
         url(&[("store", "redis://flag")], &both, file),
         "redis://flag"
@@ -112,6 +114,7 @@ fn the_defaults_of_a_package_come_last() {
         ("/lib/handlers".into(), "/lib".into())
     );
     assert_eq!(settings.cache_dir, Some("/lib/cache".into()));
+
     let file = "store = 'redis://h'\nhandlers = '/h'\nstate_dir = '/s'\ncache_dir = 'off'\n";
     let settings = run(&[], &packaged, file).expect("valid");
     assert_eq!(settings.store.url.to_string(), "redis://h");
@@ -119,6 +122,7 @@ fn the_defaults_of_a_package_come_last() {
         (settings.handlers, settings.state_dir, settings.cache_dir),
         ("/h".into(), "/s".into(), None)
     );
+
     let shared = [packaged[0], ("REDIS_URL", "redis://shared")];
     assert_eq!(
         run(&[], &shared, "").expect("valid").store.url.to_string(),
@@ -138,6 +142,7 @@ fn a_stray_line_end_or_space_is_no_part_of_a_value() {
         let variables = variables
             .each_ref()
             .map(|(key, value)| (*key, value.as_str()));
+
         let settings = run(&[("handlers", &format!("/h{stray}"))], &variables, "").expect("valid");
         assert_eq!(
             settings.store.url.file(),
@@ -172,6 +177,7 @@ fn words_count_in_any_letter_case() {
         (settings.retention.dead.age_ms, settings.cache_dir),
         (None, None)
     );
+
     let log = LogSettings::resolve(&layers, "warn", LogFormat::Text).expect("valid");
     assert_eq!((log.filter.as_str(), log.format), ("info", LogFormat::Json));
 }
@@ -224,18 +230,17 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
         "http://h",
     ];
     // Only Redis has replicas, and only a webhook is signed.
-    let (redis, webhook) = (
-        [("REDIS_URL", "redis://h")],
-        [("HOURHAND_ALERT_WEBHOOK", "http://h")],
-    );
-    // These count only with others: config/http.rs tries them.
-    let together = ["http_cert", "http_key", "http_plain"];
-    let others = [
+    let redis = [("REDIS_URL", "redis://h")];
+    let webhook = [("HOURHAND_ALERT_WEBHOOK", "http://h")];
+    // These work only together. The tests in http.rs cover them.
+    let interdependent = ["http_cert", "http_key", "http_plain"];
+    let special_values = [
         "store",
         "slack",
         "MCowBQYDK2VwAyEAGb9ECWmEzf6FQbrBZ9w7lshQhqowtrbLDFw4rXAxZuE=",
     ];
-    for setting in settings::all().filter(|setting| !together.contains(&setting.key)) {
+
+    for setting in settings::all().filter(|setting| !interdependent.contains(&setting.key)) {
         let base = match setting.key {
             "wait_replicas" => &redis[..],
             "alert_secret" | "alert_format" => &webhook,
@@ -249,8 +254,9 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
             let log = LogSettings::resolve(&layers, "info", LogFormat::Text).ok()?;
             Some((run, log, private_volumes(&layers).ok()?))
         };
-        let plain = read(&[], "");
-        assert!(plain.is_some());
+
+        let defaults = read(&[], "");
+        assert!(defaults.is_some());
         let changes = |value: &str| {
             let line = if setting.is_list() {
                 format!("['{value}']")
@@ -264,10 +270,11 @@ fn every_setting_counts_from_a_variable_and_from_the_file() {
                 "{} {value}",
                 setting.key
             );
-            by_variable.is_some() && by_variable != plain
+            by_variable.is_some() && by_variable != defaults
         };
+
         assert!(
-            values.into_iter().chain(others).any(changes),
+            values.into_iter().chain(special_values).any(changes),
             "{} is ignored",
             setting.key
         );
@@ -287,11 +294,13 @@ fn a_spool_is_drained_when_it_is_on_or_its_folder_is_named() {
         spool(&[("state_dir", "/s")], "").dir,
         PathBuf::from("/s/spool")
     );
+
     let named = spool(&[("spool_dir", "/x")], "");
     assert_eq!(
         (named.on, named.drained, named.dir),
         (false, true, PathBuf::from("/x"))
     );
+
     let on = spool(&[], "spool = 'on'");
     assert!(on.on && on.drained);
     let off = spool(&[("spool_dir", "/x")], "spool = 'off'");
@@ -350,6 +359,7 @@ fn a_file_that_is_read_again_tells_what_differs() {
         .expect("flags")
         .with_file(None, dir.path())
         .expect("TOML");
+
     write("lease = '3s'\ngrace = '9s'\n[ceiling]\nmemory = '1MiB'\n");
     let second = first.reread().expect("TOML");
     assert_eq!(
@@ -358,6 +368,7 @@ fn a_file_that_is_read_again_tells_what_differs() {
         "a flag beats the file"
     );
     assert_eq!(second.find("lease").expect("lease").text, "3s");
+
     write("lease =");
     assert!(first.reread().is_err());
     std::fs::remove_file(&path).expect("gone");
@@ -394,6 +405,7 @@ fn unknown_keys_and_bad_values_are_reported_together() {
     let file = "leese = '5s'\nlease = '5'\nkinds = 3\nlog = 'loud'\nconcurrency = 0\n";
     let layers = layers(&[], &[], file).expect("TOML");
     let all = all_problems(&layers, &machine());
+
     for (line, part) in [
         (1, "unknown key"),
         (2, "lease: "),
@@ -468,6 +480,7 @@ fn a_file_that_is_there_is_read_or_an_error() {
         .expect_err("a directory")
         .to_string();
     assert!(error.contains("not a file"), "{error}");
+
     let path = dir.path().join(layers::FILE_DEFAULT);
     let text = "\u{feff}lease = '3s'\n";
     for bytes in [
@@ -478,6 +491,7 @@ fn a_file_that_is_there_is_read_or_an_error() {
         let layers = empty().with_file(None, dir.path()).expect("valid");
         assert_eq!(layers.find("lease").expect("lease").text, "3s");
     }
+
     std::fs::write(&path, b"lease = '3s'\n# fr\xfch\n").expect("written");
     let error = empty()
         .with_file(None, dir.path())
@@ -545,6 +559,7 @@ fn a_url_or_a_file_over_its_limit_is_refused_in_few_words() {
         refused.ends_with("it is longer than 16 KiB") && refused.len() < 1_200,
         "{refused}"
     );
+
     let refused = layers(&[], &[], &"#".repeat((1 << 20) + 1))
         .expect_err("too large")
         .to_string();
@@ -581,6 +596,7 @@ fn a_durability_that_the_store_cannot_keep_is_refused() {
         text.starts_with("--durability: expected full or normal"),
         "{text}"
     );
+
     let text = run(
         &[],
         &[("REDIS_URL", "redis://:S3cr3t@h")],
@@ -603,6 +619,7 @@ fn replicas_that_the_store_has_not_got_are_refused() {
     let redis = ("REDIS_URL", "redis://h");
     let settings = run(&[], &[redis], "wait_replicas = 2\n").expect("valid");
     assert_eq!(settings.store.wait_replicas, 2);
+
     for text in ["some", "-1", "101", "1.5", ""] {
         let problems = run(&[("wait_replicas", text)], &[redis], "")
             .expect_err(text)
@@ -613,6 +630,7 @@ fn replicas_that_the_store_has_not_got_are_refused() {
             "{problems}"
         );
     }
+
     assert!(
         run(&[], &[], "wait_replicas = 0\n").is_ok(),
         "there is nobody to wait for"
@@ -657,7 +675,8 @@ fn the_url_of_sentinels_is_read_and_shown_without_its_secrets() {
         );
         assert_eq!(store.file(), None);
     }
-    for (url, said) in [
+
+    for (url, expected) in [
         (
             "redis+sentinel://",
             "expected redis+sentinel://host:port,host:port/master-name/db",
@@ -710,7 +729,7 @@ fn the_url_of_sentinels_is_read_and_shown_without_its_secrets() {
             .map(|url| url.to_string())
             .expect_err(url);
         assert!(
-            problem.contains(said) && !problem.contains("S3cr3t"),
+            problem.contains(expected) && !problem.contains("S3cr3t"),
             "{url}: {problem}"
         );
     }
@@ -743,6 +762,7 @@ fn no_message_holds_a_password() {
             assert!(text.contains("host") || !url.contains("://"), "{text}");
         }
     }
+
     let broken = layers(&[], &[], "store = 'redis://:S3cr3t@h' x")
         .expect_err("broken")
         .to_string();

@@ -8,31 +8,40 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_core::words;
 use hourhand_handlers::manifest::CONCURRENCY_MAX;
-use hourhand_util::units::{self, whole};
+use hourhand_util::units;
+
+/// Whether the text is `off` or `none`, in any letter case.
+pub(super) fn is_off(text: &str) -> bool {
+    words::is(text, "off") || words::is(text, "none")
+}
+
+/// `None` unless the text is a whole number in `range`.
+pub(super) fn parse_number_within<T: TryFrom<u64> + PartialOrd>(
+    text: &str,
+    range: RangeInclusive<T>,
+) -> Option<T> {
+    let wide = units::whole(text).ok()?;
+    let number = T::try_from(wide).ok()?;
+    range.contains(&number).then_some(number)
+}
 
 pub(super) fn concurrency(text: &str) -> Result<u32, String> {
-    let number = whole(text).ok().and_then(|n| u32::try_from(n).ok());
-    number
-        .filter(|n| (1..=CONCURRENCY_MAX).contains(n))
-        .ok_or_else(|| {
-            format!("expected a number of slots from 1 to {CONCURRENCY_MAX}, got {text:?}")
-        })
+    parse_number_within(text, 1..=CONCURRENCY_MAX).ok_or_else(|| {
+        format!("expected a number of slots from 1 to {CONCURRENCY_MAX}, got {text:?}")
+    })
 }
 
 /// A share, in percent.
 pub(super) fn percent(text: &str) -> Result<u8, String> {
-    let number = whole(text.strip_suffix('%').unwrap_or(text).trim_end())
-        .ok()
-        .and_then(|n| u8::try_from(n).ok());
-    number
-        .filter(|n| (1..=100).contains(n))
+    let digits = text.strip_suffix('%').unwrap_or(text).trim_end();
+    parse_number_within(digits, 1..=100)
         .ok_or_else(|| format!("expected a percentage from 1 to 100, got {text:?}"))
 }
 
 /// A duration within a range of seconds.
-pub(super) fn seconds(text: &str, range: RangeInclusive<u64>) -> Result<Duration, String> {
+pub(super) fn seconds(text: &str, range_seconds: RangeInclusive<u64>) -> Result<Duration, String> {
     let duration = Duration::from_millis(units::duration_ms(text)?);
-    let (min, max) = range.into_inner();
+    let (min, max) = range_seconds.into_inner();
     if duration < Duration::from_secs(min) || duration > Duration::from_secs(max) {
         return Err(format!("expected {min}s to {max}s, got {text:?}"));
     }
@@ -55,8 +64,10 @@ pub(super) fn names(text: &str) -> Result<BTreeSet<Name>, String> {
     if text.trim().is_empty() {
         return Err("expected names, got nothing: leave it out for all".to_owned());
     }
-    let names: Result<BTreeSet<Name>, _> = text.split(',').map(|t| Name::new(t.trim())).collect();
-    names.map_err(|e| format!("{e}; several are written a,b"))
+
+    let names: Result<BTreeSet<Name>, _> =
+        text.split(',').map(|name| Name::new(name.trim())).collect();
+    names.map_err(|error| format!("{error}; several are written a,b"))
 }
 
 pub(super) fn runner_name(text: &str) -> Result<String, String> {
@@ -82,7 +93,7 @@ pub(super) fn dir(text: &str) -> Result<PathBuf, String> {
 }
 
 pub(super) fn dir_or_off(text: &str) -> Result<Option<PathBuf>, String> {
-    if words::is(text, "off") || words::is(text, "none") {
+    if is_off(text) {
         Ok(None)
     } else {
         dir(text).map(Some)
