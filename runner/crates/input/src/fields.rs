@@ -6,85 +6,114 @@ use hourhand_core::outcome::capped;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+/// How much of a value, and of serde's own error, a message quotes.
+const EXCERPT_CHARS_MAX: usize = 60;
+const SYNTAX_ERROR_BYTES_MAX: usize = 200;
+
 /// The keys that an object may have.
 type Keys = &'static [&'static str];
-/// The raw values of one object, each with its key.
-type Fields<'a> = Vec<(&'static str, &'a RawValue)>;
 
 /// The start of a value, for messages.
 pub(super) fn shown(raw: &str) -> String {
-    match raw.char_indices().nth(60) {
+    match raw.char_indices().nth(EXCERPT_CHARS_MAX) {
         Some((end, _)) => format!("{}... ({} bytes)", &raw[..end], raw.len()),
         None => raw.to_owned(),
     }
 }
 
-/// The unparsed values of the object in `text`, which may have these keys.
-pub(super) fn fields<'a>(text: &'a [u8], keys: Keys) -> Result<Fields<'a>, String> {
-    struct Object(Keys);
-    impl<'de> Visitor<'de> for Object {
-        type Value = Result<Fields<'de>, String>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("one JSON object")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            let mut fields: Fields<'de> = Vec::new();
-            // Reads on after a problem, as broken JSON is reported first.
-            let mut problem = None;
-            while let Some(key) = map.next_key_seed(OneOf(self.0))? {
-                let raw: &'de RawValue = map.next_value()?;
-                match key {
-                    Key::Known(key) if fields.iter().all(|(name, _)| *name != key) => {
-                        fields.push((key, raw))
-                    }
-                    Key::Known(key) => {
-                        problem
-                            .get_or_insert_with(|| format!("{key}: expected once, got it twice"));
-                    }
-                    Key::Unknown(key) => {
-                        problem.get_or_insert_with(|| {
-                            format!("unknown key {key:?}: expected one of {}", self.0.join(", "))
-                        });
-                    }
-                }
-            }
-            Ok(problem.map_or(Ok(fields), Err))
-        }
-    }
-    let text = std::str::from_utf8(text).map_err(|e| {
-        format!(
-            "not UTF-8 at byte {}: expected one JSON object",
-            e.valid_up_to() + 1
-        )
-    })?;
-    if text.trim_ascii().is_empty() {
-        return Err("expected one JSON object, got nothing".to_owned());
-    }
-    // serde would quote all of it, at up to six times its size.
-    if text.trim_ascii_start().starts_with('"') {
-        return Err(format!(
-            "expected one JSON object, got the text {}",
-            shown(text.trim_ascii())
-        ));
-    }
-    let mut deserializer = serde_json::Deserializer::from_str(text);
-    let fields = deserializer
-        .deserialize_map(Object(keys))
-        .and_then(|f| deserializer.end().map(|()| f));
-    fields.map_err(|e| {
-        format!(
-            "expected one JSON object: {}{}",
-            without_line(&e),
-            cause(text.as_bytes())
-        )
-    })?
+/// The unparsed values of one object, each with its key. No key occurs twice.
+#[derive(Default)]
+pub(super) struct RawJsonObject<'a> {
+    entries: Vec<(&'static str, &'a RawValue)>,
 }
 
-/// A hint for a syntax error, if the text has something outside its strings that people take for JSON. Empty otherwise.
+impl<'a> RawJsonObject<'a> {
+    /// Splits the object in `text`, which may have only these keys.
+    pub(super) fn parse(text: &'a [u8], keys: Keys) -> Result<Self, String> {
+        let text = std::str::from_utf8(text).map_err(|error| {
+            let position = error.valid_up_to() + 1;
+            format!("not UTF-8 at byte {position}: expected one JSON object")
+        })?;
+        if text.trim_ascii().is_empty() {
+            return Err("expected one JSON object, got nothing".to_owned());
+        }
+        // For a string, serde's error would quote all of it, at up to six times its size.
+        if text.trim_ascii_start().starts_with('"') {
+            return Err(format!(
+                "expected one JSON object, got the text {}",
+                shown(text.trim_ascii())
+            ));
+        }
+
+        let syntax_error = |error: serde_json::Error| {
+            let hint = cause(text.as_bytes());
+            format!("expected one JSON object: {}{hint}", without_line(&error))
+        };
+        let mut deserializer = serde_json::Deserializer::from_str(text);
+        let object_or_key_error = deserializer
+            .deserialize_map(RawJsonObjectVisitor { keys })
+            .map_err(syntax_error)?;
+        deserializer.end().map_err(syntax_error)?;
+        object_or_key_error
+    }
+
+    /// The JSON text of a key's value. `null` counts as missing.
+    pub(super) fn get(&self, key: &str) -> Option<&'a str> {
+        self.get_including_null(key).filter(|raw| *raw != "null")
+    }
+
+    pub(super) fn get_including_null(&self, key: &str) -> Option<&'a str> {
+        let (_, raw) = self.entries.iter().find(|(name, _)| *name == key)?;
+        Some(raw.get())
+    }
+}
+
+struct RawJsonObjectVisitor {
+    keys: Keys,
+}
+
+impl<'de> Visitor<'de> for RawJsonObjectVisitor {
+    /// The object, or the message about its first unknown or repeated key.
+    type Value = Result<RawJsonObject<'de>, String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("one JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut object = RawJsonObject::default();
+        let mut key_error = None;
+
+        while let Some(key) = map.next_key_seed(OneOf { keys: self.keys })? {
+            let raw: &'de RawValue = map.next_value()?;
+            // Keep reading after a wrong key, because a syntax error takes precedence.
+            if key_error.is_some() {
+                continue;
+            }
+
+            match key {
+                Key::Known(key) if object.get_including_null(key).is_some() => {
+                    key_error = Some(format!("{key}: expected once, got it twice"));
+                }
+                Key::Known(key) => object.entries.push((key, raw)),
+                Key::Unknown(key) => {
+                    let allowed = self.keys.join(", ");
+                    key_error = Some(format!("unknown key {key:?}: expected one of {allowed}"));
+                }
+            }
+        }
+
+        Ok(match key_error {
+            Some(message) => Err(message),
+            None => Ok(object),
+        })
+    }
+}
+
+/// A hint for a syntax error, if the text has a common mistake outside its strings, such as a
+/// comment. Empty otherwise.
 pub fn cause(text: &[u8]) -> &'static str {
-    const CAUSES: [(&[&str], &str); 6] = [
+    const HINTS: [(&[&str], &str); 6] = [
         (&["#", "//", "/*"], ": JSON has no comments: delete them"),
         (
             &["NaN", "Infinity"],
@@ -101,17 +130,28 @@ pub fn cause(text: &[u8]) -> &'static str {
         ),
         (&["}\n{", "}\r\n{"], ": write several jobs as an array"),
     ];
-    let (mut rest, mut in_string) = (text, false);
+
+    let may_begin_pattern = |byte: &u8| byte.is_ascii_alphabetic() || b"#/'}".contains(byte);
+    let mut rest = text;
+    let mut in_string = false;
+
     while let Some((byte, after)) = rest.split_first() {
-        let begins = |start: &&str| rest.starts_with(start.as_bytes());
-        if !in_string
-            && (byte.is_ascii_alphabetic() || b"#/'}".contains(byte))
-            && let Some((_, cause)) = CAUSES.iter().find(|(starts, _)| starts.iter().any(begins))
-        {
-            return cause;
+        if !in_string && may_begin_pattern(byte) {
+            for (patterns, hint) in HINTS {
+                if patterns
+                    .iter()
+                    .any(|pattern| rest.starts_with(pattern.as_bytes()))
+                {
+                    return hint;
+                }
+            }
         }
-        in_string ^= *byte == b'"';
-        rest = if in_string && *byte == b'\\' {
+
+        if *byte == b'"' {
+            in_string = !in_string;
+        }
+        let escapes_next_byte = in_string && *byte == b'\\';
+        rest = if escapes_next_byte {
             after.get(1..).unwrap_or_default()
         } else {
             after
@@ -126,8 +166,10 @@ enum Key {
     Unknown(String),
 }
 
-/// Reads a key, and looks it up among these.
-struct OneOf(Keys);
+/// Reads a key, and looks it up among the allowed ones.
+struct OneOf {
+    keys: Keys,
+}
 
 impl<'de> DeserializeSeed<'de> for OneOf {
     type Value = Key;
@@ -145,24 +187,21 @@ impl Visitor<'_> for OneOf {
     }
 
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Key, E> {
-        Ok(self
-            .0
-            .iter()
-            .copied()
-            .find(|key| *key == text)
-            .map_or_else(|| Key::Unknown(shown(text)), Key::Known))
+        match self.keys.iter().find(|key| **key == text) {
+            Some(key) => Ok(Key::Known(key)),
+            None => Ok(Key::Unknown(shown(text))),
+        }
     }
 }
 
 /// The message without its line number: the caller adds the line of the file.
 fn without_line(error: &serde_json::Error) -> String {
     let text = error.to_string();
-    let message = text
-        .rsplit_once(" at line ")
-        .map_or(text.as_str(), |(message, _)| message);
-    format!(
-        "{} at column {}",
-        capped(message.to_owned(), 200),
-        error.column()
-    )
+    let message = match text.rsplit_once(" at line ") {
+        Some((message, _)) => message,
+        None => &text,
+    };
+
+    let message = capped(message.to_owned(), SYNTAX_ERROR_BYTES_MAX);
+    format!("{message} at column {}", error.column())
 }

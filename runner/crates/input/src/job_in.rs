@@ -12,7 +12,7 @@ use hourhand_store::Amendment;
 use hourhand_util::units;
 
 use self::values::{label, meta, parsed, payload, string};
-use crate::fields::{fields, shown};
+use crate::fields::{RawJsonObject, shown};
 
 pub mod keys;
 mod values;
@@ -22,133 +22,161 @@ mod values;
 /// # Errors
 /// When the job is wrong. The message names the key.
 pub fn parse(text: &[u8], now_ms: u64, source: &str) -> Result<NewJob, String> {
-    let fields = fields(text, keys::JOB)?;
-    let field = |key: &str| {
-        fields
-            .iter()
-            .find(|(name, _)| *name == key)
-            .map(|(_, raw)| raw.get())
-    };
-    let given = |key: &str| field(key).filter(|raw| *raw != "null");
+    let fields = RawJsonObject::parse(text, keys::JOB)?;
 
-    let kind =
-        given("kind").ok_or_else(|| "kind: expected the kind of the job, got none".to_owned())?;
-    let kind = Name::new(&string("kind", kind)?).map_err(|e| format!("kind: {e}"))?;
+    let Some(kind) = fields.get("kind") else {
+        return Err("kind: expected the kind of the job, got none".to_owned());
+    };
+    let kind = Name::new(&string("kind", kind)?).map_err(|error| format!("kind: {error}"))?;
     let mut job = NewJob {
         source: source.to_owned(),
         ..NewJob::new(kind)
     };
 
-    if let Some(raw) = given("queue") {
-        job.queue = Name::new(&label("queue", raw)?).map_err(|e| format!("queue: {e}"))?;
+    set_options(&mut job, &fields)?;
+    job.due = due(&fields, now_ms)?.unwrap_or(Due::NOW);
+    job = with_expiry(job, &fields, now_ms)?;
+    job = with_keys(job, &fields)?;
+    job = with_deadline(job, &fields, now_ms)?;
+    job.payload = payload(
+        fields.get_including_null("payload"),
+        fields.get("payload_base64"),
+    )?;
+    job = with_event(job, &fields)?;
+
+    job.validate()?;
+    Ok(job)
+}
+
+/// Sets the optional fields of the job that each come from one key.
+fn set_options(job: &mut NewJob, fields: &RawJsonObject<'_>) -> Result<(), String> {
+    if let Some(raw) = fields.get("queue") {
+        job.queue = parse_name("queue", raw)?;
     }
-    if let Some(raw) = given("id") {
-        job.id = Some(JobId::new(&label("id", raw)?).map_err(|e| format!("id: {e}"))?);
+    if let Some(raw) = fields.get("id") {
+        job.id = Some(parse_job_id("id", raw)?);
     }
-    if let Some(raw) = given("on_conflict") {
+    if let Some(raw) = fields.get("on_conflict") {
         job.on_conflict = parsed("on_conflict", raw, str::parse)?;
         if job.id.is_none() {
             return Err("on_conflict: expected an id beside it, got none".to_owned());
         }
     }
-    if let Some(raw) = given("priority") {
+
+    if let Some(raw) = fields.get("priority") {
         job.priority = parsed("priority", raw, str::parse)?;
     }
-    if let Some(raw) = given("timeout") {
+    if let Some(raw) = fields.get("timeout") {
         job.timeout_ms = Some(parsed("timeout", raw, units::rounded_ms)?);
     }
-    if let Some(raw) = given("max_attempts") {
-        let number = parsed("max_attempts", raw, units::whole)
-            .ok()
-            .and_then(|number| number.try_into().ok());
-        let number = number
-            .ok_or_else(|| format!("max_attempts: expected a whole number, got {}", shown(raw)))?;
-        job.max_attempts = Some(number);
+    if let Some(raw) = fields.get("max_attempts") {
+        let invalid = || format!("max_attempts: expected a whole number, got {}", shown(raw));
+        let number = parsed("max_attempts", raw, units::whole).map_err(|_| invalid())?;
+        job.max_attempts = Some(number.try_into().map_err(|_| invalid())?);
     }
-    if let Some(raw) = given("traceparent") {
+
+    if let Some(raw) = fields.get("traceparent") {
         job.traceparent = Some(string("traceparent", raw)?);
     }
-    if let Some(raw) = given("meta") {
+    if let Some(raw) = fields.get("meta") {
         job.meta = meta(raw)?;
     }
-    job.due = due(given("delay"), given("at"), now_ms)?;
-    if let Some(raw) = given("expires_in") {
-        let ms = parsed("expires_in", raw, units::rounded_ms)?;
-        job = job
-            .expiring_in(ms, now_ms)
-            .map_err(|e| format!("expires_in: {e}, got {}", shown(raw)))?;
-    }
-    job = with_keys(job, given)?;
-    if let Some(raw) = given("deadline") {
-        let deadline = parsed("deadline", raw, |text| when(text, now_ms))?;
-        job = job
-            .with_deadline(deadline, now_ms)
-            .map_err(|e| format!("deadline {}: {e}", shown(raw)))?;
-    } else if let Some(ms) = job.deadline_ms(now_ms) {
-        // The metadata may be a copy of another job's.
-        job.clone()
-            .with_deadline(Due::At(ms), now_ms)
-            .map_err(|e| format!("meta: hourhand.deadline: {e}"))?;
-    }
-    job.payload = payload(field("payload"), given("payload_base64"))?;
-    if let Some(id) = given("event_id") {
-        job = job.with_event_id(&label("event_id", id)?);
-    }
-    job = match (given("to"), given("event")) {
-        (None, None) => event::from_meta(job)?,
-        (Some(to), Some(name)) => {
-            let to = JobId::new(&label("to", to)?).map_err(|e| format!("to: {e}"))?;
-            job.into_event(&to, &string("event", name)?)
-                .map_err(|e| format!("event: {e}"))?
-        }
-        (Some(_), None) => {
-            return Err("to: expected the name of an event beside it, got no event".to_owned());
-        }
-        (None, Some(_)) => {
-            return Err("event: expected the id of its run in to, got none".to_owned());
-        }
+    Ok(())
+}
+
+fn with_expiry(job: NewJob, fields: &RawJsonObject<'_>, now_ms: u64) -> Result<NewJob, String> {
+    let Some(raw) = fields.get("expires_in") else {
+        return Ok(job);
     };
-    job.validate()?;
+
+    let expires_in_ms = parsed("expires_in", raw, units::rounded_ms)?;
+    job.expiring_in(expires_in_ms, now_ms)
+        .map_err(|error| format!("expires_in: {error}, got {}", shown(raw)))
+}
+
+/// Sets the deadline from its key, or else validates the one in the job's metadata.
+fn with_deadline(job: NewJob, fields: &RawJsonObject<'_>, now_ms: u64) -> Result<NewJob, String> {
+    if let Some(raw) = fields.get("deadline") {
+        let deadline = parsed("deadline", raw, |text| when(text, now_ms))?;
+        return job
+            .with_deadline(deadline, now_ms)
+            .map_err(|error| format!("deadline {}: {error}", shown(raw)));
+    }
+
+    // The metadata may be a copy of another job's.
+    if let Some(deadline_ms) = job.deadline_ms(now_ms) {
+        job.clone()
+            .with_deadline(Due::At(deadline_ms), now_ms)
+            .map_err(|error| format!("meta: hourhand.deadline: {error}"))?;
+    }
     Ok(job)
 }
 
+/// Turns the job into an event for a run, if its keys or its metadata name one.
+fn with_event(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, String> {
+    if let Some(raw) = fields.get("event_id") {
+        job = job.with_event_id(&label("event_id", raw)?);
+    }
+
+    match (fields.get("to"), fields.get("event")) {
+        (None, None) => event::from_meta(job),
+        (Some(run_id), Some(name)) => {
+            let run_id = parse_job_id("to", run_id)?;
+            let name = string("event", name)?;
+            job.into_event(&run_id, &name)
+                .map_err(|error| format!("event: {error}"))
+        }
+        (Some(_), None) => {
+            Err("to: expected the name of an event beside it, got no event".to_owned())
+        }
+        (None, Some(_)) => Err("event: expected the id of its run in to, got none".to_owned()),
+    }
+}
+
 /// Adds the job's key, its batch, and the settings of its id.
-fn with_keys<'a>(
-    mut job: NewJob,
-    given: impl Fn(&str) -> Option<&'a str>,
-) -> Result<NewJob, String> {
-    if let Some(raw) = given("ordering_key") {
+fn with_keys(mut job: NewJob, fields: &RawJsonObject<'_>) -> Result<NewJob, String> {
+    if let Some(raw) = fields.get("ordering_key") {
         job = job.with_only_key(JobKey::Ordering(&label("ordering_key", raw)?))?;
     }
-    if let Some(raw) = given("limit_key") {
-        if given("ordering_key").is_some() {
+    if let Some(raw) = fields.get("limit_key") {
+        if fields.get("ordering_key").is_some() {
             return Err(
                 "limit_key: expected either ordering_key or limit_key, got both".to_owned(),
             );
         }
         job = job.with_only_key(JobKey::Limit(&label("limit_key", raw)?))?;
     }
-    if let Some(raw) = given("after_batch") {
+
+    if let Some(raw) = fields.get("after_batch") {
         if job.key().is_some() {
             return Err("after_batch: expected no ordering_key or limit_key beside it".to_owned());
         }
         job = job.with_key(JobKey::AfterBatch(&label("after_batch", raw)?));
     }
-    if let Some(raw) = given("batch") {
+    if let Some(raw) = fields.get("batch") {
         job = job.in_batch(&label("batch", raw)?);
     }
+
     for key in ["id_until", "at_latest"] {
-        if given(key).is_some() && job.id.is_none() {
+        if fields.get(key).is_some() && job.id.is_none() {
             return Err(format!("{key}: expected an id beside it, got none"));
         }
     }
-    if let Some(raw) = given("id_until") {
+    if let Some(raw) = fields.get("id_until") {
         job = job.id_until(parsed("id_until", raw, id_until)?);
     }
-    if let Some(raw) = given("at_latest") {
+    if let Some(raw) = fields.get("at_latest") {
         job = job.at_latest(parsed("at_latest", raw, units::rounded_ms)?);
     }
     Ok(job)
+}
+
+fn parse_name(key: &str, raw: &str) -> Result<Name, String> {
+    Name::new(&label(key, raw)?).map_err(|error| format!("{key}: {error}"))
+}
+
+fn parse_job_id(key: &str, raw: &str) -> Result<JobId, String> {
+    JobId::new(&label(key, raw)?).map_err(|error| format!("{key}: {error}"))
 }
 
 /// The job that a cancel or a reschedule is for, and its new due time.
@@ -164,45 +192,34 @@ pub struct Target {
 /// # Errors
 /// When the target is wrong. The message names the key.
 pub fn parse_target(text: &[u8], now_ms: u64) -> Result<Target, String> {
-    let fields = fields(text, keys::JOB)?;
-    let given = |key: &str| {
-        fields
-            .iter()
-            .find(|(name, raw)| *name == key && raw.get() != "null")
-            .map(|(_, raw)| raw.get())
+    let fields = RawJsonObject::parse(text, keys::JOB)?;
+    let Some(id) = fields.get("id") else {
+        return Err("id: expected the id of the job, got none".to_owned());
     };
-    let id = given("id").ok_or_else(|| "id: expected the id of the job, got none".to_owned())?;
-    let name = |key: &str| {
-        given(key)
-            .map(|raw| Name::new(&label(key, raw)?).map_err(|e| format!("{key}: {e}")))
-            .transpose()
-    };
-    let (delay, at) = (given("delay"), given("at"));
+
+    let optional_name = |key: &str| fields.get(key).map(|raw| parse_name(key, raw)).transpose();
     Ok(Target {
-        id: JobId::new(&label("id", id)?).map_err(|e| format!("id: {e}"))?,
-        kind: name("kind")?,
-        queue: name("queue")?,
-        due: delay.or(at).map(|_| due(delay, at, now_ms)).transpose()?,
+        id: parse_job_id("id", id)?,
+        kind: optional_name("kind")?,
+        queue: optional_name("queue")?,
+        due: due(&fields, now_ms)?,
     })
 }
 
 /// The id in the JSON of a job or a target, whose other values may be wrong.
 pub fn parse_id(text: &[u8]) -> Option<JobId> {
-    let fields = fields(text, keys::JOB).ok()?;
-    let given = |key: &str| {
-        let (_, raw) = fields
-            .iter()
-            .find(|(name, raw)| *name == key && raw.get() != "null")?;
-        JobId::new(&label(key, raw.get()).ok()?).ok()
+    let fields = RawJsonObject::parse(text, keys::JOB).ok()?;
+    let valid_id = |key: &str| parse_job_id(key, fields.get(key)?).ok();
+    if let Some(id) = valid_id("id") {
+        return Some(id);
+    }
+
+    // The id of an event's job is derived from the event and its run.
+    let event = event::EventRef {
+        name: valid_id("event")?.to_string(),
+        id: valid_id("event_id").map(|id| id.to_string()),
     };
-    let id_of_event = || {
-        let event = event::EventRef {
-            name: given("event")?.to_string(),
-            id: given("event_id").map(|id| id.to_string()),
-        };
-        Some(event.job_id(&given("to")?))
-    };
-    given("id").or_else(id_of_event)
+    Some(event.job_id(&valid_id("to")?))
 }
 
 /// Parses an edit of a job: its new payload, whether to retry it, and its new deadline.
@@ -210,25 +227,20 @@ pub fn parse_id(text: &[u8]) -> Option<JobId> {
 /// # Errors
 /// When the edit is wrong. The message names the key.
 pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(Amendment, Option<Due>), String> {
-    let fields = fields(text, keys::EDIT)?;
-    let field = |key: &str| {
-        fields
-            .iter()
-            .find(|(name, _)| *name == key)
-            .map(|(_, raw)| raw.get())
-    };
-    let retry = match field("retry") {
-        None | Some("null" | "false") => false,
+    let fields = RawJsonObject::parse(text, keys::EDIT)?;
+
+    let retry = match fields.get("retry") {
+        None | Some("false") => false,
         Some("true") => true,
         Some(raw) => return Err(format!("retry: expected true or false, got {}", shown(raw))),
     };
-    let deadline = field("deadline").filter(|raw| *raw != "null");
-    let deadline = deadline
-        .map(|raw| parsed("deadline", raw, |text| when(text, now_ms)))
-        .transpose()?;
+    let deadline = match fields.get("deadline") {
+        Some(raw) => Some(parsed("deadline", raw, |text| when(text, now_ms))?),
+        None => None,
+    };
     let payload = match (
-        field("payload"),
-        field("payload_base64").filter(|raw| *raw != "null"),
+        fields.get_including_null("payload"),
+        fields.get("payload_base64"),
     ) {
         (None, None) if deadline.is_some() => None,
         (None, None) => {
@@ -236,45 +248,55 @@ pub fn parse_edit(text: &[u8], now_ms: u64) -> Result<(Amendment, Option<Due>), 
         }
         (text, base64) => Some(payload(text, base64)?),
     };
-    Ok((
-        Amendment {
-            payload,
-            meta: Vec::new(),
-            requeue: retry,
-        },
-        deadline,
-    ))
+
+    let amendment = Amendment {
+        payload,
+        meta: Vec::new(),
+        requeue: retry,
+    };
+    Ok((amendment, deadline))
 }
 
-/// How long others may not have an id: `started`, `ended` or a duration.
+/// Parses how long a job reserves its id: `started`, `ended` or a duration.
 pub fn id_until(text: &str) -> Result<IdUntil, String> {
-    match text {
-        _ if words::is(text, "started") => Ok(IdUntil::Started),
-        _ if words::is(text, "ended") => Ok(IdUntil::Ended),
-        _ => units::rounded_ms(text)
-            .map(IdUntil::For)
-            .map_err(|error| format!("expected started, ended or a duration: {error}")),
+    if words::is(text, "started") {
+        return Ok(IdUntil::Started);
     }
+    if words::is(text, "ended") {
+        return Ok(IdUntil::Ended);
+    }
+
+    units::rounded_ms(text)
+        .map(IdUntil::For)
+        .map_err(|error| format!("expected started, ended or a duration: {error}"))
 }
 
 /// Parses a time if the text begins with a year, and else a duration.
 pub fn when(text: &str, now_ms: u64) -> Result<Due, String> {
-    match text
+    let begins_with_year = text
         .split_once('-')
-        .is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok())
-    {
-        true => units::due_instant_ms(text, now_ms).map(Due::At),
-        false => units::delay_ms(text, now_ms).map(Due::In),
+        .is_some_and(|(year, _)| year.len() == 4 && year.parse::<u16>().is_ok());
+
+    if begins_with_year {
+        units::due_instant_ms(text, now_ms).map(Due::At)
+    } else {
+        units::delay_ms(text, now_ms).map(Due::In)
     }
 }
 
-/// The due time from `delay` or `at`; now without either.
-fn due(delay: Option<&str>, at: Option<&str>, now_ms: u64) -> Result<Due, String> {
-    match (delay, at) {
-        (None, None) => Ok(Due::NOW),
+/// The due time from `delay` or `at`, if either is given.
+fn due(fields: &RawJsonObject<'_>, now_ms: u64) -> Result<Option<Due>, String> {
+    match (fields.get("delay"), fields.get("at")) {
+        (None, None) => Ok(None),
         (Some(_), Some(_)) => Err("at: expected either delay or at, got both".to_owned()),
-        (Some(raw), None) => parsed("delay", raw, |t| units::delay_ms(t, now_ms)).map(Due::In),
-        (None, Some(raw)) => parsed("at", raw, |t| units::due_instant_ms(t, now_ms)).map(Due::At),
+        (Some(raw), None) => {
+            let delay_ms = parsed("delay", raw, |text| units::delay_ms(text, now_ms))?;
+            Ok(Some(Due::In(delay_ms)))
+        }
+        (None, Some(raw)) => {
+            let due_ms = parsed("at", raw, |text| units::due_instant_ms(text, now_ms))?;
+            Ok(Some(Due::At(due_ms)))
+        }
     }
 }
 
@@ -489,6 +511,7 @@ mod tests {
                 .expect_err("too large")
                 .contains("1048577 bytes")
         );
+
         let line = |bytes: usize| {
             format!(
                 r#"{{"kind":"k","payload_base64":"{}"}}"#,

@@ -7,9 +7,13 @@ use hourhand_util::schema::{Duration, Name, Time};
 use schemars::JsonSchema;
 use serde_json::Value;
 
-/// Declares a type that only has the schema of an object, and the keys that the parser accepts, in the order of messages.
+/// Declares a struct that exists only for its JSON schema, and a constant with its keys for the
+/// parser. Messages list the keys in this order.
 macro_rules! keys {
-    ($(#[$doc:meta])* $object:ident, $keys:ident { $($(#[$attribute:meta])* $key:ident: $type:ty,)* }) => {
+    (
+        $(#[$doc:meta])*
+        $object:ident, $keys:ident { $($(#[$attribute:meta])* $key:ident: $type:ty,)* }
+    ) => {
         $(#[$doc])*
         #[derive(JsonSchema)]
         #[schemars(deny_unknown_fields)]

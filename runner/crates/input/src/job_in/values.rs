@@ -13,9 +13,9 @@ use serde_json::value::RawValue;
 
 use crate::fields::shown;
 
-/// The most JSON text of a word, a duration or a time, in bytes.
+/// The longest JSON text of a word, a duration or a time.
 const WORD_BYTES_MAX: usize = 1 << 10;
-/// The most JSON text of `meta`, in bytes: the largest valid one fits with escapes and indentation.
+/// The longest JSON text of `meta`: the largest valid one fits with escapes and indentation.
 const META_TEXT_BYTES_MAX: usize = 32 * META_BYTES_MAX;
 
 pub(super) fn payload(text: Option<&str>, base64: Option<&str>) -> Result<Bytes, String> {
@@ -26,75 +26,86 @@ pub(super) fn payload(text: Option<&str>, base64: Option<&str>) -> Result<Bytes,
         }
         (Some(raw), None) if raw.len() > PAYLOAD_BYTES_MAX => Err(too_large("payload", raw.len())),
         (Some(raw), None) => Ok(Bytes::copy_from_slice(raw.as_bytes())),
-        (None, Some(raw)) => {
-            // Ruby and MIME break the lines.
-            let mut text = string("payload_base64", raw)?;
-            text.retain(|c| c != '\n' && c != '\r');
-            // Four characters are three bytes: do not decode a payload that is too large.
-            if text.len() / 4 * 3 > PAYLOAD_BYTES_MAX + 2 {
-                return Err(too_large("payload_base64", text.len() / 4 * 3));
-            }
-            let bytes = BASE64.decode(&text).map_err(|e| {
-                format!(
-                    "payload_base64: expected base64 with the standard alphabet and padding: {e}"
-                )
-            })?;
-            Ok(bytes.into())
-        }
+        (None, Some(raw)) => decode_base64_payload(raw),
     }
+}
+
+fn decode_base64_payload(raw: &str) -> Result<Bytes, String> {
+    const PADDING_BYTES_MAX: usize = 2;
+
+    // Ruby and MIME break the lines.
+    let mut text = string("payload_base64", raw)?;
+    text.retain(|c| c != '\n' && c != '\r');
+
+    // Four characters are three bytes: do not decode a payload that is too large.
+    let padded_bytes = text.len() / 4 * 3;
+    if padded_bytes > PAYLOAD_BYTES_MAX + PADDING_BYTES_MAX {
+        return Err(too_large("payload_base64", padded_bytes));
+    }
+
+    let bytes = BASE64.decode(&text).map_err(|error| {
+        format!("payload_base64: expected base64 with the standard alphabet and padding: {error}")
+    })?;
+    Ok(bytes.into())
 }
 
 fn too_large(key: &str, bytes: usize) -> String {
     format!("{key}: payload of {bytes} bytes: expected at most {PAYLOAD_BYTES_MAX} (1 MiB)")
 }
 
-pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
-    struct Pairs;
-    impl<'de> Visitor<'de> for Pairs {
-        type Value = Vec<(String, &'de RawValue)>;
+/// Reads the entries of an object in their order, including those with repeated keys.
+struct ObjectEntriesVisitor;
 
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object")
-        }
+impl<'de> Visitor<'de> for ObjectEntriesVisitor {
+    type Value = Vec<(String, &'de RawValue)>;
 
-        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-            let mut pairs = Vec::new();
-            while let Some(pair) = map.next_entry()? {
-                pairs.push(pair);
-            }
-            Ok(pairs)
-        }
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
     }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut pairs = Vec::new();
+        while let Some(pair) = map.next_entry()? {
+            pairs.push(pair);
+        }
+        Ok(pairs)
+    }
+}
+
+pub(super) fn meta(raw: &str) -> Result<Vec<(String, String)>, String> {
     if raw.len() > META_TEXT_BYTES_MAX {
         return Err(format!(
             "meta of {} bytes: expected at most {META_BYTES_MAX}",
             raw.len()
         ));
     }
-    // PHP writes an empty map so.
+    // PHP writes an empty map as `[]`.
     if serde_json::from_str::<[(); 0]>(raw).is_ok() {
         return Ok(Vec::new());
     }
+
     let pairs = serde_json::Deserializer::from_str(raw)
-        .deserialize_map(Pairs)
+        .deserialize_map(ObjectEntriesVisitor)
         .map_err(|_| format!("meta: expected an object of texts, got {}", shown(raw)))?;
-    let mut keys = HashSet::with_capacity(pairs.len());
-    if let Some((key, _)) = pairs.iter().find(|(key, _)| !keys.insert(key)) {
+    let mut seen_keys = HashSet::with_capacity(pairs.len());
+    if let Some((key, _)) = pairs.iter().find(|(key, _)| !seen_keys.insert(key)) {
         return Err(format!(
             "meta: expected each key once, got {:?} twice",
             shown(key)
         ));
     }
+
     let mut meta = Vec::with_capacity(pairs.len());
     for (key, value) in pairs {
         let value = match value.get() {
             "null" => continue,
             raw if is_number(raw) || raw == "true" || raw == "false" => raw.to_owned(),
-            raw => string("meta", raw).map_err(|e| format!("{e} for {:?}", shown(&key)))?,
+            raw => string("meta", raw).map_err(|error| format!("{error} for {:?}", shown(&key)))?,
         };
         meta.push((key, value));
     }
-    facts::accept_given(&mut meta, &[]).map_err(|e| format!("meta: {e}"))?;
+
+    facts::accept_given(&mut meta, &[]).map_err(|error| format!("meta: {error}"))?;
     Ok(meta)
 }
 
@@ -110,7 +121,11 @@ fn is_number(raw: &str) -> bool {
 
 /// A text, or a whole number as its digits.
 pub(super) fn label(key: &str, raw: &str) -> Result<String, String> {
-    let (sign, number) = raw.split_at(usize::from(raw.starts_with('-')));
+    let (sign, number) = match raw.strip_prefix('-') {
+        Some(number) => ("-", number),
+        None => ("", raw),
+    };
+
     match units::whole_digits(number) {
         Some(digits) => Ok(format!("{sign}{digits}")),
         None if is_number(raw) => Err(format!(
@@ -133,10 +148,11 @@ pub(super) fn parsed<T>(
             shown(raw)
         ));
     }
+
     let text = if is_number(raw) {
         raw.to_owned()
     } else {
         string(key, raw)?
     };
-    parse(&text).map_err(|e| format!("{key}: {e}"))
+    parse(&text).map_err(|error| format!("{key}: {error}"))
 }
