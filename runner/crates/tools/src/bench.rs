@@ -1,7 +1,8 @@
 //! `bench`: measures store and runner on this machine.
 //!
-//! Each part has its own file and returns named figures for each round. The report shows their medians. Everything runs in a
-//! temporary [`site`](Site), which is deleted at the end, also after an error or an interrupt.
+//! Each part has its own file and returns named figures for each round. The report shows their
+//! medians. Everything runs in a temporary [`Site`], which is deleted at the end, also after an
+//! error or an interrupt.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -14,12 +15,12 @@ use hourhand_store::maintain::examination::Facts;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use self::figures::Figures;
-pub(super) use self::figures::{Measurement, shown, whole, words};
+pub(super) use self::figures::{Measurement, serialize_rounded, shown, whole, words};
 use self::load::Load;
 use self::parts::{backlog, cost, duplicates, lateness, memory, recovery, reload, throughput};
 use self::plan::Plan;
 pub(super) use self::plan::Sizes;
-pub(super) use self::report::{DEBUG_BUILD, number};
+pub(super) use self::report::DEBUG_BUILD;
 use self::site::Site;
 use super::bench::args::{BenchArgs, Part};
 
@@ -54,21 +55,23 @@ pub fn run(
     args: &BenchArgs,
     config: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
-    let Done {
-        plan,
-        facts,
-        concurrency,
-        measured,
-        ended,
-    } = measure(context, config, async |context| {
-        Plan::new(context, args).await
-    })?;
+    let make_plan = async |context: &Context| Plan::new(context, args).await;
+    let results = measure(context, config, make_plan)?;
+
     // Prints the finished parts even if a later one failed or was interrupted.
-    if !measured.is_empty() {
-        let settings = report::Settings::new(&plan, concurrency);
-        report::print(&mut context.out, &settings, &facts, &measured, args.budget);
+    if !results.measured.is_empty() {
+        let settings = report::Settings::new(&results.plan, results.concurrency);
+        report::print(
+            &mut context.out,
+            &settings,
+            &results.facts,
+            &results.measured,
+            args.budget,
+        );
     }
-    ended.map(|()| code(&measured))
+
+    results.ended?;
+    Ok(code(&results.measured))
 }
 
 /// Measures the cost of a job of these sizes, at a rate of `per_second` jobs/s.
@@ -78,9 +81,11 @@ pub(crate) fn cost(
     per_second: f64,
     config: Option<&str>,
 ) -> Result<Measurement, ActionError> {
-    let done = measure(context, config, async |_| Plan::of_cost(sizes, per_second))?;
-    done.ended?;
-    done.measured
+    let results = measure(context, config, async |_| Plan::of_cost(sizes, per_second))?;
+    results.ended?;
+
+    results
+        .measured
         .into_iter()
         .next()
         .ok_or_else(|| ActionError::failed("nothing was measured"))
@@ -96,74 +101,84 @@ struct Done {
     ended: Result<(), ActionError>,
 }
 
+/// Measures all parts of a plan in a temporary workspace, and deletes the workspace afterwards.
 fn measure(
     context: &Context,
     config: Option<&str>,
-    plan: impl AsyncFnOnce(&Context) -> Result<Plan, ActionError>,
+    make_plan: impl AsyncFnOnce(&Context) -> Result<Plan, ActionError>,
 ) -> Result<Done, ActionError> {
-    // One thread, like a typical program that enqueues. If another thread sent the calls, each call would wait for it to wake up.
+    // One thread, like a typical program that enqueues. If another thread sent the calls, each call
+    // would wait for it to wake up.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| ActionError::failed(format!("cannot start: {error}")))?;
-    let done = runtime.block_on(async {
+
+    let results = runtime.block_on(async {
         let mut stop = Stop::new()?;
-        let plan = plan(context).await?;
-        let site = tokio::select! {
-            site = Site::new(context, &plan) => site?,
+        let plan = make_plan(context).await?;
+        let workspace = tokio::select! {
+            workspace = Site::new(context, &plan) => workspace?,
             () = stop.requested() => return Err(interrupted()),
         };
-        let bar = progress(&plan);
-        let config = config.map(PathBuf::from);
+
         let bench = Bench {
+            bar: progress(&plan),
             plan,
-            site,
-            bar,
-            config,
+            site: workspace,
+            config: config.map(PathBuf::from),
             rate: Cell::new(None),
         };
-        let mut measured = Vec::new();
-        let ended = tokio::select! {
-            ended = bench.all(&mut measured) => ended,
+
+        let mut measurements = Vec::new();
+        let outcome = tokio::select! {
+            outcome = bench.all(&mut measurements) => outcome,
             () = stop.requested() => Err(interrupted()),
         };
         bench.bar.finish_and_clear();
-        let Bench { plan, site, .. } = bench;
-        let (facts, concurrency) = (site.facts.clone(), site.concurrency());
-        let ended = match (ended, site.clear().await) {
-            (Err(mut fault), Err(left)) => {
-                fault.message = format!("{}\n{}", fault.message, left.message);
-                Err(fault)
+
+        let Bench {
+            plan,
+            site: workspace,
+            ..
+        } = bench;
+        let facts = workspace.facts.clone();
+        let concurrency = workspace.concurrency();
+        let outcome = match (outcome, workspace.clear().await) {
+            (Err(mut error), Err(cleanup_error)) => {
+                error.message = format!("{}\n{}", error.message, cleanup_error.message);
+                Err(error)
             }
-            (ended, cleared) => ended.and(cleared),
+            (outcome, cleanup) => outcome.and(cleanup),
         };
+
         Ok(Done {
             plan,
             facts,
             concurrency,
-            measured,
-            ended,
+            measured: measurements,
+            ended: outcome,
         })
     });
+
     runtime.shutdown_background();
-    done
+    results
 }
 
 /// The exit code: failure if a job ran twice or was lost. Without a crash, either is a bug in Hourhand.
-fn code(measured: &[Measurement]) -> ExitCode {
-    let wrong = ["duplicate_jobs", "duplicate_nonces", "missing_jobs"];
-    let found = measured
+fn code(measurements: &[Measurement]) -> ExitCode {
+    const MUST_BE_ZERO: [&str; 3] = ["duplicate_jobs", "duplicate_nonces", "missing_jobs"];
+
+    let has_duplicate_or_lost_jobs = measurements
         .iter()
         .filter(|measurement| measurement.part == Part::Duplicates)
-        .any(|measurement| {
-            wrong
-                .iter()
-                .any(|name| measurement.max(name).is_some_and(|count| count > 0.0))
-        });
-    if found {
+        .flat_map(|measurement| MUST_BE_ZERO.iter().filter_map(|name| measurement.max(name)))
+        .any(|count| count > 0.0);
+    if has_duplicate_or_lost_jobs {
         note("error: jobs ran twice, or got lost");
         return ExitCode::Failed;
     }
+
     ExitCode::Done
 }
 
@@ -181,10 +196,11 @@ fn progress(plan: &Plan) -> ProgressBar {
 }
 
 impl Bench {
-    async fn all(&self, measured: &mut Vec<Measurement>) -> Result<(), ActionError> {
-        for (at, part) in self.plan.parts.iter().copied().enumerate() {
+    async fn all(&self, measurements: &mut Vec<Measurement>) -> Result<(), ActionError> {
+        for (index, part) in self.plan.parts.iter().copied().enumerate() {
             self.bar
-                .set_position(at as u64 * u64::from(self.plan.rounds));
+                .set_position(index as u64 * u64::from(self.plan.rounds));
+
             let rounds = match part {
                 Part::Throughput => throughput::run(self).await,
                 Part::Lateness => lateness::run(self).await,
@@ -195,19 +211,20 @@ impl Bench {
                 Part::Reload => reload::run(self).await,
                 Part::Cost | Part::All => cost::run(self).await,
             };
-            let rounds: Vec<Figures> = rounds.map_err(|mut fault| {
-                fault.message = format!("{}: {}", report::word(part), fault.message);
-                fault
+            let rounds: Vec<Figures> = rounds.map_err(|mut error| {
+                error.message = format!("{}: {}", part.name(), error.message);
+                error
             })?;
-            measured.push(Measurement::new(part, &rounds));
+
+            measurements.push(Measurement::new(part, &rounds));
         }
         Ok(())
     }
 
     /// Shows the current step beside the progress bar.
-    fn say(&self, part: &'static str, round: u32, what: &str) {
+    fn say(&self, part: &'static str, round: u32, step: &str) {
         self.bar.set_message(format!(
-            "{part}, round {} of {}: {what}",
+            "{part}, round {} of {}: {step}",
             round + 1,
             self.plan.rounds
         ));

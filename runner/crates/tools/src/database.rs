@@ -58,6 +58,7 @@ pub async fn run(
 ) -> Result<ExitCode, ActionError> {
     let DatabaseCommand::Schema { name, table } = command;
     hourhand_config::all_problems(&context.layers, &context.machine).or(())?;
+
     let dialect = dialect(context, name)?;
     let settings = context
         .layers
@@ -65,25 +66,31 @@ pub async fn run(
         .databases
         .values()
         .find(|settings| settings.name.as_str() == name);
-    let has_outbox = settings.is_some_and(|settings| settings.outbox.is_some());
-    if dialect == Dialect::Mysql && settings.is_none_or(|settings| settings.time_zone.is_none()) {
-        let (databases, mut caveat) = (Databases::default(), Some(UNKNOWN_ZONE.to_owned()));
+
+    let lacks_time_zone = settings.is_none_or(|settings| settings.time_zone.is_none());
+    if dialect == Dialect::Mysql && lacks_time_zone {
+        let databases = Databases::default();
+        let mut caveat = Some(UNKNOWN_ZONE.to_owned());
         if let Some(database) = settings.map(|settings| databases.get(settings))
             && let Ok(Ok(())) = tokio::time::timeout(ASK_FOR, database.check(Access::Read)).await
         {
             caveat = database.caveat();
         }
         databases.tidy();
-        caveat
-            .into_iter()
-            .for_each(|caveat| note(&format!("warning: database {name}: {caveat}")));
+
+        if let Some(caveat) = caveat {
+            note(&format!("warning: database {name}: {caveat}"));
+        }
     }
+
+    let has_outbox = settings.is_some_and(|settings| settings.outbox.is_some());
     let sql = match table {
         Some(Table::Outbox) => outbox::schema(dialect).to_owned(),
         Some(Table::Received) => RECEIVED.to_owned(),
         None if has_outbox => [receipts::schema(dialect), outbox::schema(dialect)].join("\n"),
         Some(Table::Receipts) | None => receipts::schema(dialect).to_owned(),
     };
+
     if context.out.json() {
         context
             .out
@@ -97,38 +104,35 @@ pub async fn run(
 /// The dialect of the database with this name, or else the dialect with this name.
 fn dialect(context: &Context, name: &str) -> Result<Dialect, ActionError> {
     const OR_DIALECT: &str = "a dialect (postgres, mysql, mariadb, sqlite)";
+
     let databases = &context.layers.operator().databases;
-    let valid = Name::new(name).ok();
-    if let Some(settings) = valid.as_ref().and_then(|name| databases.get(name)) {
-        let wrong = |why| {
+    let valid_name = Name::new(name).ok();
+    if let Some(settings) = valid_name.as_ref().and_then(|name| databases.get(name)) {
+        let address = settings.address().map_err(|reason| {
             ActionError::usage(format!(
-                "databases.{name}.url: {why}; correct that, or name {OR_DIALECT}"
+                "databases.{name}.url: {reason}; correct that, or name {OR_DIALECT}"
             ))
-        };
-        return settings
-            .address()
-            .map(|address| address.dialect())
-            .map_err(wrong);
+        })?;
+        return Ok(address.dialect());
     }
-    DIALECTS
-        .iter()
-        .find(|(word, _)| *word == name)
-        .map(|(_, dialect)| *dialect)
-        .ok_or_else(|| {
-            let there: Vec<&str> = databases.keys().map(Name::as_str).collect();
-            let there = if there.is_empty() {
-                "it has none".to_owned()
-            } else {
-                there.join(", ")
-            };
-            // An invalid name is not quoted: it may be a URL with its password.
-            let got = if valid.is_some() {
-                name
-            } else {
-                "another text"
-            };
-            ActionError::usage(format!(
-                "expected a database of the settings file ({there}) or {OR_DIALECT}, got {got}"
-            ))
-        })
+
+    if let Some((_, dialect)) = DIALECTS.iter().find(|(word, _)| *word == name) {
+        return Ok(*dialect);
+    }
+
+    let configured: Vec<&str> = databases.keys().map(Name::as_str).collect();
+    let configured = if configured.is_empty() {
+        "it has none".to_owned()
+    } else {
+        configured.join(", ")
+    };
+    // An invalid name is not quoted: it may be a URL with its password.
+    let got = if valid_name.is_some() {
+        name
+    } else {
+        "another text"
+    };
+    Err(ActionError::usage(format!(
+        "expected a database of the settings file ({configured}) or {OR_DIALECT}, got {got}"
+    )))
 }

@@ -15,7 +15,7 @@ use hourhand_util::units;
 pub(crate) use self::answers::Made;
 use self::driver::{Order, drive};
 use self::review::Review;
-use self::steps::Steps;
+use self::steps::{MissingStorePolicy, Steps};
 
 mod answers;
 mod driver;
@@ -134,26 +134,28 @@ pub async fn run(context: &mut Context, args: &DeployArgs) -> Result<ExitCode, A
 async fn run_command(context: &mut Context, command: &DeployCommand) -> Result<(), ActionError> {
     match command {
         DeployCommand::List(target) => {
-            let listing = Steps::new(context, target.url.as_deref(), false)?
-                .list()
-                .await?;
+            let backend = target.connect(context, MissingStorePolicy::Fail)?;
+            let listing = backend.list().await?;
             answers::print_list(&mut context.out, &listing);
         }
-        DeployCommand::Promote(switch) => switch
-            .make(context, Change::Promote {})
-            .await?
-            .print(&mut context.out),
-        DeployCommand::Abort(switch) => switch
-            .make(context, Change::Abort {})
-            .await?
-            .print(&mut context.out),
+        DeployCommand::Promote(switch) => {
+            let outcome = switch.make(context, Change::Promote {}).await?;
+            outcome.print(&mut context.out);
+        }
+        DeployCommand::Abort(switch) => {
+            let outcome = switch.make(context, Change::Abort {}).await?;
+            outcome.print(&mut context.out);
+        }
         DeployCommand::Rollback { to, from, switch } => {
-            let steps = Steps::new(context, switch.target.url.as_deref(), false)?;
-            let order = Order {
+            let backend = switch.target.connect(context, MissingStorePolicy::Fail)?;
+            let begin = Begin::new(Change::Rollback { to: *to })?;
+            let request = Order {
                 from: *from,
-                ..switch.order(Begin::new(Change::Rollback { to: *to })?)
+                ..switch.order(begin)
             };
-            drive(context, &steps, order).await?.print(&mut context.out);
+
+            let outcome = drive(context, &backend, request).await?;
+            outcome.print(&mut context.out);
         }
         DeployCommand::Key { file } => key::create(&mut context.out, file)?,
     }
@@ -164,80 +166,112 @@ async fn deploy(context: &mut Context, dir: &Path, args: &SetArgs) -> Result<(),
     let is_trial = args.candidate || args.canary.is_some();
     let key = args.sign.as_deref().map(key::read).transpose()?;
     let upload = Upload::read(dir)?;
-    let mut alone = upload.contents();
-    // Such a candidate gets its database from the manifest of the stable version.
-    alone
-        .modules
-        .retain(|it| !(is_trial && it.format == Format::Sql && it.manifest.is_none()));
-    let problems = release::check(&alone);
+
+    let mut contents = upload.contents();
+    if is_trial {
+        // A SQL candidate without a manifest can't be checked here: it gets its database from the
+        // manifest of the stable version.
+        contents
+            .modules
+            .retain(|module| module.format != Format::Sql || module.manifest.is_some());
+    }
+    let problems = release::check(&contents);
     if !problems.is_empty() {
         return Err(ActionError::usage(problems.join("\n")));
     }
-    let (index, signature) = (upload.index.clone(), key.map(|key| key.sign(&upload.id)));
+
+    let index = upload.index.clone();
+    let signature = key.map(|key| key.sign(&upload.id));
     let change = if is_trial {
         Change::Candidate { index, signature }
     } else {
         Change::Deploy { index, signature }
     };
+
     // A missing default store most likely means that --url or --store was forgotten.
     let may_create = !is_trial && !args.review.dry_run && context.layers.find("store").is_some();
-    let steps = Steps::new(context, args.switch.target.url.as_deref(), may_create)?;
-    let request = Begin {
+    let if_missing = if may_create {
+        MissingStorePolicy::Create
+    } else {
+        MissingStorePolicy::Fail
+    };
+    let backend = args.switch.target.connect(context, if_missing)?;
+
+    let begin = Begin {
         beside_directories: args.beside_directories,
         message: args.message.clone().filter(|text| !text.trim().is_empty()),
         dry_run: args.review.dry_run,
         ..Begin::new(change)?
     };
-    let canaries = upload
-        .set
-        .modules
-        .keys()
-        .filter_map(|name| Some((name.clone(), args.canary?)))
-        .collect();
-    let order = Order {
+    let mut canaries = BTreeMap::new();
+    if let Some(percent) = args.canary {
+        for name in upload.set.modules.keys() {
+            canaries.insert(name.clone(), percent);
+        }
+    }
+    let request = Order {
         upload: Some(&upload),
         review: args.review,
         canaries,
-        ..args.switch.order(request)
+        ..args.switch.order(begin)
     };
-    drive(context, &steps, order).await?.print(&mut context.out);
+
+    let outcome = drive(context, &backend, request).await?;
+    outcome.print(&mut context.out);
     if is_trial && !args.review.dry_run {
-        let jobs = match args.canary {
-            Some(percent) => format!("{percent} % of their jobs"),
-            None => {
-                "jobs from the ramp in their manifest, or from `hourhand handler canary`".to_owned()
-            }
-        };
-        note(&format!(
-            "note: the changed modules get {jobs}. Next: `hourhand deploy promote` or `abort`"
-        ));
+        print_trial_hint(args.canary);
     }
     Ok(())
+}
+
+/// Prints which jobs the new candidates get, and how to end their trial.
+fn print_trial_hint(canary_percent: Option<u8>) {
+    let jobs = match canary_percent {
+        Some(percent) => format!("{percent} % of their jobs"),
+        None => {
+            "jobs from the ramp in their manifest, or from `hourhand handler canary`".to_owned()
+        }
+    };
+    note(&format!(
+        "note: the changed modules get {jobs}. Next: `hourhand deploy promote` or `abort`"
+    ));
 }
 
 /// Makes a change that needs no upload, on the store. Shows its progress on stderr.
 ///
 /// # Errors
-/// Why not every live runner serves it.
+/// When not every live runner serves the change.
 pub(crate) async fn on_store(context: &Context, change: Change) -> Result<Made, ActionError> {
     Switch::default().make(context, change).await
 }
 
+impl Target {
+    fn connect(
+        &self,
+        context: &Context,
+        if_missing: MissingStorePolicy,
+    ) -> Result<Steps, ActionError> {
+        Steps::new(context, self.url.as_deref(), if_missing)
+    }
+}
+
 impl Switch {
+    /// Applies a change that needs no upload, and waits until every live runner serves it.
     async fn make(&self, context: &Context, change: Change) -> Result<Made, ActionError> {
-        let steps = Steps::new(context, self.target.url.as_deref(), false)?;
-        drive(context, &steps, self.order(Begin::new(change)?)).await
+        let backend = self.target.connect(context, MissingStorePolicy::Fail)?;
+        let request = self.order(Begin::new(change)?);
+        drive(context, &backend, request).await
     }
 
-    fn order(&self, request: Begin) -> Order<'static> {
-        let within_ms = self.within.unwrap_or(WITHIN_DEFAULT_MS);
+    fn order(&self, begin: Begin) -> Order<'static> {
+        let timeout_ms = self.within.unwrap_or(WITHIN_DEFAULT_MS);
         Order {
-            request,
+            request: begin,
             from: None,
             upload: None,
             review: Review::default(),
             canaries: BTreeMap::new(),
-            within_ms,
+            within_ms: timeout_ms,
         }
     }
 }

@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
@@ -32,6 +32,7 @@ use hourhand_store::{ClaimedJob, Settlement};
 use hourhand_web::api::Certificate;
 
 use super::dev::args::DevArgs;
+use crate::SHORT_HASH_DIGITS;
 use crate::init::{MANIFEST, VARIABLES};
 use builder::Said;
 use install::{HandlersFolder, own_folder};
@@ -51,39 +52,40 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The store of `dev`: from `--store`, from `HOURHAND_DEV_STORE`, or its own file. It ignores the store that a variable or
 /// the settings file configures for all commands, so that real jobs never run on handlers in development.
 pub fn store(flag: Option<&String>) -> String {
-    let variable = || {
-        std::env::var(STORE_VARIABLE)
-            .ok()
-            .filter(|url| !url.is_empty())
-    };
-    flag.cloned()
-        .or_else(variable)
-        .unwrap_or_else(|| format!("sqlite://{FOLDER}/dev.db"))
+    if let Some(url) = flag {
+        return url.clone();
+    }
+
+    match std::env::var(STORE_VARIABLE) {
+        Ok(url) if !url.is_empty() => url,
+        _ => format!("sqlite://{FOLDER}/dev.db"),
+    }
 }
 
 /// Runs `dev` until SIGTERM or SIGINT.
 pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, ActionError> {
-    let folder = Path::new(FOLDER);
+    let dev_dir = Path::new(FOLDER);
     let mut settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
     let projects = projects(&args.dirs, &settings.handlers)?;
-    let (handlers, lock) = make_folder(folder).map_err(|error| {
-        ActionError::failed(format!("cannot make {}: {error}", folder.display()))
+    let (session_dir, lock) = make_folder(dev_dir).map_err(|error| {
+        ActionError::failed(format!("cannot make {}: {error}", dev_dir.display()))
     })?;
-    settings.use_directory(
-        if projects.is_empty() {
-            &settings.handlers
-        } else {
-            &handlers
-        }
-        .clone(),
-    );
+
+    let handlers_dir = if projects.is_empty() {
+        &settings.handlers
+    } else {
+        &session_dir
+    };
+    settings.use_directory(handlers_dir.clone());
     // Ctrl-C should end `dev` quickly, even while a job runs.
     settings.grace = settings.grace.min(GRACE);
     // `dev` installs module and manifest together, so a short wait is enough.
     settings.handlers_follow = Some(FOLLOW);
-    settings.state_dir = folder.join("state");
-    let drains = args.take_outbox || projects.iter().all(Project::is_webhook);
-    introduce(&projects, &settings, drains);
+    settings.state_dir = dev_dir.join("state");
+
+    let drains_outboxes = args.take_outbox || projects.iter().all(Project::is_webhook);
+    introduce(&projects, &settings, drains_outboxes);
+
     // Alerts and the usual port are for unattended runners.
     settings.alerts.after = None;
     settings.http.address = settings.http.address.map(|_| ANY_PORT);
@@ -95,56 +97,67 @@ pub fn run(context: &mut Context, args: &DevArgs) -> Result<ExitCode, ActionErro
         .transpose()
         .map_err(ActionError::usage)?;
 
-    let (news, heard) = mpsc::channel();
-    let (stop, said) = (BuildStop::default(), Said::default());
-    let installed = HandlersFolder::new(handlers, lock, projects.len());
-    let events = Arc::new(Reporter(news.clone()));
+    let (event_sender, event_receiver) = mpsc::channel();
+    let build_stop = BuildStop::default();
+    let last_output = Said::default();
+    let install_dir = HandlersFolder::new(session_dir, lock, projects.len());
+
+    let forwarder = Arc::new(Reporter(event_sender.clone()));
     let runner = Runner::new(settings.clone())
-        .with_events(Some(events))
-        .tracing();
-    let runner = runner
-        .draining_outboxes(drains)
+        .with_events(Some(forwarder))
+        .tracing()
+        .draining_outboxes(drains_outboxes)
         .yielding_outboxes(!args.take_outbox);
-    let status = runner.status();
-    let _beside = beside(status, settings, certificate, true)?;
-    let runner = runner.start();
-    let runner = runner.map_err(|error| ActionError::failed(format!("{error:#}")))?;
-    let runner = spawn("dev-runner", {
-        let (news, source) = (news.clone(), context.machine.source());
+    let _background_services = beside(runner.status(), settings, certificate, true)?;
+    let runner = runner
+        .start()
+        .map_err(|error| ActionError::failed(format!("{error:#}")))?;
+
+    let runner_thread = spawn("dev-runner", {
+        let events = event_sender.clone();
+        let source = context.machine.source();
         move || {
-            let end = accompany(runner, &news, source);
-            let _ = news.send(News::Over);
+            let end = accompany(runner, &events, source);
+            let _ = events.send(News::Over);
             end
         }
     })?;
-    let builder = spawn("dev-build", {
-        let (stop, news) = (stop.clone(), news);
-        let said = said.clone();
-        move || builder::run(projects, installed, &stop, &said, &news)
+    let build_thread = spawn("dev-build", {
+        let stop = build_stop.clone();
+        let last_output = last_output.clone();
+        move || builder::run(projects, install_dir, &stop, &last_output, &event_sender)
     })?;
-    let mut screen = Screen::new(&mut context.out);
-    loop {
-        match heard.recv_timeout(LOOK_EVERY) {
-            Ok(News::Over) | Err(RecvTimeoutError::Disconnected) => break,
-            Ok(news) => {
-                screen.show(news);
-                said.now();
-            }
-            Err(RecvTimeoutError::Timeout) => screen.show_logs(),
-        }
-        screen.flush();
-    }
-    stop.stop();
-    let joined = builder.join();
+
+    let mut printer = Screen::new(&mut context.out);
+    print_until_runner_ends(&mut printer, &event_receiver, &last_output);
+
+    build_stop.stop();
+    let build_thread_result = build_thread.join();
     // Prints the events that were sent during shutdown.
-    while let Ok(news) = heard.try_recv() {
-        screen.show(news);
+    while let Ok(event) = event_receiver.try_recv() {
+        printer.show(event);
     }
-    let end = runner
+
+    let end = runner_thread
         .join()
         .map_err(|_| ActionError::failed("the runner panicked"))?;
-    joined.map_err(|_| ActionError::failed("the thread that builds panicked"))?;
+    build_thread_result.map_err(|_| ActionError::failed("the thread that builds panicked"))?;
     code_of(end)
+}
+
+/// Prints events as they arrive, and the logs of running jobs in between.
+fn print_until_runner_ends(printer: &mut Screen<'_>, events: &Receiver<News>, last_output: &Said) {
+    loop {
+        match events.recv_timeout(LOOK_EVERY) {
+            Ok(News::Over) | Err(RecvTimeoutError::Disconnected) => return,
+            Ok(event) => {
+                printer.show(event);
+                last_output.now();
+            }
+            Err(RecvTimeoutError::Timeout) => printer.show_logs(),
+        }
+        printer.flush();
+    }
 }
 
 fn spawn<T: Send + 'static>(
@@ -157,16 +170,20 @@ fn spawn<T: Send + 'static>(
     thread.map_err(|error| ActionError::failed(format!("cannot start a thread: {error}")))
 }
 
-/// None in an application, whose `handlers` directory serves as it is. The application's own build makes no handler.
+/// The distinct handler projects in `dirs`, or in the working directory.
+///
+/// An application has none: its own build makes no handler, and its `handlers` directory serves as
+/// it is.
 fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, ActionError> {
-    let here = [PathBuf::from(".")];
+    let working_dir = [PathBuf::from(".")];
     let is_application = Path::new(VARIABLES).exists()
         || is_webhook(Path::new(MANIFEST))
-        || Project::find(&here[0]).is_none();
+        || Project::find(&working_dir[0]).is_none();
     if dirs.is_empty() && is_application && Project::find(handlers).is_some() {
         return Ok(Vec::new());
     }
-    let dirs = if dirs.is_empty() { &here } else { dirs };
+
+    let dirs = if dirs.is_empty() { &working_dir } else { dirs };
     let mut projects: Vec<Project> = Vec::new();
     for dir in dirs {
         let Some(project) = Project::find(dir) else {
@@ -175,8 +192,12 @@ fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, ActionErr
                 dir.display()
             )));
         };
-        let real = |project: &Project| fs::canonicalize(&project.dir).ok();
-        if !projects.iter().any(|other| real(other) == real(&project)) {
+
+        let real_dir = |project: &Project| fs::canonicalize(&project.dir).ok();
+        let is_duplicate = projects
+            .iter()
+            .any(|other| real_dir(other) == real_dir(&project));
+        if !is_duplicate {
             projects.push(project);
         }
     }
@@ -184,17 +205,17 @@ fn projects(dirs: &[PathBuf], handlers: &Path) -> Result<Vec<Project>, ActionErr
 }
 
 /// Makes the directory, with a `.gitignore` for all of it and a handlers directory for this session.
-fn make_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
-    fs::create_dir_all(folder)?;
-    let ignore = folder.join(".gitignore");
-    if !ignore.exists() {
-        fs::write(ignore, "# of hourhand dev\n*\n")?;
+fn make_folder(dir: &Path) -> io::Result<(PathBuf, File)> {
+    fs::create_dir_all(dir)?;
+    let gitignore = dir.join(".gitignore");
+    if !gitignore.exists() {
+        fs::write(gitignore, "# of hourhand dev\n*\n")?;
     }
-    own_folder(folder)
+    own_folder(dir)
 }
 
 /// Prints usage hints to stderr.
-fn introduce(projects: &[Project], settings: &RunSettings, drains: bool) {
+fn introduce(projects: &[Project], settings: &RunSettings, drains_outboxes: bool) {
     let names: Vec<String> = projects.iter().map(Project::name).collect();
     let names = if names.is_empty() {
         settings.handlers.display().to_string()
@@ -202,13 +223,10 @@ fn introduce(projects: &[Project], settings: &RunSettings, drains: bool) {
         names.join(", ")
     };
     note(&format!("working on {names}; Ctrl-C ends it"));
-    for database in settings
-        .operator
-        .databases
-        .values()
-        .filter(|database| database.outbox.is_some())
-    {
-        let verb = if drains {
+
+    let databases = settings.operator.databases.values();
+    for database in databases.filter(|database| database.outbox.is_some()) {
+        let verb = if drains_outboxes {
             "draining"
         } else {
             "without --take-outbox, dev doesn't drain"
@@ -218,6 +236,7 @@ fn introduce(projects: &[Project], settings: &RunSettings, drains: bool) {
             database.name
         ));
     }
+
     note("to enqueue a job, type KIND PAYLOAD here, or in another terminal:");
     note(&format!(
         "  hourhand enqueue KIND PAYLOAD {}",
@@ -225,29 +244,32 @@ fn introduce(projects: &[Project], settings: &RunSettings, drains: bool) {
     ));
 }
 
-/// Reports the runner's handlers and enqueues typed jobs, until the runner has ended.
+/// Reports the runner's handlers and enqueues jobs from stdin, until the runner has ended.
 fn accompany(
     mut runner: RunnerHandle,
-    news: &Sender<News>,
+    events: &Sender<News>,
     source: String,
 ) -> anyhow::Result<RunnerEnd> {
     if let Some(parts) = runner.wait_ready() {
         parts
             .io
-            .spawn(report_handlers(parts.registry.clone(), news.clone()));
+            .spawn(report_handlers(parts.registry.clone(), events.clone()));
+
         let reader = std::thread::Builder::new().name("dev-typed".to_owned());
-        let of_reader = news.clone();
-        if let Err(error) = reader.spawn(move || typed::run(&parts, &source, &of_reader)) {
-            let _ = news.send(News::Remark(format!("stdin is not read: {error}")));
+        let reader_events = events.clone();
+        if let Err(error) = reader.spawn(move || typed::run(&parts, &source, &reader_events)) {
+            let _ = events.send(News::Remark(format!("stdin is not read: {error}")));
         }
     }
+
     runner.wait()
 }
 
-async fn report_handlers(registry: hourhand_handlers::Registry, news: Sender<News>) {
+/// Sends the list of handlers now, and after each change of the registry.
+async fn report_handlers(registry: hourhand_handlers::Registry, events: Sender<News>) {
     let mut generations = registry.subscribe();
     loop {
-        let _ = news.send(News::Serving(served(&registry.snapshot())));
+        let _ = events.send(News::Serving(served(&registry.snapshot())));
         if generations.changed().await.is_err() {
             return;
         }
@@ -255,39 +277,35 @@ async fn report_handlers(registry: hourhand_handlers::Registry, news: Sender<New
 }
 
 fn served(snapshot: &Snapshot) -> Vec<Served> {
-    let current = snapshot
-        .files
-        .iter()
-        .filter(|file| matches!(file.status, Status::Active | Status::Broken));
-    current
-        .map(|file| Served {
-            kind: file.kind.clone(),
-            handler: file
-                .sha256
-                .as_deref()
-                .unwrap_or_default()
-                .chars()
-                .take(12)
-                .collect(),
-            error: file.error.clone(),
-        })
-        .collect()
+    let mut statuses = Vec::new();
+    for file in &snapshot.files {
+        if matches!(file.status, Status::Active | Status::Broken) {
+            let sha256 = file.sha256.as_deref().unwrap_or_default();
+            statuses.push(Served {
+                kind: file.kind.clone(),
+                handler: sha256.chars().take(SHORT_HASH_DIGITS).collect(),
+                error: file.error.clone(),
+            });
+        }
+    }
+    statuses
 }
 
-/// Reports each run to the screen.
+/// Sends the start and the end of each attempt to the thread that prints.
 #[derive(Debug)]
 struct Reporter(Sender<News>);
 
 impl RunnerEvents for Reporter {
     fn begun(&self, job: &ClaimedJob, log: &Arc<JobLog>) {
-        let begun = Begun {
+        let attempt = Begun {
             token: job.lease.token,
             id: job.job.id.to_string(),
             kind: job.job.kind.to_string(),
-            attempt: (job.attempt, job.max_attempts),
+            number: job.attempt,
+            max_attempts: job.max_attempts,
             log: Arc::clone(log),
         };
-        let _ = self.0.send(News::Begun(begun));
+        let _ = self.0.send(News::Begun(attempt));
     }
 
     fn ended(&self, settlement: &Settlement) {

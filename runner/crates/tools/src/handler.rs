@@ -76,9 +76,11 @@ pub enum HandlerCommand {
 
 /// Runs `handler`.
 pub async fn run(context: &mut Context, command: &HandlerCommand) -> Result<ExitCode, ActionError> {
+    // Runners that take their handlers from the store need other versions of some commands.
     if let Some(code) = from_store::run(context, command).await? {
         return Ok(code);
     }
+
     match command {
         HandlerCommand::New(args) => new::run(context, args),
         HandlerCommand::Run(args) => run::run(context, args).await,

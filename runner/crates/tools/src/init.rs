@@ -14,12 +14,13 @@ use hourhand_handlers::{is_webhook, patterns};
 use hourhand_sql::Address;
 use serde_json::json;
 
+use crate::handler::new::language::Lang;
 use crate::handler::new::packages::{DIRECTORY, vendored};
-use crate::handler::new::template::Lang;
 use crate::new_files::{NewFiles, cannot_write};
 
 /// The manifest that posts jobs to the application.
 pub(crate) const MANIFEST: &str = "handlers/app.toml";
+/// The file with the application's environment variables. It has secrets, so git ignores it.
 pub(crate) const VARIABLES: &str = "hourhand.env";
 
 /// Flags of `init`.
@@ -47,30 +48,14 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, ActionErr
         settings(args)?
     };
     files.extend(vendored(args.lang));
+
     if args.client_only && fs::symlink_metadata(DIRECTORY).is_ok() {
         replace_package(args.lang, &files)?;
     } else {
-        if is_fresh_clone() {
-            files.retain(|(path, _)| path == VARIABLES);
-            note(
-                "already set up: writing only hourhand.env, which has a database's URL only with --database",
-            );
-        }
-        files.retain(|(path, text)| !fs::read(path).is_ok_and(|there| there == text.as_bytes()));
-        if let Some((path, _)) = files
-            .iter()
-            .find(|(path, _)| fs::symlink_metadata(path).is_ok())
-        {
-            return Err(ActionError::conflict(format!(
-                "{path} exists, so nothing was written: move it away, or refresh only the package with --client-only"
-            )));
-        }
-        let new = NewFiles::write(Path::new(""), &files)?;
-        if !args.client_only {
-            ignore_local_files().map_err(|error| cannot_write(".gitignore", &error))?;
-        }
-        new.keep();
+        write_missing_files(&mut files, args)?;
     }
+
+    // The package's files are listed as one directory.
     let mut written: Vec<&str> = files
         .iter()
         .map(|(path, _)| {
@@ -82,99 +67,146 @@ pub fn run(context: &mut Context, args: &InitArgs) -> Result<ExitCode, ActionErr
         })
         .collect();
     written.dedup();
+
     if context.out.json() {
         context
             .out
             .value(&json!({"files": written, "next": next_steps(args)}));
     } else {
-        written.iter().for_each(|path| context.out.line(path));
+        for path in written {
+            context.out.line(path);
+        }
         context.out.flush();
+
         note("next:");
-        next_steps(args)
-            .iter()
-            .for_each(|step| note(&format!("  {step}")));
+        for step in next_steps(args) {
+            note(&format!("  {step}"));
+        }
     }
     Ok(ExitCode::Done)
 }
 
-/// Whether only the variables are missing. The other files may have been edited.
+/// Writes the files that don't exist yet, and removes the others from `files`. Writes nothing if a
+/// file exists with other contents.
+fn write_missing_files(
+    files: &mut Vec<(String, String)>,
+    args: &InitArgs,
+) -> Result<(), ActionError> {
+    if is_fresh_clone() {
+        files.retain(|(path, _)| path == VARIABLES);
+        note(
+            "already set up: writing only hourhand.env, which has a database's URL only with --database",
+        );
+    }
+    files.retain(|(path, text)| !fs::read(path).is_ok_and(|existing| existing == text.as_bytes()));
+
+    for (path, _) in files.iter() {
+        if fs::symlink_metadata(path).is_ok() {
+            return Err(ActionError::conflict(format!(
+                "{path} exists, so nothing was written: move it away, or refresh only the package with --client-only"
+            )));
+        }
+    }
+
+    let created = NewFiles::write(Path::new(""), files)?;
+    if !args.client_only {
+        ignore_local_files().map_err(|error| cannot_write(".gitignore", &error))?;
+    }
+    created.keep();
+    Ok(())
+}
+
+/// Whether only the file of variables is missing. The other files may have been edited.
 fn is_fresh_clone() -> bool {
-    ["hourhand.toml", DIRECTORY, VARIABLES].map(|path| Path::new(path).exists())
-        == [true, true, false]
-        && fs::read_dir("handlers")
-            .into_iter()
-            .flatten()
-            .flatten()
-            .any(|file| is_webhook(&file.path()))
+    let exists = |path: &str| Path::new(path).exists();
+    let lacks_only_variables = exists("hourhand.toml") && exists(DIRECTORY) && !exists(VARIABLES);
+    if !lacks_only_variables {
+        return false;
+    }
+
+    let Ok(handlers) = fs::read_dir("handlers") else {
+        return false;
+    };
+    handlers.flatten().any(|file| is_webhook(&file.path()))
 }
 
 /// The paths and texts of all files but the package's.
 fn settings(args: &InitArgs) -> Result<Vec<(String, String)>, ActionError> {
     for kind in &args.kinds {
-        patterns::parse(kind, true).map_err(|why| ActionError::usage(format!("--kinds: {why}")))?;
+        patterns::parse(kind, true)
+            .map_err(|reason| ActionError::usage(format!("--kinds: {reason}")))?;
     }
-    let mut key = [0; 32];
-    getrandom::fill(&mut key)
+
+    let mut secret = [0; 32];
+    getrandom::fill(&mut secret)
         .map_err(|error| ActionError::failed(format!("cannot make a secret: {error}")))?;
     let mut variables = format!(
         "export HOURHAND_WEBHOOK_SECRET=whsec_{}\n",
-        BASE64_STANDARD.encode(key)
+        BASE64_STANDARD.encode(secret)
     );
     variables += "export HOURHAND_WEBHOOK_URL=http://127.0.0.1:7677\n";
     variables += "export HOURHAND_HARD_LIMIT=10m\n";
+
     let mut settings = include_str!("../templates/init/hourhand.toml.txt").to_owned();
     if let Some(url) = args.database.as_deref().map(str::trim) {
-        Address::parse(url).map_err(|why| ActionError::usage(format!("--database: {why}")))?;
+        Address::parse(url)
+            .map_err(|reason| ActionError::usage(format!("--database: {reason}")))?;
         variables += &format!(
             "export HOURHAND_DATABASE_URL='{}'\n",
             url.replace('\'', r"'\''")
         );
         settings += include_str!("../templates/init/database.toml.txt");
     }
-    let filled = |text: &str| text.replace("{{kinds}}", &format!("{:?}", args.kinds));
+
+    let manifest = include_str!("../templates/init/app.toml.txt");
+    let with_kinds = |text: &str| text.replace("{{kinds}}", &format!("{:?}", args.kinds));
     Ok(vec![
-        ("hourhand.toml".to_owned(), filled(&settings)),
-        (
-            MANIFEST.to_owned(),
-            filled(include_str!("../templates/init/app.toml.txt")),
-        ),
+        ("hourhand.toml".to_owned(), with_kinds(&settings)),
+        (MANIFEST.to_owned(), with_kinds(manifest)),
         (VARIABLES.to_owned(), variables),
     ])
 }
 
 /// Swaps the whole directory, so that no module of an older version stays.
 fn replace_package(lang: Lang, files: &[(String, String)]) -> Result<(), ActionError> {
-    let mark = if lang == Lang::Python {
+    let marker_file = if lang == Lang::Python {
         "pyproject.toml"
     } else {
         "package.json"
     };
-    if !fs::read_to_string(Path::new(DIRECTORY).join(mark))
-        .is_ok_and(|text| text.contains("\"hourhand\""))
-    {
+    let marker_text = fs::read_to_string(Path::new(DIRECTORY).join(marker_file));
+    let is_our_package = marker_text.is_ok_and(|text| text.contains("\"hourhand\""));
+    if !is_our_package {
         return Err(ActionError::conflict(format!(
-            "{DIRECTORY}: expected the package hourhand with its {mark}, got other files: check --lang, or move them away"
+            "{DIRECTORY}: expected the package hourhand with its {marker_file}, got other files: check --lang, or move them away"
         )));
     }
+
     let staged = tempfile::tempdir_in("vendor").map_err(|error| cannot_write("vendor", &error))?;
     NewFiles::write(staged.path(), files)?.keep();
-    let (old, new) = (staged.path().join("old"), staged.path().join(DIRECTORY));
-    fs::rename(DIRECTORY, &old)
-        .and_then(|()| {
-            fs::rename(new, DIRECTORY).inspect_err(|_| drop(fs::rename(&old, DIRECTORY)))
-        })
-        .map_err(|error| cannot_write(DIRECTORY, &error))
+
+    let old = staged.path().join("old");
+    let new = staged.path().join(DIRECTORY);
+    fs::rename(DIRECTORY, &old).map_err(|error| cannot_write(DIRECTORY, &error))?;
+    if let Err(error) = fs::rename(new, DIRECTORY) {
+        // Restores the old package.
+        let _ = fs::rename(&old, DIRECTORY);
+        return Err(cannot_write(DIRECTORY, &error));
+    }
+    Ok(())
 }
 
+/// Adds Hourhand's local files to `.gitignore`, unless an earlier `init` has done so.
 fn ignore_local_files() -> io::Result<()> {
-    let before = fs::read(".gitignore").unwrap_or_default();
-    if String::from_utf8_lossy(&before)
+    let existing = fs::read(".gitignore").unwrap_or_default();
+    let is_done = String::from_utf8_lossy(&existing)
         .lines()
-        .any(|line| line == VARIABLES)
-    {
+        .any(|line| line == VARIABLES);
+    if is_done {
         return Ok(());
     }
-    let gap = if before.last().is_some_and(|last| *last != b'\n') {
+
+    let separator = if existing.last().is_some_and(|last| *last != b'\n') {
         "\n"
     } else {
         ""
@@ -185,10 +217,11 @@ fn ignore_local_files() -> io::Result<()> {
         .open(".gitignore")?;
     writeln!(
         file,
-        "{gap}{VARIABLES}\nhourhand.db*\n.hourhand/\n*-outbox-lock"
+        "{separator}{VARIABLES}\nhourhand.db*\n.hourhand/\n*-outbox-lock"
     )
 }
 
+/// The commands that the user should run after `init`.
 fn next_steps(args: &InitArgs) -> Vec<&'static str> {
     let is_django = args.lang == Lang::Python && Path::new("manage.py").exists();
     let install = match args.lang {

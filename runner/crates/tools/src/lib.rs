@@ -8,3 +8,15 @@ pub mod handler;
 pub mod init;
 mod new_files;
 pub mod plan;
+
+use hourhand_commands::print::output::{note, plain};
+
+/// The length of a module's hash in output, and in the records of attempts.
+const SHORT_HASH_DIGITS: usize = 12;
+
+/// Prints each line to stderr as a warning.
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        note(&plain(&format!("warning: {warning}")));
+    }
+}

@@ -13,42 +13,44 @@ pub(crate) struct NewFiles(Vec<PathBuf>);
 impl NewFiles {
     /// Writes paths and texts below `dir`. An existing file is an error.
     pub(crate) fn write(dir: &Path, files: &[(String, String)]) -> Result<Self, ActionError> {
-        let mut new = Self(Vec::new());
+        let mut created = Self(Vec::new());
         for (path, text) in files {
             let path = dir.join(path);
-            new.add(&path, text)
+            created
+                .add(&path, text)
                 .map_err(|error| cannot_write(&path, &error))?;
         }
-        Ok(new)
+        Ok(created)
     }
 
+    /// Keeps the files, by disarming the guard.
     pub(crate) fn keep(mut self) {
         self.0.clear();
     }
 
-    /// A script is executable. A file of variables has secrets, so only its owner can read it.
+    /// Creates a file and its missing parent directories, and records them for removal.
     fn add(&mut self, path: &Path, text: &str) -> io::Result<()> {
-        let missing = path
+        let missing_dirs: Vec<PathBuf> = path
             .ancestors()
             .skip(1)
-            .take_while(|dir| dir.symlink_metadata().is_err());
-        self.0.extend(
-            Vec::from_iter(missing)
-                .into_iter()
-                .rev()
-                .map(Path::to_owned),
-        );
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let public = if text.starts_with("#!/") {
+            .take_while(|dir| dir.symlink_metadata().is_err())
+            .map(Path::to_owned)
+            .collect();
+        self.0.extend(missing_dirs.into_iter().rev());
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent)?;
+        }
+
+        let has_secrets = path.extension().is_some_and(|extension| extension == "env");
+        let is_script = text.starts_with("#!/");
+        let mode = if has_secrets {
+            0o600
+        } else if is_script {
             0o777
         } else {
             0o666
         };
-        let mode = if path.extension().is_some_and(|it| it == "env") {
-            0o600
-        } else {
-            public
-        };
+
         let mut file = File::options()
             .write(true)
             .create_new(true)

@@ -57,14 +57,13 @@ pub struct PlanArgs {
 }
 
 fn factor(text: &str) -> Result<f64, String> {
-    let number = text
-        .parse()
-        .ok()
-        .filter(|number| (1.0..=1_000.0).contains(number));
-    number.ok_or_else(|| format!("expected a number from 1 to 1000, got {text:?}"))
+    match text.parse() {
+        Ok(factor) if (1.0..=1_000.0).contains(&factor) => Ok(factor),
+        _ => Err(format!("expected a number from 1 to 1000, got {text:?}")),
+    }
 }
 
-/// The answer.
+/// The output of `plan --json`.
 #[derive(Debug, Serialize)]
 struct Answer<'a> {
     load: &'a Load,
@@ -79,27 +78,8 @@ pub fn run(
     config: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
     let settings = RunSettings::resolve(&context.layers, &context.machine, false)?;
-    let (finished, dead) = (settings.retention.finished, settings.retention.dead);
-    let is_forever = |kept: Retention| kept.age_ms.or(kept.count).or(kept.bytes).is_none();
-    if args.retention.is_none() && is_forever(finished) {
-        return Err(flag(
-            "--retention",
-            "the settings keep finished jobs forever, so say for how long to plan",
-        ));
-    }
-    if args.dead_per_day > args.jobs_per_day {
-        let (most, got) = (args.jobs_per_day, args.dead_per_day);
-        return Err(flag(
-            "--dead-per-day",
-            &format!("expected at most the {most} of --jobs-per-day, got {got}"),
-        ));
-    }
-    if args.dead_per_day > 0 && is_forever(dead) {
-        return Err(flag(
-            "--dead-per-day",
-            "the settings keep dead letters forever: set dead_age, dead_count or dead_bytes",
-        ));
-    }
+    validate_args(args, &settings)?;
+
     let load = Load {
         jobs_per_day: args.jobs_per_day,
         dead_per_day: args.dead_per_day,
@@ -114,22 +94,25 @@ pub fn run(
         run_ms: args.run_time.max(args.run_cpu),
         run_cpu_ms: args.run_cpu,
     };
+
     let sizes = Sizes {
         payload: args.payload,
         log: args.log_bytes,
         journal: args.journal_bytes,
     };
-    let measured = bench::cost(context, sizes, load.peak_per_second(), config)?;
-    let costs = costs(&measured);
-    let set = Setting {
-        finished,
-        dead,
+    let measurement = bench::cost(context, sizes, load.peak_per_second(), config)?;
+    let costs = costs(&measurement);
+
+    let deployment = Setting {
+        finished: settings.retention.finished,
+        dead: settings.retention.dead,
         ids: settings.store.id_memory,
         concurrency: settings.concurrency,
         cores: std::thread::available_parallelism().map_or(1, usize::from),
         is_embedded: settings.store.url.file().is_some(),
     };
-    let needs = needs(&load, &costs, &set);
+    let needs = needs(&load, &costs, &deployment);
+
     if context.out.json() {
         context.out.value(&Answer {
             load: &load,
@@ -138,6 +121,7 @@ pub fn run(
         });
         return Ok(ExitCode::Done);
     }
+
     let mut table = Table::new(&["what", "needed", "because"]);
     for need in &needs {
         table.row([
@@ -154,19 +138,48 @@ pub fn run(
     Ok(ExitCode::Done)
 }
 
-fn costs(measured: &Measurement) -> Costs {
-    let of = |name| measured.median(name).unwrap_or_default();
+/// Rejects a load that is contradictory, or that would need unlimited space.
+fn validate_args(args: &PlanArgs, settings: &RunSettings) -> Result<(), ActionError> {
+    let is_forever = |kept: Retention| kept.age_ms.or(kept.count).or(kept.bytes).is_none();
+
+    if args.retention.is_none() && is_forever(settings.retention.finished) {
+        return Err(flag(
+            "--retention",
+            "the settings keep finished jobs forever, so say for how long to plan",
+        ));
+    }
+
+    if args.dead_per_day > args.jobs_per_day {
+        let message = format!(
+            "expected at most the {} of --jobs-per-day, got {}",
+            args.jobs_per_day, args.dead_per_day
+        );
+        return Err(flag("--dead-per-day", &message));
+    }
+
+    if args.dead_per_day > 0 && is_forever(settings.retention.dead) {
+        return Err(flag(
+            "--dead-per-day",
+            "the settings keep dead letters forever: set dead_age, dead_count or dead_bytes",
+        ));
+    }
+    Ok(())
+}
+
+fn costs(measurement: &Measurement) -> Costs {
+    let median = |name| measurement.median(name).unwrap_or_default();
+    let all_running_jobs_bytes = (median("runner_crowded_bytes") - median("runner_bytes")).max(0.0);
+
     Costs {
-        waiting_job_bytes: of("waiting_job_bytes"),
-        finished_job_bytes: of("finished_job_bytes"),
-        remembered_id_bytes: of("remembered_id_bytes"),
-        log_bytes: of("log_bytes"),
-        journal_bytes: of("journal_bytes"),
-        runner_cpu_ms: of("runner_cpu_ms"),
-        store_cpu_ms: of("store_cpu_ms"),
-        pace_per_second: of("pace_per_second"),
-        runner_bytes: of("runner_bytes"),
-        running_job_bytes: (of("runner_crowded_bytes") - of("runner_bytes")).max(0.0)
-            / of("crowd_jobs").max(1.0),
+        waiting_job_bytes: median("waiting_job_bytes"),
+        finished_job_bytes: median("finished_job_bytes"),
+        remembered_id_bytes: median("remembered_id_bytes"),
+        log_bytes: median("log_bytes"),
+        journal_bytes: median("journal_bytes"),
+        runner_cpu_ms: median("runner_cpu_ms"),
+        store_cpu_ms: median("store_cpu_ms"),
+        pace_per_second: median("pace_per_second"),
+        runner_bytes: median("runner_bytes"),
+        running_job_bytes: all_running_jobs_bytes / median("crowd_jobs").max(1.0),
     }
 }

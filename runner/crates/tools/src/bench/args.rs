@@ -28,6 +28,23 @@ pub(crate) enum Part {
     All,
 }
 
+impl Part {
+    /// The name of the part on the command line.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Throughput => "throughput",
+            Self::Lateness => "lateness",
+            Self::Backlog => "backlog",
+            Self::Memory => "memory",
+            Self::Recovery => "recovery",
+            Self::Duplicates => "duplicates",
+            Self::Reload => "reload",
+            Self::Cost => "cost",
+            Self::All => "all",
+        }
+    }
+}
+
 /// Flags of `bench`.
 #[derive(Debug, Args)]
 #[command(

@@ -6,7 +6,7 @@
 use hourhand_sqlite::Durability;
 use serde::{Serialize, Serializer};
 
-use super::figures::Measurement;
+use super::figures::{Measurement, number, serialize_rounded};
 use crate::bench::args::Part;
 
 /// The type of store to which a line of the budget applies.
@@ -25,119 +25,148 @@ enum Bound {
 }
 use Bound::{AtLeast, AtMost};
 
-/// A line of the budget: part, figure, store, direction, minimum and target.
-type Line = (Part, &'static str, On, Bound, f64, Option<f64>);
+/// The budget for one figure on one type of store.
+struct FigureBudget {
+    part: Part,
+    figure: &'static str,
+    store: On,
+    direction: Bound,
+    /// The worst acceptable value.
+    required: f64,
+    target: Option<f64>,
+}
 
 const MIB: f64 = 1_048_576.0;
 
-const LINES: [Line; 16] = [
-    (
-        Part::Throughput,
-        "jobs_per_second",
-        On::Redis,
-        AtLeast,
-        45_000.0,
-        Some(60_000.0),
-    ),
-    (
-        Part::Throughput,
-        "jobs_per_second",
-        On::Sqlite(Durability::Normal),
-        AtLeast,
-        20_000.0,
-        Some(30_000.0),
-    ),
-    (
-        Part::Throughput,
-        "jobs_per_second",
-        On::Sqlite(Durability::Full),
-        AtLeast,
-        15_000.0,
-        Some(25_000.0),
-    ),
-    (
-        Part::Throughput,
-        "enqueue_single_per_second",
-        On::Redis,
-        AtLeast,
-        8_000.0,
-        None,
-    ),
-    (
-        Part::Throughput,
-        "enqueue_bulk_per_second",
-        On::Redis,
-        AtLeast,
-        100_000.0,
-        Some(150_000.0),
-    ),
-    (Part::Lateness, "idle_p50_ms", On::Any, AtMost, 1.0, None),
-    (
-        Part::Lateness,
-        "idle_p99_ms",
-        On::Any,
-        AtMost,
-        2.5,
-        Some(1.0),
-    ),
-    (
-        Part::Lateness,
-        "loaded_p99_ms",
-        On::Any,
-        AtMost,
-        20.0,
-        Some(5.0),
-    ),
-    (Part::Backlog, "ratio", On::Any, AtLeast, 0.95, Some(1.0)),
-    (
-        Part::Memory,
-        "scheduled_job_bytes",
-        On::Redis,
-        AtMost,
-        400.0,
-        Some(370.0),
-    ),
-    (
-        Part::Memory,
-        "runner_idle_bytes",
-        On::Any,
-        AtMost,
-        60.0 * MIB,
-        None,
-    ),
-    (
-        Part::Memory,
-        "runner_crowded_bytes",
-        On::Any,
-        AtMost,
-        400.0 * MIB,
-        None,
-    ),
-    (
-        Part::Duplicates,
-        "duplicate_jobs",
-        On::Any,
-        AtMost,
-        0.0,
-        None,
-    ),
-    (
-        Part::Duplicates,
-        "duplicate_nonces",
-        On::Any,
-        AtMost,
-        0.0,
-        None,
-    ),
-    (Part::Duplicates, "missing_jobs", On::Any, AtMost, 0.0, None),
-    (
-        Part::Reload,
-        "drop_to_first_job_ms",
-        On::Any,
-        AtMost,
-        500.0,
-        Some(250.0),
-    ),
+const LINES: [FigureBudget; 16] = [
+    FigureBudget {
+        part: Part::Throughput,
+        figure: "jobs_per_second",
+        store: On::Redis,
+        direction: AtLeast,
+        required: 45_000.0,
+        target: Some(60_000.0),
+    },
+    FigureBudget {
+        part: Part::Throughput,
+        figure: "jobs_per_second",
+        store: On::Sqlite(Durability::Normal),
+        direction: AtLeast,
+        required: 20_000.0,
+        target: Some(30_000.0),
+    },
+    FigureBudget {
+        part: Part::Throughput,
+        figure: "jobs_per_second",
+        store: On::Sqlite(Durability::Full),
+        direction: AtLeast,
+        required: 15_000.0,
+        target: Some(25_000.0),
+    },
+    FigureBudget {
+        part: Part::Throughput,
+        figure: "enqueue_single_per_second",
+        store: On::Redis,
+        direction: AtLeast,
+        required: 8_000.0,
+        target: None,
+    },
+    FigureBudget {
+        part: Part::Throughput,
+        figure: "enqueue_bulk_per_second",
+        store: On::Redis,
+        direction: AtLeast,
+        required: 100_000.0,
+        target: Some(150_000.0),
+    },
+    FigureBudget {
+        part: Part::Lateness,
+        figure: "idle_p50_ms",
+        store: On::Any,
+        direction: AtMost,
+        required: 1.0,
+        target: None,
+    },
+    FigureBudget {
+        part: Part::Lateness,
+        figure: "idle_p99_ms",
+        store: On::Any,
+        direction: AtMost,
+        required: 2.5,
+        target: Some(1.0),
+    },
+    FigureBudget {
+        part: Part::Lateness,
+        figure: "loaded_p99_ms",
+        store: On::Any,
+        direction: AtMost,
+        required: 20.0,
+        target: Some(5.0),
+    },
+    FigureBudget {
+        part: Part::Backlog,
+        figure: "ratio",
+        store: On::Any,
+        direction: AtLeast,
+        required: 0.95,
+        target: Some(1.0),
+    },
+    FigureBudget {
+        part: Part::Memory,
+        figure: "scheduled_job_bytes",
+        store: On::Redis,
+        direction: AtMost,
+        required: 400.0,
+        target: Some(370.0),
+    },
+    FigureBudget {
+        part: Part::Memory,
+        figure: "runner_idle_bytes",
+        store: On::Any,
+        direction: AtMost,
+        required: 60.0 * MIB,
+        target: None,
+    },
+    FigureBudget {
+        part: Part::Memory,
+        figure: "runner_crowded_bytes",
+        store: On::Any,
+        direction: AtMost,
+        required: 400.0 * MIB,
+        target: None,
+    },
+    FigureBudget {
+        part: Part::Duplicates,
+        figure: "duplicate_jobs",
+        store: On::Any,
+        direction: AtMost,
+        required: 0.0,
+        target: None,
+    },
+    FigureBudget {
+        part: Part::Duplicates,
+        figure: "duplicate_nonces",
+        store: On::Any,
+        direction: AtMost,
+        required: 0.0,
+        target: None,
+    },
+    FigureBudget {
+        part: Part::Duplicates,
+        figure: "missing_jobs",
+        store: On::Any,
+        direction: AtMost,
+        required: 0.0,
+        target: None,
+    },
+    FigureBudget {
+        part: Part::Reload,
+        figure: "drop_to_first_job_ms",
+        store: On::Any,
+        direction: AtMost,
+        required: 500.0,
+        target: Some(250.0),
+    },
 ];
 
 /// A measured figure with its minimum, target and verdict.
@@ -146,11 +175,13 @@ pub(super) struct Judged {
     pub(super) part: &'static str,
     pub(super) figure: &'static str,
     /// The median that was measured.
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) seen: f64,
-    #[serde(serialize_with = "as_number")]
+    /// The worst acceptable value.
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) must: f64,
-    #[serde(serialize_with = "as_number_or_null")]
+    /// The target.
+    #[serde(serialize_with = "serialize_rounded_or_null")]
     pub(super) aim: Option<f64>,
     /// `ok`, or `below` if the figure misses the minimum.
     pub(super) verdict: &'static str,
@@ -161,41 +192,55 @@ pub(super) struct Judged {
     pub(super) sign: &'static str,
 }
 
-fn as_number<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
-    super::report::number(*value).serialize(serializer)
-}
-
-fn as_number_or_null<S: Serializer>(value: &Option<f64>, serializer: S) -> Result<S::Ok, S::Error> {
-    value.map(super::report::number).serialize(serializer)
+fn serialize_rounded_or_null<S: Serializer>(
+    value: &Option<f64>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    value.map(number).serialize(serializer)
 }
 
 /// Compares the measured figures with the budget for this type of store.
-pub(super) fn judge(measured: &[Measurement], store: On) -> Vec<Judged> {
-    let lines = LINES
+pub(super) fn judge(measurements: &[Measurement], store: On) -> Vec<Judged> {
+    LINES
         .iter()
-        .filter(|(_, _, on, ..)| *on == On::Any || *on == store);
-    lines
-        .filter_map(|&(part, figure, _, bound, must, aim)| {
-            let seen = measured
-                .iter()
-                .find(|one| one.part == part)?
-                .median(figure)?;
-            let reaches = |wanted: f64| match bound {
-                AtLeast => seen >= wanted,
-                AtMost => seen <= wanted,
-            };
-            Some(Judged {
-                part: super::report::word(part),
-                figure,
-                seen,
-                must,
-                aim,
-                verdict: if reaches(must) { "ok" } else { "below" },
-                aim_reached: aim.map(reaches),
-                sign: if bound == AtLeast { "≥" } else { "≤" },
-            })
-        })
+        .filter(|budget| budget.store == On::Any || budget.store == store)
+        .filter_map(|budget| budget.verdict(measurements))
         .collect()
+}
+
+impl FigureBudget {
+    /// Compares the figure's median with this budget. `None` if the figure was not measured.
+    fn verdict(&self, measurements: &[Measurement]) -> Option<Judged> {
+        let measurement = measurements
+            .iter()
+            .find(|measurement| measurement.part == self.part)?;
+        let median = measurement.median(self.figure)?;
+
+        let reaches = |bound: f64| match self.direction {
+            AtLeast => median >= bound,
+            AtMost => median <= bound,
+        };
+        let verdict = if reaches(self.required) {
+            "ok"
+        } else {
+            "below"
+        };
+        let sign = match self.direction {
+            AtLeast => "≥",
+            AtMost => "≤",
+        };
+
+        Some(Judged {
+            part: self.part.name(),
+            figure: self.figure,
+            seen: median,
+            must: self.required,
+            aim: self.target,
+            verdict,
+            aim_reached: self.target.map(reaches),
+            sign,
+        })
+    }
 }
 
 #[cfg(test)]
@@ -204,11 +249,11 @@ mod tests {
 
     #[test]
     fn each_line_is_judged_on_its_side_and_of_its_store() {
-        let of = |part, name, value| Measurement::new(part, &[vec![(name, value)]]);
+        let measurement = |part, name, value| Measurement::new(part, &[vec![(name, value)]]);
         let measured = [
-            of(Part::Throughput, "jobs_per_second", 21_000.0),
-            of(Part::Lateness, "idle_p99_ms", 0.9),
-            of(Part::Reload, "drop_to_first_job_ms", 501.0),
+            measurement(Part::Throughput, "jobs_per_second", 21_000.0),
+            measurement(Part::Lateness, "idle_p99_ms", 0.9),
+            measurement(Part::Reload, "drop_to_first_job_ms", 501.0),
         ];
         let verdicts = |store| {
             let judged = judge(&measured, store);
@@ -217,7 +262,8 @@ mod tests {
                 .map(|line| (line.figure, line.verdict, line.aim_reached))
                 .collect::<Vec<_>>()
         };
-        let rest = [
+
+        let on_any_store = [
             ("idle_p99_ms", "ok", Some(true)),
             ("drop_to_first_job_ms", "below", Some(false)),
         ];
@@ -226,8 +272,12 @@ mod tests {
             (On::Sqlite(Durability::Full), "ok"),
             (On::Sqlite(Durability::Normal), "ok"),
         ] {
-            let all = [&[("jobs_per_second", verdict, Some(false))], &rest[..]].concat();
-            assert_eq!(verdicts(store), all, "{store:?}");
+            let expected = [
+                &[("jobs_per_second", verdict, Some(false))],
+                &on_any_store[..],
+            ]
+            .concat();
+            assert_eq!(verdicts(store), expected, "{store:?}");
         }
     }
 }

@@ -1,5 +1,8 @@
 //! The named figures of each round: their median, minimum and maximum, and their formatting.
 
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
+
 use crate::bench::args::Part;
 
 /// The figures of one round of a part. A name ends in its unit (`_per_second`, `_seconds`, `_ms`, `_bytes`), if it has one.
@@ -24,61 +27,89 @@ pub(super) struct Row {
     pub(super) max: f64,
 }
 
+impl Row {
+    /// Summarises the figure `name`, which at least one round must have.
+    fn from_rounds(name: &'static str, rounds: &[Figures]) -> Self {
+        let mut values: Vec<f64> = rounds
+            .iter()
+            .flatten()
+            .filter(|(figure, _)| *figure == name)
+            .map(|(_, value)| *value)
+            .collect();
+        values.sort_by(f64::total_cmp);
+
+        let last = values.len() - 1;
+        // For an even number of rounds, the mean of the two middle values.
+        let median = f64::midpoint(values[last / 2], values[values.len() / 2]);
+        Self {
+            name,
+            median,
+            min: values[0],
+            max: values[last],
+        }
+    }
+}
+
 impl Measurement {
     /// Summarises the rounds, which must all have the same figure names.
     pub(super) fn new(part: Part, rounds: &[Figures]) -> Self {
-        let names = rounds.first().into_iter().flatten().map(|(name, _)| *name);
-        let rows = names.map(|name| {
-            let all = rounds.iter().flatten().filter(|(of, _)| *of == name);
-            let mut values: Vec<f64> = all.map(|(_, value)| *value).collect();
-            values.sort_by(f64::total_cmp);
-            let last = values.len() - 1;
-            // For an even number of rounds, the mean of the two middle values.
-            let median = f64::midpoint(values[last / 2], values[values.len() / 2]);
-            Row {
-                name,
-                median,
-                min: values[0],
-                max: values[last],
-            }
-        });
+        let first_round = rounds.first().into_iter().flatten();
+        let figures = first_round.map(|(name, _)| Row::from_rounds(name, rounds));
+
         Self {
             part,
             samples: rounds.len(),
-            rows: rows.collect(),
+            rows: figures.collect(),
         }
     }
 
     fn row(&self, name: &str) -> Option<&Row> {
-        self.rows.iter().find(|row| row.name == name)
+        self.rows.iter().find(|figure| figure.name == name)
     }
 
     /// The median of a figure.
     pub(crate) fn median(&self, name: &str) -> Option<f64> {
-        self.row(name).map(|row| row.median)
+        self.row(name).map(|figure| figure.median)
     }
 
     /// The maximum of a figure.
     pub(super) fn max(&self, name: &str) -> Option<f64> {
-        self.row(name).map(|row| row.max)
+        self.row(name).map(|figure| figure.max)
     }
 }
 
 /// The quantile `share` (0 to 1) of `sorted`, which is in ascending order. 0 if it is empty.
 pub(super) fn at(sorted: &[f64], share: f64) -> f64 {
     let last = sorted.len().saturating_sub(1);
-    sorted
-        .get((last as f64 * share).round() as usize)
-        .copied()
-        .unwrap_or(0.0)
+    let index = (last as f64 * share).round() as usize;
+    sorted.get(index).copied().unwrap_or(0.0)
+}
+
+/// A JSON number, rounded to three decimals. Whole numbers are written as integers.
+pub(crate) fn number(value: f64) -> Value {
+    let rounded = (value * 1_000.0).round() / 1_000.0;
+    if rounded.fract() == 0.0 {
+        json!(rounded as i64)
+    } else {
+        json!(rounded)
+    }
+}
+
+/// Serialises a value as a [`number`].
+pub(crate) fn serialize_rounded<S: Serializer>(
+    value: &f64,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    number(*value).serialize(serializer)
 }
 
 /// Formats a value as an integer with thousands separators.
 pub(crate) fn whole(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        let starts_group = index > 0 && (digits.len() - index).is_multiple_of(3);
+        if starts_group {
             text.push(',');
         }
         text.push(digit);
@@ -93,6 +124,7 @@ pub(crate) fn shown(name: &str, value: f64) -> String {
         ("GiB", 1_073_741_824.0),
         ("MiB", 1_048_576.0),
     ];
+
     if name.ends_with("_per_second") && value < 10.0 {
         format!("{value:.2}/s")
     } else if name.ends_with("_per_second") {
@@ -117,12 +149,10 @@ pub(crate) fn shown(name: &str, value: f64) -> String {
 
 /// The label of a figure: its name without the unit, with spaces for underscores.
 pub(crate) fn words(name: &str) -> String {
-    let unit = ["_per_second", "_seconds", "_ms", "_bytes"]
+    let without_unit = ["_per_second", "_seconds", "_ms", "_bytes"]
         .into_iter()
-        .find(|unit| name.ends_with(unit));
-    name.strip_suffix(unit.unwrap_or_default())
-        .unwrap_or(name)
-        .replace('_', " ")
+        .find_map(|unit| name.strip_suffix(unit));
+    without_unit.unwrap_or(name).replace('_', " ")
 }
 
 #[cfg(test)]
@@ -149,6 +179,10 @@ mod tests {
         );
         assert_eq!(row(&[4.0, 1.0]).median, 2.5);
         assert_eq!(row(&[4.0]).median, 4.0);
+    }
+
+    #[test]
+    fn a_quantile_is_the_nearest_value_or_zero_without_values() {
         let all: Vec<f64> = (0..=100).map(f64::from).collect();
         assert_eq!(
             (at(&all, 0.5), at(&all, 0.99), at(&all, 1.0), at(&[], 0.5)),

@@ -18,7 +18,7 @@ const BULK_CALLERS: usize = 2;
 /// Far ahead: 10 days, in milliseconds.
 pub(super) const FAR: Due = Due::In(864_000_000);
 
-/// The jobs to enqueue.
+/// Enqueues jobs of one kind, with the plan's payloads.
 pub(super) struct Load<'a> {
     pub(super) plan: &'a Plan,
     pub(super) kind: &'a Name,
@@ -36,11 +36,13 @@ pub(super) struct Taken {
 impl Load<'_> {
     fn job(&self, number: usize, due: Due) -> NewJob {
         let payload = self.plan.payloads[number % self.plan.payloads.len()].clone();
-        // As long as a typical order id.
-        let id = self
-            .named
-            .then(|| JobId::new(&format!("order-{number:014}")).ok())
-            .flatten();
+        let id = if self.named {
+            // As long as a typical order id.
+            JobId::new(&format!("order-{number:014}")).ok()
+        } else {
+            None
+        };
+
         NewJob {
             id,
             payload,
@@ -49,14 +51,14 @@ impl Load<'_> {
         }
     }
 
-    /// Enqueues from one caller, one job per call. Stops after `jobs` jobs, or after `within`.
+    /// Enqueues from one caller, one job per call. Stops after `jobs` jobs, or after `time_limit`.
     pub(super) async fn single(
         &self,
         store: &dyn EnqueueJobs,
         jobs: usize,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<Taken, StoreError> {
-        self.one_by_one(store, 1, jobs, within).await
+        self.one_by_one(store, 1, jobs, time_limit).await
     }
 
     /// Enqueues from 16 concurrent callers, one job per call.
@@ -64,9 +66,9 @@ impl Load<'_> {
         &self,
         store: &dyn EnqueueJobs,
         jobs: usize,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<Taken, StoreError> {
-        self.one_by_one(store, CALLERS, jobs, within).await
+        self.one_by_one(store, CALLERS, jobs, time_limit).await
     }
 
     async fn one_by_one(
@@ -74,20 +76,23 @@ impl Load<'_> {
         store: &dyn EnqueueJobs,
         callers: usize,
         jobs: usize,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<Taken, StoreError> {
-        let (began, next) = (monotonic(), Cell::new(0));
+        let started = monotonic();
+        let next_number = Cell::new(0);
+
         let caller = || async {
-            while next.get() < jobs && began.elapsed() < within {
-                let number = next.replace(next.get() + 1);
+            while next_number.get() < jobs && started.elapsed() < time_limit {
+                let number = next_number.replace(next_number.get() + 1);
                 store.enqueue(&[self.job(number, Due::NOW)]).await?;
             }
             Ok(())
         };
         try_join_all((0..callers).map(|_| caller())).await?;
+
         Ok(Taken {
-            jobs: next.get(),
-            per_second: next.get() as f64 / began.elapsed().as_secs_f64(),
+            jobs: next_number.get(),
+            per_second: next_number.get() as f64 / started.elapsed().as_secs_f64(),
         })
     }
 
@@ -98,25 +103,30 @@ impl Load<'_> {
         per_second: f64,
         seconds: f64,
     ) -> Result<Taken, StoreError> {
-        let (began, next) = (monotonic(), Cell::new(0));
+        let started = monotonic();
+        let next_number = Cell::new(0);
+
         let caller = || async {
             loop {
-                let number = next.replace(next.get() + 1);
-                let at = number as f64 / per_second;
-                if at >= seconds || began.elapsed().as_secs_f64() >= seconds {
+                let number = next_number.replace(next_number.get() + 1);
+                let offset_seconds = number as f64 / per_second;
+                if offset_seconds >= seconds || started.elapsed().as_secs_f64() >= seconds {
                     // Time is up: this job is not enqueued, so it doesn't count.
-                    next.set(next.get() - 1);
+                    next_number.set(next_number.get() - 1);
                     return Ok(());
                 }
-                tokio::time::sleep_until((began + Duration::from_secs_f64(at)).into()).await;
+
+                let send_at = started + Duration::from_secs_f64(offset_seconds);
+                tokio::time::sleep_until(send_at.into()).await;
                 store.enqueue(&[self.job(number, Due::NOW)]).await?;
             }
         };
         try_join_all((0..CALLERS).map(|_| caller())).await?;
-        let took = began.elapsed().as_secs_f64().max(seconds);
+
+        let elapsed_seconds = started.elapsed().as_secs_f64().max(seconds);
         Ok(Taken {
-            jobs: next.get(),
-            per_second: next.get() as f64 / took,
+            jobs: next_number.get(),
+            per_second: next_number.get() as f64 / elapsed_seconds,
         })
     }
 
@@ -127,25 +137,29 @@ impl Load<'_> {
         jobs: usize,
         due: impl Fn(usize) -> Due,
     ) -> Result<Taken, StoreError> {
-        let batch =
-            (BATCH_PAYLOAD_BYTES_MAX / self.plan.payload_bytes().max(1)).clamp(1, BATCH_MAX);
-        let (began, next) = (monotonic(), Cell::new(0));
+        let payloads_per_call = BATCH_PAYLOAD_BYTES_MAX / self.plan.payload_bytes().max(1);
+        let batch_size = payloads_per_call.clamp(1, BATCH_MAX);
+        let started = monotonic();
+        let next_number = Cell::new(0);
+
         let caller = || async {
-            while next.get() < jobs {
-                let from = next.get();
-                let to = (from + batch).min(jobs);
-                next.set(to);
-                let some: Vec<NewJob> = (from..to)
+            while next_number.get() < jobs {
+                let start = next_number.get();
+                let end = (start + batch_size).min(jobs);
+                next_number.set(end);
+
+                let batch: Vec<NewJob> = (start..end)
                     .map(|number| self.job(number, due(number)))
                     .collect();
-                store.enqueue(&some).await?;
+                store.enqueue(&batch).await?;
             }
             Ok(())
         };
         try_join_all((0..BULK_CALLERS).map(|_| caller())).await?;
+
         Ok(Taken {
             jobs,
-            per_second: jobs as f64 / began.elapsed().as_secs_f64(),
+            per_second: jobs as f64 / started.elapsed().as_secs_f64(),
         })
     }
 }

@@ -23,21 +23,19 @@ pub(super) struct MachineOut {
 
 impl MachineOut {
     pub(super) fn read(concurrency: u32) -> Self {
-        let text = |path: &str| fs::read_to_string(path).ok();
         let config = SandboxConfig {
             concurrency,
             ..SandboxConfig::default()
         };
-        let field = |path: &str, name: &str| {
-            let all = text(path)?;
-            let line = all.lines().find_map(|line| line.strip_prefix(name))?;
-            Some(line.trim_start_matches([':', ' ', '\t']).trim().to_owned())
-        };
+        let kernel_release = fs::read_to_string("/proc/sys/kernel/osrelease").ok();
+
         Self {
             cores: std::thread::available_parallelism().map_or(1, usize::from),
-            cpu: field("/proc/cpuinfo", "model name"),
-            memory_bytes: field("/proc/meminfo", "MemTotal").as_deref().and_then(kib),
-            kernel: text("/proc/sys/kernel/osrelease").map(|release| release.trim().to_owned()),
+            cpu: read_proc_field("/proc/cpuinfo", "model name"),
+            memory_bytes: read_proc_field("/proc/meminfo", "MemTotal")
+                .as_deref()
+                .and_then(kib),
+            kernel: kernel_release.map(|release| release.trim().to_owned()),
             hourhand: env!("CARGO_PKG_VERSION"),
             build: if cfg!(debug_assertions) {
                 "debug"
@@ -50,33 +48,43 @@ impl MachineOut {
     }
 }
 
+/// The value of the first line `name: value` in a file of `/proc`.
+fn read_proc_field(path: &str, name: &str) -> Option<String> {
+    let text = fs::read_to_string(path).ok()?;
+    let after_name = text.lines().find_map(|line| line.strip_prefix(name))?;
+    let value = after_name.trim_start_matches([':', ' ', '\t']).trim();
+    Some(value.to_owned())
+}
+
 /// The resident memory of a process.
 pub(super) fn resident_bytes(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    kib(status
+    let resident = status
         .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?)
+        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    kib(resident)
 }
 
 /// The CPU time of a process, in milliseconds.
 pub(super) fn cpu_ms(pid: u32) -> Option<f64> {
     // `/proc` reports CPU time in hundredths of a second, regardless of the kernel's tick rate.
     const TICK_MS: f64 = 10.0;
+    const FIELDS_BETWEEN_NAME_AND_UTIME: usize = 11;
+
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // Skips the program's name, which may contain spaces and parentheses.
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ').skip(11);
-    let ticks: [u64; 2] = [fields.next()?.parse().ok()?, fields.next()?.parse().ok()?];
-    Some((ticks[0] + ticks[1]) as f64 * TICK_MS)
+    let (_, after_name) = stat.rsplit_once(") ")?;
+    let mut fields = after_name.split(' ').skip(FIELDS_BETWEEN_NAME_AND_UTIME);
+
+    let user_ticks: u64 = fields.next()?.parse().ok()?;
+    let system_ticks: u64 = fields.next()?.parse().ok()?;
+    Some((user_ticks + system_ticks) as f64 * TICK_MS)
 }
 
 /// Converts text such as `1234 kB` to bytes.
 fn kib(text: &str) -> Option<u64> {
-    text.trim()
-        .strip_suffix("kB")?
-        .trim()
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(1_024)
+    let digits = text.trim().strip_suffix("kB")?.trim();
+    digits.parse::<u64>().ok()?.checked_mul(1_024)
 }
 
 #[cfg(test)]
@@ -91,6 +99,10 @@ mod tests {
             "{machine:?}"
         );
         assert!(machine.kernel.is_some_and(|kernel| kernel.contains('.')));
+    }
+
+    #[test]
+    fn memory_and_cpu_time_are_read_only_for_an_existing_process() {
         assert!(resident_bytes(std::process::id()) > Some(1 << 20));
         assert_eq!(resident_bytes(u32::MAX), None);
         assert!(cpu_ms(std::process::id()).is_some_and(|ms| ms < 600_000.0));

@@ -1,70 +1,109 @@
 //! Built-in handlers for the benchmark. They are plain WASI commands, so a measurement needs no build and no handler file.
 
-/// How long a [`nap`] takes, in milliseconds.
+/// How long a [`nap`] sleeps, in milliseconds.
 pub(super) const NAP_MS: u64 = 3_000;
-/// The approximate size of the `large` module, in bytes.
+/// The approximate size of the [`large`], in bytes.
 const DROPPED_BYTES: usize = 100_000;
 
-/// Type codes of WebAssembly: `i32`, and a block without a result.
+/// Type codes of WebAssembly: `i32`, a block without a result, and a function.
 const I32: u8 = 0x7f;
 const NO_VALUE: u8 = 0x40;
+const FUNC: u8 = 0x60;
+
+// Opcodes.
+const UNREACHABLE: u8 = 0x00;
+const IF: u8 = 0x04;
+const END: u8 = 0x0b;
+const CALL: u8 = 0x10;
+const LOCAL_GET: u8 = 0x20;
+const LOCAL_SET: u8 = 0x21;
+const I32_CONST: u8 = 0x41;
+const I32_ADD: u8 = 0x6a;
+const I32_MUL: u8 = 0x6c;
+
+const CUSTOM_SECTION: u8 = 0;
+const TYPE_SECTION: u8 = 1;
+const IMPORT_SECTION: u8 = 2;
+const FUNCTION_SECTION: u8 = 3;
+const MEMORY_SECTION: u8 = 5;
+const EXPORT_SECTION: u8 = 7;
+const CODE_SECTION: u8 = 10;
+const DATA_SECTION: u8 = 11;
+
+// Kinds of imports and exports.
+const EXTERN_FUNCTION: u8 = 0;
+const EXTERN_MEMORY: u8 = 2;
+
 /// The module name of the imports.
 const WASI: &str = "wasi_snapshot_preview1";
 /// The type of `_start`: no parameters, no result. It is the first type in each module.
-const START: &[u8] = &[0x60, 0, 0];
+const START: &[u8] = &[FUNC, 0, 0];
+
+/// Bytes that are in a module's memory when it starts.
+struct WasmDataSegment<'a> {
+    address: u8,
+    bytes: &'a [u8],
+}
 
 /// A module that prints 16 random bytes, so that each run has a unique result.
 pub(super) fn nonce() -> Vec<u8> {
     let types = [
         START,
-        &[0x60, 2, I32, I32, 1, I32],
-        &[0x60, 4, I32, I32, I32, I32, 1, I32],
+        &[FUNC, 2, I32, I32, 1, I32],
+        &[FUNC, 4, I32, I32, I32, I32, 1, I32],
     ];
     let imports = [import("random_get", 1), import("fd_write", 2)];
+
     // The random bytes go to address 16. Address 0 holds the iovec that points to them.
-    let body = [
-        calls(&[16, 16], 0),
-        calls(&[1, 0, 1, 8], 1), // stdout, that one iovec, and the written length to address 8
-    ];
-    module(
-        &types,
-        &imports,
-        &[body.concat()],
-        Some((0, &[16, 0, 0, 0, 16, 0, 0, 0])),
-    )
+    let iovec = WasmDataSegment {
+        address: 0,
+        bytes: &[16, 0, 0, 0, 16, 0, 0, 0],
+    };
+    let get_random_bytes = calls(&[16, 16], 0);
+    // The arguments: stdout, that one iovec, and address 8 for the written length.
+    let write_to_stdout = calls(&[1, 0, 1, 8], 1);
+
+    let body = [get_random_bytes, write_to_stdout].concat();
+    module(&types, &imports, &[body], Some(iovec))
 }
 
 /// A module that sleeps for [`NAP_MS`].
 pub(super) fn nap() -> Vec<u8> {
-    let types = [START, &[0x60, 4, I32, I32, I32, I32, 1, I32]];
+    let types = [START, &[FUNC, 4, I32, I32, I32, I32, 1, I32]];
+    let imports = [import("poll_oneoff", 1)];
+
     // A clock subscription at address 0: the monotonic clock (id 1), and the timeout in nanoseconds.
     let mut clock = vec![1, 0, 0, 0, 0, 0, 0, 0];
     clock.extend((NAP_MS * 1_000_000).to_le_bytes());
-    module(
-        &types,
-        &[import("poll_oneoff", 1)],
-        &[calls(&[0, 64, 1, 128], 0)],
-        Some((16, &clock)),
-    )
+    let data = WasmDataSegment {
+        address: 16,
+        bytes: &clock,
+    };
+
+    let poll_clock = calls(&[0, 64, 1, 128], 0);
+    module(&types, &imports, &[poll_clock], Some(data))
 }
 
 /// A module of 100 kB that does nothing. It has as much code to compile as a real handler.
 pub(super) fn large() -> Vec<u8> {
-    // Filler in functions that are never called: `x = x * 3 + place`, repeated.
-    let mut work = Vec::new();
-    for place in 0..12 {
-        work.extend([0x20, 0, 0x41, 3, 0x6c, 0x41, place, 0x6a, 0x21, 0]);
+    // Filler in functions that are never called: `x = x * 3 + addend`, repeated.
+    let mut filler = Vec::new();
+    for addend in 0..12 {
+        filler.extend([LOCAL_GET, 0, I32_CONST, 3, I32_MUL]);
+        filler.extend([I32_CONST, addend, I32_ADD, LOCAL_SET, 0]);
     }
+
+    let function_count = DROPPED_BYTES / (filler.len() + 4);
     let mut bodies = vec![Vec::new()];
-    bodies.resize(DROPPED_BYTES / (work.len() + 4), work);
-    module(&[START, &[0x60, 1, I32, 0]], &[], &bodies, None)
+    bodies.resize(function_count, filler);
+    module(&[START, &[FUNC, 1, I32, 0]], &[], &bodies, None)
 }
 
 /// Appends a custom section with `mark`. That changes the module's hash, but not its behaviour.
 pub(super) fn marked(module: &[u8], mark: &str) -> Vec<u8> {
     let mut custom = name("hourhand.bench");
     custom.extend(mark.as_bytes());
-    [module, &section(0, &custom)].concat()
+    [module, &section(CUSTOM_SECTION, &custom)].concat()
 }
 
 /// Encodes a module with one page of memory. Its first function is `_start`; all others have the second type.
@@ -72,33 +111,38 @@ fn module(
     types: &[&[u8]],
     imports: &[Vec<u8>],
     bodies: &[Vec<u8>],
-    data: Option<(u8, &[u8])>,
+    data: Option<WasmDataSegment<'_>>,
 ) -> Vec<u8> {
-    let types: Vec<Vec<u8>> = types.iter().map(|one| one.to_vec()).collect();
-    let functions: Vec<Vec<u8>> = (0..bodies.len()).map(|at| vec![u8::from(at > 0)]).collect();
-    let start = number(imports.len());
-    let exports = [
-        [name("memory"), vec![2, 0]].concat(),
-        [name("_start"), vec![0], start].concat(),
-    ];
-    let code: Vec<Vec<u8>> = bodies
-        .iter()
-        .map(|body| {
-            // No local variables; `end`.
-            let body = [&[0], &body[..], &[0x0b]].concat();
-            [number(body.len()), body].concat()
-        })
+    let types: Vec<Vec<u8>> = types.iter().map(|signature| signature.to_vec()).collect();
+    let type_indexes: Vec<Vec<u8>> = (0..bodies.len())
+        .map(|index| vec![u8::from(index > 0)])
         .collect();
+
+    // Imported functions have the first indexes.
+    let start_index = number(imports.len());
+    let exports = [
+        [name("memory"), vec![EXTERN_MEMORY, 0]].concat(),
+        [name("_start"), vec![EXTERN_FUNCTION], start_index].concat(),
+    ];
+
+    let mut code = Vec::new();
+    for body in bodies {
+        // The 0 is the number of local variables.
+        let body = [&[0], &body[..], &[END]].concat();
+        code.push([number(body.len()), body].concat());
+    }
+
     let mut module = b"\0asm\x01\0\0\0".to_vec();
-    module.extend(section(1, &list(&types)));
-    module.extend(section(2, &list(imports)));
-    module.extend(section(3, &list(&functions)));
-    module.extend(section(5, &[1, 0, 1]));
-    module.extend(section(7, &list(&exports)));
-    module.extend(section(10, &list(&code)));
-    if let Some((at, bytes)) = data {
-        let segment = [&[0, 0x41, at, 0x0b], &number(bytes.len())[..], bytes].concat();
-        module.extend(section(11, &list(&[segment])));
+    module.extend(section(TYPE_SECTION, &list(&types)));
+    module.extend(section(IMPORT_SECTION, &list(imports)));
+    module.extend(section(FUNCTION_SECTION, &list(&type_indexes)));
+    module.extend(section(MEMORY_SECTION, &[1, 0, 1]));
+    module.extend(section(EXPORT_SECTION, &list(&exports)));
+    module.extend(section(CODE_SECTION, &list(&code)));
+    if let Some(WasmDataSegment { address, bytes }) = data {
+        let length = number(bytes.len());
+        let segment = [&[0, I32_CONST, address, END], &length[..], bytes].concat();
+        module.extend(section(DATA_SECTION, &list(&[segment])));
     }
     module
 }
@@ -115,8 +159,13 @@ fn name(text: &str) -> Vec<u8> {
     [number(text.len()), text.as_bytes().to_vec()].concat()
 }
 
-fn import(function: &str, of_type: u8) -> Vec<u8> {
-    [name(WASI), name(function), vec![0, of_type]].concat()
+fn import(function: &str, type_index: u8) -> Vec<u8> {
+    [
+        name(WASI),
+        name(function),
+        vec![EXTERN_FUNCTION, type_index],
+    ]
+    .concat()
 }
 
 /// Code that calls `function` with constant arguments, and traps unless the call returns 0.
@@ -124,14 +173,15 @@ fn calls(arguments: &[u8], function: u8) -> Vec<u8> {
     let mut code = Vec::new();
     for argument in arguments {
         // `i32.const` takes signed LEB128: a number of 64 or more needs two bytes.
-        code.push(0x41);
-        code.extend(if *argument < 64 {
-            vec![*argument]
+        code.push(I32_CONST);
+        if *argument < 64 {
+            code.push(*argument);
         } else {
-            vec![argument & 0x7f | 0x80, argument >> 7]
-        });
+            code.extend([argument & 0x7f | 0x80, argument >> 7]);
+        }
     }
-    code.extend([0x10, function, 0x04, NO_VALUE, 0x00, 0x0b]);
+
+    code.extend([CALL, function, IF, NO_VALUE, UNREACHABLE, END]);
     code
 }
 
@@ -162,12 +212,15 @@ mod tests {
             ..SandboxConfig::default()
         })
         .expect("one");
-        let (nonce, nap, large) = (nonce(), nap(), large());
+        let nonce = nonce();
+        let nap = nap();
+        let large = large();
         assert!(
             (90_000..110_000).contains(&large.len()),
             "{} bytes",
             large.len()
         );
+
         for (name, module) in [("nonce", &nonce), ("nap", &nap), ("large", &large)] {
             let plain = sandbox
                 .load(name, module)

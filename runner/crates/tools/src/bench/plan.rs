@@ -11,12 +11,15 @@ use hourhand_commands::no_op::NO_OP;
 use hourhand_core::names::Name;
 
 use super::dice::Dice;
+use crate::SHORT_HASH_DIGITS;
 use crate::bench::args::{BenchArgs, Part};
 
 /// The kind of the built-in handlers.
 const KIND: &str = "bench";
 /// The number of payloads that jobs cycle through. Generating one per job would distort the measurement.
 const PAYLOADS: usize = 1_024;
+/// The total size of the generated payloads. Large payloads reduce their number.
+const PAYLOADS_BYTES_MAX: usize = 16 << 20;
 /// The order in which the parts run. Later parts reuse the throughput that the first has measured.
 const ORDER: [Part; 8] = [
     Part::Throughput,
@@ -92,12 +95,17 @@ impl Plan {
                 "only throughput takes so long as it is told: name it, or no part",
             ));
         }
-        let seed = args.seed.map_or_else(drawn, Ok)?;
+
+        let seed = match args.seed {
+            Some(seed) => seed,
+            None => drawn()?,
+        };
         let handler = Measured::load(context, args.handler.as_deref(), args.kind.as_ref()).await?;
         let payloads = match &args.payload_file {
             Some(file) => vec![payload::read(None, Some(file))?],
             None => payloads(&mut Dice::new(seed), args.payload as usize),
         };
+
         Ok(Self {
             parts,
             jobs: args.jobs as usize,
@@ -124,6 +132,7 @@ impl Plan {
             journal,
         } = sizes;
         let seed = drawn()?;
+
         Ok(Self {
             parts: vec![Part::Cost],
             // These jobs measure this machine's throughput.
@@ -147,6 +156,7 @@ impl Plan {
 }
 
 impl Measured {
+    /// Loads the handler in `file`. Without a file, returns the built-in one that does nothing.
     async fn load(
         context: &Context,
         file: Option<&Path>,
@@ -161,15 +171,16 @@ impl Measured {
                 "{shown}: expected a .wasm file: the benchmark has no database and no application"
             )));
         }
-        let artifact =
-            Artifact::with_manifest_in(file.to_owned(), file.parent().unwrap_or(Path::new("")));
-        let stage = LoadedHandlers::load(context, std::slice::from_ref(&artifact)).await?;
-        let handler = stage
+
+        let manifest_dir = file.parent().unwrap_or(Path::new(""));
+        let artifact = Artifact::with_manifest_in(file.to_owned(), manifest_dir);
+        let loaded = LoadedHandlers::load(context, std::slice::from_ref(&artifact)).await?;
+        let handler = loaded
             .handler(kind)
             .map_err(|message| flag("--kind", &message))?;
+
         let read = |path: &Path| {
-            let read = std::fs::read(path);
-            read.map_err(|error| {
+            std::fs::read(path).map_err(|error| {
                 ActionError::usage(format!("cannot read {}: {error}", path.display()))
             })
         };
@@ -188,8 +199,9 @@ impl Measured {
         let kind = Name::new(KIND).map_err(|error| ActionError::failed(error.to_string()))?;
         let hash = hourhand_handlers::sha256_of(&module)
             .chars()
-            .take(12)
+            .take(SHORT_HASH_DIGITS)
             .collect();
+
         Ok(Self {
             kind,
             stem: KIND.to_owned(),
@@ -210,17 +222,17 @@ fn drawn() -> Result<u64, ActionError> {
 }
 
 /// Generates JSON payloads of exactly `bytes` bytes each.
-fn payloads(dice: &mut Dice, bytes: usize) -> Vec<Bytes> {
-    let one = |n: usize| {
+fn payloads(rng: &mut Dice, bytes: usize) -> Vec<Bytes> {
+    let generate = |n: usize| {
         let mut text = format!(r#"{{"n":{n},"text":""#);
         while text.len() + 2 < bytes {
-            text.push(char::from(b'a' + dice.below(26) as u8));
+            text.push(char::from(b'a' + rng.below(26) as u8));
         }
         Bytes::from(text + "\"}")
     };
-    // Fewer payloads if they are large: at most 16 MiB in total.
-    let count = PAYLOADS.min((16 << 20) / bytes.max(1)).max(1);
-    (0..count).map(one).collect()
+
+    let count = (PAYLOADS_BYTES_MAX / bytes.max(1)).clamp(1, PAYLOADS);
+    (0..count).map(generate).collect()
 }
 
 #[cfg(test)]

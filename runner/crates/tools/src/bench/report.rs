@@ -9,10 +9,9 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::budget::{self, Judged, On};
-use super::figures::{self, Measurement, Row};
+use super::figures::{self, Measurement, Row, number};
 use super::machine::MachineOut;
 use super::plan::Plan;
-use crate::bench::args::Part;
 
 /// The warning under the figures of a debug build.
 pub(crate) const DEBUG_BUILD: &str =
@@ -66,60 +65,35 @@ impl Settings {
     }
 }
 
-/// The name of a part on the command line.
-pub(super) fn word(part: Part) -> &'static str {
-    match part {
-        Part::Throughput => "throughput",
-        Part::Lateness => "lateness",
-        Part::Backlog => "backlog",
-        Part::Memory => "memory",
-        Part::Recovery => "recovery",
-        Part::Duplicates => "duplicates",
-        Part::Reload => "reload",
-        Part::Cost => "cost",
-        Part::All => "all",
-    }
-}
-
 /// Prints the report.
 pub(super) fn print(
     out: &mut Out,
     settings: &Settings,
     facts: &Facts,
-    measured: &[Measurement],
+    measurements: &[Measurement],
     with_budget: bool,
 ) {
     let machine = MachineOut::read(settings.concurrency);
-    let judged = with_budget.then(|| budget::judge(measured, store_of(facts)));
+    let verdicts = with_budget.then(|| budget::judge(measurements, store_of(facts)));
+
     if out.json() {
         out.value(&Answer {
             settings,
             machine: &machine,
             facts,
-            measured,
-            judged: judged.as_deref(),
+            measured: measurements,
+            judged: verdicts.as_deref(),
         });
         return;
     }
+
     facts_table(settings, &machine, facts).print(out, "");
     out.line("");
-    let mut table = Table::new(&["part", "figure", "median", "min", "max"]);
-    for measurement in measured {
-        for row in &measurement.rows {
-            let shown = |value| figures::shown(row.name, value);
-            table.row([
-                word(measurement.part).to_owned(),
-                figures::words(row.name),
-                shown(row.median),
-                shown(row.min),
-                shown(row.max),
-            ]);
-        }
-    }
-    table.print(out, "");
-    if let Some(judged) = judged {
+    figures_table(measurements).print(out, "");
+
+    if let Some(verdicts) = verdicts {
         out.line("");
-        budget_table(&judged).print(out, "the budget has nothing about these parts");
+        budget_table(&verdicts).print(out, "the budget has nothing about these parts");
     }
     if machine.build == "debug" {
         out.line("");
@@ -143,10 +117,10 @@ impl Serialize for Answer<'_> {
         map.serialize_entry("machine", self.machine)?;
         map.serialize_entry("store", self.facts)?;
         for measurement in self.measured {
-            map.serialize_entry(word(measurement.part), measurement)?;
+            map.serialize_entry(measurement.part.name(), measurement)?;
         }
-        if let Some(judged) = self.judged {
-            map.serialize_entry("budget", judged)?;
+        if let Some(verdicts) = self.judged {
+            map.serialize_entry("budget", verdicts)?;
         }
         map.end()
     }
@@ -156,54 +130,71 @@ impl Serialize for Answer<'_> {
 impl Serialize for Measurement {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        for row in &self.rows {
-            map.serialize_entry(row.name, &number(row.median))?;
+        for figure in &self.rows {
+            map.serialize_entry(figure.name, &number(figure.median))?;
         }
-        map.serialize_entry("min", &Named(&self.rows, |row| row.min))?;
-        map.serialize_entry("max", &Named(&self.rows, |row| row.max))?;
+
+        let by_name = |select| Named {
+            figures: &self.rows,
+            select,
+        };
+        map.serialize_entry("min", &by_name(|figure| figure.min))?;
+        map.serialize_entry("max", &by_name(|figure| figure.max))?;
         map.serialize_entry("samples", &self.samples)?;
         map.end()
     }
 }
 
-/// One value of each row, by name.
-struct Named<'a>(&'a [Row], fn(&Row) -> f64);
+/// Serialises one statistic of each figure, keyed by the figure's name.
+struct Named<'a> {
+    figures: &'a [Row],
+    select: fn(&Row) -> f64,
+}
 
 impl Serialize for Named<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().map(|row| (row.name, number(self.1(row)))))
+        let entry = |figure: &Row| (figure.name, number((self.select)(figure)));
+        serializer.collect_map(self.figures.iter().map(entry))
     }
 }
 
-/// A JSON number, rounded to three decimals. Whole numbers are written as integers.
-pub(crate) fn number(value: f64) -> Value {
-    let rounded = (value * 1_000.0).round() / 1_000.0;
-    if rounded.fract() == 0.0 {
-        json!(rounded as i64)
-    } else {
-        json!(rounded)
+fn figures_table(measurements: &[Measurement]) -> Table {
+    let mut table = Table::new(&["part", "figure", "median", "min", "max"]);
+    for measurement in measurements {
+        for figure in &measurement.rows {
+            let with_unit = |value| figures::shown(figure.name, value);
+            table.row([
+                measurement.part.name().to_owned(),
+                figures::words(figure.name),
+                with_unit(figure.median),
+                with_unit(figure.min),
+                with_unit(figure.max),
+            ]);
+        }
     }
+    table
 }
 
+/// The table of the machine, store and settings that the figures depend on.
 fn facts_table(settings: &Settings, machine: &MachineOut, facts: &Facts) -> Table {
-    let mut table = Table::new(&["measured with", ""]);
-    let of = |value: Value| match value {
+    let object_entries = |value: Value| match value {
         Value::Object(entries) => entries.into_iter().collect::<Vec<_>>(),
         _ => Vec::new(),
     };
-    let mut all = of(json!(machine));
+    let mut entries = object_entries(json!(machine));
     for name in STORE_FACTS {
-        all.extend(
-            facts
-                .get(name)
-                .map(|fact| (format!("store_{name}"), json!(fact))),
-        );
+        if let Some(fact) = facts.get(name) {
+            entries.push((format!("store_{name}"), json!(fact)));
+        }
     }
-    all.extend(of(json!(settings)));
-    for (name, value) in all {
+    entries.extend(object_entries(json!(settings)));
+
+    let mut table = Table::new(&["measured with", ""]);
+    for (name, value) in entries {
         let text = match value {
             Value::Null => continue,
-            Value::Bool(on) => if on { "on" } else { "off" }.to_owned(),
+            Value::Bool(true) => "on".to_owned(),
+            Value::Bool(false) => "off".to_owned(),
             Value::String(text) if text.is_empty() => "none".to_owned(),
             Value::String(text) => text,
             // No thousands separators, so that the seed can be passed to `--seed`.
@@ -216,10 +207,11 @@ fn facts_table(settings: &Settings, machine: &MachineOut, facts: &Facts) -> Tabl
     table
 }
 
-fn budget_table(judged: &[Judged]) -> Table {
+fn budget_table(verdicts: &[Judged]) -> Table {
     let mut table = Table::new(&["part", "figure", "seen", "must", "aim", "verdict"]);
-    for line in judged {
-        let bound = |value: f64| format!("{} {}", line.sign, figures::shown(line.figure, value));
+    for line in verdicts {
+        let format_bound =
+            |value: f64| format!("{} {}", line.sign, figures::shown(line.figure, value));
         let verdict = match (line.verdict, line.aim_reached) {
             ("ok", Some(true)) => "ok, as aimed for",
             (verdict, _) => verdict,
@@ -228,8 +220,8 @@ fn budget_table(judged: &[Judged]) -> Table {
             line.part.to_owned(),
             figures::words(line.figure),
             figures::shown(line.figure, line.seen),
-            bound(line.must),
-            line.aim.map_or_else(String::new, bound),
+            format_bound(line.must),
+            line.aim.map_or_else(String::new, format_bound),
             verdict.to_owned(),
         ]);
     }

@@ -68,13 +68,15 @@ impl Site {
         if plan.handler.built_in {
             settings.operator = OperatorSettings::default();
         }
+
         let prefix = format!(
             "{}-bench-{}-{}",
             settings.store.namespace,
             plan.seed,
             random_text(6)?
         );
-        let folder = folder(&settings.store.url)?;
+        let temp_dir = folder(&settings.store.url)?;
+
         let url = &settings.store.url;
         match url.file() {
             None => note(&format!(
@@ -83,35 +85,37 @@ impl Site {
             Some(_) => {
                 note(&format!(
                     "works in {}, which is deleted at the end",
-                    folder.path().display()
+                    temp_dir.path().display()
                 ));
             }
         }
         note(&format!("seed {}", plan.seed));
-        let mut site = Self {
+
+        let mut workspace = Self {
             settings,
             prefix,
-            folder,
+            folder: temp_dir,
             worlds: Cell::new(0),
             made: RefCell::default(),
             facts: Facts::default(),
         };
-        match site.look().await {
-            Ok(facts) => site.facts = facts,
-            Err(fault) => return Err(site.clear().await.err().unwrap_or(fault)),
+        match workspace.look().await {
+            Ok(facts) => workspace.facts = facts,
+            Err(error) => return Err(workspace.clear().await.err().unwrap_or(error)),
         }
-        Ok(site)
+        Ok(workspace)
     }
 
     async fn look(&self) -> Result<Facts, ActionError> {
-        let world = self.world()?;
+        let scratch = self.world()?;
         // Nothing was written to a store that does not answer, so there is nothing to clean up.
-        if let Err(error) = world.store.counts().await {
+        if let Err(error) = scratch.store.counts().await {
             self.made.take();
             return Err(error.into());
         }
-        let facts = world.store.examine().await?.facts;
-        self.end(world).await?;
+
+        let facts = scratch.store.examine().await?.facts;
+        self.end(scratch).await?;
         Ok(facts)
     }
 
@@ -119,11 +123,11 @@ impl Site {
     pub(super) fn world(&self) -> Result<World, ActionError> {
         let number = self.worlds.get() + 1;
         self.worlds.set(number);
-        let failed = |error: std::io::Error| {
-            ActionError::failed(format!("cannot make a directory: {error}"))
-        };
+
         let dir = self.folder.path().join(number.to_string());
-        fs::create_dir(&dir).map_err(failed)?;
+        fs::create_dir(&dir)
+            .map_err(|error| ActionError::failed(format!("cannot make a directory: {error}")))?;
+
         let namespace = Name::new(&format!("{}-{number}", self.prefix)).map_err(|error| {
             ActionError::usage(format!(
                 "namespace {}: it is too long to measure in: {error}",
@@ -134,21 +138,20 @@ impl Site {
             namespace,
             ..self.settings.store.clone()
         };
+
         let redis = if settings.url.file().is_some() {
-            settings.url = StoreUrl::new(&format!("sqlite://{}", dir.join("bench.db").display()))
-                .map_err(ActionError::failed)?;
+            let url = format!("sqlite://{}", dir.join("bench.db").display());
+            settings.url = StoreUrl::new(&url).map_err(ActionError::failed)?;
             None
         } else {
             let options = RedisOptions {
                 wait_replicas: settings.wait_replicas,
                 ..RedisOptions::default()
             };
-            Some(RedisStore::connect(
-                settings.url.expose(),
-                &settings.namespace,
-                options,
-            )?)
+            let redis = RedisStore::connect(settings.url.expose(), &settings.namespace, options)?;
+            Some(redis)
         };
+
         let store = match &redis {
             Some(redis) => {
                 self.made
@@ -158,6 +161,7 @@ impl Site {
             }
             None => setup::open_store(&settings)?,
         };
+
         Ok(World {
             store,
             settings,
@@ -167,22 +171,24 @@ impl Site {
         })
     }
 
-    /// Deletes a world. Its runners must have ended.
-    pub(super) async fn end(&self, world: World) -> Result<(), ActionError> {
+    /// Deletes a scratch store. Its runners must have ended.
+    pub(super) async fn end(&self, scratch: World) -> Result<(), ActionError> {
         let World {
             store,
             settings,
             dir,
             redis,
             ..
-        } = world;
+        } = scratch;
         drop(store);
+
         if let Some(redis) = redis {
             erase(&settings.namespace, &redis).await?;
             self.made
                 .borrow_mut()
                 .retain(|(name, _)| *name != settings.namespace);
         }
+
         fs::remove_dir_all(&dir).map_err(|error| {
             ActionError::failed(format!("cannot delete {}: {error}", dir.display()))
         })
@@ -190,35 +196,31 @@ impl Site {
 
     /// Deletes all remaining namespaces and the directory. All runners must have ended.
     pub(super) async fn clear(self) -> Result<(), ActionError> {
-        let mut left = Vec::new();
+        let mut errors = Vec::new();
         for (name, redis) in self.made.take() {
-            if let Err(fault) = erase(&name, &redis).await {
-                left.push(fault.message);
+            if let Err(error) = erase(&name, &redis).await {
+                errors.push(error.message);
             }
         }
+
         let path = self.folder.path().to_owned();
         // A store's thread that is still closing may create a file meanwhile.
         if let Err(error) = self.folder.close().or_else(|_| fs::remove_dir_all(&path)) {
-            left.push(format!("cannot delete {}: {error}", path.display()));
+            errors.push(format!("cannot delete {}: {error}", path.display()));
         }
-        if left.is_empty() {
+
+        if errors.is_empty() {
             Ok(())
         } else {
-            Err(ActionError::failed(left.join("\n")))
+            Err(ActionError::failed(errors.join("\n")))
         }
     }
 
     /// Rejects a load that would take more than half of the store's free space, as other programs may use the store.
     pub(super) fn check_room(&self, jobs: usize, payload_bytes: usize) -> Result<(), ActionError> {
         let needed = jobs as u64 * (payload_bytes as u64 + JOB_BYTES);
-        let free = ["free_memory_bytes", "disk_free_bytes"]
-            .into_iter()
-            .find_map(|name| {
-                let Some(Value::Number(bytes)) = self.facts.get(name) else {
-                    return None;
-                };
-                Some(*bytes)
-            });
+        let free = first_numeric_fact(&self.facts, &["free_memory_bytes", "disk_free_bytes"]);
+
         match free {
             Some(free) if needed > free / 2 => Err(ActionError::usage(format!(
                 "{jobs} jobs take about {} MiB, which is more than half of the {} MiB that the store has free: \
@@ -230,22 +232,24 @@ impl Site {
         }
     }
 
-    /// Settings for a new runner in `world`, with its own directories. Installs `handler`, if given, in its handlers directory.
+    /// Settings for a new runner on `scratch`, with its own directories. Installs `handler`, if
+    /// given, in its handlers directory.
     pub(super) fn runner_settings(
         &self,
-        world: &World,
+        scratch: &World,
         handler: Option<&Measured>,
     ) -> Result<RunSettings, ActionError> {
-        let number = world.runners.get() + 1;
-        world.runners.set(number);
-        let dir = world.dir.join(format!("runner-{number}"));
+        let number = scratch.runners.get() + 1;
+        scratch.runners.set(number);
+        let dir = scratch.dir.join(format!("runner-{number}"));
         let mut settings = RunSettings {
-            store: world.settings.clone(),
+            store: scratch.settings.clone(),
             state_dir: dir.join("state"),
             cache_dir: Some(dir.join("cache")),
             ..self.settings.clone()
         };
         settings.use_directory(dir.join("handlers"));
+
         fs::create_dir_all(&settings.handlers)
             .map_err(|error| ActionError::failed(format!("cannot make a directory: {error}")))?;
         if let Some(handler) = handler {
@@ -257,17 +261,17 @@ impl Site {
     /// Starts a runner in this process, and waits until it serves the handler.
     pub(super) async fn runner(
         &self,
-        world: &World,
+        scratch: &World,
         handler: &Measured,
-        onlooker: Option<Arc<dyn RunnerEvents>>,
+        observer: Option<Arc<dyn RunnerEvents>>,
     ) -> Result<OwnRunner, ActionError> {
-        let settings = self.runner_settings(world, Some(handler))?;
+        let settings = self.runner_settings(scratch, Some(handler))?;
         let mut runner =
-            OwnRunner::start("the measurement", settings, Some(&handler.kind), onlooker)?;
+            OwnRunner::start("the measurement", settings, Some(&handler.kind), observer)?;
         match runner.ready().await {
             Ok(_) => Ok(runner),
             // The runner's own error, if any, explains the failure. Otherwise the handler did not load.
-            Err(fault) => Err(runner.end().await.err().unwrap_or(fault)),
+            Err(error) => Err(runner.end().await.err().unwrap_or(error)),
         }
     }
 
@@ -288,15 +292,13 @@ impl World {
         if let Some(redis) = &self.redis {
             redis.forget_answers().await?;
         }
+
         let facts = self.store.examine().await?.facts;
-        for name in ["used_memory_bytes", "used_bytes"] {
-            if let Some(Value::Number(bytes)) = facts.get(name) {
-                return Ok(*bytes);
-            }
-        }
-        Err(ActionError::failed(
-            "the store does not tell how much memory it uses (INFO is not allowed)",
-        ))
+        first_numeric_fact(&facts, &["used_memory_bytes", "used_bytes"]).ok_or_else(|| {
+            ActionError::failed(
+                "the store does not tell how much memory it uses (INFO is not allowed)",
+            )
+        })
     }
 
     /// The CPU time of the server's main thread, in milliseconds; 0 for an embedded store, which is a part of the processes that
@@ -314,31 +316,41 @@ impl World {
 
     /// Waits until the server is idle and the disk is synced, so that earlier writes don't affect the next measurement.
     pub(super) async fn rest(&self) -> Result<(), ActionError> {
-        let until = monotonic() + REST_WITHIN;
+        let deadline = monotonic() + REST_WITHIN;
         if let Some(redis) = &self.redis {
-            while !redis.is_at_rest().await? && monotonic() < until {
+            while !redis.is_at_rest().await? && monotonic() < deadline {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
+
         // Best effort: without a `sync` program, disk writes may still be pending.
         let _ = tokio::task::spawn_blocking(|| std::process::Command::new("sync").status()).await;
         Ok(())
     }
 }
 
+/// The value of the first of `names` that the store reports as a number.
+fn first_numeric_fact(facts: &Facts, names: &[&str]) -> Option<u64> {
+    names.iter().find_map(|name| match facts.get(name) {
+        Some(Value::Number(number)) => Some(*number),
+        _ => None,
+    })
+}
+
 /// Installs a handler in a handlers directory. Each file appears atomically, by a rename.
-pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), ActionError> {
-    let files = [
-        (Some(&handler.module), "wasm"),
-        (handler.manifest.as_ref(), "toml"),
-    ];
+pub(super) fn place(handler: &Measured, dir: &Path) -> Result<(), ActionError> {
     // The manifest first: a module is loaded with the manifest that is beside it at that moment.
-    for (content, extension) in files.into_iter().rev() {
+    let files = [
+        (handler.manifest.as_ref(), "toml"),
+        (Some(&handler.module), "wasm"),
+    ];
+
+    for (content, extension) in files {
         let Some(content) = content else { continue };
-        let staged = folder.join(".staged");
-        let target = folder.join(format!("{}.{extension}", handler.stem));
-        let placed = fs::write(&staged, content).and_then(|()| fs::rename(&staged, &target));
-        placed.map_err(|error| {
+        let staged = dir.join(".staged");
+        let target = dir.join(format!("{}.{extension}", handler.stem));
+        let written = fs::write(&staged, content).and_then(|()| fs::rename(&staged, &target));
+        written.map_err(|error| {
             ActionError::failed(format!("cannot write {}: {error}", target.display()))
         })?;
     }
@@ -348,7 +360,7 @@ pub(super) fn place(handler: &Measured, folder: &Path) -> Result<(), ActionError
 /// Creates the temporary directory. For an embedded store it is beside the store's file, so that the same disk is measured.
 fn folder(url: &StoreUrl) -> Result<TempDir, ActionError> {
     let mut builder = tempfile::Builder::new();
-    let folder = match url.file() {
+    let dir = match url.file() {
         None => builder.prefix("hourhand-bench-").tempdir(),
         Some(file) => std::path::absolute(file).and_then(|file| {
             builder
@@ -356,7 +368,8 @@ fn folder(url: &StoreUrl) -> Result<TempDir, ActionError> {
                 .tempdir_in(file.parent().unwrap_or(Path::new("/")))
         }),
     };
-    folder.map_err(|error| {
+
+    dir.map_err(|error| {
         ActionError::failed(format!(
             "cannot make a directory for the measurement: {error}; --store names another store, in whose directory it is made"
         ))
@@ -364,11 +377,11 @@ fn folder(url: &StoreUrl) -> Result<TempDir, ActionError> {
 }
 
 async fn erase(name: &Name, redis: &RedisStore) -> Result<(), ActionError> {
-    let until = monotonic() + ERASE_WITHIN;
+    let deadline = monotonic() + ERASE_WITHIN;
     loop {
         match redis.erase().await {
             Ok(_) => return Ok(()),
-            Err(error) if error.is_passing() && monotonic() < until => {
+            Err(error) if error.is_passing() && monotonic() < deadline => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
             Err(error) => return Err(left_behind(name, &error)),

@@ -1,4 +1,4 @@
-//! Records the runs of a benchmark's jobs, and waits for them to complete.
+//! Records the attempts of a benchmark's jobs, and waits for the jobs to complete.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,7 +28,7 @@ const STANDSTILL: Duration = Duration::from_secs(60);
 /// Most pages of the job list that are searched for a failed job.
 const PAGES: usize = 100;
 
-/// Records the start and the end of each run.
+/// Records the start and the end of each attempt.
 #[derive(Debug, Default)]
 pub(super) struct Tally(Mutex<Seen>);
 
@@ -38,16 +38,13 @@ struct Seen {
     ended: Vec<Run>,
 }
 
-/// A finished run.
 #[derive(Debug, Clone)]
 pub(super) struct Run {
     /// The job's record number.
     pub(super) record: u64,
-    /// When the run ended.
     pub(super) at: Monotonic,
-    /// Start delay, in microseconds.
     pub(super) lateness_us: u64,
-    /// What it returned; `None` when it did not complete.
+    /// The handler's result; `None` if the job did not complete.
     pub(super) result: Option<Bytes>,
 }
 
@@ -61,43 +58,40 @@ impl RunnerEvents for Tally {
             Outcome::Completed { result } => Some(result.clone().unwrap_or_default()),
             _ => None,
         };
-        let run = Run {
+        let attempt = Run {
             record: settlement.lease.record,
             at: monotonic(),
             lateness_us: settlement.run.as_ref().map_or(0, |run| run.lateness_us),
             result,
         };
-        self.0.lock().ended.push(run);
+        self.0.lock().ended.push(attempt);
     }
 }
 
 impl Tally {
-    /// When each run began.
-    pub(super) fn begun(&self) -> Vec<Monotonic> {
+    /// When each attempt began.
+    pub(super) fn start_times(&self) -> Vec<Monotonic> {
         self.0.lock().begun.clone()
     }
 
-    /// The finished runs.
     pub(super) fn runs(&self) -> Vec<Run> {
         self.0.lock().ended.clone()
     }
 
-    /// The number of finished runs.
     pub(super) fn count(&self) -> usize {
         self.0.lock().ended.len()
     }
 
-    /// The start delays of the finished runs in milliseconds, sorted.
     pub(super) fn lateness_ms(&self) -> Vec<f64> {
-        let mut late: Vec<f64> = self
+        let mut delays_ms: Vec<f64> = self
             .0
             .lock()
             .ended
             .iter()
-            .map(|run| run.lateness_us as f64 / 1_000.0)
+            .map(|attempt| attempt.lateness_us as f64 / 1_000.0)
             .collect();
-        late.sort_by(f64::total_cmp);
-        late
+        delays_ms.sort_by(f64::total_cmp);
+        delays_ms
     }
 }
 
@@ -123,8 +117,8 @@ impl RunnerEvents for Counter {
 }
 
 impl Counter {
-    /// Waits until `jobs` jobs of the queue have run and the store has recorded them, or until the deadline `until`.
-    /// Returns the store's count of completed jobs, which includes the `before` earlier ones.
+    /// Waits until `jobs` jobs of the queue have run and the store has recorded them, or until
+    /// `deadline`. Returns the store's count of completed jobs, which includes `completed_before`.
     ///
     /// # Errors
     /// As [`completed`].
@@ -132,21 +126,25 @@ impl Counter {
         &self,
         store: &dyn Operate,
         queue: &Name,
-        before: usize,
+        completed_before: usize,
         jobs: usize,
-        until: Option<Monotonic>,
+        deadline: Option<Monotonic>,
     ) -> Result<usize, ActionError> {
-        let (mut last, mut moved) = (0, monotonic());
+        let mut previous_done = 0;
+        let mut last_progress = monotonic();
+
         loop {
             let done = self.completed.load(Relaxed);
-            if done >= jobs || self.failed.load(Relaxed) || moved.elapsed() > STANDSTILL {
-                return completed(store, queue, before + jobs, until).await;
+            if done >= jobs || self.failed.load(Relaxed) || last_progress.elapsed() > STANDSTILL {
+                return completed(store, queue, completed_before + jobs, deadline).await;
             }
-            if until.is_some_and(|until| monotonic() >= until) {
+            if deadline.is_some_and(|deadline| monotonic() >= deadline) {
                 return Ok(counts(store, queue).await?.completed_total as usize);
             }
-            if done > last {
-                (last, moved) = (done, monotonic());
+
+            if done > previous_done {
+                previous_done = done;
+                last_progress = monotonic();
             }
             tokio::time::sleep(LOOK_SOON).await;
         }
@@ -166,59 +164,65 @@ pub(super) async fn counts(
     Ok(found.unwrap_or_else(|| QueueCounts::none(queue.clone())))
 }
 
-/// Waits until `jobs` jobs of the queue have completed, or until the deadline `until`. Returns how many have completed.
+/// Waits until `jobs` jobs of the queue have completed, or until `deadline`. Returns how many have
+/// completed.
 ///
 /// # Errors
-/// When a job fails, or none completes for `STANDSTILL`.
+/// When a job fails, or none completes for [`STANDSTILL`].
 pub(super) async fn completed(
     store: &dyn Operate,
     queue: &Name,
     jobs: usize,
-    until: Option<Monotonic>,
+    deadline: Option<Monotonic>,
 ) -> Result<usize, ActionError> {
-    let (mut before, mut moved) = (0, monotonic());
+    let mut previous_done = 0;
+    let mut last_progress = monotonic();
+
     loop {
-        let now = counts(store, queue).await?;
-        let done = now.completed_total as usize;
-        if now.failed_total > 0 {
+        let current = counts(store, queue).await?;
+        let done = current.completed_total as usize;
+        if current.failed_total > 0 {
             return Err(failure(store, queue).await);
         }
-        if done >= jobs || until.is_some_and(|until| monotonic() >= until) {
+        if done >= jobs || deadline.is_some_and(|deadline| monotonic() >= deadline) {
             return Ok(done);
         }
-        let step = done - before.min(done);
-        if step > 0 {
-            (before, moved) = (done, monotonic());
-        } else if moved.elapsed() > STANDSTILL {
+
+        let newly_done = done.saturating_sub(previous_done);
+        if newly_done > 0 {
+            previous_done = done;
+            last_progress = monotonic();
+        } else if last_progress.elapsed() > STANDSTILL {
             return Err(ActionError::failed(format!(
                 "{done} of {jobs} jobs have completed, and none in the last {} s: a handler that snoozes, or takes \
                  so long, cannot be measured",
                 STANDSTILL.as_secs()
             )));
         }
+
         // Polls faster near the end, so that the last completion is timed precisely.
-        let soon = jobs - done <= 2 * step.max(50);
-        tokio::time::sleep(if soon { LOOK_SOON } else { LOOK_EVERY }).await;
+        let is_near_end = jobs - done <= 2 * newly_done.max(50);
+        let interval = if is_near_end { LOOK_SOON } else { LOOK_EVERY };
+        tokio::time::sleep(interval).await;
     }
 }
 
-/// Why a job of the queue has failed.
+/// The error that ends a measurement in which a job failed, with that job's error if it is found.
 async fn failure(store: &dyn FindJobs, queue: &Name) -> ActionError {
-    let why = first_error(store, queue)
-        .await
-        .map_or_else(String::new, |error| {
-            format!(
-                ": {} ({})",
-                error.message.lines().next().unwrap_or_default(),
-                error.reason.as_str()
-            )
-        });
+    let cause = match first_error(store, queue).await {
+        Some(error) => {
+            let first_line = error.message.lines().next().unwrap_or_default();
+            format!(": {first_line} ({})", error.reason.as_str())
+        }
+        None => String::new(),
+    };
+
     ActionError::failed(format!(
-        "a job of kind {queue} failed, and only handlers that complete are measured{why}"
+        "a job of kind {queue} failed, and only handlers that complete are measured{cause}"
     ))
 }
 
-/// The error of a failed job, if the first `PAGES` pages of the list have one.
+/// The error of a failed job, if the first [`PAGES`] pages of the list have one.
 async fn first_error(store: &dyn FindJobs, queue: &Name) -> Option<Failure> {
     let mut query = ListQuery {
         queue: Some(queue.clone()),
@@ -226,6 +230,7 @@ async fn first_error(store: &dyn FindJobs, queue: &Name) -> Option<Failure> {
         limit: 250,
         ..ListQuery::default()
     };
+
     for _ in 0..PAGES {
         let page = store.list(&query).await.ok()?;
         if let Some(error) = page.items.into_iter().find_map(|view| view.error) {
@@ -236,21 +241,21 @@ async fn first_error(store: &dyn FindJobs, queue: &Name) -> Option<Failure> {
     None
 }
 
-/// Polls until the condition `so` is true.
+/// Polls until `condition` is true.
 ///
 /// # Errors
-/// When the condition fails, or is still false after `within`. `what` begins the timeout's message.
+/// When the condition fails, or is still false after `timeout`.
 pub(super) async fn until(
-    what: &str,
-    within: Duration,
-    mut so: impl AsyncFnMut() -> Result<bool, ActionError>,
+    timeout_message: &str,
+    timeout: Duration,
+    mut condition: impl AsyncFnMut() -> Result<bool, ActionError>,
 ) -> Result<(), ActionError> {
-    let end = monotonic() + within;
-    while !so().await? {
-        if monotonic() >= end {
+    let deadline = monotonic() + timeout;
+    while !condition().await? {
+        if monotonic() >= deadline {
             return Err(ActionError::failed(format!(
-                "{what}: not within {} s",
-                within.as_secs()
+                "{timeout_message}: not within {} s",
+                timeout.as_secs()
             )));
         }
         tokio::time::sleep(LOOK_SOON).await;

@@ -1,11 +1,13 @@
 //! What `deploy` prints: the result of a change, and the list of releases.
 
 use hourhand_admin::operate::releases::list::{Listing, ModuleOut, ReleaseOut};
-use hourhand_commands::print::output::{Out, note, plain};
+use hourhand_commands::print::output::{Out, plain};
 use hourhand_commands::print::table::Table;
 use hourhand_handlers::release::Changes;
 use indicatif::HumanBytes;
 use serde::Serialize;
+
+use crate::print_warnings;
 
 /// A change that every live runner serves, or has loaded in a dry run.
 #[derive(Debug, Serialize)]
@@ -18,26 +20,23 @@ pub(crate) struct Made {
     /// How many of them serve all of the release. The warnings name the others.
     #[serde(skip)]
     pub(super) whole: usize,
-    /// What may not work as intended.
+    /// Problems that did not stop the change.
     pub(crate) warnings: Vec<String>,
 }
 
 impl Made {
-    /// `release 4 serves on 3 runners`
+    /// One line such as `release 4 serves on 3 runners`.
     pub(crate) fn summary(&self) -> String {
-        let Self {
-            release: Some(release),
-            whole,
-            ..
-        } = *self
-        else {
+        let Some(release) = self.release else {
             return "dry run: no switch was made".to_owned();
         };
+
+        let serving = self.whole;
         match self.runners.len() {
             0 => format!("release {release} is current"),
-            all if whole < all => {
+            total if serving < total => {
                 format!(
-                    "release {release} is current, but fully serves on {whole} of {all} runners"
+                    "release {release} is current, but fully serves on {serving} of {total} runners"
                 )
             }
             1 => format!("release {release} serves on 1 runner"),
@@ -48,14 +47,11 @@ impl Made {
     pub(super) fn print(&self, out: &mut Out) {
         let mut lines = self.changes.lines();
         lines.push(self.summary());
-        out.answer(
-            self,
-            &Vec::from_iter(lines.iter().map(|line| plain(line))).join("\n"),
-        );
+        let lines: Vec<_> = lines.iter().map(|line| plain(line)).collect();
+        out.answer(self, &lines.join("\n"));
         out.flush();
-        self.warnings
-            .iter()
-            .for_each(|text| note(&plain(&format!("warning: {text}"))));
+
+        print_warnings(&self.warnings);
     }
 }
 
@@ -64,86 +60,17 @@ pub(super) fn print_list(out: &mut Out, listing: &Listing) {
     if out.json() {
         return out.value(listing);
     }
-    let current = listing.releases.first();
-    let mut table = Table::new(&[
-        "release", "state", "at", "by", "what", "signed", "message", "changes",
-    ]);
-    for ReleaseOut {
-        number,
-        at,
-        by,
-        what,
-        signed,
-        refused,
-        left,
-        message,
-        changes,
-        ..
-    } in &listing.releases
-    {
-        let state = match Some(*number) {
-            number if number == current.map(|current| current.number) => "current",
-            number if number == listing.rollback_to => "rollback goes here",
-            _ if *refused => "refused by deploy_keys",
-            _ if *left => "rolled back",
-            _ => "",
-        };
-        let is_known = *number == 1 || listing.releases.iter().any(|other| other.number < *number);
-        let changes = if is_known {
-            changes.in_short()
-        } else {
-            String::new()
-        };
-        let message = message.as_deref().unwrap_or_default();
-        table.row([
-            &number.to_string(),
-            state,
-            at,
-            by,
-            what,
-            yes_or_no(*signed),
-            message,
-            &changes,
-        ]);
-    }
-    table.print(out, "no releases: `hourhand deploy DIR` makes one");
-    if let Some(current) = current {
-        let mut table = Table::new(&[
-            "module",
-            "version",
-            "kinds",
-            "pinned",
-            "candidate",
-            "canary",
-        ]);
-        for ModuleOut {
-            name,
-            kinds,
-            version,
-            pinned,
-            candidate,
-            canary,
-        } in &current.modules
-        {
-            let kinds = Vec::from_iter(kinds.iter().map(|kind| kind.as_str())).join(", ");
-            let [candidate, canary] =
-                [candidate, canary].map(|text| text.as_deref().unwrap_or_default());
-            table.row([
-                name.as_str(),
-                version,
-                &kinds,
-                yes_or_no(*pinned),
-                candidate,
-                canary,
-            ]);
-        }
+
+    releases_table(listing).print(out, "no releases: `hourhand deploy DIR` makes one");
+    if let Some(current) = listing.releases.first() {
         out.line("");
-        table.print(out, "no modules");
+        modules_table(&current.modules).print(out, "no modules");
         out.line(&format!(
             "\nall releases together have {}",
             HumanBytes(listing.bytes)
         ));
     }
+
     if let Some(pending) = &listing.pending {
         out.line(&plain(&format!(
             "the {} by {} is under way",
@@ -152,6 +79,78 @@ pub(super) fn print_list(out: &mut Out, listing: &Listing) {
     }
 }
 
-fn yes_or_no(is: bool) -> &'static str {
-    if is { "yes" } else { "no" }
+fn releases_table(listing: &Listing) -> Table {
+    let mut table = Table::new(&[
+        "release", "state", "at", "by", "what", "signed", "message", "changes",
+    ]);
+
+    for release in &listing.releases {
+        // Changes are relative to the previous release, which the store may no longer have.
+        let has_predecessor = listing
+            .releases
+            .iter()
+            .any(|other| other.number < release.number);
+        let changes = if release.number == 1 || has_predecessor {
+            release.changes.in_short()
+        } else {
+            String::new()
+        };
+
+        table.row([
+            &release.number.to_string(),
+            release_state(release, listing),
+            &release.at,
+            &release.by,
+            &release.what,
+            yes_or_no(release.signed),
+            release.message.as_deref().unwrap_or_default(),
+            &changes,
+        ]);
+    }
+    table
+}
+
+/// The text in the `state` column for a release.
+fn release_state(release: &ReleaseOut, listing: &Listing) -> &'static str {
+    let current = listing.releases.first().map(|current| current.number);
+
+    if current == Some(release.number) {
+        "current"
+    } else if listing.rollback_to == Some(release.number) {
+        "rollback goes here"
+    } else if release.refused {
+        "refused by deploy_keys"
+    } else if release.left {
+        "rolled back"
+    } else {
+        ""
+    }
+}
+
+fn modules_table(modules: &[ModuleOut]) -> Table {
+    let mut table = Table::new(&[
+        "module",
+        "version",
+        "kinds",
+        "pinned",
+        "candidate",
+        "canary",
+    ]);
+
+    for module in modules {
+        let kinds: Vec<_> = module.kinds.iter().map(|kind| kind.as_str()).collect();
+        table.row([
+            module.name.as_str(),
+            &module.version,
+            &kinds.join(", "),
+            yes_or_no(module.pinned),
+            module.candidate.as_deref().unwrap_or_default(),
+            module.canary.as_deref().unwrap_or_default(),
+        ]);
+    }
+    table
+}
+
+fn yes_or_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
 }

@@ -1,5 +1,7 @@
-//! Takes one change of the releases through its steps, until every live runner serves it. Any other end frees the slot, and
-//! says whether the switch was made.
+//! Takes one change of the releases through its steps, until every live runner serves it.
+//!
+//! A change holds the *slot*, which is the store's lock against concurrent deploys. After a failure
+//! the driver frees the slot, and reports whether the switch to the new release was made.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,20 +29,20 @@ use super::review::{self, Review};
 use super::screen::Screen;
 use super::steps::Steps;
 
-/// The pause between two looks at the runners or the slot, and between two tries of a step.
+/// The interval for polling the runners or the slot, and for retrying a step.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long the first step is tried. A store or an API that has never answered is most likely the wrong one.
 const FIRST_ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// After a step that took so long, heartbeats may be stale. Runners then get as much time to show that they live.
+/// After a step that took this long, heartbeats may be stale. Runners then get as much time to send
+/// a new one.
 const RECOVERY: Duration = Duration::from_secs(5);
 /// How long freeing the slot and removing an unfinished upload may take. By then the lease has ended.
 const GIVE_UP_WITHIN: Duration = Duration::from_millis(SLOT_LEASE_MS);
-/// How often one file is uploaded.
 const UPLOADS_MAX: usize = 2;
 /// The most runners that one line names.
 const NAMES_MAX: usize = 10;
 
-/// What a command asks for.
+/// A change of the releases, with the options of its command.
 pub(super) struct Order<'a> {
     pub(super) request: Begin,
     /// The number of the release that must be current.
@@ -53,34 +55,35 @@ pub(super) struct Order<'a> {
     pub(super) within_ms: u64,
 }
 
-/// Makes a change.
+/// Applies a change, and waits until every live runner serves it.
 ///
 /// # Errors
-/// Why not every live runner serves it. The last line says what serves instead.
+/// When not every live runner serves the change. The error's last line names what serves instead.
 pub(super) async fn drive(
     context: &Context,
-    steps: &Steps,
-    order: Order<'_>,
+    backend: &Steps,
+    deploy: Order<'_>,
 ) -> Result<Made, ActionError> {
     let Order {
         request,
-        from,
+        from: expected_release,
         upload,
         review,
         canaries,
-        within_ms,
-    } = order;
-    let terms = Advance {
+        within_ms: timeout_ms,
+    } = deploy;
+    let options = Advance {
         checked: false,
         hold: review.dry_run || review.strict,
         canaries,
     };
+
     let mut stop = Stop::new()?;
     let mut driver = Driver {
         context,
-        steps,
+        steps: backend,
         id: request.id,
-        from,
+        from: expected_release,
         upload,
         review,
         warnings: BTreeSet::new(),
@@ -93,27 +96,17 @@ pub(super) async fn drive(
         recovered: None,
         reached: Reached::Start,
     };
-    let ended = tokio::select! {
-        ended = timeout(Duration::from_millis(within_ms), driver.run(request.clone(), terms)) => ended.ok(),
+
+    let time_limit = Duration::from_millis(timeout_ms);
+    let result = tokio::select! {
+        result = timeout(time_limit, driver.run(request.clone(), options)) => result.ok(),
         () = stop.requested() => Some(Err(ActionError::failed("interrupted"))),
     };
-    let error = match ended {
-        Some(Ok(made)) => return Ok(made),
+
+    let error = match result {
+        Some(Ok(outcome)) => return Ok(outcome),
         Some(Err(error)) => error,
-        None => {
-            // A runner that has died counts until its heartbeat is stale.
-            let doing = match driver.screen.doing().split_once(" on ") {
-                Some((verb @ ("loading" | "switching"), runners)) => {
-                    format!("{verb} or silent on {runners}")
-                }
-                _ => driver.screen.doing().to_owned(),
-            };
-            let late = format!("not done within {}: still {doing}", units_of_ms(within_ms));
-            driver
-                .unavailable
-                .take()
-                .map_or_else(|| ActionError::failed(&late), |error| error.and(&late))
-        }
+        None => driver.timeout_error(timeout_ms),
     };
     Err(driver.give_up(error, &request.change).await)
 }
@@ -125,6 +118,7 @@ enum Reached {
     Slot,
     /// Each further step may make the switch.
     Loading,
+    /// The release with this number is current.
     Switch(u64),
 }
 
@@ -142,7 +136,7 @@ struct Driver<'a> {
     outage: Outage,
     started: Monotonic,
     has_answered: bool,
-    /// The error of the step that is being tried again.
+    /// The error of the step that is being retried.
     unavailable: Option<ActionError>,
     /// The end of the last step that took longer than [`RECOVERY`].
     recovered: Option<Monotonic>,
@@ -152,38 +146,43 @@ struct Driver<'a> {
 impl Driver<'_> {
     /// Takes the slot, once any removals are confirmed.
     async fn begin(&mut self, mut request: Begin) -> Result<Changes, ActionError> {
-        let (steps, mut confirmed) = (self.steps, None);
-        let asks = self.upload.is_some() && self.review.asks();
+        let backend = self.steps;
+        let needs_confirmation = self.upload.is_some() && self.review.asks();
+        let mut confirmed_removals = None;
+
         // An outdated rollback must not take the slot from a deploy.
         self.check_current().await?;
+
         let changes = loop {
-            match self.retried(async || steps.begin(&request).await).await? {
+            match self.retried(async || backend.begin(&request).await).await? {
                 Begun::Taken(changes) => {
-                    let removals = review::removals(&changes)
-                        .filter(|it| asks && confirmed.as_ref() != Some(it));
-                    let Some(removals) = removals else {
+                    let Some(removals) = review::removals(&changes) else {
                         break changes;
                     };
+                    if !needs_confirmation || confirmed_removals.as_ref() == Some(&removals) {
+                        break changes;
+                    }
+
                     // An open question must not block other deploys.
-                    self.retried(async || steps.give_up(request.id).await)
-                        .await?;
+                    self.free_slot().await?;
                     self.screen.clear();
                     review::confirm(&removals).await?;
-                    (confirmed, self.review.yes) = (Some(removals), true);
+                    confirmed_removals = Some(removals);
+                    self.review.yes = true;
                 }
                 Begun::Busy(holder) => {
-                    self.screen.show(
-                        "waiting for the",
-                        &format!("{} by {}", holder.what, holder.by),
-                    );
+                    let other_deploy = format!("{} by {}", holder.what, holder.by);
+                    self.screen.show("waiting for the", &other_deploy);
                     request.waited_for = Some(holder);
                     sleep(PAUSE).await;
                 }
             }
         };
         self.reached = Reached::Slot;
+
         // A release that comes after this check makes the switch fail.
         self.check_current().await?;
+
         if !changes.unchanged {
             self.screen
                 .above(|| note(&plain(&format!("plan: {}", changes.in_short()))));
@@ -197,38 +196,53 @@ impl Driver<'_> {
         Ok(changes)
     }
 
+    async fn free_slot(&mut self) -> Result<(), ActionError> {
+        let backend = self.steps;
+        let id = self.id;
+        self.retried(async || backend.give_up(id).await).await?;
+        Ok(())
+    }
+
     /// Fails if `--from` names another release than the current one.
     async fn check_current(&mut self) -> Result<(), ActionError> {
-        let Some(from) = self.from else { return Ok(()) };
-        let steps = self.steps;
-        let listing = self.retried(async || steps.list().await).await?;
+        let Some(expected) = self.from else {
+            return Ok(());
+        };
+        let backend = self.steps;
+        let listing = self.retried(async || backend.list().await).await?;
+
         match listing.releases.first() {
-            Some(current) if current.number != from => Err(ActionError::conflict(plain(&format!(
-                "the current release is {} ({}), not {from}: nothing was done",
-                current.number, current.what
-            )))),
+            Some(current) if current.number != expected => {
+                Err(ActionError::conflict(plain(&format!(
+                    "the current release is {} ({}), not {expected}: nothing was done",
+                    current.number, current.what
+                ))))
+            }
             _ => Ok(()),
         }
     }
 
     /// Makes one step, and collects its warnings.
-    async fn advance(&mut self, terms: &Advance) -> Result<Progress, ActionError> {
-        let (steps, id) = (self.steps, self.id);
+    async fn advance(&mut self, options: &Advance) -> Result<Progress, ActionError> {
+        let backend = self.steps;
+        let id = self.id;
         let progress = self
-            .retried(async || steps.advance(id, terms).await)
+            .retried(async || backend.advance(id, options).await)
             .await?;
-        // Between these moments, only some runners have reported.
-        let has_switched =
+
+        // Warnings are collected only at these stages: in between, only some runners have reported.
+        let has_just_switched =
             progress.release.is_some() && !matches!(self.reached, Reached::Switch(_));
-        if has_switched || matches!(progress.stage, Stage::Ready | Stage::Done) {
+        if has_just_switched || matches!(progress.stage, Stage::Ready | Stage::Done) {
             self.warnings
                 .extend(by_text(&progress.runners, |runner| &runner.notes, ":"));
             self.warnings.extend(progress.warnings.clone());
-            if terms.checked && progress.runners.is_empty() {
+            if options.checked && progress.runners.is_empty() {
                 self.warnings
                     .extend(review::without_runners(self.context, self.upload));
             }
         }
+
         self.reached = match progress.release {
             Some(number) => Reached::Switch(number),
             None if progress.stage == Stage::Uploading || self.review.dry_run => Reached::Slot,
@@ -237,35 +251,36 @@ impl Driver<'_> {
         Ok(progress)
     }
 
-    fn made(
-        &self,
-        changes: Changes,
-        Progress {
-            release, runners, ..
-        }: Progress,
-    ) -> Made {
-        let whole = runners.iter().filter(|runner| runner.whole).count();
-        let runners = runners.into_iter().map(|runner| runner.name).collect();
+    fn made(&self, changes: Changes, progress: Progress) -> Made {
+        let runners = progress.runners;
+        let fully_serving = runners.iter().filter(|runner| runner.whole).count();
+
         Made {
-            release,
+            release: progress.release,
             changes,
-            runners,
-            whole,
+            runners: runners.into_iter().map(|runner| runner.name).collect(),
+            whole: fully_serving,
             warnings: self.warnings.iter().cloned().collect(),
         }
     }
 
-    async fn run(&mut self, request: Begin, mut terms: Advance) -> Result<Made, ActionError> {
+    /// Takes the slot, and advances the change until it is done or has failed.
+    async fn run(&mut self, request: Begin, mut options: Advance) -> Result<Made, ActionError> {
         let changes = self.begin(request).await?;
-        // Other changes go back to modules that were checked when they were deployed.
-        let (mut unchecked, mut compiling) = (self.upload.filter(|_| !changes.unchanged), None);
-        let mut restored_by = None;
+
+        // Only a new upload needs a check. Other changes go back to modules that were checked when
+        // they were deployed.
+        let mut unchecked_upload = if changes.unchanged { None } else { self.upload };
+        let mut compile_task = None;
+        let mut restore_deadline = None;
+
         loop {
-            let progress = self.advance(&terms).await?;
-            let are_all_known = self
+            let progress = self.advance(&options).await?;
+            let heartbeats_are_fresh = self
                 .recovered
-                .is_none_or(|at| monotonic().duration_since(at) > RECOVERY);
+                .is_none_or(|ended| monotonic().duration_since(ended) > RECOVERY);
             let runners = &progress.runners;
+
             match progress.stage {
                 Stage::Verifying => continue,
                 Stage::Uploading => {
@@ -273,99 +288,94 @@ impl Driver<'_> {
                     if lacking.is_empty() {
                         continue;
                     }
-                    let until = *restored_by.get_or_insert(monotonic() + RESTORED_WITHIN);
-                    if runners.is_empty() || monotonic() > until {
-                        return Err(ActionError::not_found(format!(
-                            "{} is missing or damaged in the store, and no runner has restored it: deploy a directory \
-                             that has it. Or do without it: `hourhand deploy rollback --to N` goes to another release, \
-                             and `hourhand handler unpin KIND` ends a pin",
-                            lacking.join(", ")
-                        )));
+
+                    let lacking = lacking.join(", ");
+                    let deadline = *restore_deadline.get_or_insert(monotonic() + RESTORED_WITHIN);
+                    if runners.is_empty() || monotonic() > deadline {
+                        return Err(unrestored_files_error(&lacking));
                     }
-                    self.screen.show(
-                        "waiting for",
-                        &format!("a runner to restore {}", lacking.join(", ")),
-                    );
+                    self.screen
+                        .show("waiting for", &format!("a runner to restore {lacking}"));
                 }
                 Stage::Failed => return Err(failures(runners)),
-                Stage::Loading => self
-                    .screen
-                    .show("loading on", &lagging(runners, RunnerState::Ready)),
-                Stage::Switched => self
-                    .screen
-                    .show("switching on", &lagging(runners, RunnerState::Serving)),
+                Stage::Loading => {
+                    let pending = lagging(runners, RunnerState::Ready);
+                    self.screen.show("loading on", &pending);
+                }
+                Stage::Switched => {
+                    let pending = lagging(runners, RunnerState::Serving);
+                    self.screen.show("switching on", &pending);
+                }
                 Stage::Ready if self.review.strict && !self.warnings.is_empty() => {
-                    let error = ActionError::failed("--strict allows no warnings:");
-                    return Err(self
-                        .warnings
-                        .iter()
-                        .fold(error, |error, warning| error.and(&plain(warning))));
+                    return Err(self.strict_mode_error());
                 }
                 Stage::Ready if self.review.dry_run => {
-                    let (steps, id) = (self.steps, self.id);
-                    self.retried(async || steps.give_up(id).await).await?;
+                    self.free_slot().await?;
                     return Ok(self.made(changes, progress));
                 }
-                Stage::Ready => terms.hold = false,
-                Stage::Done if are_all_known => return Ok(self.made(changes, progress)),
-                Stage::NoRunner if are_all_known => {
-                    if let Some(upload) = unchecked.take() {
-                        compiling = Some(compile(self.context, upload)?);
+                Stage::Ready => options.hold = false,
+                Stage::Done if heartbeats_are_fresh => return Ok(self.made(changes, progress)),
+                Stage::NoRunner if heartbeats_are_fresh => {
+                    if let Some(upload) = unchecked_upload.take() {
+                        compile_task = Some(compile(self.context, upload)?);
                     }
-                    // The loop goes on meanwhile: that renews the slot, and finds a runner that starts.
-                    if let Some(task) = &mut compiling {
+
+                    // Polling continues during the compilation, to renew the slot and to find a
+                    // runner that starts.
+                    if let Some(task) = &mut compile_task {
                         self.screen.show(
                             "compiling here,",
                             "because no live runner takes its handlers from the store",
                         );
-                        let Ok(done) = timeout(PAUSE, task).await else {
+                        let Ok(joined) = timeout(PAUSE, task).await else {
                             continue;
                         };
-                        done.map_err(|error| ActionError::failed(error.to_string()))??;
+                        joined.map_err(|error| ActionError::failed(error.to_string()))??;
                     }
-                    (compiling, terms.checked) = (None, true);
+
+                    compile_task = None;
+                    options.checked = true;
                     continue;
                 }
                 Stage::Done | Stage::NoRunner => {
                     self.screen.show("waiting for", "runners to reconnect")
                 }
             }
+
             sleep(PAUSE).await;
         }
     }
 
-    /// Returns the names of the files that the command doesn't have.
+    /// Uploads the files that the store lacks. Returns the names of those that this command doesn't
+    /// have either.
     async fn put_all(&mut self, missing: &[MissingFile]) -> Result<Vec<String>, ActionError> {
-        let (steps, id, upload) = (self.steps, self.id, self.upload);
-        let (total, mut sent) = (HumanBytes(missing.iter().map(|file| file.bytes).sum()), 0);
+        let backend = self.steps;
+        let id = self.id;
+        let upload = self.upload;
+        let total = HumanBytes(missing.iter().map(|file| file.bytes).sum());
+        let mut sent = 0;
         let mut lacking = Vec::new();
+
         for file in missing {
             let Some(bytes) = upload.and_then(|upload| upload.files.get(&file.hash)) else {
                 lacking.push(format!("{} ({})", file.name, file.hash.short()));
                 continue;
             };
-            if self
-                .uploaded
-                .iter()
-                .filter(|hash| **hash == file.hash)
-                .count()
-                == UPLOADS_MAX
-            {
+
+            let earlier_uploads = self.uploaded.iter().filter(|hash| **hash == file.hash);
+            if earlier_uploads.count() == UPLOADS_MAX {
                 let name = &file.name;
                 return Err(ActionError::failed(format!(
                     "the store keeps losing {name}: run `hourhand doctor`"
                 )));
             }
             self.uploaded.push(file.hash.clone());
-            for (offset, part) in (0..)
-                .step_by(PUT_BYTES_MAX)
-                .zip(bytes.chunks(PUT_BYTES_MAX))
-            {
-                self.screen.show(
-                    "uploading",
-                    &format!("{}, {} of {total} in all", file.name, HumanBytes(sent)),
-                );
-                self.retried(async || steps.put(id, &file.hash, offset, part).await)
+
+            let offsets = (0..).step_by(PUT_BYTES_MAX);
+            for (offset, part) in offsets.zip(bytes.chunks(PUT_BYTES_MAX)) {
+                let details = format!("{}, {} of {total} in all", file.name, HumanBytes(sent));
+                self.screen.show("uploading", &details);
+                self.retried(async || backend.put(id, &file.hash, offset, part).await)
                     .await?;
                 sent += part.len() as u64;
             }
@@ -378,65 +388,110 @@ impl Driver<'_> {
         &mut self,
         step: impl AsyncFn() -> Result<T, ActionError>,
     ) -> Result<T, ActionError> {
-        let began = monotonic();
+        let step_started = monotonic();
         loop {
-            let answer = step().await;
-            let (now, has_answered) = (monotonic(), self.has_answered);
-            let may_wait = has_answered || now.duration_since(self.started) < FIRST_ANSWER_WITHIN;
-            let is_passing = |error: &ActionError| may_wait && error.code == ExitCode::Unavailable;
-            self.unavailable = answer.as_ref().err().cloned();
-            if let Some(answer) = self
+            let result = step().await;
+            let now = monotonic();
+            self.unavailable = result.as_ref().err().cloned();
+
+            let may_retry =
+                self.has_answered || now.duration_since(self.started) < FIRST_ANSWER_WITHIN;
+            let is_transient =
+                |error: &ActionError| may_retry && error.code == ExitCode::Unavailable;
+            let reply = self
                 .screen
-                .above(|| self.outage.bridge_if(answer, is_passing))?
-            {
+                .above(|| self.outage.bridge_if(result, is_transient))?;
+
+            if let Some(reply) = reply {
                 self.has_answered = true;
-                self.recovered = if now.duration_since(began) > RECOVERY {
-                    Some(now)
-                } else {
-                    self.recovered
-                };
-                return Ok(answer);
+                if now.duration_since(step_started) > RECOVERY {
+                    self.recovered = Some(now);
+                }
+                return Ok(reply);
             }
             sleep(PAUSE).await;
         }
     }
 
-    /// Frees the slot, and adds to `error` what serves now.
+    /// The error of `--strict`, which lists all warnings.
+    fn strict_mode_error(&self) -> ActionError {
+        let mut error = ActionError::failed("--strict allows no warnings:");
+        for warning in &self.warnings {
+            error = error.and(&plain(warning));
+        }
+        error
+    }
+
+    /// The error for a change that ran out of time. It names the activity that was under way.
+    fn timeout_error(&mut self, timeout_ms: u64) -> ActionError {
+        // A runner that has died counts until its heartbeat is stale.
+        let activity = match self.screen.doing().split_once(" on ") {
+            Some((verb @ ("loading" | "switching"), runners)) => {
+                format!("{verb} or silent on {runners}")
+            }
+            _ => self.screen.doing().to_owned(),
+        };
+        let message = format!(
+            "not done within {}: still {activity}",
+            units_of_ms(timeout_ms)
+        );
+
+        match self.unavailable.take() {
+            Some(error) => error.and(&message),
+            None => ActionError::failed(&message),
+        }
+    }
+
+    /// Frees the slot, and adds to `error` which release serves now.
     async fn give_up(self, error: ActionError, change: &Change) -> ActionError {
-        let (steps, id, reached) = (self.steps, self.id, self.reached);
+        const MAYBE_SWITCHED: &str = "the switch may or may not have been made: `hourhand deploy list` shows the current release";
+        const NOT_SWITCHED: &str = "no switch was made: the runners keep their handlers";
+
         let is_refusal = matches!(
             error.code,
             ExitCode::Usage | ExitCode::NotFound | ExitCode::Conflict
         );
-        if reached == Reached::Start && is_refusal {
+        if self.reached == Reached::Start && is_refusal {
             return error;
         }
-        let answer = match reached {
-            Reached::Switch(number) => Some(Some(number)),
-            _ => timeout(GIVE_UP_WITHIN, steps.give_up(id))
-                .await
-                .ok()
-                .and_then(Result::ok),
-        };
-        error.and(&match answer {
-            Some(Some(number)) => format!(
-                "release {number} is current, but not every live runner is known to serve it: `hourhand runner list` \
-                 shows them{}",
-                match change {
-                    Change::Deploy { .. } | Change::Candidate { .. } | Change::Promote {} => format!(", and `hourhand deploy rollback --from {number}` goes back"),
-                    Change::Rollback { .. } => format!(
-                        ", and `hourhand deploy rollback --to {number}` waits for them. Without --to, it goes further back"
-                    ),
-                    Change::ModuleRollback { .. } => ". Another rollback would go further back".into(),
-                    Change::Pin { .. } | Change::Unpin { .. } | Change::Abort {} => String::new(),
-                }
-            ),
-            None if reached == Reached::Loading => {
-                "the switch may or may not have been made: `hourhand deploy list` shows the current release".to_owned()
-            }
-            Some(None) | None => "no switch was made: the runners keep their handlers".to_owned(),
-        })
+        if let Reached::Switch(number) = self.reached {
+            return error.and(&unconfirmed_switch_advice(number, change));
+        }
+
+        match timeout(GIVE_UP_WITHIN, self.steps.give_up(self.id)).await {
+            Ok(Ok(Some(number))) => error.and(&unconfirmed_switch_advice(number, change)),
+            Ok(Err(_)) | Err(_) if self.reached == Reached::Loading => error.and(MAYBE_SWITCHED),
+            _ => error.and(NOT_SWITCHED),
+        }
     }
+}
+
+/// What the operator can do when release `number` is current, but some runners haven't confirmed it.
+fn unconfirmed_switch_advice(number: u64, change: &Change) -> String {
+    let next_step = match change {
+        Change::Deploy { .. } | Change::Candidate { .. } | Change::Promote {} => {
+            format!(", and `hourhand deploy rollback --from {number}` goes back")
+        }
+        Change::Rollback { .. } => format!(
+            ", and `hourhand deploy rollback --to {number}` waits for them. Without --to, it goes \
+             further back"
+        ),
+        Change::ModuleRollback { .. } => ". Another rollback would go further back".into(),
+        Change::Pin { .. } | Change::Unpin { .. } | Change::Abort {} => String::new(),
+    };
+
+    format!(
+        "release {number} is current, but not every live runner is known to serve it: \
+         `hourhand runner list` shows them{next_step}"
+    )
+}
+
+fn unrestored_files_error(files: &str) -> ActionError {
+    ActionError::not_found(format!(
+        "{files} is missing or damaged in the store, and no runner has restored it: deploy a \
+         directory that has it. Or do without it: `hourhand deploy rollback --to N` goes to \
+         another release, and `hourhand handler unpin KIND` ends a pin"
+    ))
 }
 
 /// Compiles the modules of an upload on another thread. The runners' settings may differ from those here, so it checks no
@@ -446,17 +501,17 @@ fn compile(
     upload: &Upload,
 ) -> Result<JoinHandle<Result<(), ActionError>>, ActionError> {
     let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
-    let (sandbox, modules) = (
-        load::sandbox(cache_dir, context.layers.operator(), None)?,
-        upload.contents().modules,
-    );
+    let sandbox = load::sandbox(cache_dir, context.layers.operator(), None)?;
+    let modules = upload.contents().modules;
+
     Ok(tokio::task::spawn_blocking(move || {
-        let problems = Vec::from_iter(modules.iter().filter_map(|module| {
-            let error = sandbox
-                .load_as(module.format, &module.name, &module.bytes)
-                .err()?;
-            Some(format!("{}: {error}", module.file()))
-        }));
+        let mut problems = Vec::new();
+        for module in &modules {
+            if let Err(error) = sandbox.load_as(module.format, &module.name, &module.bytes) {
+                problems.push(format!("{}: {error}", module.file()));
+            }
+        }
+
         if problems.is_empty() {
             Ok(())
         } else {
@@ -465,14 +520,14 @@ fn compile(
     }))
 }
 
-/// `2 of 3 runners: a, b`
+/// Names the runners that are not in the state `goal`, as in `2 of 3 runners: a, b`.
 fn lagging(runners: &[RunnerProgress], goal: RunnerState) -> String {
-    let lagging = Vec::from_iter(
-        runners
-            .iter()
-            .filter(|runner| runner.state != goal)
-            .map(|it| it.name.as_str()),
-    );
+    let lagging: Vec<&str> = runners
+        .iter()
+        .filter(|runner| runner.state != goal)
+        .map(|runner| runner.name.as_str())
+        .collect();
+
     format!(
         "{} of {} runners: {}",
         lagging.len(),
@@ -482,39 +537,44 @@ fn lagging(runners: &[RunnerProgress], goal: RunnerState) -> String {
 }
 
 fn failures(runners: &[RunnerProgress]) -> ActionError {
-    ActionError::failed(
-        by_text(
-            runners,
-            |runner| runner.reason.as_slice(),
-            " cannot load the release:",
-        )
-        .join("\n"),
-    )
+    let lines = by_text(
+        runners,
+        |runner| runner.reason.as_slice(),
+        " cannot load the release:",
+    );
+    ActionError::failed(lines.join("\n"))
 }
 
-/// A line for each text: the runners that report it, `between`, and the text.
+/// One line for each distinct message: the runners that report it, `separator`, and the message.
 fn by_text(
     runners: &[RunnerProgress],
-    texts: fn(&RunnerProgress) -> &[String],
-    between: &str,
+    messages_of: fn(&RunnerProgress) -> &[String],
+    separator: &str,
 ) -> Vec<String> {
-    let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut names_by_message: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for runner in runners {
-        texts(runner)
-            .iter()
-            .for_each(|text| names.entry(text).or_default().push(&runner.name));
+        for message in messages_of(runner) {
+            names_by_message
+                .entry(message)
+                .or_default()
+                .push(&runner.name);
+        }
     }
-    let line = |(text, names): (&str, Vec<&str>)| {
-        let runners = if names.len() == 1 {
+
+    let mut lines = Vec::new();
+    for (message, names) in names_by_message {
+        let noun = if names.len() == 1 {
             "runner"
         } else {
             "runners"
         };
-        plain(&format!("{runners} {}{between} {text}", named(&names)))
-    };
-    names.into_iter().map(line).collect()
+        let names = named(&names);
+        lines.push(plain(&format!("{noun} {names}{separator} {message}")));
+    }
+    lines
 }
 
+/// Joins the first [`NAMES_MAX`] names with commas, and counts the rest.
 fn named(names: &[&str]) -> String {
     match names.split_at_checked(NAMES_MAX) {
         Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),

@@ -1,4 +1,4 @@
-//! The file with the key that signs sets.
+//! The file with the private key that signs releases.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -16,34 +16,38 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Runs `deploy key`: writes a new private key, and prints the public one.
 pub(super) fn create(out: &mut Out, path: &Path) -> Result<(), ActionError> {
     let pem = PrivateKey::generate().map_err(ActionError::failed)?;
-    let public = PrivateKey::from_pem(&pem)
-        .map_err(ActionError::failed)?
-        .public()
-        .to_string();
-    let shown = path.display().to_string();
-    let failed = |error: io::Error| match error.kind() {
+    let private_key = PrivateKey::from_pem(&pem).map_err(ActionError::failed)?;
+    let public_key = private_key.public().to_string();
+
+    let file_name = path.display().to_string();
+    let write_error = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            ActionError::conflict(format!("{shown} exists: name a new file"))
+            ActionError::conflict(format!("{file_name} exists: name a new file"))
         }
-        _ => ActionError::failed(format!("cannot write {shown}: {error}")),
+        _ => ActionError::failed(format!("cannot write {file_name}: {error}")),
     };
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path)
-        .map_err(failed)?;
-    if let Err(error) = file
+        .map_err(write_error)?;
+
+    let written = file
         .write_all(pem.as_bytes())
-        .and_then(|()| file.sync_all())
-    {
+        .and_then(|()| file.sync_all());
+    if let Err(error) = written {
         let _ = fs::remove_file(path);
-        return Err(failed(error));
+        return Err(write_error(error));
     }
+
     note(&format!(
-        "{shown} has the private key, for --sign. Add the public key to deploy_keys of each runner"
+        "{file_name} has the private key, for --sign. Add the public key to deploy_keys of each runner"
     ));
-    out.answer(&json!({"file": shown, "public_key": public}), &public);
+    out.answer(
+        &json!({"file": file_name, "public_key": public_key}),
+        &public_key,
+    );
     Ok(())
 }
 
@@ -57,5 +61,6 @@ pub(super) fn read(path: &Path) -> Result<PrivateKey, ActionError> {
             &format!("expected a file with a key, and cannot read it: {error}"),
         )
     })?;
-    PrivateKey::from_pem(&String::from_utf8_lossy(&bytes)).map_err(|why| flag("--sign", &why))
+
+    PrivateKey::from_pem(&String::from_utf8_lossy(&bytes)).map_err(|reason| flag("--sign", &reason))
 }

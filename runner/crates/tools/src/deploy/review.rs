@@ -24,41 +24,50 @@ pub(super) struct Review {
 }
 
 impl Review {
-    /// Whether removals need an answer first.
+    /// Whether the user must confirm removals on the terminal.
     pub(super) fn asks(self) -> bool {
         !self.yes && !self.dry_run && stdin().is_terminal() && stderr().is_terminal()
     }
 
     /// The warnings that follow from the plan alone.
     pub(super) fn warnings(self, changes: &Changes) -> Vec<String> {
-        let mut warnings = Vec::from_iter(changes.pinned.iter().map(|name| {
-            format!("a pin holds back this version of {name}: run `hourhand handler unpin {name}`")
-        }));
-        warnings.extend(removals(changes).filter(|_| !self.yes).map(|removals| {
-            format!(
+        let mut warnings = Vec::new();
+        for name in &changes.pinned {
+            warnings.push(format!(
+                "a pin holds back this version of {name}: run `hourhand handler unpin {name}`"
+            ));
+        }
+
+        if !self.yes
+            && let Some(removals) = removals(changes)
+        {
+            warnings.push(format!(
                 "this removes {removals}. Jobs without a handler wait, and removed schedules make no jobs"
-            )
-        }));
+            ));
+        }
         warnings
     }
 }
 
-/// `handler mail, schedule nightly`
+/// Lists the removed handlers and schedules, if any, as in `handler mail, schedule nightly`.
 pub(super) fn removals(changes: &Changes) -> Option<String> {
     let handlers = changes.removed.iter().map(|name| format!("handler {name}"));
     let schedules = changes
         .schedules_removed
         .iter()
         .map(|name| format!("schedule {name}"));
-    Some(Vec::from_iter(handlers.chain(schedules)).join(", ")).filter(|all| !all.is_empty())
+    let removed: Vec<String> = handlers.chain(schedules).collect();
+
+    (!removed.is_empty()).then(|| removed.join(", "))
 }
 
 /// Asks whether these removals are intended.
 pub(super) async fn confirm(removals: &str) -> Result<(), ActionError> {
     let question = format!("the directory lacks {removals}. Remove from all runners? [y/N] ");
     let (sender, answer) = tokio::sync::oneshot::channel();
-    // After Ctrl-C, the runtime would wait for a blocking task.
+    // A plain thread, because after Ctrl-C the runtime would wait for a blocking task.
     std::thread::spawn(move || sender.send(agrees(&question)));
+
     match answer.await {
         Ok(true) => Ok(()),
         _ => Err(ActionError::failed(
@@ -74,14 +83,17 @@ pub(super) fn without_runners(context: &Context, upload: Option<&Upload>) -> Vec
         stands_in: true,
         ..setup::operator_without_secrets(context.layers.operator())
     };
-    let notes = upload
-        .into_iter()
-        .flat_map(|upload| upload.notes(&operator.for_releases()));
-    notes
-        .map(|note| format!("on a runner with the settings of this machine: {note}"))
-        .chain([
-            "no live runner has handlers_from = \"store\", so none checks or serves it yet"
-                .to_owned(),
-        ])
-        .collect()
+
+    let mut warnings = Vec::new();
+    if let Some(upload) = upload {
+        for note in upload.notes(&operator.for_releases()) {
+            warnings.push(format!(
+                "on a runner with the settings of this machine: {note}"
+            ));
+        }
+    }
+    warnings.push(
+        "no live runner has handlers_from = \"store\", so none checks or serves it yet".to_owned(),
+    );
+    warnings
 }

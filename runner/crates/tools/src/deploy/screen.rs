@@ -12,7 +12,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 pub(super) struct Screen {
     line: ProgressBar,
-    /// What is being done, with its details.
+    /// The current phase, with its details.
     doing: String,
     /// The phase of the last line in the log, and its time.
     logged: Option<(&'static str, Monotonic)>,
@@ -20,11 +20,14 @@ pub(super) struct Screen {
 
 impl Screen {
     pub(super) fn new() -> Self {
-        let style = ProgressStyle::with_template("{spinner} {wide_msg}");
-        let line = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
-        let line = line.with_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
+        let style = ProgressStyle::with_template("{spinner} {wide_msg}")
+            .unwrap_or_else(|_| ProgressStyle::default_spinner());
+        let spinner = ProgressBar::new_spinner()
+            .with_finish(ProgressFinish::AndClear)
+            .with_style(style);
+
         Self {
-            line,
+            line: spinner,
             doing: "beginning".to_owned(),
             logged: None,
         }
@@ -33,19 +36,23 @@ impl Screen {
     pub(super) fn show(&mut self, phase: &'static str, details: &str) {
         self.doing = plain(&format!("{phase} {details}"));
         let now = monotonic();
+
         if !self.line.is_hidden() {
             self.line.set_message(self.doing.clone());
             self.line.tick();
-        } else if self
-            .logged
-            .is_none_or(|(last, at)| last != phase || now.duration_since(at) >= REPEAT_AFTER)
-        {
+            return;
+        }
+
+        let is_line_due = self.logged.is_none_or(|(last_phase, logged_at)| {
+            last_phase != phase || now.duration_since(logged_at) >= REPEAT_AFTER
+        });
+        if is_line_due {
             self.logged = Some((phase, now));
             note(&self.doing);
         }
     }
 
-    /// Leaves the terminal to a question.
+    /// Removes the spinner, so that a prompt can use the terminal.
     pub(super) fn clear(&mut self) {
         *self = Self {
             doing: "waiting for your answer".to_owned(),

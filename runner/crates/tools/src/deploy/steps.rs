@@ -26,21 +26,28 @@ pub(super) enum Steps {
     Http(Remote),
 }
 
+/// What to do if the file of an embedded store does not exist.
+#[derive(Clone, Copy)]
+pub(super) enum MissingStorePolicy {
+    Create,
+    Fail,
+}
+
 impl Steps {
-    /// By the API at `url`, or else on the store. With `may_create`, an embedded store is created if it is missing.
+    /// Uses the HTTP API at `url`, or else the store.
     pub(super) fn new(
         context: &Context,
         url: Option<&str>,
-        may_create: bool,
+        if_missing: MissingStorePolicy,
     ) -> Result<Self, ActionError> {
         if let Some(url) = url {
             return Remote::new(context, url).map(Self::Http);
         }
+
         let settings = DeploySettings::resolve(&context.layers)?;
-        let store = if may_create {
-            context.store_or_new()
-        } else {
-            context.store()
+        let store = match if_missing {
+            MissingStorePolicy::Create => context.store_or_new(),
+            MissingStorePolicy::Fail => context.store(),
         };
         let store = store.map_err(|error| match given_token() {
             Some(_) => {
@@ -48,6 +55,7 @@ impl Steps {
             }
             None => error,
         })?;
+
         Ok(Self::Store {
             store,
             by: context.machine.source(),
@@ -62,6 +70,7 @@ impl Steps {
         }
     }
 
+    /// Tries to take the deploy slot for a change.
     pub(super) async fn begin(&self, request: &Begin) -> Result<Begun, ActionError> {
         match self {
             Self::Store {
@@ -95,21 +104,30 @@ impl Steps {
         }
     }
 
-    pub(super) async fn advance(&self, id: u64, terms: &Advance) -> Result<Progress, ActionError> {
+    /// Moves the deploy `id` on by one step, and returns its progress.
+    pub(super) async fn advance(
+        &self,
+        id: u64,
+        options: &Advance,
+    ) -> Result<Progress, ActionError> {
         match self {
-            Self::Store { store, .. } => releases::advance(&**store, id, terms).await,
-            Self::Http(api) => api.post(&format!("/v1/deploys/{id}/advance"), terms).await,
+            Self::Store { store, .. } => releases::advance(&**store, id, options).await,
+            Self::Http(api) => {
+                api.post(&format!("/v1/deploys/{id}/advance"), options)
+                    .await
+            }
         }
     }
 
-    /// Returns the number of the release, if the switch came first.
+    /// Abandons the deploy `id`. Returns the number of its release, if the switch came first.
     pub(super) async fn give_up(&self, id: u64) -> Result<Option<u64>, ActionError> {
         match self {
             Self::Store { store, .. } => releases::give_up(&**store, id).await,
-            Self::Http(api) => Ok(api
-                .ask::<GivenUp>(Method::DELETE, &format!("/v1/deploys/{id}"))
-                .await?
-                .release),
+            Self::Http(api) => {
+                let path = format!("/v1/deploys/{id}");
+                let reply: GivenUp = api.ask(Method::DELETE, &path).await?;
+                Ok(reply.release)
+            }
         }
     }
 }

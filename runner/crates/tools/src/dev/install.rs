@@ -17,20 +17,21 @@ const SESSIONS_MAX: u32 = 100;
 /// The runner loads a file of this age at once. It waits a while for further writes to a new one.
 const BACKDATED: Duration = Duration::from_secs(10);
 
-/// Takes a handlers directory below `folder` for this session, and creates it if necessary. Returns the lock file too:
-/// while it is open, no other session takes the directory.
+/// Takes a handlers directory below `parent` for this session, and creates it if necessary. Returns
+/// the lock file too: while it is open, no other session takes the directory.
 ///
 /// # Errors
 /// When no directory can be created or locked.
-pub(super) fn own_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
+pub(super) fn own_folder(parent: &Path) -> io::Result<(PathBuf, File)> {
     for number in 1..=SESSIONS_MAX {
         let name = if number == 1 {
             "handlers".to_owned()
         } else {
             format!("handlers-{number}")
         };
-        let dir = folder.join(name);
+        let dir = parent.join(name);
         fs::create_dir_all(&dir)?;
+
         let lock = File::create(dir.join(SESSION))?;
         match lock.try_lock() {
             Ok(()) => return Ok((dir, lock)),
@@ -38,6 +39,7 @@ pub(super) fn own_folder(folder: &Path) -> io::Result<(PathBuf, File)> {
             Err(TryLockError::Error(error)) => return Err(error),
         }
     }
+
     Err(io::Error::other(format!(
         "{SESSIONS_MAX} sessions are running here already"
     )))
@@ -49,29 +51,32 @@ pub(super) struct HandlersFolder {
     dir: PathBuf,
     /// The lock, held by this session.
     lock: File,
-    /// The installed files by number of the project.
+    /// The installed files, by the index of their project.
     files: BTreeMap<usize, BTreeSet<PathBuf>>,
     projects: usize,
 }
 
 impl HandlersFolder {
     /// An existing directory for this many projects.
-    pub(super) fn new(dir: PathBuf, lock: File, projects: usize) -> Self {
+    pub(super) fn new(dir: PathBuf, lock: File, project_count: usize) -> Self {
         Self {
             dir,
             lock,
             files: BTreeMap::new(),
-            projects,
+            projects: project_count,
         }
     }
 
     /// Creates and locks the directory again if it was deleted. Fails if another session has taken it since.
     fn keep(&mut self) -> io::Result<()> {
-        let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+        let file_id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
         let path = self.dir.join(SESSION);
-        if fs::metadata(&path).map(id).ok() == Some(id(self.lock.metadata()?)) {
+        let file_at_path = fs::metadata(&path).map(file_id).ok();
+        let locked_file = file_id(self.lock.metadata()?);
+        if file_at_path == Some(locked_file) {
             return Ok(());
         }
+
         fs::create_dir_all(&self.dir)?;
         let lock = File::create(&path)?;
         lock.try_lock().map_err(|_| {
@@ -91,28 +96,30 @@ impl HandlersFolder {
     /// When a file cannot be read or written, or two projects build a module of the same name.
     pub(super) fn install(
         &mut self,
-        project: usize,
+        project_index: usize,
         artifacts: &[Artifact],
     ) -> io::Result<Vec<String>> {
         let mut files = BTreeSet::new();
         let mut changed = Vec::new();
         self.keep()?;
+
         for artifact in artifacts {
             let stem = artifact.stem();
-            let name = Format::of_file(&artifact.module)
-                .unwrap_or(Format::Wasm)
-                .file_name(&stem);
-            let (module, manifest) = (self.dir.join(&name), self.dir.join(format!("{stem}.toml")));
-            let others = self.files.iter().filter(|(owner, _)| **owner != project);
-            if others
-                .into_iter()
-                .any(|(_, theirs)| theirs.contains(&module))
-                || files.contains(&module)
-            {
+            let format = Format::of_file(&artifact.module).unwrap_or(Format::Wasm);
+            let name = format.file_name(&stem);
+            let module = self.dir.join(&name);
+            let manifest = self.dir.join(format!("{stem}.toml"));
+
+            let is_of_other_project = self
+                .files
+                .iter()
+                .any(|(owner, owned)| *owner != project_index && owned.contains(&module));
+            if is_of_other_project || files.contains(&module) {
                 return Err(io::Error::other(format!(
                     "two modules are called {name}: rename a crate"
                 )));
             }
+
             // The manifest first, so that a new module never gets the grants of the old one.
             if let Some(source) = &artifact.manifest {
                 if put(source, &manifest)? {
@@ -125,11 +132,14 @@ impl HandlersFolder {
             }
             files.insert(module);
         }
-        let before = self.files.insert(project, files).unwrap_or_default();
-        for gone in before.difference(&self.files[&project]) {
-            remove(gone)?;
+
+        let previous_files = self.files.insert(project_index, files).unwrap_or_default();
+        for obsolete in previous_files.difference(&self.files[&project_index]) {
+            remove(obsolete)?;
         }
-        if self.files.len() == self.projects {
+
+        let are_all_installed = self.files.len() == self.projects;
+        if are_all_installed {
             self.remove_old_handlers()?;
         }
         Ok(changed)
@@ -139,8 +149,8 @@ impl HandlersFolder {
     fn remove_old_handlers(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.dir)? {
             let path = entry?.path();
-            let ours = self.files.values().any(|files| files.contains(&path));
-            if Format::of_file(&path).is_some() && !ours {
+            let is_built = self.files.values().any(|files| files.contains(&path));
+            if Format::of_file(&path).is_some() && !is_built {
                 remove(&path)?;
             }
         }
@@ -150,15 +160,17 @@ impl HandlersFolder {
 
 /// Installs a file by a rename. False if the target is already the same.
 fn put(source: &Path, target: &Path) -> io::Result<bool> {
-    let named =
+    let with_path =
         |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
-    let bytes = fs::read(source).map_err(named)?;
-    if fs::read(target).is_ok_and(|there| there == bytes) {
+    let bytes = fs::read(source).map_err(with_path)?;
+    if fs::read(target).is_ok_and(|existing| existing == bytes) {
         return Ok(false);
     }
+
     let name = target.file_name().unwrap_or_default().to_string_lossy();
     let staged = target.with_file_name(format!(".{name}.staged"));
     fs::write(&staged, &bytes)?;
+
     let file = File::options().write(true).open(&staged)?;
     file.set_modified(file.metadata()?.modified()? - BACKDATED)?;
     fs::rename(&staged, target)?;
@@ -168,7 +180,7 @@ fn put(source: &Path, target: &Path) -> io::Result<bool> {
 fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
@@ -208,8 +220,8 @@ mod tests {
     #[test]
     fn the_folder_holds_what_the_projects_have_built_last() {
         let dir = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| dir.path().join(name);
-        let handlers = at("handlers");
+        let path_of = |name: &str| dir.path().join(name);
+        let handlers = path_of("handlers");
         fs::create_dir(&handlers).expect("a folder");
         for (name, text) in [
             ("a.wasm", "a"),
@@ -217,13 +229,16 @@ mod tests {
             ("a.toml", "t"),
             ("handlers/old.wasm", "o"),
         ] {
-            fs::write(at(name), text).expect("a file");
+            fs::write(path_of(name), text).expect("a file");
         }
-        let artifact = |name: &str| Artifact::with_manifest_in(at(name), dir.path());
+        let artifact = |name: &str| Artifact::with_manifest_in(path_of(name), dir.path());
         let lock = File::create(handlers.join(SESSION)).expect("a lock");
-        let mut folder = HandlersFolder::new(handlers.clone(), lock, 2);
+        let mut install_dir = HandlersFolder::new(handlers.clone(), lock, 2);
+
         assert_eq!(
-            folder.install(0, &[artifact("a.wasm")]).expect("installed"),
+            install_dir
+                .install(0, &[artifact("a.wasm")])
+                .expect("installed"),
             ["a.toml", "a.wasm"]
         );
         assert_eq!(
@@ -231,31 +246,42 @@ mod tests {
             ["a.toml", "a.wasm", "old.wasm"],
             "the second project may have made it"
         );
+
         assert_eq!(
-            folder.install(1, &[artifact("b.wasm")]).expect("installed"),
+            install_dir
+                .install(1, &[artifact("b.wasm")])
+                .expect("installed"),
             ["b.wasm"]
         );
         assert_eq!(names(&handlers), ["a.toml", "a.wasm", "b.wasm"]);
+
         assert_eq!(
-            folder.install(0, &[artifact("a.wasm")]).expect("installed"),
+            install_dir
+                .install(0, &[artifact("a.wasm")])
+                .expect("installed"),
             [] as [String; 0]
         );
-        fs::remove_file(at("a.toml")).expect("removed");
-        fs::write(at("a.wasm"), "other").expect("a file");
+
+        fs::remove_file(path_of("a.toml")).expect("removed");
+        fs::write(path_of("a.wasm"), "other").expect("a file");
         assert_eq!(
-            folder.install(0, &[artifact("a.wasm")]).expect("installed"),
+            install_dir
+                .install(0, &[artifact("a.wasm")])
+                .expect("installed"),
             ["a.wasm"]
         );
         assert_eq!(names(&handlers), ["a.wasm", "b.wasm"]);
-        let twins = folder
+
+        let error = install_dir
             .install(1, &[artifact("a.wasm")])
             .expect_err("the same name");
         assert!(
-            twins.to_string().contains("two modules are called a.wasm"),
-            "{twins}"
+            error.to_string().contains("two modules are called a.wasm"),
+            "{error}"
         );
+
         assert_eq!(
-            folder.install(1, &[]).expect("installed"),
+            install_dir.install(1, &[]).expect("installed"),
             [] as [String; 0]
         );
         assert_eq!(names(&handlers), ["a.wasm"]);

@@ -16,12 +16,15 @@ use serde_json::{Value, json};
 /// Most characters of a result on a line.
 const RESULT_SHOWN_MAX: usize = 300;
 
-/// An event.
+/// An event of a build, of the runner or of stdin, for the user to see.
 pub(super) enum News {
     /// A note for the user.
     Remark(String),
     /// A build has started.
-    Building { project: String, tool: &'static str },
+    Building {
+        project: String,
+        tool: &'static str,
+    },
     /// A build has finished. `changed` are the new files.
     Built {
         project: String,
@@ -29,7 +32,10 @@ pub(super) enum News {
         changed: Vec<String>,
     },
     /// A build has failed, or its modules could not be installed.
-    NotBuilt { project: String, error: String },
+    NotBuilt {
+        project: String,
+        error: String,
+    },
     /// The current handlers.
     Serving(Vec<Served>),
     /// A job from stdin was enqueued.
@@ -38,11 +44,8 @@ pub(super) enum News {
         kind: String,
         served: bool,
     },
-    /// An attempt has started.
     Begun(Begun),
-    /// An attempt has ended.
     Ended(Box<Settlement>),
-    /// The runner has ended.
     Over,
 }
 
@@ -52,31 +55,37 @@ pub(super) struct Served {
     pub(super) kind: String,
     /// The first 12 digits of the module's hash.
     pub(super) handler: String,
-    /// Why it does not load.
+    /// Why the handler does not load.
     pub(super) error: Option<String>,
 }
 
-/// An attempt that has started.
 pub(super) struct Begun {
     pub(super) token: u64,
     pub(super) id: String,
     pub(super) kind: String,
-    pub(super) attempt: (u32, u32),
+    pub(super) number: u32,
+    pub(super) max_attempts: u32,
     pub(super) log: Arc<JobLog>,
 }
 
-/// A running attempt.
+/// A running attempt, and how much of its log was printed.
 struct Running {
     begun: Begun,
-    /// The version of the log that was printed.
     version: u64,
-    /// How many bytes of the log were printed.
     shown: usize,
+}
+
+/// Whether an attempt may still append to its log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LogCompleteness {
+    Growing,
+    Complete,
 }
 
 /// Prints the events.
 pub(super) struct Screen<'a> {
     out: &'a mut Out,
+    /// The running attempts, by lease token.
     running: BTreeMap<u64, Running>,
     serving: Vec<Served>,
     /// When the last changed module was installed.
@@ -93,53 +102,30 @@ impl<'a> Screen<'a> {
         }
     }
 
+    /// Prints `text`, or with `--json` the `value`.
     fn say(&mut self, text: &str, value: &Value) {
         self.out.answer(value, text);
     }
 
-    /// Flushes the output.
     pub(super) fn flush(&mut self) {
         self.out.flush();
     }
 
-    /// Prints an event.
-    pub(super) fn show(&mut self, news: News) {
-        match news {
+    pub(super) fn show(&mut self, event: News) {
+        match event {
             News::Remark(text) => {
                 self.say(&plain(&text), &json!({"event": "remark", "message": text}))
             }
             News::Building { project, tool } => {
                 let value = json!({"event": "building", "project": project, "tool": tool});
-                self.say(
-                    &format!("{}: building with {tool}", plain(&project)),
-                    &value,
-                );
+                let text = format!("{}: building with {tool}", plain(&project));
+                self.say(&text, &value);
             }
             News::Built {
                 project,
                 build_ms,
                 changed,
-            } => {
-                let what = if changed.is_empty() {
-                    "nothing new".to_owned()
-                } else {
-                    changed.join(", ")
-                };
-                self.installed = if changed.is_empty() {
-                    self.installed
-                } else {
-                    Some(monotonic())
-                };
-                let value = json!({"event": "built", "project": project, "build_ms": build_ms, "changed": changed});
-                self.say(
-                    &format!(
-                        "{}: built in {:.2} s: {what}",
-                        plain(&project),
-                        build_ms / 1_000.0
-                    ),
-                    &value,
-                );
-            }
+            } => self.print_built(&project, build_ms, &changed),
             News::NotBuilt { project, error } => {
                 let value = json!({"event": "not_built", "project": project, "error": error});
                 let serves = if self.serving.is_empty() {
@@ -147,12 +133,10 @@ impl<'a> Screen<'a> {
                 } else {
                     "; the old modules keep serving"
                 };
-                self.say(
-                    &format!("{}: NOT BUILT: {}{serves}", plain(&project), plain(&error)),
-                    &value,
-                );
+                let text = format!("{}: NOT BUILT: {}{serves}", plain(&project), plain(&error));
+                self.say(&text, &value);
             }
-            News::Serving(now) => self.serving(now),
+            News::Serving(handlers) => self.serving(handlers),
             News::Enqueued { id, kind, served } => {
                 let value = json!({"event": "enqueued", "id": id, "kind": kind, "served": served});
                 let unserved = if served {
@@ -162,136 +146,173 @@ impl<'a> Screen<'a> {
                 };
                 self.say(&format!("{id} {kind} enqueued{unserved}"), &value);
             }
-            News::Begun(begun) => {
-                let (attempt, max) = begun.attempt;
-                let value = json!({
-                    "event": "began", "id": begun.id, "kind": begun.kind, "attempt": attempt, "max_attempts": max
-                });
-                self.say(
-                    &format!(
-                        "{} {} attempt {attempt} of {max}",
-                        plain(&begun.id),
-                        begun.kind
-                    ),
-                    &value,
-                );
-                self.running.insert(
-                    begun.token,
-                    Running {
-                        begun,
-                        version: 0,
-                        shown: 0,
-                    },
-                );
-            }
+            News::Begun(attempt) => self.print_attempt_start(attempt),
             News::Ended(settlement) => self.ended(&settlement),
             News::Over => {}
         }
     }
 
-    fn serving(&mut self, now: Vec<Served>) {
-        let before = std::mem::replace(&mut self.serving, now.clone());
-        let after_ms = self
-            .installed
-            .map(|at| ms_of_us(monotonic().duration_since(at).as_micros() as u64));
-        // If one of two files with the same kind was broken and is gone, the other is reported again.
-        let was_broken = |served: &Served| {
-            let of_kind = |other: &&Served| other.kind == served.kind && other.error.is_some();
-            before.iter().any(|old| of_kind(&old)) && !now.iter().any(|new| of_kind(&new))
+    fn print_built(&mut self, project: &str, build_ms: f64, changed: &[String]) {
+        let files = if changed.is_empty() {
+            "nothing new".to_owned()
+        } else {
+            self.installed = Some(monotonic());
+            changed.join(", ")
         };
-        for served in now
-            .iter()
-            .filter(|served| !before.contains(served) || was_broken(served))
-        {
-            let Served {
-                kind,
-                handler,
-                error,
-            } = served;
-            let value = json!({
-                "event": if error.is_some() { "broken" } else { "serving" },
-                "kind": kind, "handler": handler, "error": error, "after_ms": after_ms
-            });
-            let text = match error {
-                Some(error) => format!("{}: NOT LOADED: {}", plain(kind), plain(error)),
-                None => format!("{kind} is served by {handler}"),
-            };
-            self.say(&text, &value);
+
+        let seconds = build_ms / 1_000.0;
+        let text = format!("{}: built in {seconds:.2} s: {files}", plain(project));
+        let value =
+            json!({"event": "built", "project": project, "build_ms": build_ms, "changed": changed});
+        self.say(&text, &value);
+    }
+
+    /// Prints that an attempt has started, and begins to follow its log.
+    fn print_attempt_start(&mut self, attempt: Begun) {
+        let value = json!({
+            "event": "began",
+            "id": attempt.id,
+            "kind": attempt.kind,
+            "attempt": attempt.number,
+            "max_attempts": attempt.max_attempts,
+        });
+        let text = format!(
+            "{} {} attempt {} of {}",
+            plain(&attempt.id),
+            attempt.kind,
+            attempt.number,
+            attempt.max_attempts
+        );
+        self.say(&text, &value);
+
+        let cursor = Running {
+            begun: attempt,
+            version: 0,
+            shown: 0,
+        };
+        self.running.insert(cursor.begun.token, cursor);
+    }
+
+    /// Prints the handlers that are new, changed or gone since the last call.
+    fn serving(&mut self, current: Vec<Served>) {
+        let previous = std::mem::replace(&mut self.serving, current.clone());
+        let since_install_ms = self.installed.map(|installed_at| {
+            ms_of_us(monotonic().duration_since(installed_at).as_micros() as u64)
+        });
+
+        for handler in &current {
+            // If one of two files with the same kind was broken and is gone, the other is reported
+            // again.
+            let is_broken = |other: &Served| other.kind == handler.kind && other.error.is_some();
+            let is_repaired = previous.iter().any(is_broken) && !current.iter().any(is_broken);
+            if !previous.contains(handler) || is_repaired {
+                self.print_handler_status(handler, since_install_ms);
+            }
         }
+
         // A kind can be there twice: served, and by a broken file.
-        let kinds: BTreeSet<&str> = before.iter().map(|old| old.kind.as_str()).collect();
-        for gone in kinds
-            .into_iter()
-            .filter(|kind| !now.iter().any(|new| new.kind == *kind))
-        {
-            let value = json!({"event": "gone", "kind": gone});
-            self.say(&format!("{} is no longer served", plain(gone)), &value);
+        let previous_kinds: BTreeSet<&str> = previous.iter().map(|old| old.kind.as_str()).collect();
+        for kind in previous_kinds {
+            if !current.iter().any(|handler| handler.kind == kind) {
+                let value = json!({"event": "gone", "kind": kind});
+                self.say(&format!("{} is no longer served", plain(kind)), &value);
+            }
         }
+    }
+
+    fn print_handler_status(&mut self, status: &Served, since_install_ms: Option<f64>) {
+        let kind = &status.kind;
+        let text = match &status.error {
+            Some(error) => format!("{}: NOT LOADED: {}", plain(kind), plain(error)),
+            None => format!("{kind} is served by {}", status.handler),
+        };
+
+        let value = json!({
+            "event": if status.error.is_some() { "broken" } else { "serving" },
+            "kind": kind,
+            "handler": status.handler,
+            "error": status.error,
+            "after_ms": since_install_ms,
+        });
+        self.say(&text, &value);
     }
 
     /// Prints new log lines of running jobs.
     pub(super) fn show_logs(&mut self) {
         let mut running = std::mem::take(&mut self.running);
-        for run in running.values_mut() {
-            self.show_log(run, false);
+        for cursor in running.values_mut() {
+            self.show_log(cursor, LogCompleteness::Growing);
         }
         self.running = running;
     }
 
-    fn show_log(&mut self, run: &mut Running, ended: bool) {
-        let version = run.begun.log.version();
-        if version == run.version && !ended {
+    /// Prints the lines that an attempt has logged since the last call.
+    fn show_log(&mut self, cursor: &mut Running, completeness: LogCompleteness) {
+        let version = cursor.begun.log.version();
+        if version == cursor.version && completeness == LogCompleteness::Growing {
             return;
         }
-        let text = run.begun.log.text();
+
+        let text = cursor.begun.log.text();
         // The log was truncated in the middle, so the offset is invalid: print it again from the start.
-        if !text.is_char_boundary(run.shown) || text.len() < run.shown {
-            run.shown = 0;
+        if !text.is_char_boundary(cursor.shown) || text.len() < cursor.shown {
+            cursor.shown = 0;
         }
-        let new = &text[run.shown..];
-        // The last line may be incomplete.
-        let whole = if ended {
-            new.len()
-        } else {
-            new.rfind('\n').map_or(0, |at| at + 1)
+        let unprinted = &text[cursor.shown..];
+        let printable_bytes = match completeness {
+            LogCompleteness::Complete => unprinted.len(),
+            // The last line may be incomplete.
+            LogCompleteness::Growing => unprinted.rfind('\n').map_or(0, |newline| newline + 1),
         };
-        for line in new[..whole].lines() {
-            let value =
-                json!({"event": "log", "id": run.begun.id, "kind": run.begun.kind, "line": line});
-            self.say(
-                &format!("{} | {}", plain(&run.begun.id), plain(line)),
-                &value,
-            );
+
+        let id = &cursor.begun.id;
+        let kind = &cursor.begun.kind;
+        for line in unprinted[..printable_bytes].lines() {
+            let value = json!({"event": "log", "id": id, "kind": kind, "line": line});
+            self.say(&format!("{} | {}", plain(id), plain(line)), &value);
         }
-        run.shown += whole;
-        run.version = version;
+
+        cursor.shown += printable_bytes;
+        cursor.version = version;
     }
 
     fn ended(&mut self, settlement: &Settlement) {
-        let Some(mut run) = self.running.remove(&settlement.lease.token) else {
+        let Some(mut cursor) = self.running.remove(&settlement.lease.token) else {
             return;
         };
-        self.show_log(&mut run, true);
-        let facts = settlement.run.as_ref();
-        let times = facts.map(|facts| (ms_of_us(facts.duration_us), ms_of_us(facts.lateness_us)));
+        self.show_log(&mut cursor, LogCompleteness::Complete);
+
+        let attempt = &cursor.begun;
+        let metadata = settlement.run.as_ref();
+        let duration_ms = metadata.map(|metadata| ms_of_us(metadata.duration_us));
+        let lateness_ms = metadata.map(|metadata| ms_of_us(metadata.lateness_us));
         let (reason, message, delay_ms) = outcome_parts(&settlement.outcome);
         let result = match &settlement.outcome {
             Outcome::Completed { result } => result.as_deref().map(String::from_utf8_lossy),
             _ => None,
         };
         let value = json!({
-            "event": "ended", "id": run.begun.id, "kind": run.begun.kind, "attempt": run.begun.attempt.0,
-            "handler": facts.map(|facts| facts.handler.as_str()), "outcome": settlement.word(),
-            "reason": reason, "message": message, "delay_ms": delay_ms, "result": result, "step": settlement.step().map(|step| step.name),
-            "duration_ms": times.map(|times| times.0), "lateness_ms": times.map(|times| times.1)
+            "event": "ended",
+            "id": attempt.id,
+            "kind": attempt.kind,
+            "attempt": attempt.number,
+            "handler": metadata.map(|metadata| metadata.handler.as_str()),
+            "outcome": settlement.word(),
+            "reason": reason,
+            "message": message,
+            "delay_ms": delay_ms,
+            "result": result,
+            "step": settlement.step().map(|step| step.name),
+            "duration_ms": duration_ms,
+            "lateness_ms": lateness_ms,
         });
-        let step = settlement.step().filter(|_| settlement.is_step());
-        let words = step.map_or_else(
-            || outcome_words(&settlement.outcome),
-            |step| step.to_string(),
-        );
-        let mut text = format!("{} {words}", plain(&run.begun.id));
-        if let Some((duration, lateness)) = times {
+
+        let outcome = match settlement.step() {
+            Some(step) if settlement.is_step() => step.to_string(),
+            _ => outcome_words(&settlement.outcome),
+        };
+        let mut text = format!("{} {outcome}", plain(&attempt.id));
+        if let (Some(duration), Some(lateness)) = (duration_ms, lateness_ms) {
             text.push_str(&format!(" ({duration:.3} ms, {lateness:.3} ms late)"));
         }
         if let Some(result) = result {

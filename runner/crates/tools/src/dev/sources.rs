@@ -17,15 +17,17 @@ use files::Files;
 
 /// A file that changes this soon after a build may have been written by the build, or may be the log of this command.
 const ECHO: Duration = Duration::from_secs(1);
-/// How many builds in a row start without backoff for a file that changes with each build. The first number applies
-/// if the modules stay the same, the second if they change.
-const AT_ONCE: [u32; 2] = [1, 8];
+/// How many builds in a row start without backoff for a file that changes with each build.
+const IMMEDIATE_BUILDS_IF_MODULES_SAME: u32 = 1;
+const IMMEDIATE_BUILDS_IF_MODULES_CHANGED: u32 = 8;
 /// How many builds in a row start for a file that was rewritten with the same contents. A user may have changed it and
 /// changed it back.
 const REWRITES_MAX: u32 = 2;
 /// The first and the longest pause before a build. It doubles each time.
 const PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+/// Keeps the backoff's factor from overflowing.
+const DOUBLINGS_MAX: u32 = 20;
 
 /// The files of one project, and which of them changed with builds.
 #[derive(Debug)]
@@ -48,16 +50,13 @@ pub(super) struct Sources {
 pub(super) struct LastBuild {
     pub(super) ended_at: Monotonic,
     pub(super) failed: bool,
-    /// Whether its modules have changed.
     pub(super) changed: bool,
 }
 
 /// What to do about the changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Nothing.
     Rest,
-    /// Build now.
     Build,
     /// Build after this pause, as these files change with every build.
     BuildIn(Duration, Vec<PathBuf>),
@@ -76,21 +75,24 @@ impl Sources {
         }
     }
 
-    /// Looks for changes while no build runs. `said_at` is the time of the last output, which may go to a file here.
-    pub(super) fn look(&mut self, now: Monotonic, said_at: Option<Monotonic>) -> Next {
+    /// Scans for changes while no build runs. The output of `dev` may go to a file among the
+    /// sources, so `last_output_at` counts like the end of a build.
+    pub(super) fn look(&mut self, now: Monotonic, last_output_at: Option<Monotonic>) -> Next {
         let changes = self.files.changes();
         // After a failed build, a file saved without changes asks for another attempt.
         if self.failed && !changes.rewritten.is_empty() {
             return Next::Build;
         }
-        let ended_at = self.last_build.map(|last| last.ended_at);
-        if ended_at
-            .max(said_at)
-            .is_some_and(|at| now.saturating_duration_since(at) < ECHO)
-        {
+
+        let build_ended_at = self.last_build.map(|build| build.ended_at);
+        let last_activity = build_ended_at.max(last_output_at);
+        let may_be_side_effect =
+            last_activity.is_some_and(|time| now.saturating_duration_since(time) < ECHO);
+        if may_be_side_effect {
             self.echoes.extend(changes.other.iter().cloned());
             return self.suspect(changes.other);
         }
+
         self.suspects
             .retain(|path, _| !changes.other.contains(path));
         if changes.other.is_empty() {
@@ -100,54 +102,65 @@ impl Sources {
         }
     }
 
-    /// Looks for changes after a build, as files may have been saved meanwhile. `own` is true for a build of this
-    /// project.
-    pub(super) fn look_after_build(&mut self, build: LastBuild, own: bool) -> Next {
+    /// Scans for changes after a build of any project, as files may have been saved meanwhile.
+    pub(super) fn look_after_build(&mut self, build: LastBuild, is_own_build: bool) -> Next {
         // The first build of cargo or npm writes a lock file.
-        let is_lock = |path: &PathBuf| {
+        let is_lock_file = |path: &PathBuf| {
             path.file_name()
                 .is_some_and(|name| name == "Cargo.lock" || name == "package-lock.json")
         };
-        let unlocked = !self.files.paths().any(is_lock);
+        let had_lock_file = self.files.paths().any(is_lock_file);
         let mut changes = self.files.changes();
-        changes.other.retain(|path| !(unlocked && is_lock(path)));
+        if !had_lock_file {
+            changes.other.retain(|path| !is_lock_file(path));
+        }
+
         self.last_build = Some(build);
-        let echoes = std::mem::take(&mut self.echoes);
+        let changed_after_build = std::mem::take(&mut self.echoes);
         self.suspects
-            .retain(|path, _| changes.other.contains(path) || echoes.contains(path));
-        let mut between = false;
-        if own {
+            .retain(|path, _| changes.other.contains(path) || changed_after_build.contains(path));
+
+        let mut may_be_reverted_edit = false;
+        if is_own_build {
             self.failed = build.failed;
-            let before = std::mem::take(&mut self.rewritten);
+            let previous_streaks = std::mem::take(&mut self.rewritten);
             for path in changes.rewritten {
-                let times = before.get(&path).map_or(1, |times| times + 1);
-                between |= times <= REWRITES_MAX;
-                self.rewritten.insert(path, times);
+                let streak = previous_streaks.get(&path).map_or(1, |streak| streak + 1);
+                may_be_reverted_edit |= streak <= REWRITES_MAX;
+                self.rewritten.insert(path, streak);
             }
         }
+
         match self.suspect(changes.other) {
-            Next::Rest if between => Next::Build,
-            next => next,
+            Next::Rest if may_be_reverted_edit => Next::Build,
+            decision => decision,
         }
     }
 
     /// Counts one more build for each changed file, and decides whether to build now or after a backoff.
     fn suspect(&mut self, changed: Vec<PathBuf>) -> Next {
-        let mut fewest = u32::MAX;
+        if changed.is_empty() {
+            return Next::Rest;
+        }
+
+        let mut shortest_streak = u32::MAX;
         for path in &changed {
-            let times = self.suspects.entry(path.clone()).or_insert(0);
-            *times += 1;
-            fewest = fewest.min(*times);
+            let streak = self.suspects.entry(path.clone()).or_insert(0);
+            *streak += 1;
+            shortest_streak = shortest_streak.min(*streak);
         }
-        let at_once = AT_ONCE[usize::from(self.last_build.is_some_and(|last| last.changed))];
-        match fewest {
-            u32::MAX => Next::Rest,
-            few if few <= at_once => Next::Build,
-            more => {
-                let pause = PAUSE.saturating_mul(1 << (more - at_once - 1).min(20));
-                Next::BuildIn(pause.min(PAUSE_MAX), changed)
-            }
+
+        let immediate_builds = match self.last_build {
+            Some(build) if build.changed => IMMEDIATE_BUILDS_IF_MODULES_CHANGED,
+            _ => IMMEDIATE_BUILDS_IF_MODULES_SAME,
+        };
+        if shortest_streak <= immediate_builds {
+            return Next::Build;
         }
+
+        let doublings = (shortest_streak - immediate_builds - 1).min(DOUBLINGS_MAX);
+        let backoff = PAUSE.saturating_mul(1 << doublings);
+        Next::BuildIn(backoff.min(PAUSE_MAX), changed)
     }
 
     /// The directories with sources, including that of the project.
@@ -226,7 +239,7 @@ mod tests {
     #[test]
     fn a_change_is_one_of_contents_among_sources() {
         let mut project = Project::new();
-        let made = [
+        let generated = [
             "target/release/lib.rs",
             "crates/one/target/release/lib.rs",
             "greet.wasm",
@@ -238,6 +251,7 @@ mod tests {
             "node_modules/a/b.js",
         ];
         project.write("crates/one/target/CACHEDIR.TAG", "");
+
         for (n, sources) in [
             ["src/lib.rs", ".cargo/config.toml"],
             ["src/env/mod.rs", "crates/build/main.rs"],
@@ -245,9 +259,11 @@ mod tests {
         .iter()
         .enumerate()
         {
-            made.iter()
-                .for_each(|name| project.write(name, &n.to_string()));
+            for name in generated {
+                project.write(name, &n.to_string());
+            }
             assert_eq!(project.look(), Next::Rest, "{n}");
+
             for name in sources {
                 project.write(name, "1");
                 assert_eq!(
@@ -261,6 +277,7 @@ mod tests {
                 assert_eq!(project.look(), Next::Build, "{name}");
             }
         }
+
         fs::remove_file(project.dir.path().join("src/lib.rs")).expect("removed");
         assert_eq!(project.look(), Next::Build);
         assert!(
@@ -279,7 +296,8 @@ mod tests {
 
     #[test]
     fn folders_behind_links_are_looked_at_once() {
-        let (mut project, shared) = (Project::new(), tempfile::tempdir().expect("a folder"));
+        let mut project = Project::new();
+        let shared = tempfile::tempdir().expect("a folder");
         fs::write(shared.path().join("common.rs"), "1").expect("a file");
         symlink(shared.path(), project.dir.path().join("common")).expect("a link");
         symlink(project.dir.path(), project.dir.path().join("up")).expect("a link");
@@ -298,6 +316,7 @@ mod tests {
             let mut project = Project::new();
             project.write("src/lib.rs", "0");
             project.look();
+
             let pauses: Vec<u64> = (0..10)
                 .map(|n| {
                     project.write("stamp.txt", &n.to_string());
@@ -305,10 +324,12 @@ mod tests {
                 })
                 .collect();
             assert_eq!(pauses, expected);
+
             // A change in another file is the user's edit.
             project.write("stamp.txt", "more");
             project.write("src/lib.rs", "1");
             assert_eq!(project.built(false, changed), Next::Build);
+
             // So is a change while no build runs.
             project.write("stamp.txt", "by hand");
             assert_eq!(project.look(), Next::Build);
@@ -325,15 +346,16 @@ mod tests {
         let mut project = Project::new();
         project.write("src/lib.rs", "0");
         project.look();
-        let nexts = (0..4).map(|n| {
+
+        let decisions = (0..4).map(|n| {
             assert_eq!(project.built(false, false), Next::Rest);
             project.write("stamp.txt", &n.to_string());
             project.sources.look(project.now, None)
         });
-        let nexts: Vec<Next> = nexts.collect();
+        let decisions: Vec<Next> = decisions.collect();
         let stamp = || vec![project.dir.path().join("stamp.txt")];
         let later = |seconds| Next::BuildIn(Duration::from_secs(seconds), stamp());
-        assert_eq!(nexts, [Next::Build, later(2), later(4), later(8)]);
+        assert_eq!(decisions, [Next::Build, later(2), later(4), later(8)]);
     }
 
     #[test]
@@ -345,6 +367,7 @@ mod tests {
         assert_eq!(project.built(false, true), Next::Build);
         project.write("src/lib.rs", "0");
         assert_eq!(project.built(false, true), Next::Build, "twice");
+
         // A tool that rewrites the file unchanged in every build causes no endless rebuilds, even if other projects are built
         // in between.
         let other = LastBuild {
@@ -382,12 +405,13 @@ mod tests {
         let mut project = Project::new();
         project.write("src/lib.rs", "0");
         project.look();
-        let nexts = (0..4).map(|n| {
+
+        let decisions = (0..4).map(|n| {
             project.now += Duration::from_secs(60);
             project.write("said.txt", &n.to_string());
             project.sources.look(project.now, Some(project.now))
         });
-        let builds = nexts.filter(|next| *next == Next::Build).count();
+        let builds = decisions.filter(|next| *next == Next::Build).count();
         assert_eq!(builds, 1);
     }
 

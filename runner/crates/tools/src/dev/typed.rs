@@ -14,51 +14,51 @@ use super::screen::News;
 /// Longest line, in bytes: a payload and a kind.
 const LINE_BYTES_MAX: u64 = PAYLOAD_BYTES_MAX as u64 + 1_024;
 
-/// Reads stdin to its end. Reports wrong lines and goes on.
-pub(super) fn run(parts: &Parts, source: &str, news: &Sender<News>) {
-    let mut lines = BufReader::new(std::io::stdin());
+/// Reads stdin to its end. Reports invalid lines and continues.
+pub(super) fn run(parts: &Parts, source: &str, events: &Sender<News>) {
+    let mut stdin = BufReader::new(std::io::stdin());
     loop {
         let mut line = Vec::new();
-        match (&mut lines)
+        let read = (&mut stdin)
             .take(LINE_BYTES_MAX)
-            .read_until(b'\n', &mut line)
-        {
-            Ok(0) | Err(_) => return,
-            Ok(_) => {}
+            .read_until(b'\n', &mut line);
+        if matches!(read, Ok(0) | Err(_)) {
+            return;
         }
         if line.trim_ascii().is_empty() {
             continue;
         }
+
         let event = match job(&line, source) {
             Err(message) => News::Remark(message),
             Ok(job) => enqueue(parts, &job),
         };
-        if news.send(event).is_err() {
+        if events.send(event).is_err() {
             return;
         }
     }
 }
 
+/// Enqueues a job, and returns the event that reports the result.
 fn enqueue(parts: &Parts, job: &NewJob) -> News {
-    let kind = job.kind.to_string();
-    match parts
-        .io
-        .block_on(parts.store.enqueue(std::slice::from_ref(job)))
-    {
-        Ok(answers) => match answers.first() {
-            Some(answer) => News::Enqueued {
-                id: answer.id.to_string(),
-                served: parts
-                    .registry
-                    .snapshot()
-                    .kinds
-                    .keys()
-                    .any(|it| covers(it, job.kind.as_str())),
-                kind,
-            },
-            None => News::Remark("the store returned no answer for the job".to_owned()),
-        },
-        Err(error) => News::Remark(format!("not enqueued: {error}")),
+    let call = parts.store.enqueue(std::slice::from_ref(job));
+    let replies = match parts.io.block_on(call) {
+        Ok(replies) => replies,
+        Err(error) => return News::Remark(format!("not enqueued: {error}")),
+    };
+    let Some(reply) = replies.first() else {
+        return News::Remark("the store returned no answer for the job".to_owned());
+    };
+
+    let handlers = parts.registry.snapshot();
+    let served = handlers
+        .kinds
+        .keys()
+        .any(|pattern| covers(pattern, job.kind.as_str()));
+    News::Enqueued {
+        id: reply.id.to_string(),
+        kind: job.kind.to_string(),
+        served,
     }
 }
 
@@ -66,11 +66,12 @@ fn enqueue(parts: &Parts, job: &NewJob) -> News {
 fn job(line: &[u8], source: &str) -> Result<NewJob, String> {
     let line = line.trim_ascii();
     let (kind, payload) = match line.iter().position(u8::is_ascii_whitespace) {
-        Some(at) => (&line[..at], line[at..].trim_ascii_start()),
+        Some(index) => (&line[..index], line[index..].trim_ascii_start()),
         None => (line, &b""[..]),
     };
     let kind = Name::new(&String::from_utf8_lossy(kind))
         .map_err(|error| format!("expected KIND PAYLOAD: {error}"))?;
+
     let job = NewJob {
         payload: Bytes::copy_from_slice(payload),
         source: source.to_owned(),

@@ -24,6 +24,7 @@ pub(super) struct Watch {
     watched: BTreeSet<PathBuf>,
     /// Why a directory could not be watched.
     trouble: Option<String>,
+    has_reported_error: bool,
     /// Polling intervals in a row without events.
     quiet: u32,
 }
@@ -38,7 +39,8 @@ impl Watch {
                 let _ = sender.try_send(());
             }
         });
-        let (watcher, trouble) = match watcher {
+
+        let (watcher, watch_error) = match watcher {
             Ok(watcher) => (Some(watcher), None),
             Err(error) => (None, Some(error.to_string())),
         };
@@ -46,24 +48,26 @@ impl Watch {
             events,
             watcher,
             watched: BTreeSet::new(),
-            trouble,
+            trouble: watch_error,
+            has_reported_error: false,
             quiet: 0,
         }
     }
 
     /// Watches exactly these directories from now on.
-    pub(super) fn follow<'a>(&mut self, folders: impl Iterator<Item = &'a PathBuf>) {
-        let wanted: BTreeSet<PathBuf> = folders.cloned().collect();
+    pub(super) fn follow<'a>(&mut self, dirs: impl Iterator<Item = &'a PathBuf>) {
+        let wanted: BTreeSet<PathBuf> = dirs.cloned().collect();
         let Some(watcher) = &mut self.watcher else {
             return;
         };
-        for gone in self.watched.difference(&wanted) {
+
+        for removed in self.watched.difference(&wanted) {
             // Fails for a deleted directory, which is no longer watched anyway.
-            let _ = watcher.unwatch(gone);
+            let _ = watcher.unwatch(removed);
         }
-        for new in wanted.difference(&self.watched) {
-            if let Err(error) = watcher.watch(Path::new(new), RecursiveMode::NonRecursive)
-                && new.is_dir()
+        for added in wanted.difference(&self.watched) {
+            if let Err(error) = watcher.watch(Path::new(added), RecursiveMode::NonRecursive)
+                && added.is_dir()
             {
                 self.trouble = Some(error.to_string());
             }
@@ -72,10 +76,13 @@ impl Watch {
     }
 
     /// Why directories are scanned instead of watched. Returned once.
-    pub(super) fn new_trouble(&mut self, said: &mut bool) -> Option<&str> {
-        let trouble = self.trouble.as_deref().filter(|_| !*said);
-        *said |= trouble.is_some();
-        trouble
+    pub(super) fn new_trouble(&mut self) -> Option<&str> {
+        if self.has_reported_error {
+            return None;
+        }
+
+        self.has_reported_error = self.trouble.is_some();
+        self.trouble.as_deref()
     }
 
     /// Waits until files may have changed. Returns false after a pause, so that the caller can check for a stop.
@@ -92,6 +99,7 @@ impl Watch {
                 return true;
             }
         }
+
         let mut waited = Duration::ZERO;
         while waited < QUIET_MAX && self.events.recv_timeout(QUIET).is_ok() {
             waited += QUIET;

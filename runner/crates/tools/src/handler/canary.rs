@@ -59,6 +59,7 @@ pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<Exit
         (None, Some(percent)) => Some(Decision::Share(percent)),
         (None, None) => args.shadow.then_some(Decision::Shadow),
     };
+
     if let Some(decision) = &decision
         && let Some(decided) =
             decide(&*store, &args.kind, decision, &context.machine.source()).await?
@@ -67,22 +68,12 @@ pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<Exit
             note(&plain(&line));
         }
     }
+
     if decision == Some(Decision::Restart) {
-        let live = runners::live(&*store).await?;
-        let mut trials = live
-            .iter()
-            .flat_map(|runner| &runner.report)
-            .flat_map(|report| &report.trials);
-        note(
-            match trials
-                .any(|trial| trial.kinds.contains(&args.kind) || trial.module == args.kind.as_str())
-            {
-                true => "the canary is forgotten: if the manifest has a ramp, that begins again",
-                false => "the canary is forgotten",
-            },
-        );
+        print_restart_note(&*store, &args.kind).await?;
         return Ok(ExitCode::Done);
     }
+
     let canary = canaries::show(&*store, &args.kind).await?;
     if context.out.json() {
         context.out.value(&canary);
@@ -92,6 +83,23 @@ pub(super) async fn run(context: &mut Context, args: &CanaryArgs) -> Result<Exit
     Ok(ExitCode::Done)
 }
 
+/// Confirms a restart. Mentions the ramp only if a live runner still has a candidate for `kind`.
+async fn print_restart_note(store: &dyn Store, kind: &Name) -> Result<(), ActionError> {
+    let live = runners::live(store).await?;
+    let has_candidate = live
+        .iter()
+        .flat_map(|runner| &runner.report)
+        .flat_map(|report| &report.trials)
+        .any(|trial| trial.kinds.contains(kind) || trial.module == kind.as_str());
+
+    if has_candidate {
+        note("the canary is forgotten: if the manifest has a ramp, that begins again");
+    } else {
+        note("the canary is forgotten");
+    }
+    Ok(())
+}
+
 /// Stores the decision. Retries for a while if no runner has the candidate yet: its file may have just been copied.
 async fn decide(
     store: &dyn Store,
@@ -99,13 +107,15 @@ async fn decide(
     decision: &Decision,
     by: &str,
 ) -> Result<Option<Decided>, ActionError> {
-    let until = monotonic() + LOADED_WITHIN;
-    let mut waits = false;
+    let deadline = monotonic() + LOADED_WITHIN;
+    let mut has_announced_wait = false;
+
     loop {
-        let may_wait = monotonic() < until;
+        let may_wait = monotonic() < deadline;
         match canaries::decide(store, kind, decision, (by, may_wait), None).await {
             Err(error) if error.code == ExitCode::NotFound && may_wait => {
-                if !std::mem::replace(&mut waits, true) {
+                if !has_announced_wait {
+                    has_announced_wait = true;
                     note(&format!(
                         "no runner has a candidate for {kind} yet: waiting {} s",
                         LOADED_WITHIN.as_secs()
@@ -113,7 +123,7 @@ async fn decide(
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }
-            decided => return decided,
+            result => return result,
         }
     }
 }
@@ -122,6 +132,7 @@ fn print(out: &mut Out, canary: &CanaryOut) {
     for line in canary.lines().into_iter().chain(canary.examples()) {
         out.line(&plain(&line));
     }
+
     let mut table = Table::new(&[
         "version",
         "hash",
@@ -133,9 +144,10 @@ fn print(out: &mut Out, canary: &CanaryOut) {
         "unfinished",
     ]);
     for runs in &canary.runs {
-        let (name, version) = match runs.is_candidate {
-            true => ("candidate", canary.versions.candidate_name()),
-            false => ("stable", canary.versions.stable_name()),
+        let labels = if runs.is_candidate {
+            ["candidate".to_owned(), canary.versions.candidate_name()]
+        } else {
+            ["stable".to_owned(), canary.versions.stable_name()]
         };
         let counts = [
             runs.runs,
@@ -146,14 +158,10 @@ fn print(out: &mut Out, canary: &CanaryOut) {
             runs.unfinished,
         ]
         .map(|count| count.to_string());
-        table.row(
-            [name, &version]
-                .into_iter()
-                .map(str::to_owned)
-                .chain(counts),
-        );
+        table.row(labels.into_iter().chain(counts));
     }
     table.print(out, "no runs");
+
     for event in canary.events.iter().rev() {
         out.line(&plain(&format!(
             "{}  {} at {} %: {}",

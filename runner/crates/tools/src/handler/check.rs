@@ -11,12 +11,15 @@ use hourhand_core::names::Name;
 use hourhand_handlers::manifest::{Effective, Operator};
 use hourhand_handlers::survey::Survey;
 use hourhand_handlers::which_serves::Source;
-use hourhand_handlers::{FileCheck, RegistryConfig, Versions, check_file};
+use hourhand_handlers::{RegistryConfig, Versions, check_file};
 use hourhand_sandbox::grants::SecretText;
 use hourhand_sandbox::{Asks, Build, Form, Format, HandlerMetadata, Role};
 use serde::Serialize;
 
-/// The answer of `handler check`.
+/// The width of the report's first column.
+const LABEL_WIDTH: usize = 11;
+
+/// The report of `handler check`.
 #[derive(Debug, Serialize)]
 struct CheckOut<'a> {
     file: String,
@@ -41,7 +44,7 @@ struct CheckOut<'a> {
     producers: &'a [String],
     /// Reasons why it would not serve from the handlers directory.
     notes: Vec<String>,
-    /// What may make its jobs do the wrong thing.
+    /// Problems that may make its jobs misbehave.
     warnings: Vec<String>,
 }
 
@@ -69,7 +72,21 @@ struct FiresOut<'a> {
 }
 
 impl<'a> From<&'a (Name, Effective)> for GetsOut<'a> {
-    fn from((kind, effective): &'a (Name, Effective)) -> Self {
+    fn from(entry: &'a (Name, Effective)) -> Self {
+        let (kind, effective) = entry;
+        let schedule = effective.schedule.as_ref().map(|schedule| {
+            let description = schedule.times().map(|times| times.in_words());
+            let warnings = schedule
+                .times()
+                .map(|times| times.surprises(hourhand_core::clock::wall_ms(), None));
+            FiresOut {
+                cron: &schedule.cron,
+                tz: &schedule.tz,
+                words: description.unwrap_or_default(),
+                warnings: warnings.unwrap_or_default(),
+            }
+        });
+
         Self {
             kind: kind.as_str(),
             limits: LimitsOut::new(
@@ -81,18 +98,7 @@ impl<'a> From<&'a (Name, Effective)> for GetsOut<'a> {
             max_attempts: effective.max_attempts,
             grants: GrantsOut::from(&effective.grants),
             notes: &effective.notes,
-            schedule: effective.schedule.as_ref().map(|schedule| FiresOut {
-                cron: &schedule.cron,
-                tz: &schedule.tz,
-                words: schedule
-                    .times()
-                    .map(|times| times.in_words())
-                    .unwrap_or_default(),
-                warnings: schedule
-                    .times()
-                    .map(|times| times.surprises(hourhand_core::clock::wall_ms(), None))
-                    .unwrap_or_default(),
-            }),
+            schedule,
             grants_in_short: in_short(&effective.grants),
         }
     }
@@ -109,18 +115,12 @@ struct NeedsOut {
 
 impl From<&Build> for NeedsOut {
     fn from(build: &Build) -> Self {
-        let Build {
-            compile_ms,
-            memories,
-            tables,
-            table_elements,
-        } = *build;
-        // Only an engine comes from the cache.
         Self {
-            compile_ms: compile_ms.unwrap_or_default(),
-            memories,
-            tables,
-            table_elements,
+            // A module from the cache has no compile time. Only an engine comes from there.
+            compile_ms: build.compile_ms.unwrap_or_default(),
+            memories: build.memories,
+            tables: build.tables,
+            table_elements: build.table_elements,
         }
     }
 }
@@ -168,7 +168,7 @@ impl<'a> From<&'a Asks> for AsksOut<'a> {
 impl AsksOut<'_> {
     /// The requested memory and grants in one line. Empty if the module asks for nothing.
     fn in_short(&self) -> String {
-        let list = |key: &str, of: &[String]| format!("{key} {}", of.join(", "));
+        let list = |key: &str, items: &[String]| format!("{key} {}", items.join(", "));
         let parts = [
             self.memory_bytes
                 .map(|bytes| format!("memory {} MiB", bytes >> 20)),
@@ -189,8 +189,8 @@ impl<'a> From<&'a HandlerMetadata> for DeclaredOut<'a> {
             kind: declared.kind.as_str(),
             timeout_ms: declared.timeout_ms,
             max_attempts: declared.max_attempts,
-            backoff_base_ms: declared.backoff.map(|b| b.base_ms),
-            backoff_max_ms: declared.backoff.map(|b| b.max_ms),
+            backoff_base_ms: declared.backoff.map(|backoff| backoff.base_ms),
+            backoff_max_ms: declared.backoff.map(|backoff| backoff.max_ms),
             keep_results: declared.keep_results,
             steps: declared.steps,
             asks: AsksOut::from(&declared.asks),
@@ -208,50 +208,53 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, Action
         is_of_releases: hourhand_config::DeploySettings::resolve(&context.layers)?.is_from_store(),
         ..hourhand_config::setup::operator_without_secrets(settings)
     };
+
     let is_webhook =
         Format::of_file(file) == Some(Format::Webhook) && hourhand_handlers::is_webhook(file);
-    // The secret is most of what can be wrong with a webhook. The runner's environment may have one that is missing here.
-    let mut unread = BTreeMap::new();
-    for (name, (source, _)) in settings.secrets.iter().filter(|_| is_webhook) {
-        match source.read() {
-            Ok(text) => {
-                _ = operator
-                    .secrets
-                    .insert(name.clone(), Some(SecretText(text)))
-            }
-            Err(why) => {
-                _ = unread.insert(
-                    name,
-                    format!("a runner does not start without the secret {name}: {why}"),
-                )
+    // Most faults of a webhook are in its secret. An unreadable secret is only a note, because the
+    // runner's environment may have it.
+    let mut unreadable_secrets = BTreeMap::new();
+    if is_webhook {
+        for (name, (source, _)) in &settings.secrets {
+            match source.read() {
+                Ok(text) => {
+                    operator
+                        .secrets
+                        .insert(name.clone(), Some(SecretText(text)));
+                }
+                Err(reason) => {
+                    let text =
+                        format!("a runner does not start without the secret {name}: {reason}");
+                    unreadable_secrets.insert(name, text);
+                }
             }
         }
     }
+
     let cache_dir = hourhand_config::handlers(&context.layers, &context.machine)
         .ok()
         .and_then(|(_, dir)| dir);
-    let FileCheck {
-        inspection,
-        kinds,
-        effective,
-        refusal: error,
-        warnings,
-    } = check_file(
+    let memory_bytes_max = hourhand_config::setup::memory_bytes_max(settings);
+    let check = check_file(
         file,
         &bytes,
         &operator,
-        hourhand_config::setup::memory_bytes_max(settings),
+        memory_bytes_max,
         cache_dir.as_deref(),
     );
-    let mut notes = in_its_way(context, file, &kinds);
-    let secrets = effective
-        .iter()
-        .flat_map(|(_, effective)| &effective.grants.secrets);
-    notes.extend(secrets.filter_map(|secret| unread.remove(&secret.name)));
-    let answer = CheckOut {
+
+    let mut notes = in_its_way(context, file, &check.kinds);
+    for (_, effective) in &check.effective {
+        for secret in &effective.grants.secrets {
+            notes.extend(unreadable_secrets.remove(&secret.name));
+        }
+    }
+
+    let inspection = &check.inspection;
+    let report = CheckOut {
         file: file.display().to_string(),
-        ok: error.is_none(),
-        error,
+        ok: check.refusal.is_none(),
+        error: check.refusal,
         sha256: &inspection.sha256,
         size_bytes: inspection.size_bytes,
         form: match inspection.form {
@@ -266,26 +269,28 @@ pub(super) fn run(context: &mut Context, file: &Path) -> Result<ExitCode, Action
             Role::Command => "command",
         }),
         interface: inspection.interface.as_deref(),
-        kinds: kinds.iter().map(ToString::to_string).collect(),
+        kinds: check.kinds.iter().map(ToString::to_string).collect(),
         handlers: inspection.declared.iter().map(DeclaredOut::from).collect(),
-        gets: effective.iter().map(GetsOut::from).collect(),
+        gets: check.effective.iter().map(GetsOut::from).collect(),
         memory_bytes_initial: inspection.memory_bytes_initial,
         needs: inspection.build.as_ref().map(NeedsOut::from),
         imports: &inspection.imports,
         exports: &inspection.exports,
         producers: &inspection.producers,
         notes,
-        warnings,
+        warnings: check.warnings,
     };
+
     if context.out.json() {
-        context.out.value(&answer);
+        context.out.value(&report);
     } else {
-        show(&mut context.out, &answer);
+        show(&mut context.out, &report);
     }
-    match &answer.error {
+
+    match &report.error {
         None => Ok(ExitCode::Done),
         Some(error) => {
-            note(&format!("error: {}: {}", plain(&answer.file), plain(error)));
+            note(&format!("error: {}: {}", plain(&report.file), plain(error)));
             Ok(ExitCode::Usage)
         }
     }
@@ -296,35 +301,25 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
     let Ok((dir, cache_dir)) = hourhand_config::handlers(&context.layers, &context.machine) else {
         return Vec::new();
     };
-    let real = |dir: &Path| {
-        std::fs::canonicalize(if dir == Path::new("") {
-            Path::new(".")
-        } else {
-            dir
-        })
-        .ok()
-    };
-    let lies_there = file
-        .parent()
-        .and_then(real)
-        .is_some_and(|parent| real(&dir) == Some(parent));
-    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+    if !is_directly_in(file, &dir) {
+        return Vec::new();
+    }
+
     let versions = cache_dir
         .as_deref()
         .map(|cache| Versions::of_folder(cache, &dir).read_only());
-    let survey = lies_there
-        .then(|| Survey::of(&dir, versions, None).ok())
-        .flatten();
-    let Some(survey) = survey else {
+    let Ok(survey) = Survey::of(&dir, versions, None) else {
         return Vec::new();
     };
-    let Some(place) = survey.names.iter().position(|name| name.stem == stem) else {
+    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+    let Some(index) = survey.names.iter().position(|name| name.stem == stem) else {
         return Vec::new();
     };
+
     let decision = survey.decide();
     let mut notes = Vec::new();
-    if survey.names[place].pin.is_some() {
-        notes.push(match decision.sources[place] {
+    if survey.names[index].pin.is_some() {
+        notes.push(match decision.sources[index] {
             Some(Source::Pin) => {
                 "it is pinned: the pinned version serves, not the one in the directory".to_owned()
             }
@@ -332,20 +327,23 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
                 .to_owned(),
         });
     }
-    if survey.names[place].rolled_back_in_folder().is_some() {
+    if survey.names[index].rolled_back_in_folder().is_some() {
         notes.push(
             "it was rolled back: it does not serve until `hourhand handler unpin`".to_owned(),
         );
     }
-    if decision.sources[place] == Some(Source::Promoted) {
+    if decision.sources[index] == Some(Source::Promoted) {
         notes.push(
             "a promoted candidate serves in its place, until the directory gets another module"
                 .to_owned(),
         );
     }
+
     for kind in kinds {
-        if let Some(server) = decision.server(kind).filter(|server| *server != place) {
-            let server = survey.file(&survey.names[server].stem);
+        if let Some(serving_index) = decision.server(kind)
+            && serving_index != index
+        {
+            let server = survey.file(&survey.names[serving_index].stem);
             notes.push(format!(
                 "kind {kind} is already served by {}",
                 server.display()
@@ -355,32 +353,50 @@ fn in_its_way(context: &Context, file: &Path, kinds: &[Name]) -> Vec<String> {
     notes
 }
 
+/// Whether the parent of `file` is `dir`, once links are resolved.
+fn is_directly_in(file: &Path, dir: &Path) -> bool {
+    let canonical = |dir: &Path| {
+        let dir = if dir == Path::new("") {
+            Path::new(".")
+        } else {
+            dir
+        };
+        std::fs::canonicalize(dir).ok()
+    };
+
+    let parent = file.parent().and_then(canonical);
+    parent.is_some() && parent == canonical(dir)
+}
+
 fn read(file: &Path) -> Result<Vec<u8>, ActionError> {
-    let shown = file.display();
-    let unreadable =
-        |error: std::io::Error| ActionError::usage(format!("cannot read {shown}: {error}"));
-    let facts = std::fs::metadata(file).map_err(unreadable)?;
-    if !facts.is_file() {
+    let path = file.display();
+    let read_error =
+        |error: std::io::Error| ActionError::usage(format!("cannot read {path}: {error}"));
+
+    let metadata = std::fs::metadata(file).map_err(read_error)?;
+    if !metadata.is_file() {
         return Err(ActionError::usage(format!(
-            "cannot read {shown}: not a file"
+            "cannot read {path}: not a file"
         )));
     }
+
     let bytes_max = RegistryConfig::new(Default::default()).module_bytes_max;
-    if facts.len() > bytes_max {
+    if metadata.len() > bytes_max {
         let mib = bytes_max >> 20;
         let message = format!(
-            "{shown}: expected at most {bytes_max} bytes ({mib} MiB), got {}",
-            facts.len()
+            "{path}: expected at most {bytes_max} bytes ({mib} MiB), got {}",
+            metadata.len()
         );
         return Err(ActionError::usage(message));
     }
-    std::fs::read(file).map_err(unreadable)
+
+    std::fs::read(file).map_err(read_error)
 }
 
-fn runs_as(answer: &CheckOut<'_>) -> String {
-    match (answer.role, answer.interface) {
-        _ if answer.form == Some("sql") => "statements, with :names from the payload".to_owned(),
-        _ if answer.form == Some("webhook") => "a signed POST to the application".to_owned(),
+fn runs_as(report: &CheckOut<'_>) -> String {
+    match (report.role, report.interface) {
+        _ if report.form == Some("sql") => "statements, with :names from the payload".to_owned(),
+        _ if report.form == Some("webhook") => "a signed POST to the application".to_owned(),
         (Some("command"), _) => {
             "command (payload on stdin, result on stdout, exit code)".to_owned()
         }
@@ -389,17 +405,20 @@ fn runs_as(answer: &CheckOut<'_>) -> String {
     }
 }
 
-fn show(out: &mut Out, answer: &CheckOut<'_>) {
+/// A line of the report: its label and its text.
+type LabelledText = (&'static str, String);
+
+fn show(out: &mut Out, report: &CheckOut<'_>) {
     let mut fields = vec![
-        ("file", answer.file.clone()),
-        ("loads", if answer.ok { "yes" } else { "no" }.to_owned()),
-        ("kinds", answer.kinds.join(", ")),
-        ("form", answer.form.unwrap_or("not WebAssembly").to_owned()),
-        ("runs as", runs_as(answer)),
-        ("size", format!("{} bytes", answer.size_bytes)),
-        ("sha256", answer.sha256.to_owned()),
+        ("file", report.file.clone()),
+        ("loads", if report.ok { "yes" } else { "no" }.to_owned()),
+        ("kinds", report.kinds.join(", ")),
+        ("form", report.form.unwrap_or("not WebAssembly").to_owned()),
+        ("runs as", runs_as(report)),
+        ("size", format!("{} bytes", report.size_bytes)),
+        ("sha256", report.sha256.to_owned()),
     ];
-    if let Some(bytes) = answer.memory_bytes_initial {
+    if let Some(bytes) = report.memory_bytes_initial {
         fields.push(("memory", format!("{} KiB at the start", bytes >> 10)));
     }
     if let Some(NeedsOut {
@@ -407,82 +426,88 @@ fn show(out: &mut Out, answer: &CheckOut<'_>) {
         memories,
         tables,
         table_elements,
-    }) = &answer.needs
+    }) = &report.needs
     {
         let in_pool =
             format!("memories {memories}, tables {tables}, table elements {table_elements}");
         fields.push(("pool", in_pool));
         fields.push(("compiled in", format!("{compile_ms} ms")));
     }
-    for handler in &answer.handlers {
-        let or_default = |value: Option<String>| value.unwrap_or_else(|| "default".to_owned());
-        fields.push((
-            "handler",
-            format!(
-                "{}: {}timeout {}, attempts {}",
-                handler.kind,
-                if handler.steps {
-                    "steps, each with "
-                } else {
-                    ""
-                },
-                or_default(handler.timeout_ms.map(|ms| format!("{ms} ms"))),
-                or_default(handler.max_attempts.map(|n| n.to_string()))
-            ),
-        ));
-        let asks = handler.asks.in_short();
-        if !asks.is_empty() {
-            fields.push(("asks for", asks));
-        }
+
+    for handler in &report.handlers {
+        fields.extend(declaration_fields(handler));
     }
-    for gets in &answer.gets {
-        let LimitsOut {
-            timeout_ms,
-            memory_bytes,
-            ..
-        } = &gets.limits;
-        let reach = if gets.grants_in_short.is_empty() {
-            "nothing"
-        } else {
-            &gets.grants_in_short
-        };
-        fields.push((
-            "gets",
-            format!(
-                "{}: timeout {timeout_ms} ms, memory {} MiB, attempts {}; reaches {reach}",
-                gets.kind,
-                memory_bytes >> 20,
-                gets.max_attempts
-            ),
-        ));
-        if let Some(fleet) = &gets.limits.fleet {
-            fields.push(("all runners", format!("{}: {fleet}", gets.kind)));
-        }
-        if let Some(FiresOut {
-            cron,
-            tz,
-            words,
-            warnings,
-        }) = &gets.schedule
-        {
-            fields.push(("fires", format!("{}: {words} ({cron}, {tz})", gets.kind)));
-            fields.extend(warnings.iter().map(|text| ("warning", text.clone())));
-        }
-        fields.extend(gets.notes.iter().map(|text| ("note", text.clone())));
+    for effective in &report.gets {
+        fields.extend(limit_and_grant_fields(effective));
     }
-    fields.extend(answer.warnings.iter().map(|text| ("warning", text.clone())));
-    fields.extend(answer.notes.iter().map(|text| ("note", text.clone())));
+    fields.extend(report.warnings.iter().map(|text| ("warning", text.clone())));
+    fields.extend(report.notes.iter().map(|text| ("note", text.clone())));
+
     for (name, list) in [
-        ("producers", answer.producers),
-        ("imports", answer.imports),
-        ("exports", answer.exports),
+        ("producers", report.producers),
+        ("imports", report.imports),
+        ("exports", report.exports),
     ] {
         if !list.is_empty() {
             fields.push((name, list.join(", ")));
         }
     }
-    out.fields(
-        11,
-        fields.into_iter().map(|(name, text)| (name, plain(&text))),
+
+    let fields = fields.into_iter().map(|(name, text)| (name, plain(&text)));
+    out.fields(LABEL_WIDTH, fields);
+}
+
+/// The lines for what a module declares about one handler.
+fn declaration_fields(handler: &DeclaredOut<'_>) -> Vec<LabelledText> {
+    let or_default = |value: Option<String>| value.unwrap_or_else(|| "default".to_owned());
+    let kind = handler.kind;
+    let steps = if handler.steps {
+        "steps, each with "
+    } else {
+        ""
+    };
+    let timeout = or_default(handler.timeout_ms.map(|ms| format!("{ms} ms")));
+    let attempts = or_default(handler.max_attempts.map(|count| count.to_string()));
+
+    let summary = format!("{kind}: {steps}timeout {timeout}, attempts {attempts}");
+    let mut fields = vec![("handler", summary)];
+
+    let requested = handler.asks.in_short();
+    if !requested.is_empty() {
+        fields.push(("asks for", requested));
+    }
+    fields
+}
+
+/// The lines for the limits, grants and schedule that a kind gets.
+fn limit_and_grant_fields(effective: &GetsOut<'_>) -> Vec<LabelledText> {
+    let kind = effective.kind;
+    let grants = if effective.grants_in_short.is_empty() {
+        "nothing"
+    } else {
+        &effective.grants_in_short
+    };
+    let summary = format!(
+        "{kind}: timeout {} ms, memory {} MiB, attempts {}; reaches {grants}",
+        effective.limits.timeout_ms,
+        effective.limits.memory_bytes >> 20,
+        effective.max_attempts
     );
+
+    let mut fields = vec![("gets", summary)];
+    if let Some(fleet) = &effective.limits.fleet {
+        fields.push(("all runners", format!("{kind}: {fleet}")));
+    }
+    if let Some(FiresOut {
+        cron,
+        tz,
+        words,
+        warnings,
+    }) = &effective.schedule
+    {
+        fields.push(("fires", format!("{kind}: {words} ({cron}, {tz})")));
+        fields.extend(warnings.iter().map(|text| ("warning", text.clone())));
+    }
+    fields.extend(effective.notes.iter().map(|text| ("note", text.clone())));
+    fields
 }

@@ -1,6 +1,8 @@
-//! What the commands on a handlers directory learn from the store: promotions, and the versions of the live runners.
+//! Reads promotions and the versions of the live runners from the store, for the commands on a
+//! handlers directory.
 //!
-//! They work without it, because a rollback must be possible while the store is unavailable.
+//! Those commands also work without the store, because a rollback must be possible while it is
+//! unavailable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,13 +20,12 @@ use hourhand_handlers::canary::Canaries;
 use hourhand_handlers::which_serves::Source;
 use hourhand_store::{Store, StoreError};
 
-/// How long the store has for an answer.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How long runners have to follow a pin. Without file events, they scan their directory every 2 s.
 pub(super) const FOLLOW_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// The store, if there is one that answers.
+/// The store and its canary decisions. Both are `None` if the store is missing or unavailable.
 #[derive(Default)]
 pub(super) struct Fleet {
     pub(super) store: Option<Arc<dyn Store>>,
@@ -32,74 +33,72 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Asks the store. Creates none.
+    /// Connects to the store, or prints a note if that fails. Never creates a store.
     pub(super) async fn ask(context: &Context) -> Self {
-        Self::try_ask(context, ANSWER_WITHIN).await.unwrap_or_else(|why| {
+        Self::try_ask(context, ANSWER_WITHIN).await.unwrap_or_else(|reason| {
             note(&plain(&format!(
-                "note: other runners and the latest promotions are unknown without the store: {why}"
+                "note: other runners and the latest promotions are unknown without the store: {reason}"
             )));
             Self::default()
         })
     }
 
-    pub(super) async fn try_ask(context: &Context, within: Duration) -> Result<Self, String> {
-        if StoreSettings::resolve(&context.layers)
-            .is_ok_and(|settings| settings.missing_file().is_some())
-        {
+    pub(super) async fn try_ask(context: &Context, timeout: Duration) -> Result<Self, String> {
+        let settings = StoreSettings::resolve(&context.layers);
+        if settings.is_ok_and(|settings| settings.missing_file().is_some()) {
             return Ok(Self::default());
         }
+
         let store = context.store().map_err(|error| error.message)?;
-        let canaries = in_time(within, async {
-            Canaries::read(&store.canaries().await?.record)
-        })
-        .await?;
+        let read_canaries = async { Canaries::read(&store.canaries().await?.record) };
+        let canaries = in_time(timeout, read_canaries).await?;
+
         Ok(Self {
             store: Some(store),
             canaries: Some(Arc::new(canaries)),
         })
     }
 
-    /// The live runners, as far as they are known.
-    pub(super) async fn runners(&self, within: Duration) -> Vec<LiveRunner> {
+    /// The live runners. Empty if the store is unavailable.
+    pub(super) async fn runners(&self, timeout: Duration) -> Vec<LiveRunner> {
         let Some(store) = &self.store else {
             return Vec::new();
         };
-        in_time(within, live(&**store)).await.unwrap_or_default()
+        in_time(timeout, live(&**store)).await.unwrap_or_default()
     }
 
     /// The versions of a kind that live runners serve because of a promotion, each with the name of a runner.
     pub(super) async fn promoted(&self, kind: &Name) -> Vec<(String, String)> {
-        let promoted = |runner: LiveRunner| {
-            let serving = runner
-                .report?
-                .versions
-                .remove(kind)
-                .filter(|it| it.source == Source::Promoted)?;
-            Some((serving.version, runner.info.name))
-        };
-        self.runners(ANSWER_WITHIN)
-            .await
-            .into_iter()
-            .filter_map(promoted)
-            .collect()
+        let mut promoted = Vec::new();
+        for runner in self.runners(ANSWER_WITHIN).await {
+            if let Some(mut report) = runner.report
+                && let Some(serving) = report.versions.remove(kind)
+                && serving.source == Source::Promoted
+            {
+                promoted.push((serving.version, runner.info.name));
+            }
+        }
+        promoted
     }
 
-    /// Lines that name the live runners with other versions than these, once they have had `within` to follow.
+    /// Waits up to `timeout` for all live runners to serve `versions`. Returns lines that name the
+    /// runners that still differ.
     pub(super) async fn differing(
         &self,
         versions: &BTreeMap<Name, String>,
-        within: Duration,
+        timeout: Duration,
     ) -> Vec<String> {
         let Some(store) = &self.store else {
             return Vec::new();
         };
-        let until = monotonic() + within;
+
+        let deadline = monotonic() + timeout;
         loop {
             let lines = match in_time(ANSWER_WITHIN, live(&**store)).await {
                 Ok(runners) => elsewhere(&runners, versions),
-                Err(why) => return vec![format!("the runners are unknown: {why}")],
+                Err(reason) => return vec![format!("the runners are unknown: {reason}")],
             };
-            if lines.is_empty() || monotonic() >= until {
+            if lines.is_empty() || monotonic() >= deadline {
                 return lines;
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -108,10 +107,10 @@ impl Fleet {
 }
 
 async fn in_time<T>(
-    within: Duration,
+    timeout: Duration,
     call: impl Future<Output = Result<T, StoreError>>,
 ) -> Result<T, String> {
-    let answer = tokio::time::timeout(within, call).await;
-    let answer = answer.map_err(|_| format!("it gave no answer within {} s", within.as_secs()))?;
-    answer.map_err(|error| error.to_string())
+    let result = tokio::time::timeout(timeout, call).await;
+    let result = result.map_err(|_| format!("it gave no answer within {} s", timeout.as_secs()))?;
+    result.map_err(|error| error.to_string())
 }

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_admin::operate::releases::list;
 use hourhand_commands::context::Context;
 use hourhand_commands::local::{load, released};
-use hourhand_commands::print::output::{note, plain};
+use hourhand_commands::print::output::note;
 use hourhand_config::{DeploySettings, setup};
 use hourhand_core::names::Name;
 use hourhand_handlers::manifest::Operator;
@@ -20,10 +21,10 @@ use hourhand_util::units::rfc3339;
 use super::HandlerCommand;
 use super::fleet::{ANSWER_WITHIN, Fleet};
 use super::pin::PinnedOut;
-use super::versions::{self, VersionOut};
-use crate::deploy;
+use super::versions::{self, AmbiguousVersionPolicy, VersionOut};
+use crate::{deploy, print_warnings};
 
-/// The word for a directory's counterpart in tables.
+/// The word in tables for where new versions arrive, in place of "directory".
 const PLACE: &str = "deploy";
 
 /// Runs a command on versions if the handlers come from the store. `None` for other commands, and for a directory.
@@ -37,6 +38,7 @@ pub(super) async fn run(
         Versions { kind } | Rollback { kind, .. } | Pin { kind, .. } | Unpin { kind } => Some(kind),
         _ => return Ok(None),
     };
+
     let settings = DeploySettings::resolve(&context.layers)?;
     let only_reads = matches!(command, List | Versions { .. });
     if !settings.is_from_store() && !means_releases(context, only_reads).await? {
@@ -45,56 +47,63 @@ pub(super) async fn run(
     let Some(kind) = kind else {
         return handlers(context, &settings).await.map(Some);
     };
-    let subject = Subject::find(context, kind).await?;
-    let (module, current) = (subject.name.clone(), subject.current().number);
+
+    let history = Subject::find(context, kind).await?;
+    let module = history.name.clone();
+    let current = history.current();
     let change = match command {
         Rollback { to: Some(name), .. } => Change::Pin {
             module,
-            release: subject.named(name, false)?,
+            release: history.named(name, AmbiguousVersionPolicy::Reject)?,
         },
         Pin {
             hash: Some(name), ..
         } => Change::Pin {
             module,
-            release: subject.named(name, true)?,
+            release: history.named(name, AmbiguousVersionPolicy::PreferServing)?,
         },
         Rollback { .. } => Change::ModuleRollback { module },
         Pin { .. } => Change::Pin {
             module,
-            release: current,
+            release: current.number,
         },
-        Unpin { .. } if subject.current().pins.contains_key(&module) => Change::Unpin { module },
+        Unpin { .. } if current.pins.contains_key(&module) => Change::Unpin { module },
         Unpin { .. } => {
             note(&format!("{kind} was not pinned"));
-            return Ok(Some(subject.answer(context, &subject).await));
+            return Ok(Some(history.answer(context, &history).await));
         }
-        _ => return Ok(Some(versions::show(context, subject.all(), PLACE))),
+        _ => return Ok(Some(versions::show(context, history.all(), PLACE))),
     };
-    subject.check_serves(&change)?;
-    let made = deploy::on_store(context, change).await?;
-    note(&made.summary());
-    made.warnings
-        .iter()
-        .for_each(|text| note(&plain(&format!("warning: {text}"))));
+
+    deploy_pin_change(context, &history, change).await.map(Some)
+}
+
+/// Makes a new release that pins, unpins or rolls back a module, and prints the resulting pin.
+async fn deploy_pin_change(
+    context: &mut Context,
+    before: &Subject<'_>,
+    change: Change,
+) -> Result<ExitCode, ActionError> {
+    before.check_serves(&change)?;
+
+    let outcome = deploy::on_store(context, change).await?;
+    note(&outcome.summary());
+    print_warnings(&outcome.warnings);
+
     let (canaries, sets) = list::read(&*context.store()?).await?;
-    let after = Subject {
+    let reread = Subject {
         releases: canaries.releases,
         sets,
-        name: subject.name.clone(),
-        kind,
+        name: before.name.clone(),
+        kind: before.kind,
     };
-    Ok(Some(
-        subject
-            .answer(
-                context,
-                if after.releases.list.is_empty() {
-                    &subject
-                } else {
-                    &after
-                },
-            )
-            .await,
-    ))
+    // A history needs a release, and the store may have lost all of them meanwhile.
+    let after = if reread.releases.list.is_empty() {
+        before
+    } else {
+        &reread
+    };
+    Ok(before.answer(context, after).await)
 }
 
 fn has_flag(context: &Context, key: &'static str) -> bool {
@@ -112,44 +121,49 @@ async fn means_releases(context: &Context, only_reads: bool) -> Result<bool, Act
     if has_flag(context, "handlers_from") {
         return Ok(false);
     }
+
     let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
     let may_have_served =
         cache_dir.is_none_or(|cache| Versions::of_folder(&cache, &dir).dir().exists());
-    // A runner's directory may need a quick rollback. Elsewhere, a slow store must not pass for one without releases.
-    let within = if may_have_served {
+    // A runner's directory may need a quick rollback. Elsewhere the timeout is longer, so that a
+    // slow store is not mistaken for one without releases.
+    let timeout = if may_have_served {
         ANSWER_WITHIN
     } else {
         5 * ANSWER_WITHIN
     };
-    let fleet = Fleet::try_ask(context, within).await.unwrap_or_default();
-    let runners = fleet.runners(within).await;
+    let fleet = Fleet::try_ask(context, timeout).await.unwrap_or_default();
+    let runners = fleet.runners(timeout).await;
+
     let has_release = fleet
         .canaries
-        .is_some_and(|it| it.releases.current().is_some());
-    let on_releases = runners
+        .is_some_and(|canaries| canaries.releases.current().is_some());
+    let runners_on_releases = runners
         .iter()
         .filter(|runner| runner.has_releases())
         .count();
-    let doubt = match on_releases {
+    let ambiguity = match runners_on_releases {
         0 if runners.is_empty() && has_release => "the store has releases, and no runner is live",
         0 => return Ok(false),
-        some if some < runners.len() => "some runners serve releases, and others a directory",
+        count if count < runners.len() => "some runners serve releases, and others a directory",
         _ if has_flag(context, "handlers") => {
             "the runners serve releases, and --handlers names a directory"
         }
         _ => return Ok(true),
     };
-    let choice = "choose with `--handlers-from store` or `--handlers-from directory`";
-    let may_serve = runners.is_empty() || on_releases < runners.len();
-    let is_meant = may_have_served || context.layers.find("handlers").is_some();
-    let uses_directory = only_reads || may_serve && is_meant;
+
+    let advice = "choose with `--handlers-from store` or `--handlers-from directory`";
+    let directory_may_serve = runners.is_empty() || runners_on_releases < runners.len();
+    let directory_is_plausible = may_have_served || context.layers.find("handlers").is_some();
+    let uses_directory = only_reads || (directory_may_serve && directory_is_plausible);
     if !uses_directory {
         return Err(ActionError::conflict(format!(
-            "nothing was changed: {doubt}: {choice}"
+            "nothing was changed: {ambiguity}: {advice}"
         )));
     }
+
     note(&format!(
-        "warning: this uses the directory, but {doubt}: {choice}"
+        "warning: this uses the directory, but {ambiguity}: {advice}"
     ));
     Ok(false)
 }
@@ -161,26 +175,28 @@ async fn handlers(
 ) -> Result<ExitCode, ActionError> {
     let store = context.store()?;
     let (canaries, sets) = list::read(&*store).await?;
-    let ((dir, cache_dir), operator) = (
-        hourhand_config::handlers(&context.layers, &context.machine)?,
-        context.layers.operator(),
-    );
+    let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
+    let operator = context.layers.operator();
+
     // A machine without a runner's settings lacks the runners' secrets and databases.
-    let stands_in = !settings.is_from_store() || has_flag(context, "handlers_from");
-    if stands_in {
+    let uses_stand_ins = !settings.is_from_store() || has_flag(context, "handlers_from");
+    if uses_stand_ins {
         note(
             "note: these are the handlers of the current release, under the operator limits of this machine",
         );
     }
+
     let config = RegistryConfig {
         operator: Arc::new(Operator {
-            stands_in,
+            stands_in: uses_stand_ins,
             ..setup::operator_with_known_secrets(operator)
         }),
         ..RegistryConfig::new(dir)
     };
-    let registry = Registry::of_releases(config, load::sandbox(cache_dir, operator, None)?);
+    let sandbox = load::sandbox(cache_dir, operator, None)?;
+    let registry = Registry::of_releases(config, sandbox);
     released::serve(&registry, &*store, settings, canaries.releases.current()).await?;
+
     let loaded = registry.snapshot();
     let mut files = loaded.files.clone();
     for file in files
@@ -195,22 +211,25 @@ async fn handlers(
         files,
         ..Snapshot::default()
     };
+
     let fleet = Fleet::ask(context).await;
     Ok(super::list::show(context, &fleet, &snapshot, PLACE).await)
 }
 
+/// The pin of the module `name` in the current release, if it has one.
 fn pin_status(releases: &Releases, sets: &Sets, name: &str) -> Option<PinStatus> {
     let current = releases.current()?;
     let pin = current.pins.get(name)?;
-    let first = releases
+    let first_with_pin = releases
         .list
         .iter()
         .rev()
         .take_while(|release| release.pins.get(name) == Some(pin))
         .last()?;
+
     Some(PinStatus {
         wanted: pin.module(name, sets)?.file.hash.to_string(),
-        since_ms: first.at_ms,
+        since_ms: first_with_pin.at_ms,
         folder_sha256: unpinned(current, name)
             .module(name, sets)
             .map(|module| module.file.hash.to_string()),
@@ -234,7 +253,7 @@ fn unpinned(release: &Release, name: &str) -> Place {
         .unwrap_or_else(|| deployed(release))
 }
 
-/// The module of a kind, with the releases. There is at least one.
+/// The module of a kind, with all releases. There is at least one release.
 struct Subject<'a> {
     kind: &'a Name,
     name: String,
@@ -242,10 +261,9 @@ struct Subject<'a> {
     sets: Sets,
 }
 
-/// A version of the module.
 struct Known<'a> {
     module: Module,
-    /// The release with which it last began to serve.
+    /// The release with which this version last began to serve; `None` if it has never served.
     since: Option<&'a Release>,
 }
 
@@ -254,18 +272,19 @@ impl<'a> Subject<'a> {
     async fn find(context: &Context, kind: &'a Name) -> Result<Self, ActionError> {
         let (canaries, sets) = list::read(&*context.store()?).await?;
         let releases = canaries.releases;
+
         let modules = |release: &Release| release.modules(&sets).unwrap_or_default();
-        let mut all = releases.list.iter().rev().flat_map(modules);
-        let name = all
-            .find(|(_, module)| module.kinds.contains(kind))
-            .map(|(name, _)| name);
-        // Errors name a pin by its module, whose kinds may be lost.
-        let is_pinned = |name: &String| {
-            releases
-                .current()
-                .is_some_and(|it| it.pins.contains_key(name))
+        let mut newest_first = releases.list.iter().rev().flat_map(modules);
+        let last_serving = newest_first.find(|(_, module)| module.kinds.contains(kind));
+        // Errors name a pin by its module, whose kinds may be lost. So `kind` may be a module's name.
+        let names_pinned_module = releases
+            .current()
+            .is_some_and(|current| current.pins.contains_key(kind.as_str()));
+        let module_name = match last_serving {
+            Some((name, _)) => Some(name),
+            None => names_pinned_module.then(|| kind.to_string()),
         };
-        if let Some(name) = name.or(Some(kind.to_string()).filter(is_pinned)) {
+        if let Some(name) = module_name {
             return Ok(Self {
                 kind,
                 name,
@@ -273,17 +292,17 @@ impl<'a> Subject<'a> {
                 sets,
             });
         }
+
         let Some(current) = releases.current() else {
             return Err(ActionError::not_found(
                 "there is no release yet: run `hourhand deploy DIR`",
             ));
         };
-        let kinds = Vec::from_iter(
-            modules(current)
-                .into_values()
-                .flat_map(|it| it.kinds)
-                .map(|it| it.to_string()),
-        );
+        let kinds: Vec<String> = modules(current)
+            .into_values()
+            .flat_map(|module| module.kinds)
+            .map(|kind| kind.to_string())
+            .collect();
         Err(ActionError::not_found(format!(
             "no release serves {kind}; served kinds: {}",
             kinds.join(", ")
@@ -298,8 +317,8 @@ impl<'a> Subject<'a> {
         release.place(&self.name).module(&self.name, &self.sets)
     }
 
-    fn at(&self, place: Option<&Place>) -> Option<VersionKey> {
-        Some(place?.module(&self.name, &self.sets)?.version())
+    fn at(&self, location: Option<&Place>) -> Option<VersionKey> {
+        Some(location?.module(&self.name, &self.sets)?.version())
     }
 
     fn pinned(&self) -> Option<VersionKey> {
@@ -317,111 +336,117 @@ impl<'a> Subject<'a> {
 
     /// The versions of all releases, the last served first. A deployed one that a pin has kept from serving comes before them.
     fn known(&self) -> Vec<Known<'_>> {
-        let (mut all, mut before) = (Vec::<Known<'_>>::new(), None);
+        let mut versions: Vec<Known<'_>> = Vec::new();
+        let mut previously_served = None;
         for release in &self.releases.list {
             let served = self.served_in(release);
-            if let Some(module) = served.clone().filter(|_| served != before) {
-                all.retain(|known| known.module.version() != module.version());
-                all.insert(
-                    0,
-                    Known {
-                        module,
-                        since: Some(release),
-                    },
-                );
+            if served != previously_served
+                && let Some(module) = served.clone()
+            {
+                versions.retain(|known| known.module.version() != module.version());
+                let newest = Known {
+                    module,
+                    since: Some(release),
+                };
+                versions.insert(0, newest);
             }
-            before = served;
+            previously_served = served;
         }
-        let deployed = deployed(self.current()).module(&self.name, &self.sets);
-        if let Some(module) = deployed.filter(|it| {
-            all.iter()
-                .all(|known| known.module.version() != it.version())
-        }) {
-            all.insert(
-                0,
-                Known {
+
+        if let Some(module) = deployed(self.current()).module(&self.name, &self.sets) {
+            let has_served = versions
+                .iter()
+                .any(|known| known.module.version() == module.version());
+            if !has_served {
+                let held_back = Known {
                     module,
                     since: None,
-                },
-            );
+                };
+                versions.insert(0, held_back);
+            }
         }
-        all
+        versions
     }
 
+    /// The rows that `handler versions` prints.
     fn all(&self) -> Vec<VersionOut> {
-        let before = self.releases.module_rollback_target(&self.name, &self.sets);
-        let before = before
+        let rollback_release = self.releases.module_rollback_target(&self.name, &self.sets);
+        let rollback_target = rollback_release
             .and_then(|release| self.served_in(release))
             .map(|module| module.version());
-        let line = |Known { module, since }| {
+
+        let to_row = |Known { module, since }| {
             let version = module.version();
-            let is = |other: Option<VersionKey>| other.as_ref() == Some(&version);
+            let is_this = |other: Option<VersionKey>| other.as_ref() == Some(&version);
             VersionOut {
                 sha256: version.sha256.clone(),
                 manifest_sha256: version.manifest.hash().map(str::to_owned),
                 loaded_at: since.map(|release| rfc3339(release.at_ms)),
                 size_bytes: module.file.bytes,
-                in_folder: is(self.deployed()),
-                pinned: is(self.pinned()),
-                promoted: is(self.at(self.current().promoted.get(&self.name))),
-                serves: is(self.serving()),
+                in_folder: is_this(self.deployed()),
+                pinned: is_this(self.pinned()),
+                promoted: is_this(self.at(self.current().promoted.get(&self.name))),
+                serves: is_this(self.serving()),
                 kept: true,
                 served: since.is_some(),
-                before: is(before.clone()),
+                before: is_this(rollback_target.clone()),
                 rolled_back: false,
             }
         };
-        self.known().into_iter().map(line).collect()
+        self.known().into_iter().map(to_row).collect()
     }
 
     /// The number of a release in which the version with this name served. See [`versions::matching`].
-    fn named(&self, name: &str, hold: bool) -> Result<u64, ActionError> {
+    fn named(&self, name: &str, if_ambiguous: AmbiguousVersionPolicy) -> Result<u64, ActionError> {
         let known = self.known();
-        let all = Vec::from_iter(known.iter().map(|known| known.module.version()));
-        let found = versions::matching(name, all.clone(), self.serving().as_ref(), hold)?;
-        let mut served = known
-            .iter()
-            .filter(|it| found.contains(&it.module.version()))
-            .filter_map(|it| it.since);
-        served
-            .next()
-            .map(|release| release.number)
-            .ok_or_else(|| match found.is_empty() {
-                true => {
-                    let all = Vec::from_iter(all.iter().map(VersionKey::full_name)).join(", ");
-                    ActionError::not_found(format!(
-                        "no release has a version {name} of {}; there are: {all}",
-                        self.name
-                    ))
-                }
-                false => ActionError::conflict(format!(
-                    "version {name} has never served: `hourhand handler unpin {}` lets it serve",
-                    self.kind
-                )),
-            })
+        let keys: Vec<_> = known.iter().map(|known| known.module.version()).collect();
+        let matching =
+            versions::matching(name, keys.clone(), self.serving().as_ref(), if_ambiguous)?;
+        if matching.is_empty() {
+            let names: Vec<_> = keys.iter().map(VersionKey::full_name).collect();
+            return Err(ActionError::not_found(format!(
+                "no release has a version {name} of {}; there are: {}",
+                self.name,
+                names.join(", ")
+            )));
+        }
+
+        for version in &known {
+            if matching.contains(&version.module.version())
+                && let Some(release) = version.since
+            {
+                return Ok(release.number);
+            }
+        }
+
+        Err(ActionError::conflict(format!(
+            "version {name} has never served: `hourhand handler unpin {}` lets it serve",
+            self.kind
+        )))
     }
 
     /// Refuses to pin a version without the kind.
     fn check_serves(&self, change: &Change) -> Result<(), ActionError> {
-        let from = match change {
-            Change::Pin { release, .. } => {
-                self.releases.list.iter().find(|it| it.number == *release)
-            }
+        let target_release = match change {
+            Change::Pin { release, .. } => self
+                .releases
+                .list
+                .iter()
+                .find(|listed| listed.number == *release),
             Change::ModuleRollback { .. } => {
                 self.releases.module_rollback_target(&self.name, &self.sets)
             }
             _ => None,
         };
-        let Some(module) = from
-            .and_then(|it| self.served_in(it))
-            .filter(|it| !it.kinds.contains(self.kind))
-        else {
+        let Some(module) = target_release.and_then(|release| self.served_in(release)) else {
             return Ok(());
         };
-        let (name, kinds) = (
-            module.version().full_name(),
-            Vec::from_iter(module.kinds.iter().map(Name::as_str)),
-        );
+        if module.kinds.contains(self.kind) {
+            return Ok(());
+        }
+
+        let name = module.version().full_name();
+        let kinds: Vec<_> = module.kinds.iter().map(Name::as_str).collect();
         Err(ActionError::conflict(format!(
             "version {name} does not serve {}, but {}",
             self.kind,
@@ -431,40 +456,43 @@ impl<'a> Subject<'a> {
 
     /// Prints the pin as it is `after` the change, and names the runners with a directory that serve another version.
     async fn answer(&self, context: &mut Context, after: &Self) -> ExitCode {
-        let (pin, was) = (after.pinned(), self.pinned());
+        let pin = after.pinned();
+        let previous_pin = self.pinned();
         let unpinned = after.at(Some(&unpinned(after.current(), &after.name)));
-        let serving = BTreeMap::from_iter(
-            after
-                .serving()
-                .map(|it| (self.kind.clone(), it.full_name())),
-        );
+
+        let mut serving = BTreeMap::new();
+        if let Some(version) = after.serving() {
+            serving.insert(self.kind.clone(), version.full_name());
+        }
         let not_reached = Fleet::ask(context)
             .await
-            .differing(&serving, std::time::Duration::ZERO)
+            .differing(&serving, Duration::ZERO)
             .await;
-        not_reached
-            .iter()
-            .for_each(|line| note(&plain(&format!("warning: {line}"))));
+        print_warnings(&not_reached);
+
         if context.out.json() {
             let module = after
                 .served_in(after.current())
                 .or_else(|| self.served_in(self.current()));
+            let file = match module {
+                Some(module) => module.format.file_name(&self.name),
+                None => self.name.clone(),
+            };
             context.out.value(&PinnedOut {
                 kind: self.kind.as_str(),
-                file: module.map_or(self.name.clone(), |module| {
-                    module.format.file_name(&self.name)
-                }),
+                file,
                 pin: pin.as_ref().map(|pin| pin.sha256.as_str()),
                 manifest_sha256: pin.as_ref().and_then(|pin| pin.manifest.hash()),
-                was: was.as_ref().map(|was| was.sha256.as_str()),
+                was: previous_pin.as_ref().map(|pin| pin.sha256.as_str()),
                 folder_sha256: unpinned.as_ref().map(|version| version.sha256.as_str()),
                 not_reached: &not_reached,
             });
         } else {
             let unpinned = unpinned.map_or("no module".to_owned(), |version| version.full_name());
-            let state = pin.map_or("not pinned".to_owned(), |pin| {
-                format!("pinned to {}", pin.full_name())
-            });
+            let state = match pin {
+                Some(pin) => format!("pinned to {}", pin.full_name()),
+                None => "not pinned".to_owned(),
+            };
             context.out.line(&format!(
                 "{} is {state}; without a pin, {unpinned} serves",
                 self.kind

@@ -17,12 +17,14 @@ use hourhand_handlers::{IgnoredFile, PinStatus, RegistryConfig, Snapshot, Versio
 use hourhand_util::units::rfc3339;
 
 use super::fleet::Fleet;
+use crate::{SHORT_HASH_DIGITS, print_warnings};
 
 /// Loads the handlers directory and lists its handlers.
 pub(super) async fn run(context: &mut Context) -> Result<ExitCode, ActionError> {
     let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
     hourhand_config::setup::check_handlers_dir(&dir)
-        .map_err(|e| ActionError::usage(format!("{e:#}")))?;
+        .map_err(|error| ActionError::usage(format!("{error:#}")))?;
+
     let versions = cache_dir
         .as_deref()
         .map(|cache| Versions::of_folder(cache, &dir).read_only());
@@ -36,76 +38,41 @@ pub(super) async fn run(context: &mut Context) -> Result<ExitCode, ActionError> 
         ..RegistryConfig::new(dir)
     };
     let (registry, _sandbox) = load(config, cache_dir, settings, None).await?;
+
     let fleet = Fleet::ask(context).await;
     if let Some(canaries) = &fleet.canaries {
         registry.follow(Arc::clone(canaries));
         registry.settled().await;
     }
+
     Ok(show(context, &fleet, &registry.snapshot(), "directory").await)
 }
 
-/// Prints handlers, and names the runners that serve other versions. `place` is the word for where new versions arrive.
+/// Prints handlers, and names the runners that serve other versions. `origin_label` is the word for
+/// where new versions arrive.
 pub(super) async fn show(
     context: &mut Context,
     fleet: &Fleet,
     snapshot: &Snapshot,
-    place: &str,
+    origin_label: &str,
 ) -> ExitCode {
     let versions = snapshot
         .handlers()
         .map(|(kind, handler)| (kind.clone(), handler.version.full_name()));
-    for line in fleet.differing(&versions.collect(), Duration::ZERO).await {
-        note(&plain(&format!("warning: {line}")));
-    }
+    let differing = fleet.differing(&versions.collect(), Duration::ZERO).await;
+    print_warnings(&differing);
     for IgnoredFile { file, reason } in &snapshot.ignored {
         let file = file.display();
         note(&plain(&format!("warning: {file} has no effect: {reason}")));
     }
+
     if context.out.json() {
-        listing::whole(
-            context,
-            snapshot.files.iter().map(HandlerOut::from).collect(),
-        );
+        let handlers = snapshot.files.iter().map(HandlerOut::from).collect();
+        listing::whole(context, handlers);
         return ExitCode::Done;
     }
-    let mut table = Table::new(&[
-        "kind", "status", "file", "sha256", "timeout", "memory", "grants", "compiled", "pinned",
-        "error",
-    ]);
-    for handler in &snapshot.files {
-        table.row([
-            handler.kind.clone(),
-            format!(
-                "{}{}",
-                handler.status,
-                if handler.steps { ", steps" } else { "" }
-            ),
-            match handler.file.file_name().unwrap_or_default().display() {
-                file if handler.source == Some(Source::Promoted) => format!("promoted over {file}"),
-                file => file.to_string(),
-            },
-            handler
-                .sha256
-                .as_deref()
-                .map(|s| s.chars().take(12).collect())
-                .unwrap_or_default(),
-            format!("{} ms", handler.limits.timeout_ms),
-            format!("{} MiB", handler.limits.memory_bytes >> 20),
-            in_short(&handler.grants),
-            handler.build.as_ref().map_or_else(String::new, |build| {
-                build
-                    .compile_ms
-                    .map_or_else(|| "from cache".to_owned(), |ms| format!("{ms} ms"))
-            }),
-            handler
-                .pin
-                .as_ref()
-                .map(|pin| pinned(pin, place))
-                .unwrap_or_default(),
-            handler.error.clone().unwrap_or_default(),
-        ]);
-    }
-    table.print(&mut context.out, "no handlers");
+
+    handlers_table(snapshot, origin_label).print(&mut context.out, "no handlers");
     let notes: BTreeSet<&String> = snapshot
         .files
         .iter()
@@ -117,14 +84,53 @@ pub(super) async fn show(
     ExitCode::Done
 }
 
-/// `since 2026-12-01T09:00:00Z, directory has 0123456789ab`
-fn pinned(pin: &PinStatus, place: &str) -> String {
-    let folder = pin.folder_sha256.as_deref().map_or_else(
-        || format!("no module in the {place}"),
-        |sha256| match sha256.starts_with(&pin.wanted) {
-            true => format!("same module in the {place}"),
-            false => format!("{place} has {}", &sha256[..12]),
-        },
-    );
-    format!("since {}, {folder}", rfc3339(pin.since_ms))
+fn handlers_table(snapshot: &Snapshot, origin_label: &str) -> Table {
+    let mut table = Table::new(&[
+        "kind", "status", "file", "sha256", "timeout", "memory", "grants", "compiled", "pinned",
+        "error",
+    ]);
+
+    for handler in &snapshot.files {
+        let steps = if handler.steps { ", steps" } else { "" };
+        let file_name = handler.file.file_name().unwrap_or_default().display();
+        let file = match handler.source {
+            Some(Source::Promoted) => format!("promoted over {file_name}"),
+            _ => file_name.to_string(),
+        };
+        let sha256 = handler.sha256.as_deref().unwrap_or_default();
+        let compiled = match &handler.build {
+            Some(build) => match build.compile_ms {
+                Some(ms) => format!("{ms} ms"),
+                None => "from cache".to_owned(),
+            },
+            None => String::new(),
+        };
+        let pin = handler.pin.as_ref().map(|pin| pinned(pin, origin_label));
+
+        table.row([
+            handler.kind.clone(),
+            format!("{}{steps}", handler.status),
+            file,
+            sha256.chars().take(SHORT_HASH_DIGITS).collect(),
+            format!("{} ms", handler.limits.timeout_ms),
+            format!("{} MiB", handler.limits.memory_bytes >> 20),
+            in_short(&handler.grants),
+            compiled,
+            pin.unwrap_or_default(),
+            handler.error.clone().unwrap_or_default(),
+        ]);
+    }
+    table
+}
+
+/// A text such as `since 2026-12-01T09:00:00Z, directory has 0123456789ab`.
+fn pinned(pin: &PinStatus, origin_label: &str) -> String {
+    let unpinned = match pin.folder_sha256.as_deref() {
+        None => format!("no module in the {origin_label}"),
+        Some(sha256) if sha256.starts_with(&pin.wanted) => {
+            format!("same module in the {origin_label}")
+        }
+        Some(sha256) => format!("{origin_label} has {}", &sha256[..SHORT_HASH_DIGITS]),
+    };
+    format!("since {}, {unpinned}", rfc3339(pin.since_ms))
 }

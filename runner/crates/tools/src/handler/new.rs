@@ -1,9 +1,10 @@
 //! `handler new`: creates a project for a new handler.
 
+pub(crate) mod language;
 mod names;
 pub(crate) mod packages;
 mod sdk;
-pub(crate) mod template;
+mod template;
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -13,10 +14,11 @@ use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::print::output::note;
 use hourhand_core::names::Name;
+use language::Lang;
 use names::Names;
 use sdk::Sdk;
 use serde_json::json;
-use template::{Lang, Values, files};
+use template::{Values, files};
 
 use crate::new_files::NewFiles;
 
@@ -45,19 +47,13 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Act
             "invalid name: its manifest would be {file}, which has another meaning: choose another name"
         )));
     }
+
     let dir = args
         .dir
         .clone()
         .unwrap_or_else(|| PathBuf::from(args.name.as_str()));
-    let taken = |what: &str| {
-        ActionError::conflict(format!("{}: {what}: nothing was written", dir.display()))
-    };
-    match fs::read_dir(&dir).map(|mut entries| entries.next().is_some()) {
-        Ok(true) => return Err(taken("the directory is not empty")),
-        Ok(false) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(taken(&error.to_string())),
-    }
+    check_missing_or_empty(&dir)?;
+
     let sdk = match (args.lang, &args.sdk) {
         (Lang::Rust, None) => Some(Sdk::copied()),
         (Lang::Rust, Some(path)) => Some(Sdk::at(path)?),
@@ -68,6 +64,7 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Act
             ));
         }
     };
+
     let values = Values {
         names: &names,
         sdk: sdk.as_ref().map(|sdk| sdk.dependency.as_str()),
@@ -75,14 +72,18 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Act
     let mut files = files(args.lang, &values);
     files.extend(sdk.iter().flat_map(|sdk| sdk.files.iter().cloned()));
     NewFiles::write(&dir, &files)?.keep();
+
     if context.out.json() {
-        let names: Vec<&str> = files.iter().map(|(path, _)| path.as_str()).collect();
-        let sdk = sdk.as_ref().map(|sdk| &sdk.dependency);
+        let paths: Vec<&str> = files.iter().map(|(path, _)| path.as_str()).collect();
         context.out.value(&json!({
-            "kind": args.name.as_str(), "dir": dir.display().to_string(), "files": names, "sdk": sdk
+            "kind": args.name.as_str(),
+            "dir": dir.display().to_string(),
+            "files": paths,
+            "sdk": sdk.as_ref().map(|sdk| &sdk.dependency),
         }));
         return Ok(ExitCode::Done);
     }
+
     context.out.line(&dir.display().to_string());
     context.out.flush();
     if matches!(args.lang, Lang::Rust | Lang::Plain)
@@ -95,6 +96,20 @@ pub(super) fn run(context: &mut Context, args: &NewArgs) -> Result<ExitCode, Act
     }
     say_next(args.lang, &dir);
     Ok(ExitCode::Done)
+}
+
+fn check_missing_or_empty(dir: &Path) -> Result<(), ActionError> {
+    let conflict = |reason: &str| {
+        ActionError::conflict(format!("{}: {reason}: nothing was written", dir.display()))
+    };
+
+    let first_entry = fs::read_dir(dir).map(|mut entries| entries.next());
+    match first_entry {
+        Ok(Some(_)) => Err(conflict("the directory is not empty")),
+        Ok(None) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(conflict(&error.to_string())),
+    }
 }
 
 /// The cargo workspace in whose directory this project lies.
@@ -112,7 +127,7 @@ fn workspace_above(project: &Path) -> Option<PathBuf> {
 }
 
 fn say_next(lang: Lang, dir: &Path) {
-    let prepare = match lang {
+    let setup_command = match lang {
         Lang::Rust | Lang::Plain => "rustup target add wasm32-wasip1   # once",
         Lang::Ts | Lang::Js => "npm ci                            # once",
         // The Python project's build script installs its dependencies.
@@ -122,10 +137,11 @@ fn say_next(lang: Lang, dir: &Path) {
         }
         Lang::Webhook => "export HOURHAND_WEBHOOK_SECRET=whsec_$(openssl rand -base64 32)",
     };
+
     note("next:");
     note(&format!("  cd {}", dir.display()));
-    if !prepare.is_empty() {
-        note(&format!("  {prepare}"));
+    if !setup_command.is_empty() {
+        note(&format!("  {setup_command}"));
     }
     note("  hourhand handler test             # builds it, and runs the cases in fixtures/");
     note("  hourhand dev                      # builds and runs it whenever a file changes");

@@ -6,10 +6,10 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use hourhand_admin::operate::actions;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
+use hourhand_admin::operate::{actions, open_runs};
 use hourhand_commands::context::Context;
-use hourhand_commands::print::output::{note, plain};
+use hourhand_commands::print::output::note;
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::FoundVersion;
 use hourhand_handlers::versions::pins::{self, StoredVersion};
@@ -20,16 +20,20 @@ use hourhand_sandbox::inspect;
 use serde::Serialize;
 
 use super::fleet::FOLLOW_WITHIN;
-use super::versions::ModuleVersions;
+use super::versions::{AmbiguousVersionPolicy, ModuleVersions};
+use crate::print_warnings;
 
-/// The answer of the three commands.
+/// The JSON output of `rollback`, `pin` and `unpin`.
 #[derive(Debug, Serialize)]
 pub(super) struct PinnedOut<'a> {
     pub(super) kind: &'a str,
     pub(super) file: String,
+    /// The hash of the pinned module.
     pub(super) pin: Option<&'a str>,
     pub(super) manifest_sha256: Option<&'a str>,
+    /// The hash of the module that was pinned before the command.
     pub(super) was: Option<&'a str>,
+    /// The hash of the module in the directory. With releases, of the one that serves without a pin.
     pub(super) folder_sha256: Option<&'a str>,
     /// The live runners that serve another version, a line for each version.
     pub(super) not_reached: &'a [String],
@@ -41,38 +45,39 @@ pub(super) async fn rollback(
     kind: &Name,
     to: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
-    let subject = ModuleVersions::find(context, kind).await?;
+    let module = ModuleVersions::find(context, kind).await?;
     let (version, on_takeover) = match to {
-        Some(name) => (subject.named(name, false)?, OnTakeover::Allow),
+        Some(name) => {
+            let version = module.named(name, AmbiguousVersionPolicy::Reject)?;
+            (version, OnTakeover::Allow)
+        }
         None => {
-            subject.check_promoted_is_known().await?;
-            (subject.version_before()?, OnTakeover::Refuse)
+            module.check_promoted_is_known().await?;
+            (module.version_before()?, OnTakeover::Refuse)
         }
     };
-    let target = subject.pin_to(context, &version, on_takeover).await?;
+    let target = module.pin_to(context, &version, on_takeover).await?;
 
-    let mut rolled_back = subject.name().rolled_back.clone();
-    rolled_back.add(
-        &subject.left_by_rollback_to(&target.version),
-        &target.version,
-    );
-    if let Err(why) = subject.set_rolled_back(&rolled_back) {
+    let mut rolled_back = module.name().rolled_back.clone();
+    let abandoned = module.left_by_rollback_to(&target.version);
+    rolled_back.add(&abandoned, &target.version);
+    if let Err(reason) = module.set_rolled_back(&rolled_back) {
         note(&format!(
-            "warning: {why}: a deploy that deletes the pin ends this rollback"
+            "warning: {reason}: a deploy that deletes the pin ends this rollback"
         ));
     }
 
-    if let Some(earlier) = subject.with_earlier_manifest(&target.version) {
+    if let Some(earlier) = module.with_earlier_manifest(&target.version) {
         note(&format!(
             "the manifest is unchanged. This module has also served with an earlier one: `--to {}` goes back to that",
             earlier.full_name()
         ));
     }
-    subject.report(format!(
+    module.report(format!(
         "handler {kind} rolled back to {}",
         target.version.full_name()
     ));
-    Ok(subject.answer_with_pin(context, &target).await)
+    Ok(module.answer_with_pin(context, &target).await)
 }
 
 /// Pins a version, or the stable one.
@@ -81,54 +86,59 @@ pub(super) async fn pin(
     kind: &Name,
     name: Option<&str>,
 ) -> Result<ExitCode, ActionError> {
-    let subject = ModuleVersions::find(context, kind).await?;
+    let module = ModuleVersions::find(context, kind).await?;
     if name.is_none() {
-        subject.check_promoted_is_known().await?;
+        module.check_promoted_is_known().await?;
     }
-    let is_kept_out = subject.name().rolled_back_in_folder().is_some();
-    let version = match (name, subject.name().promoted()) {
-        (Some(name), _) => subject.named(name, true)?,
+
+    let is_rolled_back = module.name().rolled_back_in_folder().is_some();
+    let version = match (name, module.name().promoted()) {
+        (Some(name), _) => module.named(name, AmbiguousVersionPolicy::PreferServing)?,
         (None, Some((_, promoted))) => promoted.clone(),
-        (None, None) if is_kept_out && subject.name().pin.is_none() => {
+        (None, None) if is_rolled_back && module.name().pin.is_none() => {
             return Err(ActionError::conflict(format!(
                 "nothing was changed: the version in the directory was rolled back; name one of `hourhand handler versions {kind}`"
             )));
         }
-        (None, None) => subject.survey.in_folder(subject.stem()).map_err(|error| {
-            let file = subject.file();
+        (None, None) => module.survey.in_folder(module.stem()).map_err(|error| {
+            let file = module.file();
             ActionError::not_found(format!(
                 "cannot read {}: {error}; name a version",
                 file.display()
             ))
         })?,
     };
-    let target = subject.pin_to(context, &version, OnTakeover::Allow).await?;
-    if subject.name().rolled_back.has(&target.version) {
+
+    let target = module.pin_to(context, &version, OnTakeover::Allow).await?;
+    if module.name().rolled_back.has(&target.version) {
         note("warning: this version was rolled back, and now serves again");
     }
 
-    subject.report(format!(
+    module.report(format!(
         "handler {kind} pinned to {}",
         target.version.full_name()
     ));
-    Ok(subject.answer_with_pin(context, &target).await)
+    Ok(module.answer_with_pin(context, &target).await)
 }
 
 /// Removes the pin, and lets rolled-back versions serve again.
 pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode, ActionError> {
-    let subject = ModuleVersions::find_without_versions(context, kind).await?;
-    let after = subject.survey.decide_with(subject.place, None);
-    let serves = after.sources[subject.place].and_then(|source| subject.name().of(source));
-    subject.check_steps(serves).await?;
-    let (dir, stem) = (subject.survey.dir(), subject.stem());
+    let module = ModuleVersions::find_without_versions(context, kind).await?;
+    let after = module.survey.decide_with(module.place, None);
+    let next_serving = after.sources[module.place].and_then(|source| module.name().of(source));
+    module.check_steps(next_serving).await?;
 
-    // Before the pin goes, so that no runner keeps the directory's version out in between.
-    let was_rolled_back = !subject.name().rolled_back.is_empty();
+    // The rollback list is cleared before the pin. Otherwise a runner would reject the directory's
+    // version in between.
+    let was_rolled_back = !module.name().rolled_back.is_empty();
     if was_rolled_back {
-        subject
+        module
             .set_rolled_back(&RolledBack::default())
             .map_err(ActionError::failed)?;
     }
+
+    let dir = module.survey.dir();
+    let stem = module.stem();
     let removed = pins::remove(dir, stem).map_err(|error| {
         let pin = pins::pin_file(Path::new(""), stem);
         ActionError::failed(format!(
@@ -137,21 +147,23 @@ pub(super) async fn unpin(context: &mut Context, kind: &Name) -> Result<ExitCode
             pin.display()
         ))
     })?;
+
     if removed || was_rolled_back {
-        subject.report(format!("handler {kind} unpinned"));
+        module.report(format!("handler {kind} unpinned"));
     } else {
         note(&format!(
             "{kind} was not pinned. If a deploy has deleted a rollback's pin, run this as the runner's user, with its cache_dir"
         ));
     }
-    for change in subject.changes(&after) {
+    for change in module.changes(&after) {
         note(&change.to_string());
     }
-    if after.sources[subject.place] == Some(Source::Last) {
+    if after.sources[module.place] == Some(Source::Last) {
         note("the version in the directory cannot serve: the last version keeps serving");
     }
-    let not_reached = subject.not_reached(serves, &after).await;
-    subject.answer(context, None, &not_reached);
+
+    let not_reached = module.not_reached(next_serving, &after).await;
+    module.answer(context, None, &not_reached);
     Ok(ExitCode::Done)
 }
 
@@ -181,6 +193,7 @@ impl fmt::Display for KindChange {
                 .to_string_lossy()
                 .into_owned()
         };
+
         match (&self.from, &self.to) {
             (_, None) => write!(f, "no module serves {} from now on", self.kind),
             (None, Some(to)) => write!(f, "{} is served by {} from now on", self.kind, name(to)),
@@ -201,26 +214,30 @@ impl ModuleVersions<'_> {
     /// The kinds whose module changes with the decision `after`. This kind is included only if this module does not serve it then.
     fn changes(&self, after: &Decision) -> Vec<KindChange> {
         let before = self.survey.decide();
-        let file = |place: usize| self.survey.file(&self.survey.names[place].stem);
-        let kinds = before.by_kind.keys().chain(
-            after
-                .by_kind
-                .keys()
-                .filter(|k| !before.by_kind.contains_key(*k)),
-        );
-        let changed = kinds.filter(|kind| before.server(kind) != after.server(kind));
-        let changed =
-            changed.filter(|kind| *kind != self.kind || after.server(kind) != Some(self.place));
-        changed
-            .map(|kind| KindChange {
-                kind: kind.clone(),
-                from: before.server(kind).map(file),
-                to: after.server(kind).map(file),
-            })
-            .collect()
+        let file_of = |index: usize| self.survey.file(&self.survey.names[index].stem);
+        let new_kinds = after
+            .by_kind
+            .keys()
+            .filter(|kind| !before.by_kind.contains_key(*kind));
+
+        let mut reassignments = Vec::new();
+        for kind in before.by_kind.keys().chain(new_kinds) {
+            let from = before.server(kind);
+            let to = after.server(kind);
+            let is_requested = kind == self.kind && to == Some(self.place);
+            if from != to && !is_requested {
+                reassignments.push(KindChange {
+                    kind: kind.clone(),
+                    from: from.map(file_of),
+                    to: to.map(file_of),
+                });
+            }
+        }
+        reassignments
     }
 
-    /// Names the live runners that don't serve this version, after they have had time to follow.
+    /// Gives the live runners time to switch to `version`, then prints and returns lines that name
+    /// those that haven't.
     async fn not_reached(&self, version: Option<&FoundVersion>, after: &Decision) -> Vec<String> {
         let Some(FoundVersion {
             version,
@@ -230,16 +247,15 @@ impl ModuleVersions<'_> {
         else {
             return Vec::new();
         };
-        let kinds = kinds
-            .iter()
-            .filter(|kind| after.server(kind) == Some(self.place));
+
         let versions = kinds
+            .iter()
+            .filter(|kind| after.server(kind) == Some(self.place))
             .map(|kind| (kind.clone(), version.full_name()))
             .collect();
         let lines = self.fleet.differing(&versions, FOLLOW_WITHIN).await;
-        lines
-            .iter()
-            .for_each(|line| note(&plain(&format!("warning: {line}"))));
+        print_warnings(&lines);
+
         if !lines.is_empty() {
             note(&format!(
                 "a pin holds only for the runners of {}, once they have compiled the version: repeat the command on each \
@@ -273,41 +289,15 @@ impl ModuleVersions<'_> {
         let found: FoundVersion = self.survey.found(self.stem(), version);
         let name = self.call(&found.version);
         self.check_loads(context, version, &found)?;
-        let kinds = found
-            .kinds
-            .as_ref()
-            .map_err(|why| ActionError::usage(format!("version {name} cannot serve: {why}")))?;
-        if !kinds.contains(self.kind) {
-            let served = kinds
-                .iter()
-                .map(Name::as_str)
-                .collect::<Vec<_>>()
-                .join(", ");
-            return Err(ActionError::conflict(format!(
-                "version {name} does not serve {}, but {served}",
-                self.kind
-            )));
-        }
+        self.check_serves_kind(&found, &name)?;
+
         let after = self.survey.decide_with(self.place, Some(&found));
         let changes = self.changes(&after);
-        let here = self.file();
-        let taken =
-            |change: &&KindChange| change.from.is_some() && change.to.as_ref() == Some(&here);
-        if on_takeover == OnTakeover::Refuse
-            && let Some(taken) = changes.iter().find(taken)
-        {
-            let from = taken
-                .from
-                .as_deref()
-                .and_then(Path::file_name)
-                .unwrap_or_default()
-                .to_string_lossy();
-            return Err(ActionError::conflict(format!(
-                "nothing was changed: version {name} would take {} from {from}. To allow that, use `hourhand handler pin {} {name}`",
-                taken.kind, self.kind
-            )));
+        if on_takeover == OnTakeover::Refuse {
+            self.check_no_takeover(&changes, &name)?;
         }
         self.check_steps(Some(&found)).await?;
+
         let serves_already = self.survey.decide().sources[self.place] == Some(Source::Last);
         pins::write(self.survey.dir(), self.stem(), version).map_err(|error| {
             ActionError::failed(format!(
@@ -317,6 +307,7 @@ impl ModuleVersions<'_> {
                 pins::pin_file(Path::new(""), self.stem()).display()
             ))
         })?;
+
         for change in changes {
             note(&format!("{change}, until {} is unpinned", self.kind));
         }
@@ -328,7 +319,42 @@ impl ModuleVersions<'_> {
         Ok(found)
     }
 
-    /// Waits for the runners to follow a new pin, and prints the answer.
+    /// Fails unless the version, which messages call `name`, serves this kind.
+    fn check_serves_kind(&self, version: &FoundVersion, name: &str) -> Result<(), ActionError> {
+        let kinds = version.kinds.as_ref().map_err(|reason| {
+            ActionError::usage(format!("version {name} cannot serve: {reason}"))
+        })?;
+        if kinds.contains(self.kind) {
+            return Ok(());
+        }
+
+        let served: Vec<_> = kinds.iter().map(Name::as_str).collect();
+        Err(ActionError::conflict(format!(
+            "version {name} does not serve {}, but {}",
+            self.kind,
+            served.join(", ")
+        )))
+    }
+
+    /// Fails if pinning the version `name` would move a kind from another module to this one.
+    fn check_no_takeover(&self, changes: &[KindChange], name: &str) -> Result<(), ActionError> {
+        let this_file = self.file();
+        for change in changes {
+            if let Some(from) = &change.from
+                && change.to.as_ref() == Some(&this_file)
+            {
+                let from = from.file_name().unwrap_or_default().to_string_lossy();
+                return Err(ActionError::conflict(format!(
+                    "nothing was changed: version {name} would take {} from {from}. To allow \
+                     that, use `hourhand handler pin {} {name}`",
+                    change.kind, self.kind
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the runners to follow a new pin, and prints the pin.
     async fn answer_with_pin(&self, context: &mut Context, pinned: &FoundVersion) -> ExitCode {
         let after = self.survey.decide_with(self.place, Some(pinned));
         let not_reached = self.not_reached(Some(pinned), &after).await;
@@ -336,19 +362,16 @@ impl ModuleVersions<'_> {
         ExitCode::Done
     }
 
-    /// Refuses to take the steps from a kind with open runs, if the store answers.
+    /// Fails if a kind has open runs, and the version `next` has no steps for it. Skipped while the
+    /// store is unavailable.
     async fn check_steps(&self, next: Option<&FoundVersion>) -> Result<(), ActionError> {
-        let serves =
-            self.survey.decide().sources[self.place].and_then(|source| self.name().of(source));
-        let Some((store, serves)) = self.fleet.store.as_deref().zip(serves) else {
+        let source = self.survey.decide().sources[self.place];
+        let serving = source.and_then(|source| self.name().of(source));
+        let (Some(store), Some(serving)) = (self.fleet.store.as_deref(), serving) else {
             return Ok(());
         };
-        hourhand_admin::operate::open_runs::check(
-            store,
-            &serves.steps,
-            next.map_or(&[], |it| &it.steps),
-        )
-        .await
+
+        open_runs::check(store, &serving.steps, next.map_or(&[], |next| &next.steps)).await
     }
 
     /// Checks that a version loads. Kept versions have loaded before.
@@ -358,24 +381,22 @@ impl ModuleVersions<'_> {
         version: &StoredVersion,
         found: &FoundVersion,
     ) -> Result<(), ActionError> {
-        if self
-            .kept
-            .iter()
-            .any(|kept| kept.sha256 == found.version.sha256)
-        {
+        let sha256 = &found.version.sha256;
+        if self.kept.iter().any(|kept| kept.sha256 == *sha256) {
             return Ok(());
         }
+
         let memory_bytes_max = hourhand_config::setup::memory_bytes_max(context.layers.operator());
         let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
-        match inspect(
+        let inspection = inspect(
             found.format,
             self.stem(),
             &version.bytes,
             memory_bytes_max,
             cache_dir.as_deref(),
-        )
-        .refusal
-        {
+        );
+
+        match inspection.refusal {
             None => Ok(()),
             Some(refusal) => {
                 let name = self.call(&found.version);
@@ -387,7 +408,7 @@ impl ModuleVersions<'_> {
     }
 
     fn answer(&self, context: &mut Context, pin: Option<&VersionKey>, not_reached: &[String]) {
-        let folder = self.in_folder();
+        let directory_version = self.in_folder();
         if context.out.json() {
             context.out.value(&PinnedOut {
                 kind: self.kind.as_str(),
@@ -395,24 +416,28 @@ impl ModuleVersions<'_> {
                 pin: pin.map(|pin| pin.sha256.as_str()),
                 manifest_sha256: pin.and_then(|pin| pin.manifest.hash()),
                 was: self.pinned().map(|was| was.sha256.as_str()),
-                folder_sha256: folder.map(|version| version.sha256.as_str()),
+                folder_sha256: directory_version.map(|version| version.sha256.as_str()),
                 not_reached,
             });
             return;
         }
-        let (kind, mut in_folder) = (
-            self.kind,
-            folder.map_or("no module".to_owned(), |folder| self.call(folder)),
-        );
+
+        let mut in_directory = match directory_version {
+            Some(version) => self.call(version),
+            None => "no module".to_owned(),
+        };
         if let Some((promoted, _)) = self.name().promoted() {
-            in_folder += &format!(", over which {} was promoted", self.call(&promoted.version));
+            in_directory += &format!(", over which {} was promoted", self.call(&promoted.version));
         }
-        context.out.line(&match pin {
+
+        let kind = self.kind;
+        let line = match pin {
             Some(pin) => format!(
-                "{kind} is pinned to {}; the directory has {in_folder}",
+                "{kind} is pinned to {}; the directory has {in_directory}",
                 self.call(pin)
             ),
-            None => format!("{kind} is not pinned; the directory has {in_folder}"),
-        });
+            None => format!("{kind} is not pinned; the directory has {in_directory}"),
+        };
+        context.out.line(&line);
     }
 }

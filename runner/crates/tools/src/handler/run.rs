@@ -83,33 +83,38 @@ pub struct TryArgs {
 pub(super) async fn run(context: &mut Context, args: &TryArgs) -> Result<ExitCode, ActionError> {
     let databases = args.databases.read(context, &args.file)?;
     let mut job = job(args)?;
+
     let loaded = LoadedHandlers::load(context, &[artifact(args)?]).await?;
     let handler = &loaded
         .handler(args.kind.as_ref())
         .map_err(|message| flag("--kind", &message))?;
     job.validate(&handler.kind).map_err(ActionError::usage)?;
     databases.check(&loaded).await?;
+
     // Last, so that stdin is read only if the module loads.
     job.payload = payload::read(args.payload.as_deref(), args.payload_file.as_deref())?;
     let trial = trial::run(&loaded.sandbox, handler, job, &databases)
         .await
         .map_err(ActionError::usage)?;
+
     if context.out.json() {
         context.out.value(&report::value(&trial));
     } else {
         report::show(&mut context.out, &trial);
     }
-    Ok(if matches!(trial.outcome, Outcome::Completed { .. }) {
-        ExitCode::Done
-    } else {
-        ExitCode::Failed
-    })
+
+    match trial.outcome {
+        Outcome::Completed { .. } => Ok(ExitCode::Done),
+        _ => Ok(ExitCode::Failed),
+    }
 }
 
+/// The module with its manifest: that of `--manifest`, or else the one beside the module.
 fn artifact(args: &TryArgs) -> Result<Artifact, ActionError> {
     check_module(&args.file)?;
-    let folder = args.file.parent().unwrap_or(Path::new(""));
-    let mut artifact = Artifact::with_manifest_in(args.file.clone(), folder);
+    let module_dir = args.file.parent().unwrap_or(Path::new(""));
+    let mut artifact = Artifact::with_manifest_in(args.file.clone(), module_dir);
+
     if let Some(manifest) = &args.manifest {
         if !manifest.is_file() {
             return Err(flag(
@@ -119,36 +124,35 @@ fn artifact(args: &TryArgs) -> Result<Artifact, ActionError> {
         }
         artifact.manifest = Some(manifest.clone());
     }
+
     if let Some(manifest) = &artifact.manifest {
         note(&format!("using the manifest {}", manifest.display()));
     }
     Ok(artifact)
 }
 
+/// The job that the flags describe, without its payload.
 fn job(args: &TryArgs) -> Result<TrialJob, ActionError> {
     let timeout_ms = args.timeout.as_deref().map(units::duration_ms).transpose();
+    let timeout_ms = timeout_ms.map_err(|error| flag("--timeout", &error))?;
     let due_ms = args.due.as_deref().map(units::instant_ms).transpose();
+    let due_ms = due_ms.map_err(|error| flag("--due", &error))?;
+
+    let state = args.state.as_deref().map(read_state).transpose()?;
+    let http = args.http.as_deref().map(http_answers::read).transpose();
+    let http = http.map_err(|error| flag("--http", &error))?;
+
     Ok(TrialJob {
         id: args.id.clone(),
         queue: args.queue.clone(),
         attempt: args.attempt,
         max_attempts: args.max_attempts,
-        timeout_ms: timeout_ms.map_err(|e| flag("--timeout", &e))?,
-        due_ms: due_ms.map_err(|e| flag("--due", &e))?,
+        timeout_ms,
+        due_ms,
         meta: args.meta.clone(),
         payload: bytes::Bytes::new(),
-        state: args
-            .state
-            .as_deref()
-            .map(read_state)
-            .transpose()?
-            .unwrap_or_default(),
-        http: args
-            .http
-            .as_deref()
-            .map(http_answers::read)
-            .transpose()
-            .map_err(|e| flag("--http", &e))?,
+        state: state.unwrap_or_default(),
+        http,
         sql: None,
         given: Given {
             events: parsed("--event", &args.event)?,
@@ -157,26 +161,28 @@ fn job(args: &TryArgs) -> Result<TrialJob, ActionError> {
     })
 }
 
+/// Parses the values of a repeated `NAME=JSON` flag.
 fn parsed<T: DeserializeOwned>(
-    of: &str,
-    all: &[(String, String)],
+    flag_name: &str,
+    pairs: &[(String, String)],
 ) -> Result<Vec<(String, T)>, ActionError> {
     let parse = |(name, json): &(String, String)| match serde_json::from_str(json) {
         Ok(value) => Ok((name.clone(), value)),
-        Err(error) => Err(flag(of, &format!("JSON of {name:?}: {error}"))),
+        Err(error) => Err(flag(flag_name, &format!("JSON of {name:?}: {error}"))),
     };
-    all.iter().map(parse).collect()
+    pairs.iter().map(parse).collect()
 }
 
+/// Parses the values of a repeated `NAME=JSON` flag, and rejects a repeated name.
 fn by_name<T: DeserializeOwned>(
-    of: &str,
-    all: &[(String, String)],
+    flag_name: &str,
+    pairs: &[(String, String)],
 ) -> Result<BTreeMap<String, T>, ActionError> {
     let mut values = BTreeMap::new();
-    for (name, value) in parsed(of, all)? {
+    for (name, value) in parsed(flag_name, pairs)? {
         if values.insert(name.clone(), value).is_some() {
             return Err(flag(
-                of,
+                flag_name,
                 &format!("expected each name once, got {name:?} twice"),
             ));
         }
@@ -188,21 +194,23 @@ fn by_name<T: DeserializeOwned>(
 const STATE_FILE_BYTES_MAX: u64 = 64 << 20;
 
 fn read_state(path: &Path) -> Result<Entries, ActionError> {
-    let wrong = |message: String| flag("--state", &format!("{}: {message}", path.display()));
-    let facts = std::fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
-    if !facts.is_file() || facts.len() > STATE_FILE_BYTES_MAX {
-        return Err(wrong(format!(
+    let invalid = |message: String| flag("--state", &format!("{}: {message}", path.display()));
+
+    let metadata = std::fs::metadata(path).map_err(|error| invalid(error.to_string()))?;
+    if !metadata.is_file() || metadata.len() > STATE_FILE_BYTES_MAX {
+        return Err(invalid(format!(
             "expected a file of at most {STATE_FILE_BYTES_MAX} bytes"
         )));
     }
-    let bytes = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
-    let text = text::decoded(&bytes).map_err(wrong)?;
+
+    let bytes = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
+    let text = text::decoded(&bytes).map_err(invalid)?;
     let value: Value =
-        serde_json::from_str(&text).map_err(|error| wrong(format!("expected JSON: {error}")))?;
+        serde_json::from_str(&text).map_err(|error| invalid(format!("expected JSON: {error}")))?;
     let Value::Object(values) = value else {
-        return Err(wrong(
+        return Err(invalid(
             "expected a JSON object with the entries of the state".to_owned(),
         ));
     };
-    state::entries(&values).map_err(wrong)
+    state::entries(&values).map_err(invalid)
 }

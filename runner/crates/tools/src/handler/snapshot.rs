@@ -34,14 +34,15 @@ pub struct SnapshotArgs {
 
 /// Runs `handler snapshot`.
 pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode, ActionError> {
-    let shown = args.engine.display();
+    let engine_path = args.engine.display();
     let engine = fs::read(&args.engine)
-        .map_err(|error| ActionError::usage(format!("cannot read {shown}: {error}")))?;
+        .map_err(|error| ActionError::usage(format!("cannot read {engine_path}: {error}")))?;
     let (_, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
     let sandbox = load::sandbox(cache_dir.clone(), context.layers.operator(), None)?;
     let program = program(sandbox.memory_bytes_max())?;
-    let failed = |error| match error {
-        SnapshotError::Engine(error) => ActionError::usage(format!("{shown}: {error}")),
+
+    let to_action_error = |error| match error {
+        SnapshotError::Engine(error) => ActionError::usage(format!("{engine_path}: {error}")),
         SnapshotError::Program(text) => ActionError::failed(text),
     };
     if !sandbox.has_code(&engine, &sha256_of(&engine)) {
@@ -50,28 +51,29 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
             how_often(cache_dir.as_deref())
         ));
     }
-    let time_max = if args.output.is_some() {
+
+    let timeout = if args.output.is_some() {
         LOADING_MAX
     } else {
         COMPILING_MAX
     };
     let prepared = sandbox
-        .prepare(&engine, &program, time_max, note)
-        .map_err(failed)?;
+        .prepare(&engine, &program, timeout, note)
+        .map_err(to_action_error)?;
     let Some(output) = &args.output else {
         context.out.bytes(&prepared.answer);
         return Ok(ExitCode::Done);
     };
-    let module = prepared.into_module().map_err(failed)?;
-    let (bytes, most) = (
-        module.len() as u64,
-        RegistryConfig::new(PathBuf::new()).module_bytes_max,
-    );
-    if bytes > most {
+
+    let module = prepared.into_module().map_err(to_action_error)?;
+    let bytes = module.len() as u64;
+    let bytes_max = RegistryConfig::new(PathBuf::new()).module_bytes_max;
+    if bytes > bytes_max {
         return Err(ActionError::failed(format!(
-            "the module would have {bytes} bytes, and runners load at most {most}: use fewer packages or files"
+            "the module would have {bytes} bytes, and runners load at most {bytes_max}: use fewer packages or files"
         )));
     }
+
     own_dir::write_whole(output, &module, |_| Ok(())).map_err(|error| {
         ActionError::failed(format!("cannot write {}: {error}", output.display()))
     })?;
@@ -84,12 +86,16 @@ pub(super) fn run(context: &mut Context, args: &SnapshotArgs) -> Result<ExitCode
 }
 
 fn how_often(cache_dir: Option<&Path>) -> String {
-    match cache_dir.map(|dir| (dir.display(), own_dir::check(dir))) {
-        Some((_, Ok(_))) => "this happens once on a machine".to_owned(),
-        Some((dir, Err(error))) => {
-            format!("this happens at each build, as the cache {dir} can't be used ({error})")
-        }
-        None => "this happens at each build, as there is no cache_dir".to_owned(),
+    let Some(dir) = cache_dir else {
+        return "this happens at each build, as there is no cache_dir".to_owned();
+    };
+
+    match own_dir::check(dir) {
+        Ok(_) => "this happens once on a machine".to_owned(),
+        Err(error) => format!(
+            "this happens at each build, as the cache {} can't be used ({error})",
+            dir.display()
+        ),
     }
 }
 
@@ -103,6 +109,7 @@ fn program(bytes_max: u64) -> Result<Vec<u8>, ActionError> {
     read.map_err(|error| {
         ActionError::usage(format!("cannot read the program from stdin: {error}"))
     })?;
+
     if program.len() as u64 > bytes_max {
         return Err(ActionError::usage(format!(
             "the program has more than the {bytes_max} bytes of a handler's memory: use fewer packages or files"

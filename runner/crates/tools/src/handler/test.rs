@@ -49,6 +49,7 @@ struct Ran {
     case: Case,
     trial: Trial,
     differences: Vec<Difference>,
+    /// Whether `--bless` has rewritten the case's expectations.
     blessed: bool,
 }
 
@@ -56,99 +57,111 @@ struct Ran {
 pub(super) async fn run(context: &mut Context, args: &TestArgs) -> Result<ExitCode, ActionError> {
     let path = args.path.clone().unwrap_or_else(|| PathBuf::from("."));
     let databases = args.databases.read(context, &path)?;
+
     // Reads the cases first, as a build may take minutes.
     let cases = read_cases(&fixtures(&path, args), args.only.as_deref())?;
     let artifacts = artifacts(&path)?;
     let loaded = LoadedHandlers::load(context, &artifacts).await?;
     databases.check(&loaded).await?;
-    let mut all = Vec::new();
+
+    let mut results = Vec::new();
     for case in cases {
-        all.push(run_case(&loaded, &databases, case, args.bless).await?);
+        results.push(run_case(&loaded, &databases, case, args.bless).await?);
     }
+
     if context.out.json() {
-        context.out.value(&answer(&all));
+        context.out.value(&answer(&results));
     } else {
-        show(&mut context.out, &all);
+        show(&mut context.out, &results);
     }
-    Ok(if all.iter().all(Ran::passed) {
-        ExitCode::Done
+
+    if results.iter().all(Ran::passed) {
+        Ok(ExitCode::Done)
     } else {
-        ExitCode::Failed
-    })
+        Ok(ExitCode::Failed)
+    }
 }
 
+/// The directory of the cases: that of `--fixtures`, or the default in the project or beside the
+/// module.
 fn fixtures(path: &Path, args: &TestArgs) -> PathBuf {
-    let beside = if path.is_dir() {
+    if let Some(dir) = &args.fixtures {
+        return dir.clone();
+    }
+
+    let parent = if path.is_dir() {
         path
     } else {
         path.parent().unwrap_or(Path::new(""))
     };
-    let beside = if beside == Path::new(".") {
-        Path::new("")
+    // Keeps a leading `./` out of messages.
+    if parent == Path::new(".") {
+        PathBuf::from(FIXTURES)
     } else {
-        beside
-    };
-    args.fixtures
-        .clone()
-        .unwrap_or_else(|| beside.join(FIXTURES))
+        parent.join(FIXTURES)
+    }
 }
 
 /// Reads all cases in the directory, by name, and reports all their problems together.
-fn read_cases(folder: &Path, only: Option<&str>) -> Result<Vec<Case>, ActionError> {
-    let shown = folder.display();
-    let entries = std::fs::read_dir(folder).map_err(|error| {
+fn read_cases(dir: &Path, only: Option<&str>) -> Result<Vec<Case>, ActionError> {
+    let dir_name = dir.display();
+    let entries = std::fs::read_dir(dir).map_err(|error| {
         ActionError::usage(format!(
-            "cannot read the cases in {shown}: {error}: --fixtures names another directory"
+            "cannot read the cases in {dir_name}: {error}: --fixtures names another directory"
         ))
     })?;
     let mut files: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
-        .filter(|file| {
-            file.extension()
-                .is_some_and(|extension| extension == "toml")
-                && !file.is_dir()
-        })
-        // Skips hidden files: editors lock a file with a hidden link beside it.
-        .filter(|file| {
-            !file
-                .file_name()
-                .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
-        })
-        .filter(|file| {
-            only.is_none_or(|part| {
-                file.file_stem()
-                    .unwrap_or_default()
-                    .to_string_lossy()
-                    .contains(part)
-            })
-        })
+        .filter(|file| is_selected_case(file, only))
         .collect();
     files.sort();
+
     if files.is_empty() {
-        let which = only
+        let name_filter = only
             .map(|part| format!(" whose name contains {part:?}"))
             .unwrap_or_default();
         return Err(ActionError::usage(format!(
-            "no case (*.toml){which} in {shown}"
+            "no case (*.toml){name_filter} in {dir_name}"
         )));
     }
-    let (cases, problems): (Vec<_>, Vec<_>) = files
-        .iter()
-        .map(|file| Case::read(file))
-        .partition(Result::is_ok);
-    let problems: Vec<String> = problems.into_iter().filter_map(Result::err).collect();
+
+    let mut cases = Vec::new();
+    let mut problems = Vec::new();
+    for file in &files {
+        match Case::read(file) {
+            Ok(case) => cases.push(case),
+            Err(problem) => problems.push(problem),
+        }
+    }
+
     if !problems.is_empty() {
         return Err(ActionError::usage(problems.join("\n")));
     }
-    Ok(cases.into_iter().filter_map(Result::ok).collect())
+    Ok(cases)
+}
+
+/// Whether `file` is a case whose name contains the text of `--only`, if that is given.
+fn is_selected_case(file: &Path, only: Option<&str>) -> bool {
+    let is_toml = file
+        .extension()
+        .is_some_and(|extension| extension == "toml");
+    // Editors lock a file with a hidden link beside it.
+    let is_hidden = file
+        .file_name()
+        .is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+    let is_selected = only.is_none_or(|text| stem.contains(text));
+
+    is_toml && !file.is_dir() && !is_hidden && is_selected
 }
 
 /// The modules to test: the file itself, or the modules of a project after its build.
 fn artifacts(path: &Path) -> Result<Vec<Artifact>, ActionError> {
     if path.is_file() {
-        let folder = path.parent().unwrap_or(Path::new(""));
-        return Ok(vec![Artifact::with_manifest_in(path.to_owned(), folder)]);
+        let dir = path.parent().unwrap_or(Path::new(""));
+        return Ok(vec![Artifact::with_manifest_in(path.to_owned(), dir)]);
     }
+
     let Some(project) = Project::find(path) else {
         return Err(ActionError::usage(format!(
             "{}: expected a module, or {WHAT_IS_ONE}",
@@ -167,27 +180,29 @@ fn artifacts(path: &Path) -> Result<Vec<Artifact>, ActionError> {
         })
 }
 
+/// Runs a case and compares the results. With `bless`, differences are written into its file.
 async fn run_case(
     loaded: &LoadedHandlers,
     databases: &RealDatabases,
     case: Case,
     bless: bool,
 ) -> Result<Ran, ActionError> {
-    let wrong = |message: String| ActionError::usage(format!("{}: {message}", case.file.display()));
+    let case_error =
+        |message: String| ActionError::usage(format!("{}: {message}", case.file.display()));
     let handler = &loaded
         .handler(case.kind.as_ref())
-        .map_err(|message| wrong(format!("kind: {message}")))?;
-    case.job.validate(&handler.kind).map_err(wrong)?;
+        .map_err(|message| case_error(format!("kind: {message}")))?;
+    case.job.validate(&handler.kind).map_err(case_error)?;
+
     let trial = trial::run(&loaded.sandbox, handler, case.job.clone(), databases)
         .await
-        .map_err(wrong)?;
-    for warning in trial
-        .log
-        .lines()
-        .filter_map(|line| line.strip_prefix("WARN mock: "))
-    {
-        note(&plain(&format!("warning: {}: {warning}", case.name)));
+        .map_err(case_error)?;
+    for line in trial.log.lines() {
+        if let Some(warning) = line.strip_prefix("WARN mock: ") {
+            note(&plain(&format!("warning: {}: {warning}", case.name)));
+        }
     }
+
     let mut differences = match &case.expect {
         Some(expect) => differences(expect, &trial),
         None => vec![Difference {
@@ -196,13 +211,15 @@ async fn run_case(
             got: report::outcome_words(&trial.outcome),
         }],
     };
+
     let blessed = bless && !differences.is_empty();
     if blessed {
-        let text = bless::blessed(&case, &trial).map_err(wrong)?;
+        let text = bless::blessed(&case, &trial).map_err(case_error)?;
         std::fs::write(&case.file, text)
-            .map_err(|error| wrong(format!("cannot be written: {error}")))?;
+            .map_err(|error| case_error(format!("cannot be written: {error}")))?;
         differences.clear();
     }
+
     Ok(Ran {
         case,
         trial,
@@ -225,41 +242,28 @@ impl Ran {
     }
 }
 
-fn show(out: &mut Out, all: &[Ran]) {
+fn show(out: &mut Out, results: &[Ran]) {
     let mut table = Table::new(&["case", "", "outcome", "time", "memory"]);
-    for ran in all {
-        let (time, memory) = report::cost(&ran.trial);
+    for result in results {
+        let (time, memory) = report::cost(&result.trial);
         table.row([
-            ran.case.name.as_str(),
-            ran.word(),
-            ran.trial.outcome.as_str(),
+            result.case.name.as_str(),
+            result.word(),
+            result.trial.outcome.as_str(),
             &time,
             &memory,
         ]);
     }
     table.print(out, "no cases");
-    for ran in all.iter().filter(|ran| !ran.passed()) {
+
+    for result in results.iter().filter(|result| !result.passed()) {
         out.line("");
-        out.line(&format!(
-            "{} ({})",
-            plain(&ran.case.name),
-            plain(&ran.case.file.display().to_string())
-        ));
-        for difference in &ran.differences {
-            out.line(&format!(
-                "  {:10} expected {}",
-                difference.what,
-                plain(&difference.expected)
-            ));
-            out.line(&format!("  {:10} got      {}", "", plain(&difference.got)));
-        }
-        for line in ran.trial.log.lines() {
-            out.line(&format!("  {:10} {}", "log", plain(line)));
-        }
+        print_failure(out, result);
     }
-    let failed = all.iter().filter(|ran| !ran.passed()).count();
-    let blessed = all.iter().filter(|ran| ran.blessed).count();
-    let passed = all.len() - failed - blessed;
+
+    let failed = results.iter().filter(|result| !result.passed()).count();
+    let blessed = results.iter().filter(|result| result.blessed).count();
+    let passed = results.len() - failed - blessed;
     // Flushes stdout first, so that a terminal shows the summary last.
     out.flush();
     let blessed = if blessed > 0 {
@@ -270,21 +274,38 @@ fn show(out: &mut Out, all: &[Ran]) {
     note(&format!("{passed} passed, {failed} failed{blessed}"));
 }
 
-fn answer(all: &[Ran]) -> Value {
-    let cases: Vec<Value> = all
+/// Prints the differences and the log of a failed case.
+fn print_failure(out: &mut Out, result: &Ran) {
+    let file = result.case.file.display().to_string();
+    out.line(&format!("{} ({})", plain(&result.case.name), plain(&file)));
+
+    for difference in &result.differences {
+        let expected = plain(&difference.expected);
+        out.line(&format!("  {:10} expected {expected}", difference.what));
+        out.line(&format!("  {:10} got      {}", "", plain(&difference.got)));
+    }
+
+    for line in result.trial.log.lines() {
+        out.line(&format!("  {:10} {}", "log", plain(line)));
+    }
+}
+
+fn answer(results: &[Ran]) -> Value {
+    let cases: Vec<Value> = results
         .iter()
-        .map(|ran| {
+        .map(|result| {
             json!({
-                "name": ran.case.name,
-                "file": ran.case.file.display().to_string(),
-                "passed": ran.passed(),
-                "blessed": ran.blessed,
-                "differences": ran.differences,
-                "run": report::value(&ran.trial),
+                "name": result.case.name,
+                "file": result.case.file.display().to_string(),
+                "passed": result.passed(),
+                "blessed": result.blessed,
+                "differences": result.differences,
+                "run": report::value(&result.trial),
             })
         })
         .collect();
-    let failed = all.iter().filter(|ran| !ran.passed()).count();
-    let blessed = all.iter().filter(|ran| ran.blessed).count();
-    json!({ "passed": all.len() - failed, "failed": failed, "blessed": blessed, "cases": cases })
+
+    let failed = results.iter().filter(|result| !result.passed()).count();
+    let blessed = results.iter().filter(|result| result.blessed).count();
+    json!({ "passed": results.len() - failed, "failed": failed, "blessed": blessed, "cases": cases })
 }

@@ -1,5 +1,6 @@
 //! `handler versions`: lists the versions of the module that serves a kind.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +8,6 @@ use std::time::Duration;
 use hourhand_admin::operate::exit::{ActionError, ExitCode};
 use hourhand_commands::context::Context;
 use hourhand_commands::jobs::listing;
-use hourhand_commands::print::output::{note, plain};
 use hourhand_commands::print::table::Table;
 use hourhand_core::names::Name;
 use hourhand_handlers::survey::{Survey, SurveyedName};
@@ -20,20 +20,30 @@ use hourhand_util::units::rfc3339;
 use serde::Serialize;
 
 use super::fleet::Fleet;
+use crate::{SHORT_HASH_DIGITS, print_warnings};
 
 /// The module that serves a kind, with its versions.
 pub(super) struct ModuleVersions<'a> {
     pub(super) kind: &'a Name,
     pub(super) survey: Survey,
     pub(super) fleet: Fleet,
-    /// Its index in `survey.names`.
+    /// The module's index in `survey.names`.
     pub(super) place: usize,
     /// Kept versions, the newest first.
     pub(super) kept: Vec<Version>,
     history: History,
 }
 
-/// A version in the answer.
+/// What to do if a name matches several versions of one module, one of which serves now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AmbiguousVersionPolicy {
+    /// For a pin, which may hold the current version in place.
+    PreferServing,
+    /// For a rollback, which is meant to change the version.
+    Reject,
+}
+
+/// A row of `handler versions`.
 #[derive(Debug, Serialize)]
 pub(super) struct VersionOut {
     pub(super) sha256: String,
@@ -59,53 +69,52 @@ pub(super) struct VersionOut {
 
 /// Runs `handler versions`.
 pub(super) async fn run(context: &mut Context, kind: &Name) -> Result<ExitCode, ActionError> {
-    let subject = ModuleVersions::find(context, kind).await?;
-    let serving = subject
-        .serving()
-        .map(|version| (kind.clone(), version.full_name()));
-    for line in subject
-        .fleet
-        .differing(&serving.into_iter().collect(), Duration::ZERO)
-        .await
-    {
-        note(&plain(&format!("warning: {line}")));
+    let module = ModuleVersions::find(context, kind).await?;
+
+    let mut serving = BTreeMap::new();
+    if let Some(version) = module.serving() {
+        serving.insert(kind.clone(), version.full_name());
     }
-    Ok(show(context, subject.all(), "directory"))
+    print_warnings(&module.fleet.differing(&serving, Duration::ZERO).await);
+
+    Ok(show(context, module.all(), "directory"))
 }
 
-/// Prints versions. `place` is the word for where new versions arrive.
-pub(super) fn show(context: &mut Context, versions: Vec<VersionOut>, place: &str) -> ExitCode {
+/// Prints versions. `origin_label` is the word for where new versions arrive.
+pub(super) fn show(
+    context: &mut Context,
+    versions: Vec<VersionOut>,
+    origin_label: &str,
+) -> ExitCode {
     if context.out.json() {
         listing::whole(context, versions);
         return ExitCode::Done;
     }
+
     let mut table = Table::new(&["sha256", "manifest", "loaded", "size", "where"]);
     for version in versions {
-        let places = [
+        let flags = [
             (version.serves, "serves"),
             (version.pinned, "pinned"),
             (version.promoted, "promoted"),
-            (version.in_folder, place),
+            (version.in_folder, origin_label),
             (version.kept, "kept"),
             (!version.served, "never served"),
             (version.rolled_back, "rolled back"),
             (version.before, "rollback goes here"),
         ];
+        let labels: Vec<_> = flags
+            .into_iter()
+            .filter_map(|(is_set, label)| is_set.then_some(label))
+            .collect();
+        let manifest = version.manifest_sha256.as_deref().map_or("-", short);
+
         table.row([
             short(&version.sha256).to_owned(),
-            version
-                .manifest_sha256
-                .as_deref()
-                .map_or("-", short)
-                .to_owned(),
+            manifest.to_owned(),
             version.loaded_at.unwrap_or_default(),
             format!("{} bytes", version.size_bytes),
-            places
-                .iter()
-                .filter(|(is, _)| *is)
-                .map(|(_, place)| *place)
-                .collect::<Vec<_>>()
-                .join(", "),
+            labels.join(", "),
         ]);
     }
     table.print(&mut context.out, "no versions");
@@ -113,11 +122,12 @@ pub(super) fn show(context: &mut Context, versions: Vec<VersionOut>, place: &str
 }
 
 impl<'a> ModuleVersions<'a> {
+    /// Finds the module of a kind, and reads its kept versions and its history.
     pub(super) async fn find(context: &Context, kind: &'a Name) -> Result<Self, ActionError> {
-        let mut subject = Self::find_without_versions(context, kind).await?;
-        let kept = subject.survey.kept(subject.name());
-        (subject.kept, subject.history) = kept.map_err(|error| subject.unreadable(&error))?;
-        Ok(subject)
+        let mut module = Self::find_without_versions(context, kind).await?;
+        let kept = module.survey.kept(module.name());
+        (module.kept, module.history) = kept.map_err(|error| module.unreadable(&error))?;
+        Ok(module)
     }
 
     /// Finds the module that serves a kind, or could serve it, or has served it. Does not read the kept versions:
@@ -128,39 +138,29 @@ impl<'a> ModuleVersions<'a> {
     ) -> Result<Self, ActionError> {
         let (dir, cache_dir) = hourhand_config::handlers(&context.layers, &context.machine)?;
         hourhand_config::setup::check_handlers_dir(&dir)
-            .map_err(|e| ActionError::usage(format!("{e:#}")))?;
+            .map_err(|error| ActionError::usage(format!("{error:#}")))?;
+
         let versions = cache_dir.map(|cache| Versions::of_folder(&cache, &dir).read_only());
         let fleet = Fleet::ask(context).await;
         let survey = Survey::of(&dir, versions, fleet.canaries.as_deref()).map_err(|error| {
             ActionError::usage(format!("cannot read {}: {error}", dir.display()))
         })?;
+
         let decision = survey.decide();
-        // A module with the name of the kind comes first.
-        let mut places: Vec<usize> = (0..survey.names.len()).collect();
-        places.sort_by_key(|place| survey.names[*place].stem != kind.as_str());
-        let first = |knows: &dyn Fn(&SurveyedName) -> bool| {
-            places
-                .iter()
-                .copied()
-                .find(|place| knows(&survey.names[*place]))
-        };
-        let place = decision
-            .server(kind)
-            .or_else(|| {
-                first(&|name| name.knows(kind) || name.stem == kind.as_str() && name.pin.is_some())
-            })
-            .or_else(|| first(&|name| survey.has_served(&name.stem, kind)));
-        let place = place.ok_or_else(|| unknown(kind, &dir, &decision))?;
+        let index = find_module_index(&survey, &decision, kind)
+            .ok_or_else(|| unknown(kind, &dir, &decision))?;
+
         Ok(Self {
             kind,
             survey,
             fleet,
-            place,
+            place: index,
             kept: Vec::new(),
             history: History::default(),
         })
     }
 
+    /// What the survey of the handlers directory has found for this module.
     pub(super) fn name(&self) -> &SurveyedName {
         &self.survey.names[self.place]
     }
@@ -183,21 +183,29 @@ impl<'a> ModuleVersions<'a> {
 
     /// The version of this module that serves now.
     fn serving(&self) -> Option<&VersionKey> {
-        Some(
-            &self
-                .name()
-                .of(self.survey.decide().sources[self.place]?)?
-                .version,
-        )
+        let source = self.survey.decide().sources[self.place]?;
+        let found = self.name().of(source)?;
+        Some(&found.version)
     }
 
     /// The pinned version, if it can serve.
     pub(super) fn pinned(&self) -> Option<&VersionKey> {
-        self.name()
-            .pinned
-            .as_ref()
-            .filter(|found| found.kinds.is_ok())
-            .map(|found| &found.version)
+        let pinned = self.name().pinned.as_ref()?;
+        pinned.kinds.is_ok().then_some(&pinned.version)
+    }
+
+    /// The promoted version, the one in the directory and the pinned one, as far as they exist.
+    fn present_versions(&self) -> impl Iterator<Item = &VersionKey> {
+        [self.promoted(), self.in_folder(), self.pinned()]
+            .into_iter()
+            .flatten()
+    }
+
+    fn has_served(&self, version: &VersionKey) -> bool {
+        self.history
+            .served()
+            .iter()
+            .any(|served| served.version == *version)
     }
 
     /// The version that served before the current one, or before a stable version that has never served.
@@ -206,13 +214,15 @@ impl<'a> ModuleVersions<'a> {
             (Some(pinned), _) => self.history.before(pinned),
             // The pinned version cannot serve, so the last one keeps serving.
             (None, Some(_)) => self.history.before(&self.history.newest()?.version),
-            (None, None) => self
-                .history
-                .before_folder(self.promoted().or(self.in_folder())),
+            (None, None) => {
+                let stable = self.promoted().or(self.in_folder());
+                self.history.before_folder(stable)
+            }
         };
         served.map(|served| &served.version)
     }
 
+    /// The versions that a rollback to `target` marks as rolled back.
     pub(super) fn left_by_rollback_to(&self, target: &VersionKey) -> Vec<VersionKey> {
         let mut about_to_serve = Vec::new();
         // Behind a pin, the directory may have a fix already.
@@ -233,88 +243,78 @@ impl<'a> ModuleVersions<'a> {
 
     /// Hashes of all known modules. Modules that are not kept in the cache come first.
     fn hashes(&self) -> Vec<&str> {
-        let kept = |sha256: &str| self.kept.iter().any(|version| version.sha256 == sha256);
-        let mut all: Vec<&str> = Vec::new();
-        for version in [self.promoted(), self.in_folder(), self.pinned()]
-            .into_iter()
-            .flatten()
-        {
-            if !kept(&version.sha256) && !all.contains(&version.sha256.as_str()) {
-                all.push(&version.sha256);
+        let is_kept = |sha256: &str| self.kept.iter().any(|version| version.sha256 == sha256);
+
+        let mut hashes: Vec<&str> = Vec::new();
+        for version in self.present_versions() {
+            if !is_kept(&version.sha256) && !hashes.contains(&version.sha256.as_str()) {
+                hashes.push(&version.sha256);
             }
         }
-        all.extend(self.kept.iter().map(|version| version.sha256.as_str()));
-        all
+
+        hashes.extend(self.kept.iter().map(|version| version.sha256.as_str()));
+        hashes
     }
 
     /// All known pairs of module and manifest, with the last served first.
     fn versions(&self) -> Vec<VersionKey> {
-        let served = || {
-            self.history
-                .served()
-                .iter()
-                .rev()
-                .map(|served| &served.version)
-        };
-        let mut all: Vec<VersionKey> = Vec::new();
+        let mut versions: Vec<VersionKey> = Vec::new();
         for sha256 in self.hashes() {
-            let before = all.len();
-            let known = [self.promoted(), self.in_folder(), self.pinned()]
-                .into_iter()
-                .flatten()
-                .chain(served());
-            for version in known.filter(|version| version.sha256 == sha256) {
-                if !all.contains(version) {
-                    all.push(version.clone());
+            let count_before = versions.len();
+            let newest_first = self.history.served().iter().rev();
+            let served = newest_first.map(|served| &served.version);
+            for version in self.present_versions().chain(served) {
+                if version.sha256 == sha256 && !versions.contains(version) {
+                    versions.push(version.clone());
                 }
             }
-            if all.len() == before {
-                all.push(VersionKey {
+
+            let is_manifest_unknown = versions.len() == count_before;
+            if is_manifest_unknown {
+                versions.push(VersionKey {
                     sha256: sha256.to_owned(),
                     manifest: ManifestKey::Directory,
                 });
             }
         }
-        all
+        versions
     }
 
+    /// The rows that `handler versions` prints.
     fn all(&self) -> Vec<VersionOut> {
-        let line = |version: VersionKey| {
-            let kept = self.kept.iter().find(|kept| kept.sha256 == version.sha256);
-            let beside = [
-                self.name().stable(),
-                self.name().in_folder(),
-                self.name().pinned.as_ref(),
-            ]
+        self.versions()
             .into_iter()
-            .flatten();
-            let size = beside
-                .filter(|found| found.version.sha256 == version.sha256)
-                .map(|f| f.size_bytes)
-                .next();
-            VersionOut {
-                manifest_sha256: version.manifest.hash().map(str::to_owned),
-                loaded_at: kept.map(|version| rfc3339(version.since_ms)),
-                size_bytes: kept
-                    .map(|version| version.size_bytes)
-                    .or(size)
-                    .unwrap_or_default(),
-                in_folder: self.in_folder() == Some(&version),
-                pinned: self.pinned() == Some(&version),
-                promoted: self.promoted() == Some(&version),
-                serves: self.serving() == Some(&version),
-                kept: kept.is_some(),
-                served: self
-                    .history
-                    .served()
-                    .iter()
-                    .any(|served| served.version == version),
-                before: self.before() == Some(&version),
-                rolled_back: self.name().rolled_back.has(&version),
-                sha256: version.sha256,
-            }
+            .map(|version| self.version_row(version))
+            .collect()
+    }
+
+    fn version_row(&self, version: VersionKey) -> VersionOut {
+        let module = self.name();
+        let kept = self.kept.iter().find(|kept| kept.sha256 == version.sha256);
+        let surveyed = [module.stable(), module.in_folder(), module.pinned.as_ref()]
+            .into_iter()
+            .flatten()
+            .find(|found| found.version.sha256 == version.sha256);
+        let size_bytes = match (kept, surveyed) {
+            (Some(kept), _) => kept.size_bytes,
+            (None, Some(found)) => found.size_bytes,
+            (None, None) => 0,
         };
-        self.versions().into_iter().map(line).collect()
+
+        VersionOut {
+            manifest_sha256: version.manifest.hash().map(str::to_owned),
+            loaded_at: kept.map(|kept| rfc3339(kept.since_ms)),
+            size_bytes,
+            in_folder: self.in_folder() == Some(&version),
+            pinned: self.pinned() == Some(&version),
+            promoted: self.promoted() == Some(&version),
+            serves: self.serving() == Some(&version),
+            kept: kept.is_some(),
+            served: self.has_served(&version),
+            before: self.before() == Some(&version),
+            rolled_back: module.rolled_back.has(&version),
+            sha256: version.sha256,
+        }
     }
 
     /// Refuses to choose a version while a runner serves a promoted one that this machine has no trace of. The choice would be
@@ -328,6 +328,7 @@ impl<'a> ModuleVersions<'a> {
         else {
             return Ok(());
         };
+
         Err(ActionError::conflict(format!(
             "nothing was changed: runner {runner} serves the promoted version {version}, which is neither in the directory nor \
              in this cache_dir. Use the runner's cache_dir, or name a version; {}",
@@ -336,25 +337,26 @@ impl<'a> ModuleVersions<'a> {
     }
 
     pub(super) fn version_before(&self) -> Result<StoredVersion, ActionError> {
-        let Some(before) = self.before() else {
-            let kept = match self.survey.versions() {
+        let Some(target) = self.before() else {
+            let location = match self.survey.versions() {
                 None => "no versions are kept, as cache_dir is off".to_owned(),
                 Some(versions) => format!("kept in {}", versions.dir().display()),
             };
-            let how = if self.hashes().len() > 1 {
+            let hint = if self.hashes().len() > 1 {
                 ": --to HASH pins any of them"
             } else {
                 ""
             };
             return Err(ActionError::not_found(format!(
-                "no earlier version of {} has served from {}; {} ({kept}){how}",
+                "no earlier version of {} has served from {}; {} ({location}){hint}",
                 self.kind,
                 self.file().display(),
                 self.existing()
             )));
         };
-        self.stored(before)?.ok_or_else(|| {
-            let name = self.call(before);
+
+        self.stored(target)?.ok_or_else(|| {
+            let name = self.call(target);
             ActionError::not_found(format!(
                 "version {name} served before, but is no longer kept; {}",
                 self.existing()
@@ -363,20 +365,19 @@ impl<'a> ModuleVersions<'a> {
     }
 
     /// Finds a version by its name: see [`matching`].
-    pub(super) fn named(&self, name: &str, hold: bool) -> Result<StoredVersion, ActionError> {
+    pub(super) fn named(
+        &self,
+        name: &str,
+        if_ambiguous: AmbiguousVersionPolicy,
+    ) -> Result<StoredVersion, ActionError> {
         let serving = self
             .pinned()
             .or(self.promoted())
             .or_else(|| self.history.last().map(|last| &last.version));
-        let found = matching(name, self.versions(), serving, hold)?;
-        let has_served = |version: &&VersionKey| {
-            self.history
-                .served()
-                .iter()
-                .any(|it| it.version == **version)
-        };
-        let chosen = found.iter().find(has_served).or(found.first());
-        let Some(version) = chosen else {
+        let candidates = matching(name, self.versions(), serving, if_ambiguous)?;
+
+        let served = candidates.iter().find(|version| self.has_served(version));
+        let Some(version) = served.or(candidates.first()) else {
             let file = self.file();
             return Err(ActionError::not_found(format!(
                 "{} has no version {name}; {}",
@@ -384,52 +385,52 @@ impl<'a> ModuleVersions<'a> {
                 self.existing()
             )));
         };
-        let gone = || {
+
+        let damaged_error = || {
             ActionError::failed(format!(
                 "version {} is damaged or gone; {}",
                 self.call(version),
                 self.existing()
             ))
         };
-        self.stored(version)?.ok_or_else(gone)
+        self.stored(version)?.ok_or_else(damaged_error)
     }
 
     /// Reads a version from the directory, the cache or the pin.
     fn stored(&self, version: &VersionKey) -> Result<Option<StoredVersion>, ActionError> {
-        if let Some((_, stored)) = self
-            .name()
-            .promoted()
-            .filter(|(found, _)| found.version == *version)
+        if let Some((promoted, stored)) = self.name().promoted()
+            && promoted.version == *version
         {
             return Ok(Some(stored.clone()));
         }
+
         if self.in_folder() == Some(version)
             && let Ok(stored) = self.survey.in_folder(self.stem())
         {
             return Ok(Some(stored));
         }
-        if let Some(versions) = self.survey.versions()
-            && let Some(stored) = versions
-                .stored(self.stem(), version)
-                .or_else(gone)
-                .map_err(|e| self.unreadable(&e))?
-        {
-            return Ok(Some(stored));
+
+        if let Some(cache) = self.survey.versions() {
+            let read = cache.stored(self.stem(), version).or_else(gone);
+            if let Some(stored) = read.map_err(|error| self.unreadable(&error))? {
+                return Ok(Some(stored));
+            }
         }
+
         // Some versions exist only as the copy beside the pin file.
-        Ok(self
-            .pinned()
-            .filter(|pinned| *pinned == version)
-            .and_then(|_| pins::copy(self.survey.dir(), self.stem(), &version.sha256)))
+        if self.pinned() == Some(version) {
+            return Ok(pins::copy(self.survey.dir(), self.stem(), &version.sha256));
+        }
+        Ok(None)
     }
 
     /// The short name of a version: the module's hash, with that of the manifest if the module has several.
     pub(super) fn call(&self, version: &VersionKey) -> String {
         let others = self.versions();
-        let has_several = others
+        let has_several_manifests = others
             .iter()
             .any(|other| other.sha256 == version.sha256 && other != version);
-        if has_several {
+        if has_several_manifests {
             version.full_name()
         } else {
             short(&version.sha256).to_owned()
@@ -437,15 +438,15 @@ impl<'a> ModuleVersions<'a> {
     }
 
     fn existing(&self) -> String {
-        let all: Vec<String> = self
+        let names: Vec<String> = self
             .versions()
             .iter()
             .map(|version| self.call(version))
             .collect();
-        if all.is_empty() {
+        if names.is_empty() {
             "there are no versions".to_owned()
         } else {
-            format!("there are: {}", all.join(", "))
+            format!("there are: {}", names.join(", "))
         }
     }
 
@@ -461,32 +462,61 @@ impl<'a> ModuleVersions<'a> {
     }
 }
 
-/// The versions that `name` may mean: the first digits of a module's hash. If the module has had several manifests, `+` and the
-/// first digits of a manifest's hash select one. Without that suffix, `hold` allows selecting the version that serves now.
+/// The index in `survey.names` of the module that serves `kind`, or else could serve it, or else
+/// has served it.
+fn find_module_index(survey: &Survey, decision: &Decision, kind: &Name) -> Option<usize> {
+    if let Some(index) = decision.server(kind) {
+        return Some(index);
+    }
+
+    // A module with the name of the kind comes first.
+    let mut modules: Vec<_> = survey.names.iter().enumerate().collect();
+    modules.sort_by_key(|(_, module)| module.stem != kind.as_str());
+
+    for (index, module) in &modules {
+        let is_pinned_namesake = module.stem == kind.as_str() && module.pin.is_some();
+        if module.knows(kind) || is_pinned_namesake {
+            return Some(*index);
+        }
+    }
+
+    modules
+        .into_iter()
+        .find(|(_, module)| survey.has_served(&module.stem, kind))
+        .map(|(index, _)| index)
+}
+
+/// The candidates that `name` may mean. A name is the first digits of a module's hash. If the module
+/// has had several manifests, `+` and the first digits of a manifest's hash select one.
 pub(super) fn matching(
     name: &str,
-    mut found: Vec<VersionKey>,
+    mut candidates: Vec<VersionKey>,
     serving: Option<&VersionKey>,
-    hold: bool,
+    if_ambiguous: AmbiguousVersionPolicy,
 ) -> Result<Vec<VersionKey>, ActionError> {
-    let (module, manifest) = name
-        .split_once('+')
-        .map_or((name, None), |(module, rest)| (module, Some(rest)));
-    let wanted = pins::wanted(module).map_err(ActionError::usage)?;
-    found.retain(|version| version.sha256.starts_with(&wanted));
-    if let Some(first) = found.first()
-        && let Some(other) = found.iter().find(|version| version.sha256 != first.sha256)
+    let (module, manifest) = match name.split_once('+') {
+        Some((module, manifest)) => (module, Some(manifest)),
+        None => (name, None),
+    };
+
+    let hash_prefix = pins::wanted(module).map_err(ActionError::usage)?;
+    candidates.retain(|version| version.sha256.starts_with(&hash_prefix));
+    if let Some(first) = candidates.first()
+        && let Some(other) = candidates
+            .iter()
+            .find(|version| version.sha256 != first.sha256)
     {
         let both = format!("{} and of {}", first.sha256, other.sha256);
         return Err(ActionError::conflict(format!(
             "{module} is the start of {both}"
         )));
     }
+
     match manifest {
-        Some(NO_MANIFEST) => found.retain(|version| version.manifest.hash().is_none()),
+        Some(NO_MANIFEST) => candidates.retain(|version| version.manifest.hash().is_none()),
         Some(manifest) => {
             let manifest = pins::wanted(manifest).map_err(ActionError::usage)?;
-            found.retain(|version| {
+            candidates.retain(|version| {
                 version
                     .manifest
                     .hash()
@@ -495,13 +525,18 @@ pub(super) fn matching(
         }
         None => {}
     }
-    match serving.filter(|serving| found.len() > 1 && found.contains(serving)) {
-        None => Ok(found),
-        Some(serving) if hold => Ok(vec![serving.clone()]),
-        Some(_) => {
-            let all = Vec::from_iter(found.iter().map(VersionKey::full_name)).join(", ");
+
+    let serving = match serving {
+        Some(serving) if candidates.len() > 1 && candidates.contains(serving) => serving,
+        _ => return Ok(candidates),
+    };
+    match if_ambiguous {
+        AmbiguousVersionPolicy::PreferServing => Ok(vec![serving.clone()]),
+        AmbiguousVersionPolicy::Reject => {
+            let names: Vec<_> = candidates.iter().map(VersionKey::full_name).collect();
             Err(ActionError::conflict(format!(
-                "{module} serves already, and has had several manifests: name one of {all}"
+                "{module} serves already, and has had several manifests: name one of {}",
+                names.join(", ")
             )))
         }
     }
@@ -515,20 +550,19 @@ fn gone<T>(error: io::Error) -> io::Result<Option<T>> {
     }
 }
 
-/// The first 12 digits of a hash, as in the records of jobs.
 fn short(sha256: &str) -> &str {
-    sha256.get(..12).unwrap_or(sha256)
+    sha256.get(..SHORT_HASH_DIGITS).unwrap_or(sha256)
 }
 
 fn unknown(kind: &Name, dir: &Path, decision: &Decision) -> ActionError {
     let kinds: Vec<&str> = decision.by_kind.keys().map(Name::as_str).collect();
-    let there = if kinds.is_empty() {
+    let served = if kinds.is_empty() {
         "none".to_owned()
     } else {
         kinds.join(", ")
     };
     ActionError::not_found(format!(
-        "no module in {} serves {kind}; served kinds: {there}",
+        "no module in {} serves {kind}; served kinds: {served}",
         dir.display()
     ))
 }

@@ -3,9 +3,9 @@
 use hourhand_core::job::MAX_ATTEMPTS_DEFAULT;
 use hourhand_store::records::journals::JOURNAL_MS_MAX;
 use hourhand_store::{IdMemory, Retention};
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
-use crate::bench::{number, whole};
+use crate::bench::{serialize_rounded, whole};
 
 const DAY_SECONDS: f64 = 86_400.0;
 /// The target utilisation of cores and slots at peak load. The rest is headroom: jobs arrive unevenly, and the others must
@@ -53,28 +53,28 @@ impl Load {
 /// What a job costs, as measured.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Costs {
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) waiting_job_bytes: f64,
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) finished_job_bytes: f64,
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) remembered_id_bytes: f64,
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) log_bytes: f64,
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) journal_bytes: f64,
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) runner_cpu_ms: f64,
     /// 0 for an embedded store, which is a part of the processes that use it.
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) store_cpu_ms: f64,
     /// The rate at which the two CPU times were measured, in jobs/s.
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) pace_per_second: f64,
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) runner_bytes: f64,
     /// The runner's memory for each running job.
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) running_job_bytes: f64,
 }
 
@@ -89,38 +89,39 @@ pub(super) struct Setting {
     pub(super) is_embedded: bool,
 }
 
-/// A figure of the answer.
+/// One figure of the capacity plan.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Need {
     /// The figure's name, which ends in its unit.
     pub(super) name: &'static str,
-    #[serde(serialize_with = "as_number")]
+    #[serde(serialize_with = "serialize_rounded")]
     pub(super) value: f64,
+    /// The formula behind the value.
     pub(super) because: String,
 }
 
-fn as_number<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
-    number(*value).serialize(serializer)
-}
-
-/// Jobs that end in the same way.
+/// How many jobs end in one way each day, completed or dead, and after how many attempts.
 struct Ending {
     per_day: u64,
     attempts: f64,
 }
 
 impl Ending {
-    /// How many end in `ms` milliseconds.
+    /// How many jobs end in `ms` milliseconds.
     fn within(&self, ms: u64) -> f64 {
         self.per_day as f64 / DAY_SECONDS * ms as f64 / 1_000.0
     }
 
-    /// How many of them the settings keep.
+    /// How many of these jobs the tightest limit of `retention` keeps.
     fn kept_by(&self, retention: &Retention, load: &Load) -> f64 {
-        let attempt = COUNTED_FOR_ATTEMPT + f64::from(load.log_bytes + load.journal_bytes);
-        let counted = COUNTED_FOR_JOB + f64::from(load.payload_bytes) + self.attempts * attempt;
+        let attempt_bytes = COUNTED_FOR_ATTEMPT + f64::from(load.log_bytes + load.journal_bytes);
+        let counted_bytes =
+            COUNTED_FOR_JOB + f64::from(load.payload_bytes) + self.attempts * attempt_bytes;
+
         let of_all_kinds = |limit: u64| limit as f64 * f64::from(load.kinds);
-        let by_bytes = retention.bytes.map(|bytes| of_all_kinds(bytes) / counted);
+        let by_bytes = retention
+            .bytes
+            .map(|bytes| of_all_kinds(bytes) / counted_bytes);
         let limits = [
             retention.age_ms.map(|ms| self.within(ms)),
             retention.count.map(of_all_kinds),
@@ -129,157 +130,210 @@ impl Ending {
         limits.into_iter().flatten().fold(f64::INFINITY, f64::min)
     }
 
-    /// The room that `kept` of them take with their logs and journals, and its formula.
+    /// The bytes that `kept` of these jobs take with their logs and journals, and the formula.
     fn room(&self, kept: f64, costs: &Costs) -> (f64, String) {
-        let history = (self.attempts - 1.0) * COUNTED_FOR_ATTEMPT;
-        let job = costs.finished_job_bytes + history + self.attempts * costs.log_bytes;
+        let history_bytes = (self.attempts - 1.0) * COUNTED_FOR_ATTEMPT;
+        let job_bytes = costs.finished_job_bytes + history_bytes + self.attempts * costs.log_bytes;
         let journals = kept.min(self.within(JOURNAL_MS_MAX)) * self.attempts;
-        let mut because = format!("{} jobs × {} B", whole(kept), whole(job));
+
+        let mut formula = format!("{} jobs × {} B", whole(kept), whole(job_bytes));
         if costs.journal_bytes > 0.0 {
-            because += &format!(
+            formula += &format!(
                 " + {} journals × {} B",
                 whole(journals),
                 whole(costs.journal_bytes)
             );
         }
-        (kept * job + journals * costs.journal_bytes, because)
+
+        (kept * job_bytes + journals * costs.journal_bytes, formula)
     }
 }
 
-/// What the load needs.
-pub(super) fn needs(load: &Load, costs: &Costs, set: &Setting) -> Vec<Need> {
-    let mut all = Vec::new();
-    let mut add = |name, value: f64, because: String| {
-        all.push(Need {
+/// Calculates the store and runner capacity that the load needs.
+pub(super) fn needs(load: &Load, costs: &Costs, settings: &Setting) -> Vec<Need> {
+    let mut estimator = CapacityEstimator {
+        load,
+        costs,
+        settings,
+        figures: Vec::new(),
+    };
+
+    estimator.add_rates();
+    estimator.add_store_space();
+    if !settings.is_embedded {
+        estimator.add_store_servers();
+    }
+    estimator.add_runners();
+
+    estimator.figures
+}
+
+/// Collects the figures of a capacity plan, in the order in which they are printed.
+struct CapacityEstimator<'a> {
+    load: &'a Load,
+    costs: &'a Costs,
+    settings: &'a Setting,
+    figures: Vec<Need>,
+}
+
+/// How many ended jobs the store keeps, and their total size.
+#[derive(Default)]
+struct RetainedJobs {
+    count: f64,
+    bytes: f64,
+}
+
+impl CapacityEstimator<'_> {
+    fn add(&mut self, name: &'static str, value: f64, formula: String) {
+        self.figures.push(Need {
             name,
             value,
-            because,
+            because: formula,
         });
-        value
-    };
-    let mean = add(
-        "mean_per_second",
-        load.per_second(),
-        format!("{} a day / 86,400 s", whole(load.jobs_per_day as f64)),
-    );
-    let peak = add(
-        "peak_per_second",
-        load.peak_per_second(),
-        format!("{} × the mean", load.peak),
-    );
+    }
 
-    let kept = |ms: u64| mean * ms as f64 / 1_000.0;
-    let waiting = kept(load.delay_ms);
-    let completing = Ending {
-        per_day: load.jobs_per_day - load.dead_per_day,
-        attempts: 1.0,
-    };
-    let by_settings = completing.kept_by(&set.finished, load);
-    let finished = load
-        .retention_ms
-        .map_or(by_settings, |ms| completing.within(ms));
-    let limits = match finished > by_settings {
-        true => ": completed_age, completed_count and completed_bytes must allow so many",
-        false => "",
-    };
-    let waiting = add(
-        "waiting_jobs_bytes",
-        waiting * costs.waiting_job_bytes,
-        format!(
-            "{} jobs × {} B",
-            whole(waiting),
-            whole(costs.waiting_job_bytes)
-        ),
-    );
-    let (room, because) = completing.room(finished, costs);
-    let done = add("finished_jobs_bytes", room, because + limits);
-    let dying = Ending {
-        per_day: load.dead_per_day,
-        attempts: MAX_ATTEMPTS_DEFAULT.into(),
-    };
-    let (mut dead, mut dead_bytes) = (0.0, 0.0);
-    if load.dead_per_day > 0 {
-        dead = dying.kept_by(&set.dead, load);
-        let (room, because) = dying.room(dead, costs);
-        let limit = if set.dead.bytes.is_none() {
-            ": dead_bytes would limit them"
-        } else {
-            ""
+    fn add_rates(&mut self) {
+        let formula = format!("{} a day / 86,400 s", whole(self.load.jobs_per_day as f64));
+        self.add("mean_per_second", self.load.per_second(), formula);
+
+        let formula = format!("{} × the mean", self.load.peak);
+        self.add("peak_per_second", self.load.peak_per_second(), formula);
+    }
+
+    fn add_store_space(&mut self) {
+        let completing = Ending {
+            per_day: self.load.jobs_per_day - self.load.dead_per_day,
+            attempts: 1.0,
         };
-        dead_bytes = add("dead_letters_bytes", room, because + limit);
-    }
-    // The id of a retained job is part of its record, so it is not counted again.
-    let without_record =
-        |ending: &Ending, kept: f64| (ending.within(set.ids.age_ms) - kept).max(0.0);
-    let ids = without_record(&completing, finished) + without_record(&dying, dead);
-    let ids = add(
-        "remembered_ids_bytes",
-        (ids * costs.remembered_id_bytes).min(set.ids.bytes as f64),
-        format!(
-            "{} ids × {:.0} B, at most id_memory_bytes",
-            whole(ids),
-            costs.remembered_id_bytes
-        ),
-    );
-    add(
-        "store_data_bytes",
-        waiting + done + dead_bytes + ids,
-        match set.is_embedded {
-            true => "the sum: disk space",
-            false => "the sum: memory for data. Give the server twice as much, for its copy while it saves",
-        }
-        .to_owned(),
-    );
-    if !set.is_embedded {
-        let busy = add(
-            "store_cores",
-            peak * costs.store_cpu_ms / 1_000.0,
-            format!("the peak × {:.3} ms", costs.store_cpu_ms),
-        );
-        add(
-            "store_servers",
-            (busy / USE).ceil().max(1.0),
-            format!(
-                "one for each {USE} cores, because a server runs scripts on one core; as many shards"
-            ),
-        );
+        let dying = Ending {
+            per_day: self.load.dead_per_day,
+            attempts: MAX_ATTEMPTS_DEFAULT.into(),
+        };
+
+        let waiting_bytes = self.add_waiting_jobs();
+        let finished = self.add_finished_jobs(&completing);
+        let dead = self.add_dead_letters(&dying);
+
+        // The id of a retained job is part of its record, so it is not counted again.
+        let id_age_ms = self.settings.ids.age_ms;
+        let completed_ids = (completing.within(id_age_ms) - finished.count).max(0.0);
+        let dead_ids = (dying.within(id_age_ms) - dead.count).max(0.0);
+        let id_bytes = self.add_remembered_ids(completed_ids + dead_ids);
+
+        let total_bytes = waiting_bytes + finished.bytes + dead.bytes + id_bytes;
+        let formula = if self.settings.is_embedded {
+            "the sum: disk space"
+        } else {
+            "the sum: memory for data. Give the server twice as much, for its copy while it saves"
+        };
+        self.add("store_data_bytes", total_bytes, formula.to_owned());
     }
 
-    let slots = add(
-        "running_jobs",
-        peak * load.run_ms as f64 / 1_000.0,
-        format!("the peak × {} ms", whole(load.run_ms as f64)),
-    );
-    let cores = add(
-        "runner_cores",
-        peak * (costs.runner_cpu_ms + load.run_cpu_ms as f64) / 1_000.0,
-        format!(
+    /// Adds and returns the bytes of the jobs that are not due yet.
+    fn add_waiting_jobs(&mut self) -> f64 {
+        let count = self.load.per_second() * self.load.delay_ms as f64 / 1_000.0;
+        let bytes_each = self.costs.waiting_job_bytes;
+        let bytes = count * bytes_each;
+
+        let formula = format!("{} jobs × {} B", whole(count), whole(bytes_each));
+        self.add("waiting_jobs_bytes", bytes, formula);
+        bytes
+    }
+
+    fn add_finished_jobs(&mut self, completing: &Ending) -> RetainedJobs {
+        let kept_by_settings = completing.kept_by(&self.settings.finished, self.load);
+        let count = match self.load.retention_ms {
+            Some(retention_ms) => completing.within(retention_ms),
+            None => kept_by_settings,
+        };
+
+        let (bytes, mut formula) = completing.room(count, self.costs);
+        if count > kept_by_settings {
+            formula += ": completed_age, completed_count and completed_bytes must allow so many";
+        }
+        self.add("finished_jobs_bytes", bytes, formula);
+        RetainedJobs { count, bytes }
+    }
+
+    fn add_dead_letters(&mut self, dying: &Ending) -> RetainedJobs {
+        if dying.per_day == 0 {
+            return RetainedJobs::default();
+        }
+
+        let count = dying.kept_by(&self.settings.dead, self.load);
+        let (bytes, mut formula) = dying.room(count, self.costs);
+        if self.settings.dead.bytes.is_none() {
+            formula += ": dead_bytes would limit them";
+        }
+        self.add("dead_letters_bytes", bytes, formula);
+        RetainedJobs { count, bytes }
+    }
+
+    /// Adds and returns the bytes of `count` ids that outlive their jobs.
+    fn add_remembered_ids(&mut self, count: f64) -> f64 {
+        let bytes_each = self.costs.remembered_id_bytes;
+        let bytes = (count * bytes_each).min(self.settings.ids.bytes as f64);
+
+        let formula = format!(
+            "{} ids × {bytes_each:.0} B, at most id_memory_bytes",
+            whole(count)
+        );
+        self.add("remembered_ids_bytes", bytes, formula);
+        bytes
+    }
+
+    fn add_store_servers(&mut self) {
+        let busy_cores = self.load.peak_per_second() * self.costs.store_cpu_ms / 1_000.0;
+        let formula = format!("the peak × {:.3} ms", self.costs.store_cpu_ms);
+        self.add("store_cores", busy_cores, formula);
+
+        let servers = (busy_cores / USE).ceil().max(1.0);
+        let formula = format!(
+            "one for each {USE} cores, because a server runs scripts on one core; \
+             as many shards"
+        );
+        self.add("store_servers", servers, formula);
+    }
+
+    fn add_runners(&mut self) {
+        let Self {
+            load,
+            costs,
+            settings,
+            ..
+        } = *self;
+        let peak = load.peak_per_second();
+
+        let running_jobs = peak * load.run_ms as f64 / 1_000.0;
+        let formula = format!("the peak × {} ms", whole(load.run_ms as f64));
+        self.add("running_jobs", running_jobs, formula);
+
+        let cores = peak * (costs.runner_cpu_ms + load.run_cpu_ms as f64) / 1_000.0;
+        let formula = format!(
             "the peak × ({:.3} ms of the runner + {} ms of the job)",
             costs.runner_cpu_ms, load.run_cpu_ms
-        ),
-    );
-    let by_cores = cores / (set.cores as f64 * USE);
-    let by_slots = slots / (f64::from(set.concurrency) * USE);
-    let runners = add(
-        "runners",
-        by_cores.max(by_slots).ceil().max(RUNNERS_MIN),
-        format!(
+        );
+        self.add("runner_cores", cores, formula);
+
+        let by_cores = cores / (settings.cores as f64 * USE);
+        let by_slots = running_jobs / (f64::from(settings.concurrency) * USE);
+        let runners = by_cores.max(by_slots).ceil().max(RUNNERS_MIN);
+        let formula = format!(
             "{:.0} % in use, with {} cores and concurrency {} each; at least {RUNNERS_MIN}",
             USE * 100.0,
-            set.cores,
-            set.concurrency
-        ),
-    );
-    add(
-        "runner_memory_bytes",
-        costs.runner_bytes + slots / runners * costs.running_job_bytes,
-        format!(
+            settings.cores,
+            settings.concurrency
+        );
+        self.add("runners", runners, formula);
+
+        let memory_bytes = costs.runner_bytes + running_jobs / runners * costs.running_job_bytes;
+        let formula = format!(
             "{:.0} MiB + {:.0} kB for each running job, besides its own memory",
             costs.runner_bytes / 1_048_576.0,
             costs.running_job_bytes / 1_000.0
-        ),
-    );
-    all
+        );
+        self.add("runner_memory_bytes", memory_bytes, formula);
+    }
 }
 
 #[cfg(test)]
@@ -300,7 +354,7 @@ mod tests {
     };
 
     fn of(load: &Load, costs: &Costs, is_embedded: bool) -> impl Fn(&str) -> f64 + use<> {
-        let set = Setting {
+        let settings = Setting {
             finished: Retention::FINISHED,
             dead: Retention::DEAD,
             ids: IdMemory::default(),
@@ -308,9 +362,10 @@ mod tests {
             cores: 2,
             is_embedded,
         };
-        let all = needs(load, costs, &set);
+        let figures = needs(load, costs, &settings);
         move |name| {
-            all.iter()
+            figures
+                .iter()
                 .find(|need| need.name == name)
                 .map_or(f64::NAN, |need| need.value)
         }
@@ -333,13 +388,12 @@ mod tests {
     #[test]
     fn logs_and_journals_take_room_and_count_in_the_limit_of_each_kind() {
         // Retention counts 64 KiB for each job.
-        let (payload_bytes, log_bytes, journal_bytes) = (236, 60_000, 5_000);
         let load = Load {
             kinds: 3,
             dead_per_day: 10,
-            payload_bytes,
-            log_bytes,
-            journal_bytes,
+            payload_bytes: 236,
+            log_bytes: 60_000,
+            journal_bytes: 5_000,
             retention_ms: None,
             ..LOAD
         };
@@ -352,6 +406,7 @@ mod tests {
             },
             false,
         );
+
         assert_eq!(need("finished_jobs_bytes"), 3.0 * 1_024.0 * 71_500.0);
         // Dead letters stay for 30 days, and their journals for 7.
         let dead =
@@ -390,8 +445,10 @@ mod tests {
             need("store_data_bytes"),
             2_400_000.0 + 180_000_000.0 + f64::from(64 << 20)
         );
+
         assert!((need("store_cores") - 0.03).abs() < 1e-9);
         assert_eq!(need("store_servers"), 1.0);
+
         assert_eq!(need("running_jobs"), 300.0);
         assert!((need("runner_cores") - 3.06).abs() < 1e-9);
         // Slots decide: 300 jobs at 60 per runner need more runners than 3.06 cores at 1.2 per runner.
@@ -411,6 +468,7 @@ mod tests {
             false,
         );
         assert_eq!(by_settings("finished_jobs_bytes"), 10_000.0 * 500.0);
+
         let huge = of(
             &Load {
                 jobs_per_day: 864_000_000,

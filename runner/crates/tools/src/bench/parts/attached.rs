@@ -3,17 +3,18 @@
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_core::effects::JOURNAL_BYTES_MAX;
 use hourhand_core::job::Due;
+use hourhand_core::names::Name;
 use hourhand_store::{
     ClaimRequest, ClaimedJob, JournalWrite, Lane, LaneClaim, LogWrite, SessionId,
 };
 
 use crate::bench::Bench;
 use crate::bench::figures::Figures;
+use crate::bench::site::World;
 
-/// The number of jobs. Large sizes reduce it to `BYTES` in total.
+/// The number of jobs. Large sizes reduce it to [`BYTES`] in total.
 const JOBS: usize = 4_000;
 const BYTES: usize = 32 << 20;
-/// Jobs of one claim.
 const STEP: usize = 100;
 
 /// A number from 0 to 100 that is unrelated to the order of jobs. Real jobs end out of order, and their sizes differ. Both
@@ -29,30 +30,68 @@ fn around(mean: usize, job: &ClaimedJob) -> usize {
 
 /// The growth of the store for each log and each journal of the planned sizes, in bytes. No figures if both sizes are 0.
 pub(super) async fn bytes(bench: &Bench) -> Result<Figures, ActionError> {
-    let (log, journal) = (bench.plan.log_bytes, bench.plan.journal_bytes);
-    if log + journal == 0 {
+    let log_bytes = bench.plan.log_bytes;
+    let journal_bytes = bench.plan.journal_bytes;
+    if log_bytes + journal_bytes == 0 {
         return Ok(Vec::new());
     }
-    let each = log + journal + bench.plan.payload_bytes();
-    let jobs = (BYTES / each).min(JOBS);
-    bench.site.check_room(jobs, each)?;
-    let world = bench.site.world()?;
-    bench.load().bulk(&*world.store, jobs, |_| Due::NOW).await?;
-    let kind = &bench.plan.handler.kind;
-    let mut claimed: Vec<ClaimedJob> = Vec::new();
-    for call in 0..jobs {
-        if claimed.len() == jobs {
+
+    let bytes_per_job = log_bytes + journal_bytes + bench.plan.payload_bytes();
+    let jobs = (BYTES / bytes_per_job).min(JOBS);
+    bench.site.check_room(jobs, bytes_per_job)?;
+
+    let scratch = bench.site.world()?;
+    bench
+        .load()
+        .bulk(&*scratch.store, jobs, |_| Due::NOW)
+        .await?;
+    let mut claimed = claim_jobs(&scratch, &bench.plan.handler.kind, jobs).await?;
+    for chunk in claimed.chunks_mut(STEP) {
+        chunk.sort_by_key(scattered);
+    }
+    scratch.rest().await?;
+    let with_jobs_only = scratch.used_bytes().await?;
+
+    if log_bytes > 0 {
+        write_filler_logs(&scratch, &claimed, log_bytes).await?;
+    }
+    let with_logs = scratch.used_bytes().await?;
+
+    if journal_bytes > 0 {
+        write_filler_journals(&scratch, &claimed, journal_bytes).await?;
+    }
+    let with_both = scratch.used_bytes().await?;
+    bench.site.end(scratch).await?;
+
+    let growth = |size: usize, before: u64, after: u64| match size {
+        0 => 0.0,
+        _ => after.saturating_sub(before) as f64 / claimed.len().max(1) as f64,
+    };
+    Ok(vec![
+        ("log_bytes", growth(log_bytes, with_jobs_only, with_logs)),
+        ("journal_bytes", growth(journal_bytes, with_logs, with_both)),
+    ])
+}
+
+/// Claims `count` due jobs of a kind, without a runner.
+async fn claim_jobs(
+    scratch: &World,
+    kind: &Name,
+    count: usize,
+) -> Result<Vec<ClaimedJob>, ActionError> {
+    let mut claimed = Vec::new();
+    for call in 0..count {
+        if claimed.len() == count {
             break;
         }
+
+        let lane = Lane {
+            queue: kind.clone(),
+            kind: kind.clone(),
+        };
         let request = ClaimRequest {
             session: SessionId("plan".into()),
-            lanes: vec![LaneClaim::new(
-                Lane {
-                    queue: kind.clone(),
-                    kind: kind.clone(),
-                },
-                1,
-            )],
+            lanes: vec![LaneClaim::new(lane, 1)],
             due_max: STEP,
             ahead_max: 0,
             look_ahead_ms: 0,
@@ -60,45 +99,44 @@ pub(super) async fn bytes(bench: &Bench) -> Result<Figures, ActionError> {
             first_token: (1 + call * STEP) as u64,
             beat: 0,
         };
-        claimed.extend(world.store.claim(&request).await?.jobs);
+        claimed.extend(scratch.store.claim(&request).await?.jobs);
     }
-    claimed
-        .chunks_mut(STEP)
-        .for_each(|some| some.sort_by_key(scattered));
-    world.rest().await?;
-    let bare = world.used_bytes().await?;
-    for some in claimed.chunks(STEP).filter(|_| log > 0) {
-        let write = |job: &ClaimedJob| LogWrite {
-            lease: job.lease.clone(),
-            attempt: 1,
-            text: "x".repeat(around(log, job)),
-            progress: None,
-        };
-        world
-            .store
-            .write_logs(&some.iter().map(write).collect::<Vec<_>>())
-            .await?;
-    }
-    let with_logs = world.used_bytes().await?;
-    for some in claimed.chunks(STEP).filter(|_| journal > 0) {
-        let write = |job: &ClaimedJob| JournalWrite {
-            lease: job.lease.clone(),
-            attempt: 1,
-            journal: vec![b'x'; around(journal, job).min(JOURNAL_BYTES_MAX)].into(),
-        };
-        world
-            .store
-            .write_journals(&some.iter().map(write).collect::<Vec<_>>())
-            .await?;
-    }
-    let with_both = world.used_bytes().await?;
-    bench.site.end(world).await?;
-    let growth = |size: usize, from: u64, to: u64| match size {
-        0 => 0.0,
-        _ => to.saturating_sub(from) as f64 / claimed.len().max(1) as f64,
+    Ok(claimed)
+}
+
+async fn write_filler_logs(
+    scratch: &World,
+    jobs: &[ClaimedJob],
+    mean_bytes: usize,
+) -> Result<(), ActionError> {
+    let filler_log = |job: &ClaimedJob| LogWrite {
+        lease: job.lease.clone(),
+        attempt: 1,
+        text: "x".repeat(around(mean_bytes, job)),
+        progress: None,
     };
-    Ok(vec![
-        ("log_bytes", growth(log, bare, with_logs)),
-        ("journal_bytes", growth(journal, with_logs, with_both)),
-    ])
+
+    for chunk in jobs.chunks(STEP) {
+        let writes: Vec<_> = chunk.iter().map(filler_log).collect();
+        scratch.store.write_logs(&writes).await?;
+    }
+    Ok(())
+}
+
+async fn write_filler_journals(
+    scratch: &World,
+    jobs: &[ClaimedJob],
+    mean_bytes: usize,
+) -> Result<(), ActionError> {
+    let filler_journal = |job: &ClaimedJob| JournalWrite {
+        lease: job.lease.clone(),
+        attempt: 1,
+        journal: vec![b'x'; around(mean_bytes, job).min(JOURNAL_BYTES_MAX)].into(),
+    };
+
+    for chunk in jobs.chunks(STEP) {
+        let writes: Vec<_> = chunk.iter().map(filler_journal).collect();
+        scratch.store.write_journals(&writes).await?;
+    }
+    Ok(())
 }

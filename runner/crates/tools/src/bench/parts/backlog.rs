@@ -10,15 +10,20 @@ use crate::bench::load::FAR;
 use crate::bench::site::World;
 
 pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
-    let (jobs, backlog) = (bench.plan.jobs, bench.plan.backlog);
+    let jobs = bench.plan.jobs;
+    let backlog = bench.plan.backlog;
     bench
         .site
         .check_room(jobs + backlog, bench.plan.payload_bytes())?;
-    let (empty, full) = (bench.site.world()?, bench.site.world()?);
+
+    let empty = bench.site.world()?;
+    let full = bench.site.world()?;
     bench.say("backlog", 0, "schedules the backlog");
     let scheduled = bench.load().bulk(&*full.store, backlog, |_| FAR).await?;
+
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
+        // The order alternates, so that neither store always runs first.
         let (without, with) = if round % 2 == 0 {
             let without = one(bench, round, &empty, "without").await?;
             (without, one(bench, round, &full, "with").await?)
@@ -26,6 +31,7 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
             let with = one(bench, round, &full, "with").await?;
             (one(bench, round, &empty, "without").await?, with)
         };
+
         rounds.push(vec![
             ("without_per_second", without),
             ("with_per_second", with),
@@ -35,18 +41,24 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
         ]);
         bench.round_over();
     }
+
     bench.site.end(empty).await?;
     bench.site.end(full).await?;
     Ok(rounds)
 }
 
-async fn one(bench: &Bench, round: u32, world: &World, which: &str) -> Result<f64, ActionError> {
-    bench.say("backlog", round, which);
+async fn one(
+    bench: &Bench,
+    round: u32,
+    scratch: &World,
+    step_name: &str,
+) -> Result<f64, ActionError> {
+    bench.say("backlog", round, step_name);
     let load = bench.load();
-    world.store.pause(load.kind).await?;
-    load.bulk(&*world.store, bench.plan.jobs, |_| Due::NOW)
+    scratch.store.pause(load.kind).await?;
+    load.bulk(&*scratch.store, bench.plan.jobs, |_| Due::NOW)
         .await?;
-    Ok(drain(bench, world, bench.plan.jobs, None)
-        .await?
-        .per_second())
+
+    let drained = drain(bench, scratch, bench.plan.jobs, None).await?;
+    Ok(drained.per_second())
 }

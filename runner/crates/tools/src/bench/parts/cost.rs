@@ -17,13 +17,14 @@ use crate::bench::load::{FAR, Load};
 use crate::bench::plan::Measured;
 use crate::bench::tally::completed;
 
-/// The number of jobs for measuring bytes. Large payloads reduce it to `BYTES` in total, but not below `JOBS_MIN`.
+/// The number of jobs for measuring bytes. Large payloads reduce it to [`BYTES`] in total, but not
+/// below [`JOBS_MIN`].
 const JOBS: usize = 10_000;
 const JOBS_MIN: usize = 100;
 const BYTES: usize = 32 << 20;
 /// How long jobs are enqueued at a constant rate, in seconds.
 const PACED_SECONDS: f64 = 8.0;
-/// A rate above `FAST` jobs/s is capped at the fraction `LOAD` of this machine's measured throughput.
+/// A rate above [`FAST`] jobs/s is capped at this fraction of the machine's measured throughput.
 const LOAD: f64 = 0.5;
 const FAST: f64 = 2_000.0;
 /// Time for a runner to finish its startup work.
@@ -40,18 +41,21 @@ const ALL_IDS: IdMemory = IdMemory {
 pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
     let mut rounds = Vec::new();
     for round in 0..bench.plan.rounds {
-        let say = |what: &str| bench.say("cost", round, what);
-        say("bytes in the store");
+        let show_step = |step: &str| bench.say("cost", round, step);
+        show_step("bytes in the store");
         let mut figures = vec![
             ("waiting_job_bytes", bytes(bench, None).await?),
             ("finished_job_bytes", bytes(bench, Some(KEEP_ALL)).await?),
             ("remembered_id_bytes", bytes(bench, Some(KEEP_IDS)).await?),
         ];
         figures.extend(attached::bytes(bench).await?);
-        say("time of runner and store");
+
+        show_step("time of runner and store");
         figures.extend(paced(bench).await?);
-        say("memory of a runner");
+
+        show_step("memory of a runner");
         figures.extend(memory::crowded(bench).await?);
+
         rounds.push(figures);
         bench.round_over();
     }
@@ -62,11 +66,13 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
 async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, ActionError> {
     let jobs = (BYTES / bench.plan.payload_bytes().max(1)).clamp(JOBS_MIN, JOBS);
     bench.site.check_room(jobs, bench.plan.payload_bytes())?;
-    let mut world = bench.site.world()?;
-    world.settings.id_memory = ALL_IDS;
+
+    let mut scratch = bench.site.world()?;
+    scratch.settings.id_memory = ALL_IDS;
     // The server may still be freeing memory of the previous measurement.
-    world.rest().await?;
-    let before = world.used_bytes().await?;
+    scratch.rest().await?;
+    let before = scratch.used_bytes().await?;
+
     let handler = Measured {
         manifest: manifest.map(<[u8]>::to_vec),
         ..Measured::built_in(NO_OP.to_vec())?
@@ -77,15 +83,17 @@ async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, ActionErro
         ..bench.load()
     };
     let due = if manifest.is_some() { Due::NOW } else { FAR };
-    load.bulk(&*world.store, jobs, |_| due).await?;
+    load.bulk(&*scratch.store, jobs, |_| due).await?;
     if manifest.is_some() {
-        let runner = bench.site.runner(&world, &handler, None).await?;
-        completed(&*world.store, &handler.kind, jobs, None).await?;
+        let runner = bench.site.runner(&scratch, &handler, None).await?;
+        completed(&*scratch.store, &handler.kind, jobs, None).await?;
         runner.end().await?;
     }
-    world.rest().await?;
-    let after = world.used_bytes().await?;
-    bench.site.end(world).await?;
+
+    scratch.rest().await?;
+    let after = scratch.used_bytes().await?;
+    bench.site.end(scratch).await?;
+
     if after <= before {
         return Err(ActionError::failed(
             "the store takes no more room with jobs than without: do other programs use the server?",
@@ -96,29 +104,36 @@ async fn bytes(bench: &Bench, manifest: Option<&[u8]>) -> Result<f64, ActionErro
 
 /// CPU time per job of a child runner and of the server, with jobs enqueued one per call at a constant rate.
 async fn paced(bench: &Bench) -> Result<Figures, ActionError> {
-    let mut pace = bench.plan.pace;
-    if pace > FAST {
-        pace = pace.min(throughput::rate(bench).await? * LOAD);
+    let mut rate = bench.plan.pace;
+    if rate > FAST {
+        rate = rate.min(throughput::rate(bench).await? * LOAD);
     }
-    let (world, handler) = (bench.site.world()?, &bench.plan.handler);
-    let runner = ChildRunner::start(bench, &world, handler, bench.site.concurrency()).await?;
+
+    let scratch = bench.site.world()?;
+    let handler = &bench.plan.handler;
+    let runner = ChildRunner::start(bench, &scratch, handler, bench.site.concurrency()).await?;
     tokio::time::sleep(SETTLED).await;
-    let before = (runner.cpu_ms()?, world.cpu_ms().await?);
+    let runner_before_ms = runner.cpu_ms()?;
+    let store_before_ms = scratch.cpu_ms().await?;
+
     let load = Load {
         named: true,
         ..bench.load()
     };
-    let taken = load.paced(&*world.store, pace, PACED_SECONDS).await?;
-    completed(&*world.store, &handler.kind, taken.jobs, None).await?;
-    let after = (runner.cpu_ms()?, world.cpu_ms().await?);
+    let enqueued = load.paced(&*scratch.store, rate, PACED_SECONDS).await?;
+    completed(&*scratch.store, &handler.kind, enqueued.jobs, None).await?;
+
+    let runner_cpu_ms = runner.cpu_ms()? - runner_before_ms;
+    let store_cpu_ms = scratch.cpu_ms().await? - store_before_ms;
     let resident = runner.resident_bytes()?;
+
     runner.kill()?;
-    bench.site.end(world).await?;
-    let each = |before: f64, after: f64| (after - before) / taken.jobs as f64;
+    bench.site.end(scratch).await?;
+
     Ok(vec![
-        ("runner_cpu_ms", each(before.0, after.0)),
-        ("store_cpu_ms", each(before.1, after.1)),
-        ("pace_per_second", taken.per_second),
+        ("runner_cpu_ms", runner_cpu_ms / enqueued.jobs as f64),
+        ("store_cpu_ms", store_cpu_ms / enqueued.jobs as f64),
+        ("pace_per_second", enqueued.per_second),
         ("runner_bytes", resident as f64),
     ])
 }

@@ -33,46 +33,60 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
 async fn one(bench: &Bench, handler: &Measured, round: u32) -> Result<Figures, ActionError> {
     let jobs = bench.plan.jobs;
     bench.site.check_room(jobs, bench.plan.payload_bytes())?;
-    let world = bench.site.world()?;
-    let tally = Arc::new(Tally::default());
-    let first = bench
+
+    let scratch = bench.site.world()?;
+    let recorder = Arc::new(Tally::default());
+    let first_runner = bench
         .site
-        .runner(&world, handler, Some(tally.clone()))
+        .runner(&scratch, handler, Some(recorder.clone()))
         .await?;
-    let second = bench
+    let second_runner = bench
         .site
-        .runner(&world, handler, Some(tally.clone()))
+        .runner(&scratch, handler, Some(recorder.clone()))
         .await?;
-    let mut dice = Dice::new(bench.plan.seed.wrapping_add(u64::from(round)));
-    let delays: Vec<Due> = (0..jobs).map(|_| Due::In(dice.below(SPREAD_MS))).collect();
+
+    let mut rng = Dice::new(bench.plan.seed.wrapping_add(u64::from(round)));
+    let delays: Vec<Due> = (0..jobs).map(|_| Due::In(rng.below(SPREAD_MS))).collect();
     let load = Load {
         kind: &handler.kind,
         ..bench.load()
     };
-    load.bulk(&*world.store, jobs, |number| delays[number])
+    load.bulk(&*scratch.store, jobs, |number| delays[number])
         .await?;
-    completed(&*world.store, &handler.kind, jobs, None).await?;
+
+    completed(&*scratch.store, &handler.kind, jobs, None).await?;
     tokio::time::sleep(AFTERWARDS).await;
-    first.end().await?;
-    second.end().await?;
-    bench.site.end(world).await?;
-    Ok(judge(&tally.runs(), jobs))
+
+    first_runner.end().await?;
+    second_runner.end().await?;
+    bench.site.end(scratch).await?;
+    Ok(judge(&recorder.runs(), jobs))
 }
 
 fn judge(runs: &[Run], jobs: usize) -> Figures {
-    let complete = || {
-        runs.iter()
-            .filter_map(|run| Some((run.record, run.result.as_deref()?)))
-    };
-    let ended: HashSet<u64> = complete().map(|(record, _)| record).collect();
-    let nonces: HashSet<&[u8]> = complete().map(|(_, nonce)| nonce).collect();
-    let count = complete().count();
+    let mut completions = 0;
+    let mut completed_jobs = HashSet::new();
+    let mut nonces = HashSet::new();
+    for run in runs {
+        if let Some(nonce) = run.result.as_deref() {
+            completions += 1;
+            completed_jobs.insert(run.record);
+            nonces.insert(nonce);
+        }
+    }
+
     vec![
         ("jobs", jobs as f64),
         ("runs", runs.len() as f64),
-        ("duplicate_jobs", (count - ended.len()) as f64),
-        ("duplicate_nonces", (count - nonces.len()) as f64),
-        ("missing_jobs", jobs.saturating_sub(ended.len()) as f64),
+        (
+            "duplicate_jobs",
+            (completions - completed_jobs.len()) as f64,
+        ),
+        ("duplicate_nonces", (completions - nonces.len()) as f64),
+        (
+            "missing_jobs",
+            jobs.saturating_sub(completed_jobs.len()) as f64,
+        ),
     ]
 }
 
@@ -96,7 +110,9 @@ mod tests {
                 .map(|(_, n)| *n as u64)
                 .collect::<Vec<_>>()
         };
-        let (one, two) = (run(1, Some("a")), run(2, Some("b")));
+        let one = run(1, Some("a"));
+        let two = run(2, Some("b"));
+
         assert_eq!(counts(&[one.clone(), two.clone()], 2), [2, 2, 0, 0, 0]);
         // A run without a result, such as a released one, is not a duplicate.
         assert_eq!(

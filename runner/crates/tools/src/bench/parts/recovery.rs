@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hourhand_admin::operate::exit::ActionError;
 use hourhand_commands::own_runner::OwnRunner;
-use hourhand_core::clock::monotonic;
+use hourhand_core::clock::{Monotonic, monotonic};
 use hourhand_core::job::Due;
 use hourhand_handlers::Registry;
 
@@ -35,57 +35,67 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
 }
 
 async fn one(bench: &Bench, handler: &Measured) -> Result<Figures, ActionError> {
-    let world = bench.site.world()?;
+    let scratch = bench.site.world()?;
     let jobs = JOBS.min(bench.site.concurrency());
-    let first = ChildRunner::start(bench, &world, handler, bench.site.concurrency()).await?;
+    let first_runner =
+        ChildRunner::start(bench, &scratch, handler, bench.site.concurrency()).await?;
+
     // The second runner gets the handler only after the first has claimed all jobs.
-    let tally = Arc::new(Tally::default());
-    let settings = bench.site.runner_settings(&world, None)?;
-    let folder = settings.handlers.clone();
-    let mut second = OwnRunner::start("the measurement", settings, None, Some(tally.clone()))?;
-    let registry = second.ready().await?;
+    let recorder = Arc::new(Tally::default());
+    let settings = bench.site.runner_settings(&scratch, None)?;
+    let handlers_dir = settings.handlers.clone();
+    let mut second_runner =
+        OwnRunner::start("the measurement", settings, None, Some(recorder.clone()))?;
+    let registry = second_runner.ready().await?;
+
     let load = Load {
         kind: &handler.kind,
         ..bench.load()
     };
-    load.bulk(&*world.store, jobs as usize, |_| Due::NOW)
+    load.bulk(&*scratch.store, jobs as usize, |_| Due::NOW)
         .await?;
     let queue = &handler.kind;
     until("not all jobs run", PATIENCE, async || {
-        Ok(counts(&*world.store, queue).await?.running == u64::from(jobs))
+        Ok(counts(&*scratch.store, queue).await?.running == u64::from(jobs))
     })
     .await?;
-    crate::bench::site::place(handler, &folder)?;
+
+    crate::bench::site::place(handler, &handlers_dir)?;
     serves(&registry, handler).await?;
-    let running = counts(&*world.store, queue).await?.running;
-    let killed = monotonic();
-    first.kill()?;
+
+    let running = counts(&*scratch.store, queue).await?.running;
+    let killed_at = monotonic();
+    first_runner.kill()?;
     if running == 0 {
         return Err(ActionError::failed(
             "this machine is too slow: all jobs had ended before their runner was killed",
         ));
     }
-    let within = Duration::from_millis(2 * bench.site.lease_ms() + 2 * modules::NAP_MS) + PATIENCE;
-    until("not all jobs have run again", within, async || {
-        let counts = counts(&*world.store, queue).await?;
+
+    let timeout = Duration::from_millis(2 * bench.site.lease_ms() + 2 * modules::NAP_MS) + PATIENCE;
+    until("not all jobs have run again", timeout, async || {
+        let counts = counts(&*scratch.store, queue).await?;
         Ok(counts.completed_total == u64::from(jobs))
     })
     .await?;
-    let (begun, runs) = (tally.begun(), tally.runs());
+    let start_times = recorder.start_times();
+    let runs = recorder.runs();
+
     // The registry must end with its runner, before its directory is deleted.
     drop(registry);
-    second.end().await?;
-    bench.site.end(world).await?;
-    let ms = |at: Option<&hourhand_core::clock::Monotonic>| {
-        at.map_or(f64::NAN, |at| {
-            at.saturating_duration_since(killed).as_secs_f64() * 1_000.0
-        })
+    second_runner.end().await?;
+    bench.site.end(scratch).await?;
+
+    let ms_since_kill = |time: Option<&Monotonic>| match time {
+        Some(time) => time.saturating_duration_since(killed_at).as_secs_f64() * 1_000.0,
+        None => f64::NAN,
     };
+    let last_end = runs.iter().map(|run| &run.at).max();
     Ok(vec![
-        ("first_again_ms", ms(begun.iter().min())),
-        ("all_again_ms", ms(begun.iter().max())),
-        ("all_done_ms", ms(runs.iter().map(|run| &run.at).max())),
-        ("ran_twice_jobs", begun.len() as f64),
+        ("first_again_ms", ms_since_kill(start_times.iter().min())),
+        ("all_again_ms", ms_since_kill(start_times.iter().max())),
+        ("all_done_ms", ms_since_kill(last_end)),
+        ("ran_twice_jobs", start_times.len() as f64),
         ("lease_ms", bench.site.lease_ms() as f64),
     ])
 }

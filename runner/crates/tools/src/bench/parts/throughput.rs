@@ -40,47 +40,49 @@ pub(crate) async fn run(bench: &Bench) -> Result<Vec<Figures>, ActionError> {
 }
 
 async fn one(bench: &Bench, round: u32) -> Result<Figures, ActionError> {
-    let say = |what: &str| bench.say("throughput", round, what);
-    let within = match bench.plan.seconds {
-        Some(seconds) => {
-            say("what this machine can do");
-            Some((
-                seconds,
-                (rate(bench).await? * f64::from(seconds) * MORE) as usize,
-            ))
-        }
-        None => None,
-    };
+    let show_step = |step: &str| bench.say("throughput", round, step);
     let jobs = bench.plan.jobs;
-    let all = within.map_or(jobs, |(_, needed)| needed.max(jobs));
-    bench.site.check_room(all, bench.plan.payload_bytes())?;
-    let (world, load) = (bench.site.world()?, bench.load());
+    let total_jobs = match bench.plan.seconds {
+        Some(seconds) => {
+            show_step("what this machine can do");
+            let needed = (rate(bench).await? * f64::from(seconds) * MORE) as usize;
+            needed.max(jobs)
+        }
+        None => jobs,
+    };
+    bench
+        .site
+        .check_room(total_jobs, bench.plan.payload_bytes())?;
+
+    let scratch = bench.site.world()?;
+    let load = bench.load();
     // The queue is paused during all enqueue measurements. Its jobs run afterwards.
-    world.store.pause(load.kind).await?;
-    say("enqueues");
-    let single = load.single(&*world.store, jobs / 10, ONE_BY_ONE).await?;
+    scratch.store.pause(load.kind).await?;
+
+    show_step("enqueues");
+    let single = load.single(&*scratch.store, jobs / 10, ONE_BY_ONE).await?;
     let pipelined = load
-        .pipelined(&*world.store, jobs * 3 / 10, ONE_BY_ONE)
+        .pipelined(&*scratch.store, jobs * 3 / 10, ONE_BY_ONE)
         .await?;
-    let bulk = load
-        .bulk(&*world.store, jobs - single.jobs - pipelined.jobs, |_| {
-            Due::NOW
-        })
-        .await?;
-    if all > jobs {
-        load.bulk(&*world.store, all - jobs, |_| Due::NOW).await?;
+    let bulk_jobs = jobs - single.jobs - pipelined.jobs;
+    let bulk = load.bulk(&*scratch.store, bulk_jobs, |_| Due::NOW).await?;
+    if total_jobs > jobs {
+        load.bulk(&*scratch.store, total_jobs - jobs, |_| Due::NOW)
+            .await?;
     }
-    say("runs");
-    let drained = drain(bench, &world, all, within.map(|(seconds, _)| seconds)).await?;
-    bench.site.end(world).await?;
-    if let Some((seconds, _)) = within
+
+    show_step("runs");
+    let drained = drain(bench, &scratch, total_jobs, bench.plan.seconds).await?;
+    bench.site.end(scratch).await?;
+    if let Some(seconds) = bench.plan.seconds
         && drained.seconds < f64::from(seconds) * 0.99
     {
         note(&format!(
-            "warning: all {all} jobs had run after {:.1} s",
+            "warning: all {total_jobs} jobs had run after {:.1} s",
             drained.seconds
         ));
     }
+
     bench.rate.set(Some(drained.per_second()));
     Ok(vec![
         ("enqueue_single_per_second", single.per_second),
@@ -97,17 +99,17 @@ pub(crate) async fn rate(bench: &Bench) -> Result<f64, ActionError> {
     if let Some(rate) = bench.rate.get() {
         return Ok(rate);
     }
-    bench
-        .site
-        .check_room(bench.plan.jobs, bench.plan.payload_bytes())?;
-    let world = bench.site.world()?;
-    world.store.pause(bench.load().kind).await?;
-    bench
-        .load()
-        .bulk(&*world.store, bench.plan.jobs, |_| Due::NOW)
-        .await?;
-    let drained = drain(bench, &world, bench.plan.jobs, None).await?;
-    bench.site.end(world).await?;
+
+    let jobs = bench.plan.jobs;
+    bench.site.check_room(jobs, bench.plan.payload_bytes())?;
+
+    let scratch = bench.site.world()?;
+    let load = bench.load();
+    scratch.store.pause(load.kind).await?;
+    load.bulk(&*scratch.store, jobs, |_| Due::NOW).await?;
+    let drained = drain(bench, &scratch, jobs, None).await?;
+    bench.site.end(scratch).await?;
+
     bench.rate.set(Some(drained.per_second()));
     Ok(drained.per_second())
 }
@@ -116,7 +118,7 @@ pub(crate) async fn rate(bench: &Bench) -> Result<f64, ActionError> {
 /// The timing starts at the resume.
 pub(crate) async fn drain(
     bench: &Bench,
-    world: &World,
+    scratch: &World,
     jobs: usize,
     seconds: Option<u32>,
 ) -> Result<Drained, ActionError> {
@@ -124,24 +126,25 @@ pub(crate) async fn drain(
     let counter = Arc::new(Counter::default());
     let runner = bench
         .site
-        .runner(world, &bench.plan.handler, Some(counter.clone()))
+        .runner(scratch, &bench.plan.handler, Some(counter.clone()))
         .await?;
-    world.rest().await?;
-    let before = counts(&*world.store, queue).await?.completed_total as usize;
-    let began = monotonic();
-    world.store.resume(queue).await?;
-    let until = seconds.map(|seconds| began + Duration::from_secs(seconds.into()));
-    let done = counter
-        .settled(&*world.store, queue, before, jobs, until)
-        .await?
-        - before;
-    let seconds = began.elapsed().as_secs_f64();
-    if until.is_some() {
-        world.store.pause(queue).await?;
+    scratch.rest().await?;
+    let completed_before = counts(&*scratch.store, queue).await?.completed_total as usize;
+
+    let started = monotonic();
+    scratch.store.resume(queue).await?;
+    let deadline = seconds.map(|seconds| started + Duration::from_secs(seconds.into()));
+    let completed_after = counter
+        .settled(&*scratch.store, queue, completed_before, jobs, deadline)
+        .await?;
+    let seconds = started.elapsed().as_secs_f64();
+
+    if deadline.is_some() {
+        scratch.store.pause(queue).await?;
     }
     runner.end().await?;
     Ok(Drained {
-        jobs: done,
+        jobs: completed_after - completed_before,
         seconds,
     })
 }

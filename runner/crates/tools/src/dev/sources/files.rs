@@ -37,11 +37,25 @@ const NO_SOURCES: [&str; 14] = [
 const HASHED_BYTES_MAX: u64 = 4 << 20;
 /// Most files that are watched in a project.
 pub(in crate::dev) const FILES_MAX: usize = 20_000;
+/// Vim creates a file of this name to test whether it can write to a directory.
+const VIM_PROBE_FILE: &str = "4913";
+
+/// The metadata that changes when a file is written or replaced.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct FileMetadataStamp {
+    len: u64,
+    inode: u64,
+    mtime: i64,
+    mtime_nsec: i64,
+    ctime: i64,
+    ctime_nsec: i64,
+}
+
 /// The state of a file at the last scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Seen {
-    /// Length, inode and times. The contents are read only if these change.
-    metadata: (u64, u64, i64, i64, i64, i64),
+    /// The contents are read only if the metadata changes.
+    metadata: FileMetadataStamp,
     contents: [u8; 32],
 }
 
@@ -56,9 +70,11 @@ pub(super) struct Files {
     entered: BTreeSet<(u64, u64)>,
 }
 
-/// Files whose contents changed since the last scan (`other`), and files that were rewritten with the same contents.
+/// The changes since the last scan.
 pub(super) struct Changes {
+    /// Files that are new, deleted, or have other contents.
     pub(super) other: Vec<PathBuf>,
+    /// Files that were written again with the same contents.
     pub(super) rewritten: BTreeSet<PathBuf>,
 }
 
@@ -84,59 +100,66 @@ impl Files {
 
     /// Scans the project again, and returns the changes.
     pub(super) fn changes(&mut self) -> Changes {
-        let before = std::mem::take(&mut self.seen);
+        let previous = std::mem::take(&mut self.seen);
         self.folders.clear();
         self.entered.clear();
         let root = self.root.clone();
-        self.walk(&root, &before);
+        self.walk(&root, &previous);
+
         let mut changes = Changes {
             other: Vec::new(),
             rewritten: BTreeSet::new(),
         };
-        for (path, seen) in &self.seen {
-            match before.get(path) {
-                Some(was) if was == seen => {}
-                Some(was) if was.contents == seen.contents => {
+        for (path, fingerprint) in &self.seen {
+            match previous.get(path) {
+                Some(old) if old == fingerprint => {}
+                Some(old) if old.contents == fingerprint.contents => {
                     changes.rewritten.insert(path.clone());
                 }
                 _ => changes.other.push(path.clone()),
             }
         }
-        changes.other.extend(
-            before
-                .into_keys()
-                .filter(|path| !self.seen.contains_key(path)),
-        );
+
+        let deleted = previous
+            .into_keys()
+            .filter(|path| !self.seen.contains_key(path));
+        changes.other.extend(deleted);
         changes
     }
 
-    fn walk(&mut self, dir: &Path, before: &BTreeMap<PathBuf, Seen>) {
+    /// Records the fingerprints of all source files in and below `dir`.
+    fn walk(&mut self, dir: &Path, previous: &BTreeMap<PathBuf, Seen>) {
         let (Ok(entries), Ok(metadata)) = (fs::read_dir(dir), fs::metadata(dir)) else {
             return;
         };
-        if !self.entered.insert((metadata.dev(), metadata.ino())) {
+        let is_first_visit = self.entered.insert((metadata.dev(), metadata.ino()));
+        if !is_first_visit {
             return;
         }
         self.folders.insert(dir.to_owned());
+
         for entry in entries.filter_map(Result::ok) {
             if self.is_cut() {
                 return;
             }
-            let (path, name) = (entry.path(), entry.file_name());
+
+            let path = entry.path();
+            let name = entry.file_name();
             let name = name.to_string_lossy();
             let Ok(metadata) = fs::metadata(&path) else {
                 continue;
             };
+
             if metadata.is_dir() {
                 if !is_ignored_folder(&path, &name, dir == self.root) {
-                    self.walk(&path, before);
+                    self.walk(&path, previous);
                 }
             } else if !is_ignored_file(&name)
                 && metadata.is_file()
                 && !is_own_output(&metadata)
-                && let Some(seen) = see(&path, &metadata, before.get(&path))
+                && let Some(fingerprint) = see(&path, &metadata, previous.get(&path))
             {
-                self.seen.insert(path, seen);
+                self.seen.insert(path, fingerprint);
             }
         }
     }
@@ -144,61 +167,66 @@ impl Files {
 
 fn is_ignored_folder(path: &Path, name: &str, in_root: bool) -> bool {
     // `.cargo` has settings for the build. `.git`, `.venv`, `.hourhand` and others have no sources.
+    let is_hidden = name.starts_with('.') && name != ".cargo";
+    let is_build_output = in_root && OUTPUT_FOLDERS.contains(&name);
+
     TOOLS_FOLDERS.contains(&name)
-        || in_root && OUTPUT_FOLDERS.contains(&name)
-        || name.starts_with('.') && name != ".cargo"
+        || is_build_output
+        || is_hidden
         || TOOLS_MARKS.iter().any(|mark| path.join(mark).is_file())
 }
 
 fn is_ignored_file(name: &str) -> bool {
-    let is_vims = name
+    let is_vim_swap = name
         .rsplit_once(".sw")
         .is_some_and(|(_, rest)| rest.len() == 1);
-    NO_SOURCES.iter().any(|end| name.ends_with(end))
-        || name.starts_with(".#")
-        || name.starts_with('#')
-        || is_vims
-        || name == "4913"
+    let is_emacs_temporary = name.starts_with(".#") || name.starts_with('#');
+    let has_ignored_suffix = NO_SOURCES.iter().any(|suffix| name.ends_with(suffix));
+
+    has_ignored_suffix || is_emacs_temporary || is_vim_swap || name == VIM_PROBE_FILE
 }
 
 /// Whether stdout or stderr of this process go to this file.
 fn is_own_output(metadata: &Metadata) -> bool {
-    let is_it = |output: &dyn AsFd| {
+    let is_same_file = |output: &dyn AsFd| {
         let file = output.as_fd().try_clone_to_owned().map(File::from);
-        let of_output = file.and_then(|file| file.metadata());
-        of_output
+        let output_metadata = file.and_then(|file| file.metadata());
+        output_metadata
             .is_ok_and(|output| (output.dev(), output.ino()) == (metadata.dev(), metadata.ino()))
     };
-    is_it(&io::stdout()) || is_it(&io::stderr())
+    is_same_file(&io::stdout()) || is_same_file(&io::stderr())
 }
 
-fn see(path: &Path, metadata: &Metadata, before: Option<&Seen>) -> Option<Seen> {
-    let m = metadata;
-    let seen = (
-        m.len(),
-        m.ino(),
-        m.mtime(),
-        m.mtime_nsec(),
-        m.ctime(),
-        m.ctime_nsec(),
-    );
-    if let Some(before) = before.filter(|before| before.metadata == seen) {
-        return Some(before.clone());
+/// The file's current fingerprint. `None` if the file can't be read.
+fn see(path: &Path, metadata: &Metadata, previous: Option<&Seen>) -> Option<Seen> {
+    let stamp = FileMetadataStamp {
+        len: metadata.len(),
+        inode: metadata.ino(),
+        mtime: metadata.mtime(),
+        mtime_nsec: metadata.mtime_nsec(),
+        ctime: metadata.ctime(),
+        ctime_nsec: metadata.ctime_nsec(),
+    };
+    if previous.is_some_and(|previous| previous.metadata == stamp) {
+        return previous.cloned();
     }
-    // A part of such a file can be valid. Closing it brings the next scan.
+
+    // A half-written SQL or TOML file can be valid, so it counts as unchanged while it is open.
+    // Closing it triggers the next scan.
     let is_text = path
         .extension()
         .is_some_and(|extension| extension == "sql" || extension == "toml");
     if is_text && hourhand_handlers::is_open_for_writing(path) {
-        return before.cloned();
+        return previous.cloned();
     }
-    let contents = if m.len() <= HASHED_BYTES_MAX {
+
+    let content_hash = if metadata.len() <= HASHED_BYTES_MAX {
         Sha256::digest(fs::read(path).ok()?).into()
     } else {
-        Sha256::digest(format!("{seen:?}")).into()
+        Sha256::digest(format!("{stamp:?}")).into()
     };
     Some(Seen {
-        metadata: seen,
-        contents,
+        metadata: stamp,
+        contents: content_hash,
     })
 }

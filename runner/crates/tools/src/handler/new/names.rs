@@ -5,7 +5,6 @@ use hourhand_core::names::Name;
 /// The names of a new handler.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Names {
-    /// The kind.
     pub(super) kind: String,
     /// The kind as an identifier, for the crate, the function and the module.
     pub(super) identifier: String,
@@ -114,6 +113,7 @@ impl Names {
                 "the name {kind:?} is reserved in a handlers directory: choose another"
             ));
         }
+
         let mut identifier: String = kind
             .chars()
             .map(|c| {
@@ -124,13 +124,14 @@ impl Names {
                 }
             })
             .collect();
-        let bad_start = identifier.starts_with(|c: char| c.is_ascii_digit());
-        if bad_start
-            || TAKEN.contains(&identifier.as_str())
-            || identifier.bytes().all(|b| b == b'_')
-        {
+
+        let starts_with_digit = identifier.starts_with(|c: char| c.is_ascii_digit());
+        let is_reserved = TAKEN.contains(&identifier.as_str());
+        let is_only_underscores = identifier.bytes().all(|byte| byte == b'_');
+        if starts_with_digit || is_reserved || is_only_underscores {
             identifier.insert_str(0, "on_");
         }
+
         if identifier.len() > IDENTIFIER_BYTES_MAX {
             return Err(format!(
                 "expected a name of at most {IDENTIFIER_BYTES_MAX} characters, got {}",
@@ -143,7 +144,6 @@ impl Names {
         })
     }
 
-    /// Whether the identifier is the kind.
     pub(super) fn are_one(&self) -> bool {
         self.kind == self.identifier
     }

@@ -1,7 +1,10 @@
 //! The package `hourhand` for JavaScript and for Python. A new project gets a copy of the source that this binary was
 //! built with: it needs no registry, and always matches the runner's version.
 
-use super::template::{File, Lang};
+use super::language::Lang;
+
+/// A path in the project, and the file's text.
+pub(super) type File = (&'static str, &'static str);
 
 /// Where the copy lies in the project.
 pub(crate) const DIRECTORY: &str = "vendor/hourhand";
@@ -28,6 +31,7 @@ pub(crate) fn vendored(lang: Lang) -> impl Iterator<Item = (String, String)> {
     } else {
         &[LICENSE, GITIGNORE]
     };
+
     files
         .iter()
         .chain(common)
@@ -47,6 +51,7 @@ mod tests {
             (JS, "js", &["package.json", "build", "src", "types"]),
             (PYTHON, "python", &["pyproject.toml", "hourhand"]),
         ];
+
         for (listed, language, parts) in packages {
             let root = Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("../../../sdk")
@@ -61,6 +66,7 @@ mod tests {
                     pending.extend(entries.map(|entry| entry.expect("an entry").path()));
                 }
             }
+
             let listed: BTreeSet<PathBuf> =
                 listed.iter().map(|(path, _)| root.join(path)).collect();
             assert_eq!(

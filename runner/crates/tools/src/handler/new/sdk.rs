@@ -39,8 +39,9 @@ impl Sdk {
     pub(super) fn copied() -> Self {
         // Removes `[lints]`, which refers to Hourhand's workspace.
         let manifests = MANIFESTS.map(|(path, text)| (path, text.replace(LINTS, "")));
+
         // Removes the doctests, which include documentation pages that aren't copied.
-        let without_examples = |text: &str| {
+        let without_doctests = |text: &str| {
             text.split("\n#[cfg(doctest)]")
                 .next()
                 .unwrap_or_default()
@@ -49,7 +50,8 @@ impl Sdk {
         let sources = SOURCES
             .iter()
             .chain([&LICENSE])
-            .map(|&(path, text)| (path, without_examples(text)));
+            .map(|&(path, text)| (path, without_doctests(text)));
+
         let files = manifests.into_iter().chain(sources);
         Self {
             dependency: dependency_on(DIRECTORY),
@@ -70,6 +72,7 @@ impl Sdk {
                 dir.display()
             )));
         }
+
         let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
         Ok(Self {
             dependency: dependency_on(&dir.display().to_string()),
@@ -108,6 +111,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let error = Sdk::at(dir.path()).expect_err("no SDK");
         assert!(error.message.contains("--sdk"), "{error}");
+
         let found = Sdk::at(&source()).expect("the SDK");
         assert_eq!(
             found.dependency,
@@ -120,13 +124,13 @@ mod tests {
 
     #[test]
     fn the_copy_has_every_file_of_the_sdk_and_nothing_of_its_workspace() {
-        let mut folders = vec![source().join("src"), source().join("macros/src")];
+        let mut pending_dirs = vec![source().join("src"), source().join("macros/src")];
         let mut sources = Vec::new();
-        while let Some(folder) = folders.pop() {
-            for entry in std::fs::read_dir(folder).expect("a folder") {
+        while let Some(dir) = pending_dirs.pop() {
+            for entry in std::fs::read_dir(dir).expect("a folder") {
                 let path = entry.expect("an entry").path();
                 if path.is_dir() {
-                    folders.push(path)
+                    pending_dirs.push(path)
                 } else {
                     sources.push(path)
                 }
@@ -136,6 +140,7 @@ mod tests {
             source().join("Cargo.toml"),
             source().join("macros/Cargo.toml"),
         ]);
+
         let relative = |path: &PathBuf| {
             path.strip_prefix(source())
                 .expect("below")
@@ -145,6 +150,7 @@ mod tests {
         let mut expected: Vec<String> = sources.iter().map(relative).collect();
         expected.push("LICENSE".to_owned());
         expected.sort();
+
         let files = Sdk::copied().files;
         let mut copied: Vec<String> = files
             .iter()
@@ -152,6 +158,7 @@ mod tests {
             .collect();
         copied.sort();
         assert_eq!(copied, expected);
+
         assert!(
             files.iter().all(|(_, text)| !text.contains("docs/")),
             "the copy needs files outside of it"

@@ -1,31 +1,8 @@
 //! The files of a new project, by language.
 
-use clap::ValueEnum;
-
+use super::language::Lang;
 use super::names::Names;
-use super::packages::vendored;
-
-/// The language of a new handler.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub(crate) enum Lang {
-    /// Rust, with hourhand-sdk
-    #[default]
-    Rust,
-    /// TypeScript, with packages from npm
-    #[value(alias = "typescript")]
-    Ts,
-    /// JavaScript, with packages from npm
-    #[value(alias = "javascript")]
-    Js,
-    /// Python, with packages from PyPI
-    Python,
-    /// A plain program in Rust, with the payload on stdin and the result on stdout
-    Plain,
-    /// A file of SQL statements, which needs no compiler
-    Sql,
-    /// A manifest that posts each job to your application
-    Webhook,
-}
+use super::packages::{File, vendored};
 
 /// A file in the templates directory.
 macro_rules! template {
@@ -52,9 +29,6 @@ macro_rules! shared {
 
 /// The module in the build script of the Python example.
 const EXAMPLE_MODULE: &str = "order_charge.wasm";
-
-/// A path in the project, and the file's text.
-pub(super) type File = (&'static str, &'static str);
 
 const RUST: [File; 7] = [
     ("Cargo.toml", template!("rust/Cargo.toml")),
@@ -124,27 +98,31 @@ pub(super) fn files(lang: Lang, values: &Values<'_>) -> Vec<(String, String)> {
         Lang::Sql => &[&SQL],
         Lang::Webhook => &[&WEBHOOK],
     };
+
     // The manifest has the name of the module.
     let module = match lang {
         Lang::Rust | Lang::Plain => &values.names.identifier,
         Lang::Ts | Lang::Js | Lang::Python | Lang::Sql | Lang::Webhook => &values.names.kind,
     };
-    let manifest = format!("{module}.toml");
-    let settings = match lang {
+    let manifest_path = format!("{module}.toml");
+    let manifest_text = match lang {
         Lang::Sql => template!("sql/manifest.toml"),
         Lang::Webhook => template!("webhook/manifest.toml"),
         _ => template!("common/manifest.toml"),
     };
     let common = [
         (".gitignore", template!("common/gitignore")),
-        (&manifest, settings),
+        (&manifest_path, manifest_text),
     ];
-    let all = files.concat().into_iter().chain(common);
-    all.map(|(path, text)| (filled(path, lang, values), filled(text, lang, values)))
+
+    let templates = files.concat().into_iter().chain(common);
+    templates
+        .map(|(path, text)| (filled(path, lang, values), filled(text, lang, values)))
         .chain(vendored(lang))
         .collect()
 }
 
+/// Replaces the `{{placeholders}}` in a template's path or text.
 fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
     let names = values.names;
     let kind_setting = if names.are_one() {
@@ -152,16 +130,19 @@ fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
     } else {
         format!("(kind = \"{}\")", names.kind)
     };
+
     // A module that uses the SDK declares its kind. Any other module serves the kind in its file name.
-    let by_file = lang == Lang::Plain && !names.are_one();
-    let kinds_line = if by_file {
+    let needs_kinds_line = lang == Lang::Plain && !names.are_one();
+    let kinds_line = if needs_kinds_line {
         format!("kinds = [\"{}\"]\n", names.kind)
     } else {
         String::new()
     };
+    let extension = if lang == Lang::Ts { "ts" } else { "js" };
+
     text.replace("{{kinds_line}}\n", &kinds_line)
         .replace(EXAMPLE_MODULE, "{{kind}}.wasm")
-        .replace("{{ending}}", if lang == Lang::Ts { "ts" } else { "js" })
+        .replace("{{ending}}", extension)
         .replace("{{kind_setting}}", &kind_setting)
         .replace("{{kind}}", &names.kind)
         .replace("{{crate}}", &names.identifier)
@@ -171,6 +152,7 @@ fn filled(text: &str, lang: Lang, values: &Values<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum;
     use hourhand_core::names::Name;
 
     use super::*;
@@ -202,7 +184,7 @@ mod tests {
                     sdk: None,
                 },
             );
-            let text = &files.iter().find(|(path, _)| path == file).expect(file).1;
+            let (_, text) = files.iter().find(|(path, _)| path == file).expect(file);
             assert!(text.contains(command), "{text}");
         }
     }

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use hourhand_commands::local::report::{child_value, outcome_parts};
 use hourhand_commands::local::trial::Trial;
 use hourhand_commands::local::{content, span, state};
+use hourhand_core::job::NewJob;
 use serde_json::Value;
 
 use super::case::Case;
@@ -15,152 +16,162 @@ use super::compare::{differences, lists};
 /// # Errors
 /// When the text cannot be changed safely.
 pub(super) fn blessed(case: &Case, trial: &Trial) -> Result<String, String> {
-    let text = with_expect(&case.text, &expect_table(case, trial));
-    let by_hand =
+    const UNSAFE_EDIT: &str =
         "the case cannot be changed safely: move [expect] to its end, or change it by hand";
-    let again = Case::parse(&case.file, text.clone()).map_err(|_| by_hand.to_owned())?;
+
+    let text = with_expect(&case.text, &expect_table(case, trial));
+
+    // The edit is by lines, so a reparse verifies that only the expectations have changed.
+    let reparsed = Case::parse(&case.file, text.clone()).map_err(|_| UNSAFE_EDIT.to_owned())?;
     let same_job =
-        format!("{:?}", again.job) == format!("{:?}", case.job) && again.kind == case.kind;
-    let passes = again
+        format!("{:?}", reparsed.job) == format!("{:?}", case.job) && reparsed.kind == case.kind;
+    let passes = reparsed
         .expect
         .is_some_and(|expect| differences(&expect, trial).is_empty());
+
     if same_job && passes {
         Ok(text)
     } else {
-        Err(by_hand.to_owned())
+        Err(UNSAFE_EDIT.to_owned())
     }
 }
 
 /// `text` with the table `[expect]` and its subtables replaced, or added at the end.
 fn with_expect(text: &str, table: &str) -> String {
-    let header = |line: &str| {
-        let name = line
-            .trim()
-            .strip_prefix('[')?
-            .trim_start_matches('[')
-            .trim();
-        Some(name == "expect]" || name.starts_with("expect.") || name.starts_with("expect]"))
-    };
-    let (mut kept, mut inside, mut written) = (String::new(), false, false);
+    let mut output = String::new();
+    let mut is_in_expect = false;
+    let mut is_written = false;
+
     for line in text.split_inclusive('\n') {
-        if let Some(ours) = header(line) {
-            inside = ours;
+        if let Some(header) = line.trim().strip_prefix('[') {
+            let name = header.trim_start_matches('[').trim();
+            is_in_expect = name.starts_with("expect.") || name.starts_with("expect]");
         }
-        if !inside {
-            kept.push_str(line);
-        } else if !written {
-            written = true;
-            kept.push_str(table);
+
+        if !is_in_expect {
+            output.push_str(line);
+        } else if !is_written {
+            is_written = true;
+            output.push_str(table);
         }
     }
-    if !written {
-        if !kept.is_empty() && !kept.ends_with('\n') {
-            kept.push('\n');
+
+    if !is_written {
+        if !output.is_empty() && !output.ends_with('\n') {
+            output.push('\n');
         }
-        if !kept.is_empty() {
-            kept.push('\n');
+        if !output.is_empty() {
+            output.push('\n');
         }
-        kept.push_str(table);
+        output.push_str(table);
     }
-    kept
+    output
 }
 
+/// The `[expect]` table that `trial` satisfies. An empty list or an unchanged state is included
+/// only if the case had that key before.
 fn expect_table(case: &Case, trial: &Trial) -> String {
     let mut table = String::from("[expect]\n");
-    let mut say = |key: &str, value: String| {
+    let mut add_entry = |key: &str, value: String| {
         let _ = writeln!(table, "{key} = {value}");
     };
-    let before = case.expect.clone().unwrap_or_default();
+    let previous = case.expect.clone().unwrap_or_default();
+
     let (reason, message, delay_ms) = outcome_parts(&trial.outcome);
-    say("outcome", string(trial.outcome.as_str()));
+    add_entry("outcome", string(trial.outcome.as_str()));
     if let Some(reason) = reason {
-        say("reason", string(reason));
+        add_entry("reason", string(reason));
     }
     if let Some(message) = message {
         // Keeps a shorter text that still matches.
-        let kept = before.message.clone().filter(|part| message.contains(part));
-        say("message", string(kept.as_deref().unwrap_or(message)));
+        let kept = previous
+            .message
+            .clone()
+            .filter(|part| message.contains(part));
+        add_entry("message", string(kept.as_deref().unwrap_or(message)));
     }
     if let Some(delay_ms) = delay_ms {
-        say("delay", string(&span(delay_ms)));
+        add_entry("delay", string(&span(delay_ms)));
     }
     if let Some(result) = &trial.result {
         let (key, value) = result_line(result);
-        say(key, value);
+        add_entry(key, value);
     }
-    if before.enqueued.is_some() || !trial.children.is_empty() {
-        let children = trial.children.iter().map(|child| {
-            let value = child_value(child);
-            let payload = content::value_of(&child.payload);
-            match inline(&payload) {
-                Some(payload) => format!(
-                    "{{ kind = {}, payload = {payload} }}",
-                    string(child.kind.as_str())
-                ),
-                None => string(value["kind"].as_str().unwrap_or_default()),
-            }
-        });
-        say(
-            "enqueued",
-            format!("[{}]", children.collect::<Vec<_>>().join(", ")),
-        );
+
+    if previous.enqueued.is_some() || !trial.children.is_empty() {
+        let children: Vec<String> = trial.children.iter().map(enqueued_job_toml).collect();
+        add_entry("enqueued", format!("[{}]", children.join(", ")));
     }
-    if before.requests.is_some() || !trial.requests.is_empty() {
+    if previous.requests.is_some() || !trial.requests.is_empty() {
         let requests: Vec<String> = trial
             .requests
             .iter()
             .map(|request| string(request))
             .collect();
-        say("requests", format!("[{}]", requests.join(", ")));
+        add_entry("requests", format!("[{}]", requests.join(", ")));
     }
-    for (key, _, got) in lists(&before, trial)
-        .iter()
-        .filter(|(_, was, got)| was.is_some() || !got.is_empty())
-    {
-        let lines: String = got
-            .iter()
-            .map(|text| format!("\n    {},", string(text)))
-            .collect();
-        say(
-            key,
-            if lines.is_empty() {
-                "[]".to_owned()
-            } else {
-                format!("[{lines}\n]")
-            },
-        );
+    for list in lists(&previous, trial) {
+        if list.expected.is_some() || !list.actual.is_empty() {
+            add_entry(list.key, multiline_toml_array(&list.actual));
+        }
     }
-    let logs: Vec<String> = before
+
+    let logs: Vec<String> = previous
         .logs
         .iter()
         .filter(|part| trial.log.contains(*part))
         .map(|part| string(part))
         .collect();
     if !logs.is_empty() {
-        say("logs", format!("[{}]", logs.join(", ")));
+        add_entry("logs", format!("[{}]", logs.join(", ")));
     }
+
     let state = state::values(&trial.state_after);
-    if (before.state.is_some() || trial.state_after != trial.state_before)
+    if (previous.state.is_some() || trial.state_after != trial.state_before)
         && let Some(state) = inline(&Value::Object(state))
     {
-        say("state", state);
+        add_entry("state", state);
     }
     table
 }
 
+/// An item of `enqueued`: the job's kind with its payload, or the kind alone if TOML can't express
+/// the payload.
+fn enqueued_job_toml(job: &NewJob) -> String {
+    match inline(&content::value_of(&job.payload)) {
+        Some(payload) => format!(
+            "{{ kind = {}, payload = {payload} }}",
+            string(job.kind.as_str())
+        ),
+        None => string(child_value(job)["kind"].as_str().unwrap_or_default()),
+    }
+}
+
+fn multiline_toml_array(items: &[String]) -> String {
+    if items.is_empty() {
+        return "[]".to_owned();
+    }
+
+    let lines: String = items
+        .iter()
+        .map(|item| format!("\n    {},", string(item)))
+        .collect();
+    format!("[{lines}\n]")
+}
+
+/// The key and TOML value for a result: as JSON if possible, else as text, else in base64.
 fn result_line(result: &[u8]) -> (&'static str, String) {
     let json = serde_json::from_slice::<Value>(result).ok();
     if let Some(value) = json.as_ref().and_then(inline) {
         return ("result", value);
     }
+
     match std::str::from_utf8(result) {
         Ok(text) => ("result_text", string(text)),
         Err(_) => {
             let encoded = content::value_of(result);
-            (
-                "result_base64",
-                string(encoded["$base64"].as_str().unwrap_or_default()),
-            )
+            let base64 = encoded["$base64"].as_str().unwrap_or_default();
+            ("result_base64", string(base64))
         }
     }
 }
@@ -197,18 +208,25 @@ fn inline(value: &Value) -> Option<String> {
 }
 
 fn key_of(key: &str) -> String {
-    let bare = !key.is_empty()
+    let may_be_bare = !key.is_empty()
         && key
             .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-');
-    if bare { key.to_owned() } else { string(key) }
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-');
+    if may_be_bare {
+        key.to_owned()
+    } else {
+        string(key)
+    }
 }
 
 /// A TOML string on one line.
 fn string(text: &str) -> String {
-    if text.contains(['"', '\\']) && !text.contains('\'') && !text.chars().any(char::is_control) {
+    let would_need_escapes = text.contains(['"', '\\']);
+    let fits_literal_string = !text.contains('\'') && !text.chars().any(char::is_control);
+    if would_need_escapes && fits_literal_string {
         return format!("'{text}'");
     }
+
     let mut quoted = String::from("\"");
     for character in text.chars() {
         match character {

@@ -23,15 +23,11 @@ use serde_json::{Map, Value};
 pub(super) struct Case {
     /// The file's name without `.toml`.
     pub(super) name: String,
-    /// The file.
     pub(super) file: PathBuf,
-    /// The file's text.
     pub(super) text: String,
     /// Kind of the job; the only one that is served if `None`.
     pub(super) kind: Option<Name>,
-    /// The job.
     pub(super) job: TrialJob,
-    /// The expected results.
     pub(super) expect: Option<Expect>,
 }
 
@@ -64,7 +60,7 @@ struct CaseFile {
 
 /// Expected results. Missing keys are not compared.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "struct Expect")]
 pub(super) struct Expect {
     /// The outcome of the job.
     pub(super) outcome: Option<String>,
@@ -102,61 +98,69 @@ impl Case {
     /// Reads a case.
     ///
     /// # Errors
-    /// When the file cannot be read or is wrong.
+    /// When the file cannot be read or is invalid.
     pub(super) fn read(file: &Path) -> Result<Self, String> {
-        let wrong = |message: String| format!("{}: {}", file.display(), message.trim_end());
+        let with_path = |message: String| format!("{}: {}", file.display(), message.trim_end());
         content::read_text(file)
             .and_then(|text| Self::parse(file, text))
-            .map_err(wrong)
+            .map_err(with_path)
     }
 
     /// Parses the text of a case.
     ///
     /// # Errors
-    /// When the text is wrong.
+    /// When the text is not a valid case.
     pub(super) fn parse(file: &Path, text: String) -> Result<Self, String> {
-        let mut said: CaseFile = toml::from_str(&text).map_err(|error| {
-            let pasted = error.span().map_or("", |span| pasted_at(&text, span.start));
-            format!("{}{pasted}", error.to_string().trim_end())
+        let mut fields: CaseFile = toml::from_str(&text).map_err(|error| {
+            let paste_hint = error.span().map_or("", |span| pasted_at(&text, span.start));
+            format!("{}{paste_hint}", error.to_string().trim_end())
         })?;
-        if let Some(expect) = &mut said.expect {
+        if let Some(expect) = &mut fields.expect {
             expect.check()?;
         }
+
         let name = file
             .file_stem()
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
-        let timeout_ms = said.timeout.as_deref().map(units::duration_ms).transpose();
-        let due_ms = said.due.as_deref().map(units::instant_ms).transpose();
+        let timeout_ms = fields
+            .timeout
+            .as_deref()
+            .map(units::duration_ms)
+            .transpose();
+        let due_ms = fields.due.as_deref().map(units::instant_ms).transpose();
+        let dir = file.parent().unwrap_or(Path::new(""));
+        let id = match &fields.id {
+            Some(id) => id.clone(),
+            None => JobId::new("test-1").map_err(|error| error.to_string())?,
+        };
+
         let job = TrialJob {
-            id: said
-                .id
-                .clone()
-                .map_or_else(|| JobId::new("test-1"), Ok)
-                .map_err(|e| e.to_string())?,
-            queue: said.queue.clone(),
-            attempt: said.attempt.unwrap_or(1),
-            max_attempts: said.max_attempts,
-            timeout_ms: timeout_ms.map_err(|e| format!("timeout: {e}"))?,
-            due_ms: due_ms.map_err(|e| format!("due: {e}"))?,
-            meta: said.meta()?,
-            payload: said.payload(file.parent().unwrap_or(Path::new("")))?,
-            state: state::entries(&said.state)?,
-            http: Some(said.answers(file.parent().unwrap_or(Path::new("")))?),
-            sql: Some(sql_answers::read(&said.sql)?),
+            id,
+            queue: fields.queue.clone(),
+            attempt: fields.attempt.unwrap_or(1),
+            max_attempts: fields.max_attempts,
+            timeout_ms: timeout_ms.map_err(|error| format!("timeout: {error}"))?,
+            due_ms: due_ms.map_err(|error| format!("due: {error}"))?,
+            meta: fields.meta()?,
+            payload: fields.payload(dir)?,
+            state: state::entries(&fields.state)?,
+            http: Some(fields.answers(dir)?),
+            sql: Some(sql_answers::read(&fields.sql)?),
             given: Given {
-                events: said.events.map(Events::in_order).unwrap_or_default(),
-                calls: said.calls.unwrap_or_default(),
+                events: fields.events.map(Events::in_order).unwrap_or_default(),
+                calls: fields.calls.unwrap_or_default(),
             },
         };
+
         Ok(Self {
             name,
             file: file.to_owned(),
             text,
-            kind: said.kind,
+            kind: fields.kind,
             job,
-            expect: said.expect,
+            expect: fields.expect,
         })
     }
 }
@@ -191,16 +195,19 @@ impl CaseFile {
     }
 
     /// The answers to HTTP requests. A case never uses the network: other requests fail.
-    fn answers(&self, folder: &Path) -> Result<Vec<AnswerTable>, String> {
+    fn answers(&self, dir: &Path) -> Result<Vec<AnswerTable>, String> {
         match &self.http {
             None => Ok(Vec::new()),
-            Some(Value::String(file)) => http_answers::read(&folder.join(file)),
+            Some(Value::String(file)) => http_answers::read(&dir.join(file)),
             Some(Value::Array(tables)) => {
                 let read = |table: &Value| {
                     AnswerTable::deserialize(table).map_err(|error| format!("http: {error}"))
                 };
-                let said = tables.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-                Answers::new(&said).map(|_| said)
+                let mocks = tables.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+
+                // Only for its validation.
+                Answers::new(&mocks)?;
+                Ok(mocks)
             }
             Some(other) => Err(format!(
                 "http: expected a file's name, or tables [[http]], got {other}"
@@ -208,27 +215,25 @@ impl CaseFile {
         }
     }
 
-    fn payload(&self, folder: &Path) -> Result<Bytes, String> {
-        let payloads: Vec<Result<Bytes, String>> = [
-            self.payload
-                .as_ref()
-                .map(|value| Ok(Bytes::from(value.to_string()))),
-            self.payload_text.clone().map(|text| Ok(Bytes::from(text))),
-            self.payload_base64
-                .as_ref()
-                .map(|text| content::from_base64(text).map_err(|e| format!("payload_base64: {e}"))),
-            self.payload_file
-                .as_ref()
-                .map(|file| read_payload(&folder.join(file))),
-        ]
-        .into_iter()
-        .flatten()
-        .collect();
-        match payloads.len() {
-            0 => Ok(Bytes::new()),
-            1 => payloads.into_iter().next().expect("there is one"),
-            _ => Err("expected one of payload, payload_text, payload_base64 and payload_file, got several"
-                .to_owned()),
+    /// The payload from the one `payload*` key that is set. Empty if none is.
+    fn payload(&self, dir: &Path) -> Result<Bytes, String> {
+        const SEVERAL: &str =
+            "expected one of payload, payload_text, payload_base64 and payload_file, got several";
+
+        match (
+            &self.payload,
+            &self.payload_text,
+            &self.payload_base64,
+            &self.payload_file,
+        ) {
+            (None, None, None, None) => Ok(Bytes::new()),
+            (Some(json), None, None, None) => Ok(Bytes::from(json.to_string())),
+            (None, Some(text), None, None) => Ok(Bytes::from(text.clone())),
+            (None, None, Some(base64), None) => {
+                content::from_base64(base64).map_err(|error| format!("payload_base64: {error}"))
+            }
+            (None, None, None, Some(file)) => read_payload(&dir.join(file)),
+            _ => Err(SEVERAL.to_owned()),
         }
     }
 }
@@ -255,6 +260,7 @@ impl Expect {
                 OUTCOMES.join(", ")
             )
         })?;
+
         if let Some(reason) = &mut self.reason {
             let known = Reason::from_str(reason).map_err(|_| {
                 let all: Vec<&str> = Reason::ALL.iter().map(|reason| reason.as_str()).collect();
@@ -265,6 +271,7 @@ impl Expect {
             })?;
             known.as_str().clone_into(reason);
         }
+
         if let Some(delay) = &self.delay {
             units::duration_ms(delay).map_err(|error| format!("expect.delay: {error}"))?;
         }
@@ -274,6 +281,7 @@ impl Expect {
         if let Some(state) = &self.state {
             state::entries(state).map_err(|error| format!("expect.state: {error}"))?;
         }
+
         let results = [
             self.result.is_some(),
             self.result_text.is_some(),
@@ -285,6 +293,7 @@ impl Expect {
                     .to_owned(),
             );
         }
+
         for job in self.enqueued.iter().flatten() {
             if !job.is_string() && !job.is_object() {
                 return Err(format!(
@@ -311,6 +320,7 @@ mod tests {
              [expect]\noutcome = \"retry\"\nreason = \"error\"\ndelay = \"15s\"\n",
         )
         .expect("a case");
+
         assert_eq!(
             (case.name.as_str(), &case.job.payload[..]),
             ("hello", &b"{\"name\":\"Ada\"}"[..])
@@ -323,6 +333,10 @@ mod tests {
             (expect.outcome.as_deref(), expect.reason.as_deref()),
             (Some("retry"), Some("error"))
         );
+    }
+
+    #[test]
+    fn a_payload_may_be_text_base64_or_absent() {
         assert_eq!(
             &parsed("payload_text = ' x'").expect("a case").job.payload[..],
             b" x"
@@ -335,12 +349,16 @@ mod tests {
             b"\xff"
         );
         assert!(parsed("").expect("a case").job.payload.is_empty());
-        let typed = parsed("[expect]\noutcome = 'Retry'\nreason = ' ERROR'")
+    }
+
+    #[test]
+    fn the_spelling_of_outcome_and_reason_is_normalised() {
+        let expect = parsed("[expect]\noutcome = 'Retry'\nreason = ' ERROR'")
             .expect("a case")
             .expect
             .expect("both");
         assert_eq!(
-            (typed.outcome.as_deref(), typed.reason.as_deref()),
+            (expect.outcome.as_deref(), expect.reason.as_deref()),
             (Some("retry"), Some("error"))
         );
     }

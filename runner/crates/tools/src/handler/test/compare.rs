@@ -24,144 +24,185 @@ pub(super) struct Difference {
 
 /// All results that are not as expected.
 pub(super) fn differences(expect: &Expect, trial: &Trial) -> Vec<Difference> {
-    let mut found = Vec::new();
-    let mut differ = |what, expected: String, got: String| {
-        found.push(Difference {
-            what,
+    let mut checker = ExpectationChecker {
+        expect,
+        trial,
+        mismatches: Vec::new(),
+    };
+
+    checker.check_outcome();
+    checker.check_result();
+    checker.check_requests();
+    checker.check_steps_and_statements();
+    checker.check_logs();
+    checker.check_enqueued();
+    checker.check_state();
+
+    checker.mismatches
+}
+
+/// Compares a trial with each key of `[expect]`, and collects the mismatches.
+struct ExpectationChecker<'a> {
+    expect: &'a Expect,
+    trial: &'a Trial,
+    mismatches: Vec<Difference>,
+}
+
+impl ExpectationChecker<'_> {
+    fn add_mismatch(&mut self, key: &'static str, expected: String, got: String) {
+        self.mismatches.push(Difference {
+            what: key,
             expected,
             got,
-        })
-    };
-    // A fixture may have a secret or a hidden value where the trial has its mark.
-    let marked = |text: &String| trial.scrub.marked(text);
-    let outcome = trial.outcome.as_str();
-    if let Some(expected) = expect
-        .outcome
-        .as_deref()
-        .filter(|expected| *expected != outcome)
-    {
-        differ(
-            "outcome",
-            expected.to_owned(),
-            outcome_words(&trial.outcome),
-        );
+        });
     }
-    let (reason, message, delay_ms) = outcome_parts(&trial.outcome);
-    if let Some(expected) = expect
-        .reason
-        .as_deref()
-        .filter(|expected| Some(*expected) != reason)
-    {
-        differ(
-            "reason",
-            expected.to_owned(),
-            reason.unwrap_or("none").to_owned(),
-        );
+
+    /// Replaces secrets and hidden values in an expected text with their marks, as in the trial's
+    /// output.
+    fn redact(&self, text: &str) -> String {
+        self.trial.scrub.marked(text)
     }
-    if let Some(expected) = expect
-        .message
-        .as_ref()
-        .map(marked)
-        .filter(|part| !message.is_some_and(|m| m.contains(part)))
-    {
-        differ(
-            "message",
-            format!("contains {expected:?}"),
-            message.map_or("none".to_owned(), |m| format!("{m:?}")),
-        );
-    }
-    if let Some(expected) = &expect.delay
-        && units::duration_ms(expected).ok() != delay_ms
-    {
-        differ(
-            "delay",
-            expected.clone(),
-            delay_ms.map_or("none".to_owned(), span),
-        );
-    }
-    let result = trial.result.as_deref();
-    if let Some((what, expected)) = other_result(expect, result) {
-        differ(what, expected, result.map_or("none".to_owned(), shown));
-    }
-    let requests = expect
-        .requests
-        .as_ref()
-        .map(|requests| requests.iter().map(marked).collect::<Vec<_>>());
-    if let Some(expected) = requests.filter(|expected| *expected != trial.requests) {
-        differ(
-            "requests",
-            format!("{expected:?}"),
-            format!("{:?}", trial.requests),
-        );
-    }
-    for (what, expected, got) in lists(expect, trial) {
-        let Some(expected) = expected else { continue };
-        let expected: Vec<_> = expected
-            .iter()
-            .map(|text| one_line(&marked(text)))
-            .collect();
-        if expected.len() != got.len()
-            || !expected.iter().zip(&got).all(|(one, got)| fits(one, got))
+
+    /// Checks the keys `outcome`, `reason`, `message` and `delay`.
+    fn check_outcome(&mut self) {
+        let outcome = &self.trial.outcome;
+        if let Some(expected) = &self.expect.outcome
+            && expected != outcome.as_str()
         {
-            differ(what, format!("{expected:?}"), format!("{got:?}"));
+            self.add_mismatch("outcome", expected.clone(), outcome_words(outcome));
+        }
+
+        let (reason, message, delay_ms) = outcome_parts(outcome);
+        if let Some(expected) = &self.expect.reason
+            && reason != Some(expected.as_str())
+        {
+            let got = reason.unwrap_or("none").to_owned();
+            self.add_mismatch("reason", expected.clone(), got);
+        }
+
+        if let Some(expected) = &self.expect.message {
+            let expected = self.redact(expected);
+            if !message.is_some_and(|message| message.contains(&expected)) {
+                let got = message.map_or("none".to_owned(), |message| format!("{message:?}"));
+                self.add_mismatch("message", format!("contains {expected:?}"), got);
+            }
+        }
+
+        if let Some(expected) = &self.expect.delay
+            && units::duration_ms(expected).ok() != delay_ms
+        {
+            let got = delay_ms.map_or("none".to_owned(), span);
+            self.add_mismatch("delay", expected.clone(), got);
         }
     }
-    for line in expect
-        .logs
-        .iter()
-        .map(marked)
-        .filter(|part| !trial.log.contains(part))
-    {
-        differ(
-            "logs",
-            format!("contains {line:?}"),
-            format!("{:?}", trial.log),
-        );
+
+    fn check_result(&mut self) {
+        let result = self.trial.result.as_deref();
+        if let Some((key, expected)) = other_result(self.expect, result) {
+            let got = result.map_or("none".to_owned(), shown);
+            self.add_mismatch(key, expected, got);
+        }
     }
-    if let Some(expected) = &expect.enqueued {
-        let got: Vec<Value> = trial
+
+    fn check_requests(&mut self) {
+        let Some(requests) = &self.expect.requests else {
+            return;
+        };
+
+        let expected: Vec<_> = requests.iter().map(|text| self.redact(text)).collect();
+        let got = &self.trial.requests;
+        if expected != *got {
+            self.add_mismatch("requests", format!("{expected:?}"), format!("{got:?}"));
+        }
+    }
+
+    fn check_steps_and_statements(&mut self) {
+        for list in lists(self.expect, self.trial) {
+            let Some(expected) = list.expected else {
+                continue;
+            };
+            let patterns: Vec<_> = expected
+                .iter()
+                .map(|text| one_line(&self.redact(text)))
+                .collect();
+            let got = list.actual;
+
+            let all_match = patterns.len() == got.len()
+                && patterns
+                    .iter()
+                    .zip(&got)
+                    .all(|(pattern, line)| fits(pattern, line));
+            if !all_match {
+                self.add_mismatch(list.key, format!("{patterns:?}"), format!("{got:?}"));
+            }
+        }
+    }
+
+    fn check_logs(&mut self) {
+        let log = &self.trial.log;
+        for expected in &self.expect.logs {
+            let expected = self.redact(expected);
+            if !log.contains(&expected) {
+                self.add_mismatch("logs", format!("contains {expected:?}"), format!("{log:?}"));
+            }
+        }
+    }
+
+    fn check_enqueued(&mut self) {
+        let Some(expected) = &self.expect.enqueued else {
+            return;
+        };
+        let got: Vec<Value> = self
+            .trial
             .children
             .iter()
             .map(|child| comparable(child_value(child), child.due))
             .collect();
-        let same =
-            expected.len() == got.len() && expected.iter().zip(&got).all(|(e, g)| is_such(e, g));
-        if !same {
-            differ(
-                "enqueued",
-                Value::from(expected.clone()).to_string(),
-                Value::from(got).to_string(),
-            );
+
+        let all_match = expected.len() == got.len()
+            && expected
+                .iter()
+                .zip(&got)
+                .all(|(pattern, job)| is_such(pattern, job));
+        if !all_match {
+            let expected = Value::from(expected.clone()).to_string();
+            self.add_mismatch("enqueued", expected, Value::from(got).to_string());
         }
     }
-    if let Some(expected) = &expect.state {
-        let (expected, got) = (
-            Value::from(expected.clone()),
-            Value::from(state::values(&trial.state_after)),
-        );
+
+    fn check_state(&mut self) {
+        let Some(expected) = &self.expect.state else {
+            return;
+        };
+
+        let expected = Value::from(expected.clone());
+        let got = Value::from(state::values(&self.trial.state_after));
         if !content::same(&expected, &got) {
-            differ("state", expected.to_string(), got.to_string());
+            self.add_mismatch("state", expected.to_string(), got.to_string());
         }
     }
-    found
 }
 
-type Lines = Vec<String>;
+/// A key of `[expect]` whose value is a list of lines.
+pub(super) struct ExpectedAndActualLines {
+    pub(super) key: &'static str,
+    pub(super) expected: Option<Vec<String>>,
+    pub(super) actual: Vec<String>,
+}
 
-/// The keys whose values are lists of lines, each with the expected and the actual lines.
-pub(super) fn lists(expect: &Expect, trial: &Trial) -> [(&'static str, Option<Lines>, Lines); 2] {
-    let steps = (
-        "steps",
-        expect.steps.clone(),
-        trial.steps.iter().map(|step| one_line(&step.0)).collect(),
-    );
+/// The expected and the actual lines for `steps` and `statements`.
+pub(super) fn lists(expect: &Expect, trial: &Trial) -> [ExpectedAndActualLines; 2] {
     [
-        steps,
-        (
-            "statements",
-            expect.statements.clone(),
-            trial.statements.clone(),
-        ),
+        ExpectedAndActualLines {
+            key: "steps",
+            expected: expect.steps.clone(),
+            actual: trial.steps.iter().map(|step| one_line(&step.0)).collect(),
+        },
+        ExpectedAndActualLines {
+            key: "statements",
+            expected: expect.statements.clone(),
+            actual: trial.statements.clone(),
+        },
     ]
 }
 
@@ -174,20 +215,28 @@ fn shown(bytes: &[u8]) -> String {
 
 /// The key and value of an expected result that differs.
 fn other_result(expect: &Expect, got: Option<&[u8]>) -> Option<(&'static str, String)> {
-    let json = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
+    let parse_json = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
+
     if let Some(expected) = &expect.result {
         // A handler that returns nothing has no result.
         let same = got
-            .and_then(json)
+            .and_then(parse_json)
             .is_some_and(|got| content::same(expected, &got));
         return (!same).then(|| ("result", expected.to_string()));
     }
+
     if let Some(expected) = &expect.result_text {
         let got = got.unwrap_or_default();
-        let alike = || Some(content::same(&json(expected.as_bytes())?, &json(got)?));
-        let same = got == expected.as_bytes() || alike().unwrap_or(false);
+        let same_as_json = || {
+            Some(content::same(
+                &parse_json(expected.as_bytes())?,
+                &parse_json(got)?,
+            ))
+        };
+        let same = got == expected.as_bytes() || same_as_json().unwrap_or(false);
         return (!same).then(|| ("result_text", expected.clone()));
     }
+
     let expected = expect.result_base64.as_ref()?;
     let same = content::from_base64(expected).is_ok_and(|bytes| bytes == got.unwrap_or_default());
     (!same).then(|| ("result_base64", expected.clone()))
@@ -214,16 +263,18 @@ fn is_such(expected: &Value, got: &Value) -> bool {
         Value::String(kind) => got["kind"] == kind.as_str(),
         Value::Object(expected) => expected.iter().all(|(key, value)| {
             let got = &got[key.as_str()];
-            let span_of = |value: &Value| {
-                value
-                    .as_str()
-                    .and_then(|text| units::duration_ms(text).ok())
-            };
-            content::same(value, got)
-                || (key == "delay" && span_of(value).is_some() && span_of(value) == span_of(got))
+            content::same(value, got) || (key == "delay" && is_same_duration(value, got))
         }),
         _ => false,
     }
+}
+
+/// Whether both values are texts for the same duration, such as `300s` and `5m`.
+fn is_same_duration(left: &Value, right: &Value) -> bool {
+    let parse_ms = |value: &Value| units::duration_ms(value.as_str()?).ok();
+
+    let left_ms = parse_ms(left);
+    left_ms.is_some() && left_ms == parse_ms(right)
 }
 
 #[cfg(test)]
@@ -241,6 +292,7 @@ mod tests {
         let same = |key: &str, value: Value, got: Option<&[u8]>| {
             other_result(&expect(key, value), got).is_none()
         };
+
         assert!(same(
             "result",
             json!({"a": 1, "b": 2}),
@@ -274,6 +326,7 @@ mod tests {
             )
         };
         let got = comparable(child_value(&child), child.due);
+
         for expected in [
             json!("notify"),
             json!({"kind": "notify", "payload": {"order": 7}}),
