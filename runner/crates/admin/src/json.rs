@@ -1,8 +1,9 @@
-//! The JSON of jobs, batches, counts, handlers and schedules, as programs send and get it. No IO and no clock: callers pass the
-//! time.
+//! The JSON of jobs, batches, counts, handlers and schedules in requests and responses. This module
+//! does no IO and reads no clock: callers pass the time.
 //!
-//! Where a type derives `JsonSchema`, its doc comments are descriptions in the OpenAPI document. That of a key which answers can
-//! lack begins with "Only". After a change, `make reference` writes docs/reference/routes.md.
+//! The doc comments of a `JsonSchema` type are descriptions in the OpenAPI document. If a response
+//! can lack a key, that key's comment begins with "Only". After a change, `make reference` writes
+//! docs/reference/routes.md.
 
 pub mod batch_out;
 pub mod deploy_bodies;

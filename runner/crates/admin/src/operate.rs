@@ -1,5 +1,5 @@
-//! What people do to jobs, by command line and HTTP alike: finding them by id, cancelling, retrying, deleting, and what
-//! the answers and errors are.
+//! The operations that the command line and the HTTP API share, such as finding, cancelling,
+//! retrying and deleting jobs, with their results and errors.
 
 pub mod act;
 pub mod actions;

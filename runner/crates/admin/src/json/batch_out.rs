@@ -50,7 +50,11 @@ impl<'a> From<&'a BatchSeen> for BatchOut<'a> {
             cancelled,
             ..
         } = *batch;
-        let last_jobs = batch.last_jobs.iter();
+        let last_jobs = batch.last_jobs.iter().map(|job| LastJobOut {
+            id: job.id.as_str(),
+            queue: job.queue.as_str(),
+        });
+
         Self {
             name: &batch.name,
             state: batch.state.as_str(),
@@ -59,12 +63,7 @@ impl<'a> From<&'a BatchSeen> for BatchOut<'a> {
             completed,
             dead,
             cancelled,
-            last_jobs: last_jobs
-                .map(|job| LastJobOut {
-                    id: job.id.as_str(),
-                    queue: job.queue.as_str(),
-                })
-                .collect(),
+            last_jobs: last_jobs.collect(),
             changed_at: batch.changed_ms.map(rfc3339),
         }
     }

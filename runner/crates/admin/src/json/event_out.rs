@@ -29,31 +29,17 @@ pub struct EventOut {
 }
 
 impl From<Event> for EventOut {
-    fn from(
-        Event {
-            id,
-            sort,
-            name,
-            text,
-            by,
-            first_ms,
-            last_ms,
-            count,
-            acknowledged_by,
-            ..
-        }: Event,
-    ) -> Self {
-        let (first_at, last_at) = (rfc3339(first_ms), rfc3339(last_ms));
+    fn from(event: Event) -> Self {
         Self {
-            id,
-            sort: sort.as_str(),
-            name,
-            text,
-            by,
-            first_at,
-            last_at,
-            count,
-            acknowledged_by,
+            id: event.id,
+            sort: event.sort.as_str(),
+            name: event.name,
+            text: event.text,
+            by: event.by,
+            first_at: rfc3339(event.first_ms),
+            last_at: rfc3339(event.last_ms),
+            count: event.count,
+            acknowledged_by: event.acknowledged_by,
         }
     }
 }

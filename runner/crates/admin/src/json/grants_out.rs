@@ -64,6 +64,7 @@ impl LimitsOut {
             log_bytes,
         } = *limits;
         let fleet = (*fleet != Fleet::default()).then(|| FleetOut::from(fleet));
+
         Self {
             timeout_ms,
             memory_bytes,
@@ -83,6 +84,7 @@ impl From<&Fleet> for FleetOut {
             key,
             dead_keeps_key,
         } = fleet.limits;
+
         Self {
             kind: kind.into(),
             on_dead: if dead_keeps_key { "hold" } else { "continue" },
@@ -107,52 +109,61 @@ impl From<queue::Limits> for RunsOut {
 /// In words: `5 at once, 100 starts a second; for each /customer/id: 2 at once`.
 impl fmt::Display for FleetOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = self.key.runs.in_words();
-        let of = self.key.from.as_deref().unwrap_or("key");
-        let parts = [
-            self.kind.in_words(),
-            if key.is_empty() {
-                key
-            } else {
-                format!("for each {of}: {key}")
-            },
-            if self.on_dead == "hold" {
-                "a dead letter holds its key".to_owned()
-            } else {
-                String::new()
-            },
-        ];
-        let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        let mut parts = Vec::new();
+
+        let kind_limits = self.kind.in_words();
+        if !kind_limits.is_empty() {
+            parts.push(kind_limits);
+        }
+
+        let key_limits = self.key.runs.in_words();
+        if !key_limits.is_empty() {
+            let key = self.key.from.as_deref().unwrap_or("key");
+            parts.push(format!("for each {key}: {key_limits}"));
+        }
+
+        if self.on_dead == "hold" {
+            parts.push("a dead letter holds its key".to_owned());
+        }
         f.write_str(&parts.join("; "))
     }
 }
 
 impl RunsOut {
     fn in_words(&self) -> String {
-        let at_once = self.concurrency.map(|most| format!("{most} at once"));
-        let rate = self.starts_per_second.map(|starts| {
-            let day = 86_400.0;
-            let units = [
-                ("a second", 1.0),
-                ("a minute", 60.0),
-                ("an hour", 3_600.0),
-                ("a day", day),
-                ("a week", 7.0 * day),
-                ("a year", 365.25 * day),
-            ];
-            let is_whole =
-                |of: f64| (starts * of - (starts * of).round()).abs() < 0.01 && starts * of > 0.5;
-            // Rounding hardly changes a number this large.
-            let fits = |(_, of): &(&str, f64)| is_whole(*of) || starts * of >= 10_000.0;
-            let (unit, of) = units.into_iter().find(fits).unwrap_or(units[5]);
-            format!("{} starts {unit}", (starts * of).round())
-        });
-        at_once
-            .into_iter()
-            .chain(rate)
-            .collect::<Vec<_>>()
-            .join(", ")
+        let mut parts = Vec::new();
+        if let Some(max) = self.concurrency {
+            parts.push(format!("{max} at once"));
+        }
+        if let Some(starts_per_second) = self.starts_per_second {
+            parts.push(describe_rate(starts_per_second));
+        }
+        parts.join(", ")
     }
+}
+
+/// Formats a rate in the shortest unit of time that has a whole number of starts.
+fn describe_rate(starts_per_second: f64) -> String {
+    let day = 86_400.0;
+    let units = [
+        ("a second", 1.0),
+        ("a minute", 60.0),
+        ("an hour", 3_600.0),
+        ("a day", day),
+        ("a week", 7.0 * day),
+        ("a year", 365.25 * day),
+    ];
+    let [.., longest_unit] = units;
+
+    let fitting_unit = units.into_iter().find(|(_, seconds)| {
+        let starts = starts_per_second * seconds;
+        let is_whole = (starts - starts.round()).abs() < 0.01 && starts > 0.5;
+        let is_rounding_negligible = starts >= 10_000.0;
+        is_whole || is_rounding_negligible
+    });
+
+    let (unit, seconds) = fitting_unit.unwrap_or(longest_unit);
+    format!("{} starts {unit}", (starts_per_second * seconds).round())
 }
 
 /// The grants of a handler.
@@ -212,30 +223,29 @@ struct DirOut<'a> {
 
 impl<'a> From<&'a Grants> for GrantsOut<'a> {
     fn from(grants: &'a Grants) -> Self {
+        let allows_http = !grants.http.allow.is_empty();
+        let sql = grants.sql.iter().map(|grant| SqlOut {
+            database: grant.name.as_str(),
+            access: grant.access.as_str(),
+        });
+
         Self {
-            http: Some(&grants.http).filter(|http| !http.allow.is_empty()),
+            http: allows_http.then_some(&grants.http),
             env: grants.env.iter().map(|(name, _)| name.as_str()).collect(),
             secrets: grants.secrets.iter().map(secret).collect(),
             certificates: grants.certificates.iter().map(certificate).collect(),
             state: grants.state.as_ref(),
             enqueue: grants.enqueue.as_ref(),
-            sql: grants
-                .sql
-                .iter()
-                .map(|grant| SqlOut {
-                    database: grant.name.as_str(),
-                    access: grant.access.as_str(),
-                })
-                .collect(),
+            sql: sql.collect(),
             dirs: grants.dirs.iter().map(dir).collect(),
         }
     }
 }
 
 fn secret(grant: &SecretGrant) -> SecretOut<'_> {
-    let injected = grant.injections.iter().map(|i| InjectionOut {
-        to: i.to.to_string(),
-        header: &i.header,
+    let injected = grant.injections.iter().map(|injection| InjectionOut {
+        to: injection.to.to_string(),
+        header: &injection.header,
     });
     SecretOut {
         name: &grant.name,
@@ -259,58 +269,41 @@ fn dir(grant: &DirGrant) -> DirOut<'_> {
     }
 }
 
-/// The same in one line: `http https://api.example.com; state orders`. Empty without grants.
+/// The grants in one line: `http https://api.example.com; state orders`. Empty without grants.
 pub fn in_short(grants: &Grants) -> String {
     let out = GrantsOut::from(grants);
+    let http_targets = grants.http.allow.iter().map(|target| {
+        if grants.http.reaches_private(target) {
+            format!("{target}")
+        } else {
+            format!("{target} (public addresses only)")
+        }
+    });
+    let variables = out.env.iter().map(ToString::to_string);
+    let secrets = out.secrets.iter().map(|grant| grant.name.to_owned());
+    let certificates = out.certificates.iter().map(|grant| grant.secret.to_owned());
+    let buckets = out.state.iter().map(|grant| grant.bucket.to_string());
+    let kinds = out.enqueue.map(|grant| grant.kinds.clone());
+    let databases = out
+        .sql
+        .iter()
+        .map(|grant| format!("{} ({})", grant.database, grant.access));
+    let dirs = out.dirs.iter().map(|grant| grant.guest.to_owned());
+
     let mut parts = Vec::new();
-    let mut part = |key: &str, of: Vec<String>| {
-        if !of.is_empty() {
-            parts.push(format!("{key} {}", of.join(", ")));
+    let mut add_part = |label: &str, items: Vec<String>| {
+        if !items.is_empty() {
+            parts.push(format!("{label} {}", items.join(", ")));
         }
     };
-    let target = |entry| match grants.http.reaches_private(entry) {
-        true => format!("{entry}"),
-        false => format!("{entry} (public addresses only)"),
-    };
-    part("http", grants.http.allow.iter().map(target).collect());
-    part("env", out.env.iter().map(ToString::to_string).collect());
-    part(
-        "secrets",
-        out.secrets
-            .iter()
-            .map(|secret| secret.name.to_owned())
-            .collect(),
-    );
-    part(
-        "certificates",
-        out.certificates
-            .iter()
-            .map(|granted| granted.secret.to_owned())
-            .collect(),
-    );
-    part(
-        "state",
-        out.state
-            .iter()
-            .map(|state| state.bucket.to_string())
-            .collect(),
-    );
-    part(
-        "enqueue",
-        out.enqueue
-            .map(|enqueue| enqueue.kinds.clone())
-            .unwrap_or_default(),
-    );
-    part(
-        "sql",
-        out.sql
-            .iter()
-            .map(|sql| format!("{} ({})", sql.database, sql.access))
-            .collect(),
-    );
-    part(
-        "dirs",
-        out.dirs.iter().map(|dir| dir.guest.to_owned()).collect(),
-    );
+    add_part("http", http_targets.collect());
+    add_part("env", variables.collect());
+    add_part("secrets", secrets.collect());
+    add_part("certificates", certificates.collect());
+    add_part("state", buckets.collect());
+    add_part("enqueue", kinds.unwrap_or_default());
+    add_part("sql", databases.collect());
+    add_part("dirs", dirs.collect());
+
     parts.join("; ")
 }

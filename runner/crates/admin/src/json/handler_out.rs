@@ -57,14 +57,14 @@ struct PinOut<'a> {
 
 impl<'a> From<&'a HandlerStatus> for HandlerOut<'a> {
     fn from(handler: &'a HandlerStatus) -> Self {
+        let version = handler.version.as_ref();
+        let build = handler.build.as_ref();
+
         Self {
             kind: &handler.kind,
             file: handler.file.display().to_string(),
             sha256: handler.sha256.as_deref(),
-            manifest_sha256: handler
-                .version
-                .as_ref()
-                .and_then(|version| version.manifest.hash()),
+            manifest_sha256: version.and_then(|version| version.manifest.hash()),
             source: handler.source,
             status: handler.status.as_str(),
             since: rfc3339(handler.since_ms),
@@ -78,11 +78,8 @@ impl<'a> From<&'a HandlerStatus> for HandlerOut<'a> {
             ),
             grants: GrantsOut::from(&*handler.grants),
             notes: &handler.notes,
-            compile_ms: handler.build.as_ref().and_then(|build| build.compile_ms),
-            from_cache: handler
-                .build
-                .as_ref()
-                .map(|build| build.compile_ms.is_none()),
+            compile_ms: build.and_then(|build| build.compile_ms),
+            from_cache: build.map(|build| build.compile_ms.is_none()),
             pin: handler.pin.as_ref().map(|pin| PinOut {
                 sha256: &pin.wanted,
                 since: rfc3339(pin.since_ms),

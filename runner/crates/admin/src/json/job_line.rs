@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 /// The parts of a job that a program can set.
 #[derive(Debug, Serialize)]
 pub struct JobLine<'a> {
-    /// An event has none if another has taken its id. The import makes that id again.
+    /// `None` for an event whose id a newer event has taken. The import derives that id again.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<&'a str>,
     kind: &'a str,
@@ -37,7 +37,7 @@ pub struct JobLine<'a> {
     payload_base64: Option<String>,
 }
 
-/// Why a line can't stand for a job.
+/// Why a job can't be exported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LeftOut {
     /// The job of a schedule, or of a run's call. Only Hourhand enqueues those.
@@ -54,11 +54,13 @@ impl<'a> JobLine<'a> {
     /// `is_untouched` if the job has neither started nor been requeued. `now_ms` is the store's time.
     ///
     /// # Errors
-    /// Why no line makes the same job. The caller checks the last jobs of batches.
+    /// When an import could not recreate the job. The caller checks the last jobs of batches.
     pub fn of(view: &'a JobView, is_untouched: bool, now_ms: u64) -> Result<Self, LeftOut> {
         let job = &view.job;
         let facts = job.facts();
-        if facts.schedule().is_some() || facts.event().is_some() && facts.has_caller() {
+        let is_internal =
+            facts.schedule().is_some() || facts.event().is_some() && facts.has_caller();
+        if is_internal {
             return Err(LeftOut::Internal);
         }
 
@@ -69,14 +71,15 @@ impl<'a> JobLine<'a> {
             view.due_ms
         };
         let start_by_ms = job.start_by_ms(due_ms, is_untouched);
-        if start_by_ms == job.deadline_ms() {
-            if start_by_ms.is_some_and(|ms| ms <= due_ms) {
+        let expires_in_applies = start_by_ms != job.deadline_ms();
+        if expires_in_applies {
+            if start_by_ms.is_some_and(|ms| ms < now_ms) {
                 return Err(LeftOut::Expired);
             }
-        } else if start_by_ms.is_some_and(|ms| ms < now_ms) {
-            return Err(LeftOut::Expired);
-        } else {
             return Err(LeftOut::ExpiresIn);
+        }
+        if start_by_ms.is_some_and(|ms| ms <= due_ms) {
+            return Err(LeftOut::Expired);
         }
 
         // The store writes the payload of a batch's last job.
@@ -86,7 +89,14 @@ impl<'a> JobLine<'a> {
             &job.payload
         };
         let payload = one_line_of_json(bytes);
+
         let is_renamed_event = job.event().is_some() && lasting_record(&job.id).is_some();
+        let settable_meta = job
+            .shown_meta()
+            .filter(|pair| facts::check_given(std::slice::from_ref(*pair), &[]).is_ok())
+            .filter(|(key, _)| key != facts::META_EXPIRES)
+            .map(|(key, value)| (key.as_str(), value.as_str()));
+
         Ok(Self {
             id: (!is_renamed_event).then(|| job.id.as_str()),
             kind: job.kind.as_str(),
@@ -96,12 +106,7 @@ impl<'a> JobLine<'a> {
             deadline: job.deadline_ms().map(rfc3339),
             max_attempts: job.max_attempts,
             timeout: job.timeout_ms.map(|ms| format!("{ms}ms")),
-            meta: job
-                .shown_meta()
-                .filter(|pair| facts::check_given(std::slice::from_ref(*pair), &[]).is_ok())
-                .filter(|(key, _)| key != facts::META_EXPIRES)
-                .map(|(key, value)| (key.as_str(), value.as_str()))
-                .collect(),
+            meta: settable_meta.collect(),
             payload,
             payload_base64: payload.is_none().then(|| BASE64.encode(bytes)),
         })
@@ -111,7 +116,11 @@ impl<'a> JobLine<'a> {
 /// The payload as a JSON value, if a line can hold it byte for byte.
 fn one_line_of_json(payload: &[u8]) -> Option<&RawValue> {
     let value: &RawValue = serde_json::from_slice(payload).ok()?;
-    (value.get().len() == payload.len() && !value.get().contains(['\n', '\r'])).then_some(value)
+    let has_outer_whitespace = value.get().len() != payload.len();
+    if has_outer_whitespace || value.get().contains(['\n', '\r']) {
+        return None;
+    }
+    Some(value)
 }
 
 #[cfg(test)]
@@ -165,7 +174,8 @@ mod tests {
     fn an_export_skips_what_cannot_be_enqueued_and_wakes_a_parked_run() {
         let due_with = |key: &str, value: &str| {
             let mut view = sample();
-            (view.job.enqueued_ms, view.due_ms) = (1_000, 9_000);
+            view.job.enqueued_ms = 1_000;
+            view.due_ms = 9_000;
             view.job.meta = vec![
                 (facts::META_CALLER.to_owned(), "{}".to_owned()),
                 (key.to_owned(), value.to_owned()),

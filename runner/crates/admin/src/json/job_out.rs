@@ -97,7 +97,7 @@ pub struct JobOut<'a> {
     /// Whether the job is dead or cancelled after a runner was lost during an attempt, which may have done its work.
     may_have_worked: bool,
     /// Metadata.
-    #[serde(serialize_with = "pairs")]
+    #[serde(serialize_with = "serialize_visible_meta")]
     #[schemars(with = "BTreeMap<String, String>")]
     meta: &'a [(String, String)],
     /// The trace context of the program that enqueued the job.
@@ -171,9 +171,32 @@ enum ResultOut<'a> {
     Bytes(String),
 }
 
+impl<'a> PayloadOut<'a> {
+    fn new(payload: &'a [u8]) -> Self {
+        match std::str::from_utf8(payload) {
+            Ok(text) => Self::Text(Some(text)),
+            Err(_) => Self::Bytes(BASE64.encode(payload)),
+        }
+    }
+}
+
+impl<'a> ResultOut<'a> {
+    fn new(result: Option<&'a [u8]>) -> Self {
+        let Some(bytes) = result else {
+            return Self::Text(None);
+        };
+        match std::str::from_utf8(bytes) {
+            Ok(text) => Self::Text(Some(text)),
+            Err(_) => Self::Bytes(BASE64.encode(bytes)),
+        }
+    }
+}
+
 impl<'a> From<&'a JobView> for JobOut<'a> {
     fn from(view: &'a JobView) -> Self {
         let job = &view.job;
+        let last_event = view.history.last();
+
         Self {
             id: job.id.as_str(),
             kind: job.kind.as_str(),
@@ -197,23 +220,9 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
             error: view.error.as_ref().map(FailureOut::from),
             progress: view.progress.as_ref().map(ProgressOut::from),
             source: &job.source,
-            payload: match std::str::from_utf8(&job.payload) {
-                Ok(text) => PayloadOut::Text(Some(text)),
-                Err(_) => PayloadOut::Bytes(BASE64.encode(&job.payload)),
-            },
-            result: match view
-                .result
-                .as_deref()
-                .map(|r| std::str::from_utf8(r).map_err(|_| r))
-            {
-                None => ResultOut::Text(None),
-                Some(Ok(text)) => ResultOut::Text(Some(text)),
-                Some(Err(bytes)) => ResultOut::Bytes(BASE64.encode(bytes)),
-            },
-            result_not_kept: view
-                .history
-                .last()
-                .and_then(|event| view.job.unkept_result(event)),
+            payload: PayloadOut::new(&job.payload),
+            result: ResultOut::new(view.result.as_deref()),
+            result_not_kept: last_event.and_then(|event| job.unkept_result(event)),
             warnings: view.warnings(),
             may_have_worked: view.may_have_worked(),
             meta: &job.meta,
@@ -225,7 +234,7 @@ impl<'a> From<&'a JobView> for JobOut<'a> {
 }
 
 impl<'a> JobOut<'a> {
-    /// With what the job waits for.
+    /// Adds the reasons why the job has not started.
     #[must_use]
     pub fn waiting_for(self, waits: &'a [WaitOut]) -> Self {
         Self {
@@ -274,11 +283,11 @@ impl<'a> From<&'a Failure> for FailureOut<'a> {
 }
 
 impl<'a> From<&'a ProgressSeen> for ProgressOut<'a> {
-    fn from(seen: &'a ProgressSeen) -> Self {
+    fn from(progress: &'a ProgressSeen) -> Self {
         Self {
-            percent: seen.percent,
-            message: &seen.message,
-            at: rfc3339_us(seen.at_us),
+            percent: progress.percent,
+            message: &progress.message,
+            at: rfc3339_us(progress.at_us),
         }
     }
 }
@@ -299,13 +308,19 @@ impl<'a> From<&'a HistoryEvent> for EventOut<'a> {
 
 /// When the job finished, in microseconds since 1970. `None` while it waits for a retry.
 pub fn finished_us(view: &JobView) -> Option<u64> {
-    view.ended_us.filter(|_| view.state.is_finished())
+    if view.state.is_finished() {
+        view.ended_us
+    } else {
+        None
+    }
 }
 
 /// Duration of the last attempt, in microseconds; `None` before its end.
 pub fn duration_us(view: &JobView) -> Option<u64> {
-    let ended = view.ended_us.filter(|_| view.state != State::Running)?;
-    ended.checked_sub(view.started_us?)
+    if view.state == State::Running {
+        return None;
+    }
+    view.ended_us?.checked_sub(view.started_us?)
 }
 
 /// The outcome of enqueuing one job.
@@ -383,12 +398,12 @@ pub struct LogOut<'a> {
 impl<'a> LogOut<'a> {
     /// `text` is all of the log, or a part.
     pub fn new(log: &AttemptLog, text: &'a str, steps: &[StepOut]) -> Self {
-        let step = of_log(steps, &log.text).and_then(|(_, step, _)| Some(step?.name.clone()));
+        let step = of_log(steps, &log.text).and_then(|(_, step, _)| step);
         Self {
             attempt: log.attempt,
             text,
             life: log.life,
-            step,
+            step: step.map(|step| step.name.clone()),
         }
     }
 }
@@ -402,8 +417,11 @@ fn rfc3339_us(us: u64) -> String {
     rfc3339(us / 1_000)
 }
 
-/// Serialises pairs as an object, in their order.
-fn pairs<S: Serializer>(pairs: &&[(String, String)], serializer: S) -> Result<S::Ok, S::Error> {
+/// Serialises metadata as an object, in its order and without the hidden keys.
+fn serialize_visible_meta<S: Serializer>(
+    pairs: &&[(String, String)],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     let mut map = serializer.serialize_map(None)?;
     for (key, value) in pairs.iter().filter(|(key, _)| !is_hidden(key)) {
         map.serialize_entry(key, value)?;

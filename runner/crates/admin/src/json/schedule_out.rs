@@ -3,7 +3,7 @@
 use hourhand_core::names::Name;
 use hourhand_fleet::differences::runners;
 use hourhand_handlers::schedule::{
-    JobSettings, LastRun, Missed, Origin, Overlap, Record, SCHEDULES_FILE, Spent, Wanted,
+    JobSettings, Missed, Origin, Overlap, Record, SCHEDULES_FILE, Spent, Times, Wanted,
 };
 use hourhand_input::fields::cause;
 use hourhand_input::job_in;
@@ -15,7 +15,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
-/// How many of its next times an answer about one schedule has.
+/// How many upcoming times the details of a schedule show.
 const NEXT: usize = 5;
 
 /// A schedule.
@@ -126,12 +126,14 @@ pub struct BrokenSchedule {
 impl BrokenSchedule {
     /// What follows from the error, as a sentence after the name.
     pub fn consequence(&self) -> String {
-        let fires = match (self.name == SCHEDULES_FILE, self.fires) {
+        let is_whole_file = self.name == SCHEDULES_FILE;
+        let fires = match (is_whole_file, self.fires) {
             (false, true) => "its earlier version still fires",
             (false, false) => "it does not fire",
             (true, true) => "the earlier versions of its schedules still fire",
             (true, false) => "none of its schedules fires",
         };
+
         match &self.runner {
             Some(_) => format!("is rejected by {}, and {fires}", runners(&self.runners)),
             None => {
@@ -147,7 +149,7 @@ impl std::fmt::Display for BrokenSchedule {
     }
 }
 
-/// The words for a number of times that are left out; `None` for 0.
+/// Describes how many times a schedule has skipped; `None` for 0.
 pub fn left_out_words(count: usize) -> Option<String> {
     match count {
         0 => None,
@@ -158,7 +160,7 @@ pub fn left_out_words(count: usize) -> Option<String> {
 }
 
 impl ScheduleOut {
-    /// As it is at `now_ms`.
+    /// The schedule as it is at `now_ms`.
     pub fn new(name: &Name, record: &Record, now_ms: u64) -> Self {
         let Record {
             schedule,
@@ -167,25 +169,29 @@ impl ScheduleOut {
             last,
             ..
         } = record;
+
         let times = schedule.times().ok();
-        let next_ms = times
-            .as_ref()
-            .and_then(|times| record.next_ms(times, now_ms));
+        let times = times.as_ref();
+        let next_ms = times.and_then(|times| record.next_ms(times, now_ms));
+
         let (source, runner) = match origin {
             Origin::Added { by } => (by.clone(), None),
             Origin::Declared(declared) => (declared.file.clone(), Some(declared.runner.clone())),
         };
+        let last = last.as_ref().map(|run| LastOut {
+            scheduled_for: rfc3339(run.slot_ms),
+            ended_at: rfc3339(run.ended_ms),
+            state: run.state.clone(),
+        });
+
         Self {
             name: name.clone(),
             cron: schedule.cron.clone(),
             tz: schedule.tz.clone(),
-            words: times
-                .as_ref()
-                .map(hourhand_handlers::schedule::Times::in_words)
-                .unwrap_or_default(),
+            words: times.map(Times::in_words).unwrap_or_default(),
             kind: schedule.kind.clone(),
             queue: schedule.queue.clone(),
-            payload: Some(schedule.payload.clone()).filter(|payload| !payload.is_empty()),
+            payload: (!schedule.payload.is_empty()).then(|| schedule.payload.clone()),
             missed: schedule.missed,
             overlap: schedule.overlap,
             jitter_ms: schedule.jitter_ms,
@@ -193,59 +199,52 @@ impl ScheduleOut {
             until: schedule.until_ms.map(rfc3339),
             paused: *paused,
             next_at: next_ms.map(rfc3339),
-            next_local: next_ms.and_then(|ms| Some(times.as_ref()?.local(ms))),
-            last: last.as_ref().map(
-                |LastRun {
-                     slot_ms,
-                     ended_ms,
-                     state,
-                 }| LastOut {
-                    scheduled_for: rfc3339(*slot_ms),
-                    ended_at: rfc3339(*ended_ms),
-                    state: state.clone(),
-                },
-            ),
-            left_out: times
-                .as_ref()
-                .map_or(0, |times| record.count_left_out(name, times, now_ms)),
+            next_local: next_ms.and_then(|ms| Some(times?.local(ms))),
+            last,
+            left_out: times.map_or(0, |times| record.count_left_out(name, times, now_ms)),
             source,
             runner,
         }
     }
 
-    /// Its cells in a table: what it is, when it comes next, how it ended last.
+    /// The cells of its table row: name, kind, cron expression, time zone, the expression in words,
+    /// next time, last run and source.
     pub fn cells(&self) -> [String; 8] {
+        let kind = match self.job.in_words() {
+            Some(settings) => format!("{} ({settings})", self.kind),
+            None => self.kind.to_string(),
+        };
         let next = match (&self.next_local, self.paused) {
             (_, true) => "paused".to_owned(),
             (Some(local), _) => local.clone(),
             (None, _) => "-".to_owned(),
         };
-        let last = self
+
+        let last_run = self
             .last
             .as_ref()
             .map(|last| format!("{} {}", last.state, last.ended_at));
-        let last = last
-            .into_iter()
-            .chain(left_out_words(self.left_out))
-            .reduce(|a, b| format!("{a}, {b}"));
+        let last = match (last_run, left_out_words(self.left_out)) {
+            (Some(last_run), Some(skipped)) => format!("{last_run}, {skipped}"),
+            (Some(text), None) | (None, Some(text)) => text,
+            (None, None) => "-".to_owned(),
+        };
+
         [
             self.name.to_string(),
-            self.job.in_words().map_or_else(
-                || self.kind.to_string(),
-                |job| format!("{} ({job})", self.kind),
-            ),
+            kind,
             self.cron.clone(),
             self.tz.clone(),
             self.words.clone(),
             next,
-            last.unwrap_or_else(|| "-".to_owned()),
+            last,
             self.source.clone(),
         ]
     }
 }
 
 impl ScheduleDetails {
-    /// As it is at `now_ms`.
+    /// The schedule as it is at `now_ms`.
     pub fn new(name: &Name, record: &Record, now_ms: u64) -> Self {
         let next = match record.schedule.times() {
             Ok(times) if !record.paused => slots(
@@ -264,67 +263,70 @@ impl ScheduleDetails {
         }
     }
 
-    /// Its lines for people, each after its label.
+    /// The details for people, as pairs of a label and a text.
     pub fn lines(&self) -> Vec<(&'static str, String)> {
-        let it = &self.schedule;
-        let [name, kind, cron, tz, words, next, last, source] = it.cells();
-        let mut lines = vec![
-            ("name", name),
-            (
-                "fires",
-                format!("{words} ({cron}, {tz})").trim_start().to_owned(),
-            ),
-            ("kind", kind),
-        ];
-        lines.push(("queue", it.queue.to_string()));
-        lines.extend(it.payload.clone().map(|payload| ("payload", payload)));
-        lines.extend([
-            ("missed", it.missed.as_str().to_owned()),
-            ("overlap", it.overlap.as_str().to_owned()),
-        ]);
-        lines.extend((it.jitter_ms > 0).then(|| ("jitter", units_of_ms(it.jitter_ms))));
-        lines.extend(it.until.clone().map(|until| ("until", until)));
+        let schedule = &self.schedule;
+        let [name, kind, cron, tz, words, next, last, source] = schedule.cells();
+        let fires = format!("{words} ({cron}, {tz})").trim_start().to_owned();
+
+        let mut lines = vec![("name", name), ("fires", fires), ("kind", kind)];
+        lines.push(("queue", schedule.queue.to_string()));
+        if let Some(payload) = &schedule.payload {
+            lines.push(("payload", payload.clone()));
+        }
+        lines.push(("missed", schedule.missed.as_str().to_owned()));
+        lines.push(("overlap", schedule.overlap.as_str().to_owned()));
+        if schedule.jitter_ms > 0 {
+            lines.push(("jitter", units_of_ms(schedule.jitter_ms)));
+        }
+        if let Some(until) = &schedule.until {
+            lines.push(("until", until.clone()));
+        }
+
         lines.extend([("from", source), ("last", last), ("next", next)]);
-        lines.extend(
-            self.next
-                .iter()
-                .filter(|slot| Some(&slot.at) != it.next_at.as_ref())
-                .map(|slot| ("", slot.local.clone())),
-        );
-        lines.extend(
-            self.broken
-                .iter()
-                .map(|broken| ("error", broken.to_string())),
-        );
+        for slot in &self.next {
+            let is_shown_as_next = Some(&slot.at) == schedule.next_at.as_ref();
+            if !is_shown_as_next {
+                lines.push(("", slot.local.clone()));
+            }
+        }
+
+        for broken in &self.broken {
+            lines.push(("error", broken.to_string()));
+        }
         lines
     }
 
-    /// The same for somebody who may not read payloads.
+    /// Removes the payload, for a caller who may not read payloads.
     pub fn without_payload(mut self) -> Self {
         self.schedule.payload = None;
         self
     }
 }
 
-/// The first slots after a time that are not spent, until the end of the schedule.
+/// The first `count` slots after `from_ms`, up to `until_ms`. Skips the `spent` slots, which get no
+/// job again.
 pub fn slots(
-    times: &hourhand_handlers::schedule::Times,
+    times: &Times,
     from_ms: u64,
     count: usize,
     until_ms: Option<u64>,
     spent: &Spent,
 ) -> Vec<SlotOut> {
-    let mut at = from_ms;
-    let next = || {
-        at = spent
-            .first_free(at, |ms| times.after(ms))
-            .filter(|slot| until_ms.is_none_or(|until| *slot <= until))?;
-        Some(SlotOut {
-            at: rfc3339(at),
-            local: times.local(at),
-        })
-    };
-    std::iter::from_fn(next).take(count).collect()
+    let mut upcoming = Vec::new();
+    let mut previous_ms = from_ms;
+
+    while upcoming.len() < count
+        && let Some(slot_ms) = spent.first_free(previous_ms, |ms| times.after(ms))
+        && until_ms.is_none_or(|until_ms| slot_ms <= until_ms)
+    {
+        upcoming.push(SlotOut {
+            at: rfc3339(slot_ms),
+            local: times.local(slot_ms),
+        });
+        previous_ms = slot_ms;
+    }
+    upcoming
 }
 
 /// A schedule to add or change. The API also accepts unambiguous values of other types, such as 0 as `jitter`.
@@ -345,7 +347,7 @@ pub struct ScheduleIn {
     queue: Option<String>,
     /// The handler gets the text of this JSON, byte for byte.
     // `null` is a value, as for jobs.
-    #[serde(default, deserialize_with = "any_value")]
+    #[serde(default, deserialize_with = "deserialize_null_as_value")]
     payload: Option<Box<RawValue>>,
     /// In place of `payload`: the payload as text, as answers have it.
     payload_text: Option<String>,
@@ -374,7 +376,9 @@ pub struct ScheduleIn {
     meta: Option<Box<RawValue>>,
 }
 
-fn any_value<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Box<RawValue>>, D::Error> {
+fn deserialize_null_as_value<'de, D: Deserializer<'de>>(
+    value: D,
+) -> Result<Option<Box<RawValue>>, D::Error> {
     Deserialize::deserialize(value).map(Some)
 }
 
@@ -383,38 +387,23 @@ fn any_value<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Box<RawValue>
 /// # Errors
 /// When it is not such an object. Its parts are checked by [`Wanted::read`].
 pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
-    // serde would quote all of it, at up to six times its size.
+    // serde's error would quote the whole string, at up to six times its size.
     if text.trim_ascii_start().starts_with(b"\"") {
         return Err("expected a schedule as one JSON object, got a text".to_owned());
     }
-    let given: ScheduleIn = serde_json::from_slice(text).map_err(|error| {
-        let error = cut_short(error.to_string());
-        match Wanted::REFUSED
-            .iter()
-            .find(|key| error.starts_with(&format!("unknown field `{key}`")))
-        {
-            Some(key) => format!("{key}: {}", Wanted::WHY_REFUSED),
-            None => format!(
-                "expected a schedule as one JSON object: {error}{}",
-                cause(text)
-            ),
-        }
-    })?;
+
+    let given: ScheduleIn =
+        serde_json::from_slice(text).map_err(|error| describe_json_error(&error, text))?;
     let name = Name::new(&given.name).map_err(|error| format!("name: {error}"))?;
     if given.payload.is_some() && given.payload_text.is_some() {
         return Err("payload_text: expected either payload or payload_text, got both".to_owned());
     }
-    let mut wanted = Wanted::of([
-        (
-            "payload",
-            given
-                .payload_text
-                .or(given.payload.map(|payload| payload.get().to_owned())),
-        ),
-        (
-            "max_attempts",
-            given.max_attempts.map(|number| number.to_string()),
-        ),
+
+    let payload_json = given.payload.map(|payload| payload.get().to_owned());
+    let max_attempts = given.max_attempts.map(|number| number.to_string());
+    let mut schedule = Wanted::of([
+        ("payload", given.payload_text.or(payload_json)),
+        ("max_attempts", max_attempts),
         ("cron", given.cron),
         ("tz", given.tz),
         ("kind", given.kind),
@@ -429,13 +418,26 @@ pub fn parse(text: &[u8]) -> Result<(Name, Wanted), String> {
         ("ordering_key", given.ordering_key),
         ("limit_key", given.limit_key),
     ]);
+
     if let Some(meta) = given.meta {
-        wanted.meta = job_in::parse(
-            format!(r#"{{"kind":"any","meta":{meta}}}"#).as_bytes(),
-            0,
-            "",
-        )?
-        .meta;
+        // A schedule's metadata follows the same rules as a job's.
+        let dummy_job = format!(r#"{{"kind":"any","meta":{meta}}}"#);
+        schedule.meta = job_in::parse(dummy_job.as_bytes(), 0, "")?.meta;
     }
-    Ok((name, wanted))
+    Ok((name, schedule))
+}
+
+fn describe_json_error(error: &serde_json::Error, text: &[u8]) -> String {
+    let error = cut_short(error.to_string());
+    let refused_key = Wanted::REFUSED
+        .iter()
+        .find(|key| error.starts_with(&format!("unknown field `{key}`")));
+
+    match refused_key {
+        Some(key) => format!("{key}: {}", Wanted::WHY_REFUSED),
+        None => format!(
+            "expected a schedule as one JSON object: {error}{}",
+            cause(text)
+        ),
+    }
 }

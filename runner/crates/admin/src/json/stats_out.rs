@@ -152,8 +152,9 @@ impl<'a> StatsOut<'a> {
         let queues = counts
             .queues
             .iter()
-            .map(|q| QueueOut::new(q, sessions, counts.now_ms))
+            .map(|queue| QueueOut::new(queue, sessions, counts.now_ms))
             .collect();
+
         Self {
             queues,
             more_queues: counts.left_out,
@@ -173,17 +174,21 @@ pub fn by_attention(counts: &mut Counts, sessions: &[SessionSeen]) {
         .sort_by_cached_key(|queue| (attention(queue, sessions, now_ms), queue.queue.clone()));
 }
 
-/// The attention that a queue needs: its rank in the order of [`by_attention`], and its place within that. The lowest
-/// come first.
+/// A queue's sort key for [`by_attention`]: its category, then its rank within that category. The
+/// most urgent queue has the lowest key.
 pub fn attention(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> (u8, u64) {
     let due_ms = queue.oldest_due_ms.unwrap_or(u64::MAX);
     let is_late = due_ms.saturating_add(OVERDUE_MS) <= now_ms;
-    let is_taken = || !queue.paused && is_queue_served(queue, sessions, now_ms);
-    match queue {
-        _ if is_late => (u8::from(is_taken()), due_ms),
-        _ if queue.dead > 0 => (2, u64::MAX - queue.dead),
-        _ if queue.paused => (3, 0),
-        _ => (4, 0),
+
+    if is_late {
+        let is_served = !queue.paused && is_queue_served(queue, sessions, now_ms);
+        (u8::from(is_served), due_ms)
+    } else if queue.dead > 0 {
+        (2, u64::MAX - queue.dead)
+    } else if queue.paused {
+        (3, 0)
+    } else {
+        (4, 0)
     }
 }
 
@@ -214,9 +219,10 @@ impl<'a> QueueOut<'a> {
 pub fn runners<'a>(sessions: &'a [SessionSeen], reports: &Reports, now_ms: u64) -> RunnersOut<'a> {
     let mut items: Vec<_> = sessions
         .iter()
-        .map(|seen| runner(seen, Report::read(seen, reports), now_ms))
+        .map(|session| runner(session, Report::read(session, reports), now_ms))
         .collect();
     items.sort_by(|a, b| (a.runner, a.session).cmp(&(b.runner, b.session)));
+
     RunnersOut {
         items,
         cursor: None,
@@ -224,45 +230,36 @@ pub fn runners<'a>(sessions: &'a [SessionSeen], reports: &Reports, now_ms: u64) 
     }
 }
 
-fn runner(seen: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<'_> {
-    let info = seen.info.as_ref();
+fn runner(session: &SessionSeen, report: Option<Report>, now_ms: u64) -> RunnerOut<'_> {
+    let info = session.info.as_ref();
+    let started_ms = info.map_or(0, |info| info.started_ms);
+    let has_report = report.is_some();
+    let report = report.unwrap_or_default();
+
     RunnerOut {
-        runner: info.map(|i| i.name.as_str()),
-        session: &seen.session.0,
-        host: info.map(|i| i.host.as_str()),
-        pid: info.map(|i| i.pid),
-        version: info.map(|i| i.version.as_str()),
-        started_at: info
-            .filter(|i| i.started_ms > 0)
-            .map(|i| rfc3339(i.started_ms)),
-        seen_at: (seen.beat_ms > 0).then(|| rfc3339(seen.beat_ms)),
-        live: is_live(seen, now_ms),
-        concurrency: info.map(|i| i.concurrency),
-        running: info.map(|i| i.running),
-        held: info.map(|i| i.held),
-        kinds: info.map_or(&[], |i| &i.kinds),
-        stopping: info.is_some_and(|i| i.stopping),
-        lease_ms: Some(seen.lease_ms).filter(|ms| *ms > 0),
-        queues: info.map_or(&[], |i| &i.queues),
-        broken: info.map_or(&[], |i| &i.broken),
-        origin_waits: report
-            .iter()
-            .flat_map(|report| report.origins.clone())
-            .collect(),
-        database_waits: report
-            .iter()
-            .flat_map(|report| report.databases.clone())
-            .collect(),
-        share: info.and_then(|i| i.share),
-        release: report
-            .as_ref()
-            .and_then(|report| report.release.as_ref()?.serves),
-        refused: report
-            .iter()
-            .flat_map(|report| report.refused.clone())
-            .collect(),
-        work: report.as_ref().and_then(|report| report.work.clone()),
-        versions: report.map(|report| report.versions),
+        runner: info.map(|info| info.name.as_str()),
+        session: &session.session.0,
+        host: info.map(|info| info.host.as_str()),
+        pid: info.map(|info| info.pid),
+        version: info.map(|info| info.version.as_str()),
+        started_at: (started_ms > 0).then(|| rfc3339(started_ms)),
+        seen_at: (session.beat_ms > 0).then(|| rfc3339(session.beat_ms)),
+        live: is_live(session, now_ms),
+        concurrency: info.map(|info| info.concurrency),
+        running: info.map(|info| info.running),
+        held: info.map(|info| info.held),
+        kinds: info.map_or(&[], |info| &info.kinds),
+        stopping: info.is_some_and(|info| info.stopping),
+        lease_ms: (session.lease_ms > 0).then_some(session.lease_ms),
+        queues: info.map_or(&[], |info| &info.queues),
+        broken: info.map_or(&[], |info| &info.broken),
+        origin_waits: report.origins,
+        database_waits: report.databases,
+        share: info.and_then(|info| info.share),
+        release: report.release.and_then(|release| release.serves),
+        refused: report.refused,
+        work: report.work,
+        versions: has_report.then_some(report.versions),
     }
 }
 
@@ -275,7 +272,8 @@ mod tests {
 
     #[test]
     fn the_json_of_stats() {
-        let (counts, sessions) = (counts(), [session(&["order_notify"], 900)]);
+        let counts = counts();
+        let sessions = [session(&["order_notify"], 900)];
         let json = serde_json::to_string(&StatsOut::new(&counts, &sessions, &Reports::new()))
             .expect("serialises");
         let expected = concat!(
@@ -295,33 +293,35 @@ mod tests {
     #[test]
     fn queues_that_need_attention_come_first() {
         let mut counts = counts();
-        let of = |queue: &str, kind: &str, late_ms: u64, dead: u64, paused: bool| QueueCounts {
-            kinds: vec![name(kind)],
-            oldest_due_ms: (late_ms > 0).then(|| NOW - late_ms),
-            dead,
-            paused,
-            ..QueueCounts::none(name(queue))
-        };
+        let queue_counts =
+            |queue: &str, kind: &str, late_ms: u64, dead: u64, paused: bool| QueueCounts {
+                kinds: vec![name(kind)],
+                oldest_due_ms: (late_ms > 0).then(|| NOW - late_ms),
+                dead,
+                paused,
+                ..QueueCounts::none(name(queue))
+            };
         counts.queues = vec![
-            of("at-rest", "k", 0, 0, false),
-            of("busy", "k", 5, 0, false),
-            of("paused", "k", 0, 0, true),
-            of("few-dead", "k", 0, 1, false),
-            of("many-dead", "k", 0, 9, false),
-            of("late", "k", 2_000, 9, false),
-            of("later", "k", 9_000, 0, false),
-            of("late-and-paused", "k", 2_000, 0, true),
-            of("nobody-serves", "other", 5_000, 0, false),
+            queue_counts("at-rest", "k", 0, 0, false),
+            queue_counts("busy", "k", 5, 0, false),
+            queue_counts("paused", "k", 0, 0, true),
+            queue_counts("few-dead", "k", 0, 1, false),
+            queue_counts("many-dead", "k", 0, 9, false),
+            queue_counts("late", "k", 2_000, 9, false),
+            queue_counts("later", "k", 9_000, 0, false),
+            queue_counts("late-and-paused", "k", 2_000, 0, true),
+            queue_counts("nobody-serves", "other", 5_000, 0, false),
         ];
+
         by_attention(&mut counts, &[session(&["k"], 0)]);
         let order: Vec<&str> = counts
             .queues
             .iter()
             .map(|queue| queue.queue.as_str())
             .collect();
-        let wanted =
+        let expected =
             "nobody-serves late-and-paused later late many-dead few-dead paused at-rest busy";
-        assert_eq!(order.join(" "), wanted);
+        assert_eq!(order.join(" "), expected);
     }
 
     #[test]
@@ -331,11 +331,14 @@ mod tests {
         assert!(served(session(&["order_close"], FRESH_MS - 1)));
         assert!(!served(session(&["order_close"], FRESH_MS)));
         assert!(!served(session(&["other"], 0)));
+
         let mut stopping = session(&["order_close"], 0);
         stopping.info.as_mut().expect("info").stopping = true;
         assert!(!served(stopping));
+
         let mut known_by_leases_alone = session(&[], 0);
-        (known_by_leases_alone.info, known_by_leases_alone.beat_ms) = (None, 0);
+        known_by_leases_alone.info = None;
+        known_by_leases_alone.beat_ms = 0;
         assert!(!served(known_by_leases_alone.clone()));
         assert!(!runners(&[known_by_leases_alone], &Reports::new(), 5).items[0].live);
     }

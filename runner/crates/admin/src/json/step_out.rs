@@ -26,14 +26,14 @@ pub struct StepOut {
     pub error: Option<String>,
     pub attempts: u32,
     /// The start of its last attempt, or of its wait.
-    #[serde(rename = "started_at", serialize_with = "time")]
+    #[serde(rename = "started_at", serialize_with = "serialize_timestamp")]
     #[schemars(with = "Option<schema::Time>")]
     pub started_ms: Option<u64>,
-    #[serde(rename = "ended_at", serialize_with = "time")]
+    #[serde(rename = "ended_at", serialize_with = "serialize_timestamp")]
     #[schemars(with = "Option<schema::Time>")]
     pub ended_ms: Option<u64>,
     /// The end of a sleep, or the timeout of a wait or a call.
-    #[serde(rename = "until", serialize_with = "time")]
+    #[serde(rename = "until", serialize_with = "serialize_timestamp")]
     #[schemars(with = "Option<schema::Time>")]
     pub until_ms: Option<u64>,
     /// The queue and the id of each child of a call, until the job has completed.
@@ -52,25 +52,28 @@ pub struct StepOut {
 impl StepOut {
     /// Its kind and name, such as `wait for "paid"`, or else its number.
     pub fn title(&self) -> String {
+        if self.name.is_empty() {
+            return format!("step {}", self.number);
+        }
+
         let step = Step {
             kind: self.kind,
             name: self.name.clone(),
             other_names: self.other_names.clone(),
             ..Step::default()
         };
-        if self.name.is_empty() {
-            format!("step {}", self.number)
-        } else {
-            step.to_string()
-        }
+        step.to_string()
     }
 
     /// Its value for people. After a wait for several events, it begins with the name of the one that came.
     pub fn value_text(&self) -> Option<String> {
-        let event = self.event.as_ref().filter(|_| !self.other_names.is_empty());
-        match (event, &self.value) {
-            (Some(event), Some(value)) => Some(format!("{event}: {value}")),
-            (event, value) => event.or(value.as_ref()).cloned(),
+        let awaited_several_events = !self.other_names.is_empty();
+        match (&self.event, &self.value) {
+            (Some(event), Some(value)) if awaited_several_events => {
+                Some(format!("{event}: {value}"))
+            }
+            (Some(event), None) if awaited_several_events => Some(event.clone()),
+            _ => self.value.clone(),
         }
     }
 
@@ -79,15 +82,21 @@ impl StepOut {
     }
 }
 
-/// The number and the step of a run's log, and its text after the heading. The code after the last step has only a number.
+/// Splits the heading off a run's log. Returns the step's number, the step, and the remaining text.
+/// The log of the code after the last step has a number, but no step.
 pub fn of_log<'a>(
     steps: &'a [StepOut],
     text: &'a str,
 ) -> Option<(usize, Option<&'a StepOut>, &'a str)> {
-    let (number, text) = split_log(text).filter(|_| !steps.is_empty())?;
-    Some((number, steps.get(number.checked_sub(1)?), text))
+    if steps.is_empty() {
+        return None;
+    }
+
+    let (number, text) = split_log(text)?;
+    let step = steps.get(number.checked_sub(1)?);
+    Some((number, step, text))
 }
 
-fn time<S: Serializer>(ms: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_timestamp<S: Serializer>(ms: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
     ms.map(rfc3339).serialize(serializer)
 }

@@ -1,4 +1,4 @@
-//! What a waiting job waits for, by what the store knows of its queue and of the runners.
+//! Explains why a job waits, from the state of its queue and the heartbeats of the runners.
 
 use hourhand_core::job::{Blocked, JobView, Key, State};
 use hourhand_core::troubles::Trouble;
@@ -23,136 +23,150 @@ pub struct WaitOut {
     pub message: String,
 }
 
-/// Everything that a job waits for, of the last heartbeats of all runners. Empty for a job that runs or has finished.
-/// `before` is the job that goes first in its ordering key. `late` has the backlog and the recent runs of a lane with overdue jobs.
+/// Everything that a job waits for, by the last heartbeats of all runners. Empty for a job that
+/// runs or has finished.
+///
+/// `predecessor` is the first job of its ordering key. `overdue_lane` has the backlog and the recent
+/// attempts of its lane, if that has overdue jobs.
 pub fn waits_for(
     view: &JobView,
-    before: Option<&JobView>,
+    predecessor: Option<&JobView>,
     live: &[LiveRunner],
-    paused: bool,
-    late: Option<(Backlog, Runs)>,
+    is_queue_paused: bool,
+    overdue_lane: Option<(Backlog, Runs)>,
 ) -> Vec<WaitOut> {
     if !matches!(view.state, State::Scheduled | State::Ready) {
         return Vec::new();
     }
+
     let lane = Lane {
         queue: view.job.queue.clone(),
         kind: view.job.kind.clone(),
     };
     let mut waits = Vec::new();
     let mut add = |reason, message| waits.push(WaitOut { reason, message });
+
     if view.state == State::Scheduled {
-        let what = if view.attempt > 0 {
+        let moment = if view.attempt > 0 {
             "its next attempt"
         } else {
             "its due time"
         };
-        add(Delay::DueTime, format!("{what}, {}", rfc3339(view.due_ms)));
-    }
-    if let Some((Blocked { by }, key)) = view.blocked.as_ref().zip(view.job.key()) {
-        let name = key.as_str();
         add(
-            Delay::Key,
-            match (key, by) {
-                (Key::Ordering(_), Some(by)) => {
-                    let doing = before.map(doing).unwrap_or_default();
-                    format!(
-                        "its turn among the jobs with ordering key {name}: {by} goes first{doing}"
-                    )
-                }
-                (Key::Limit(_), Some(by)) => {
-                    format!(
-                        "a free place: {by} and others with limit key {name} use up what its kind allows"
-                    )
-                }
-                (Key::AfterBatch(_), Some(by)) => {
-                    format!("the other jobs of batch {name}, such as {by}")
-                }
-                (Key::AfterBatch(_), None) => format!("the other jobs of batch {name}"),
-                (_, None) => format!("its turn: the rate for jobs with key {name} is used up"),
-            },
+            Delay::DueTime,
+            format!("{moment}, {}", rfc3339(view.due_ms)),
         );
+    }
+    if let Some(text) = describe_key_wait(view, predecessor) {
+        add(Delay::Key, text);
     }
     if let Some(message) = support_for_steps(view, live) {
         add(Delay::Versions, message);
     }
-    if paused {
-        add(
-            Delay::PausedQueue,
-            format!(
-                "its queue, which is paused: hourhand queue resume {}",
-                lane.queue
-            ),
-        );
+    if is_queue_paused {
+        let queue = &lane.queue;
+        let text = format!("its queue, which is paused: hourhand queue resume {queue}");
+        add(Delay::PausedQueue, text);
     }
-    let mut why = why_waiting(&lane, Some(view.due_ms.max(view.job.enqueued_ms)), live);
-    if let Some((backlog, runs)) = late {
-        why = why.when_late(&backlog, runs);
+
+    let ready_since_ms = view.due_ms.max(view.job.enqueued_ms);
+    let mut cause = why_waiting(&lane, Some(ready_since_ms), live);
+    if let Some((backlog, runs)) = overdue_lane {
+        cause = cause.when_late(&backlog, runs);
     }
-    // What is busy or used up only matters to a job that could start now.
-    if waits.is_empty()
-        || why.is_unserved()
-        || matches!(
-            why.delay(),
-            Delay::UnavailableDatabase | Delay::UnavailableOrigin
-        )
-    {
+
+    // Busy slots and exhausted limits only matter to a job that could start now.
+    let could_start_now = waits.is_empty();
+    let is_outage = matches!(
+        cause.delay(),
+        Delay::UnavailableDatabase | Delay::UnavailableOrigin
+    );
+    if could_start_now || cause.is_unserved() || is_outage {
         waits.push(WaitOut {
-            reason: why.delay(),
-            message: message(&lane, why),
+            reason: cause.delay(),
+            message: message(&lane, cause),
         });
     }
     waits
 }
 
-/// The runner or the version that a run needs. It follows the words "waits for".
+/// The text after "waits for", if the job is blocked by its key or its batch.
+fn describe_key_wait(view: &JobView, predecessor: Option<&JobView>) -> Option<String> {
+    let Blocked { by } = view.blocked.as_ref()?;
+    let key = view.job.key()?;
+    let name = key.as_str();
+
+    Some(match (key, by) {
+        (Key::Ordering(_), Some(by)) => {
+            let status = predecessor.map(doing).unwrap_or_default();
+            format!("its turn among the jobs with ordering key {name}: {by} goes first{status}")
+        }
+        (Key::Limit(_), Some(by)) => format!(
+            "a free place: {by} and others with limit key {name} use up what its kind allows"
+        ),
+        (Key::AfterBatch(_), Some(by)) => format!("the other jobs of batch {name}, such as {by}"),
+        (Key::AfterBatch(_), None) => format!("the other jobs of batch {name}"),
+        (_, None) => format!("its turn: the rate for jobs with key {name} is used up"),
+    })
+}
+
+/// The text after "waits for", if a run needs a runner or a handler version that supports steps.
 fn support_for_steps(JobView { job, .. }: &JobView, live: &[LiveRunner]) -> Option<String> {
-    let has_steps = live
+    let is_served_with_steps = live
         .iter()
         .filter_map(LiveRunner::steps)
         .any(|kinds| kinds.contains(&job.kind));
+
     if job.has_stepped() {
         let mut troubles = live
             .iter()
-            .flat_map(|it| &it.report)
-            .flat_map(|it| it.troubles.keys());
-        let waits = !has_steps && troubles.any(|word| word == Trouble::NoSteps.as_str());
-        return waits.then(|| format!("a version of {} that has steps: deploy one", job.kind));
+            .flat_map(|runner| &runner.report)
+            .flat_map(|report| report.troubles.keys());
+        let needs_version =
+            !is_served_with_steps && troubles.any(|word| word == Trouble::NoSteps.as_str());
+        return needs_version
+            .then(|| format!("a version of {} that has steps: deploy one", job.kind));
     }
-    let old = live
+
+    if !is_served_with_steps || job.event().is_some() {
+        return None;
+    }
+    let old_runner = live
         .iter()
-        .find(|it| has_steps && job.event().is_none() && it.endangers_runs(&job.queue))?;
+        .find(|runner| runner.endangers_runs(&job.queue))?;
     Some(format!(
         "the upgrade of runner {}, which serves its queue and can't run steps",
-        old.info.name
+        old_runner.info.name
     ))
 }
 
-/// What the job that goes first is doing, and what helps. It follows the words "goes first".
-pub(crate) fn doing(before: &JobView) -> String {
-    match before.state {
+/// The text after "goes first": the state of the job that blocks another, and the remedy.
+pub(crate) fn doing(predecessor: &JobView) -> String {
+    match predecessor.state {
         State::Dead => {
             ", and is a dead letter that holds the key: retry it, edit and retry it, or delete it"
                 .to_owned()
         }
         State::Running => ", and is running".to_owned(),
-        State::Scheduled if before.attempt > 0 => {
+        State::Scheduled if predecessor.attempt > 0 => {
             format!(
                 ", and waits for its next attempt, {}: retry it to run it now, or cancel it",
-                rfc3339(before.due_ms)
+                rfc3339(predecessor.due_ms)
             )
         }
         _ => String::new(),
     }
 }
 
-/// It follows the words "waits for".
-fn message(Lane { queue, kind }: &Lane, why: Why<'_>) -> String {
-    let names = |slots: &Slots<'_>| match (&slots.runners[0].info.name, slots.runners.len() - 1) {
-        (first, 0) => first.clone(),
-        (first, more) => format!("{first} and {more} more"),
-    };
-    match why {
+/// The text after "waits for" that explains why the jobs of a lane don't start.
+fn message(Lane { queue, kind }: &Lane, cause: Why<'_>) -> String {
+    let runner_names =
+        |slots: &Slots<'_>| match (&slots.runners[0].info.name, slots.runners.len() - 1) {
+            (first, 0) => first.clone(),
+            (first, more) => format!("{first} and {more} more"),
+        };
+
+    match cause {
         Why::NoRunner => "a runner: none is live".to_owned(),
         Why::OtherQueues(runner) => {
             format!(
@@ -177,15 +191,15 @@ fn message(Lane { queue, kind }: &Lane, why: Why<'_>) -> String {
             format!(
                 "a free slot: all {} of {} are busy{}",
                 slots.all,
-                names(&slots),
+                runner_names(&slots),
                 slots.busy_with()
             )
         }
         Why::Limit(slots) => format!(
             "room on {}: `concurrency` in the manifest, or the memory for jobs, lets no more of its kind start",
-            names(&slots)
+            runner_names(&slots)
         ),
-        Why::Turn(slots) => format!("its turn on {}, with free slots", names(&slots)),
+        Why::Turn(slots) => format!("its turn on {}, with free slots", runner_names(&slots)),
         Why::Failing(runs) => format!(
             "its turn: {} % of the attempts of kind {kind} fail",
             runs.percent()
@@ -226,7 +240,7 @@ mod tests {
             state: State::Ready,
             ..sample()
         };
-        let of = |view: &JobView, live: &[&LiveRunner], paused| {
+        let reasons = |view: &JobView, live: &[&LiveRunner], paused| {
             let waits = waits_for(
                 view,
                 None,
@@ -240,12 +254,12 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" ")
         };
-        let with = |change: fn(&mut RunnerInfo)| {
+        let runner_with = |change: fn(&mut RunnerInfo)| {
             let mut runner = runner(&["order_close"], Report::default());
             change(&mut runner.info);
             runner
         };
-        let without = |module: &str| {
+        let runner_with_broken = |module: &str| {
             let mut runner = runner(&[], Report::default());
             runner.info.broken = vec![BrokenModule {
                 kind: module.to_owned(),
@@ -253,12 +267,13 @@ mod tests {
             }];
             runner
         };
-        let good = with(|_| {});
-        assert_eq!(of(&ready, &[], false), "no_runner");
+
+        let good = runner_with(|_| {});
+        assert_eq!(reasons(&ready, &[], false), "no_runner");
         assert_eq!(
-            of(
+            reasons(
                 &ready,
-                &[&with(|info| info.kinds = vec![name("other")])],
+                &[&runner_with(|info| info.kinds = vec![name("other")])],
                 false
             ),
             "no_handler"
@@ -275,39 +290,41 @@ mod tests {
                 "may be a kind of module shop, which does not load on host:7: no export",
             ),
         ] {
-            let wait = waits_for(&ready, None, &[without(module)], false, None).remove(0);
+            let wait =
+                waits_for(&ready, None, &[runner_with_broken(module)], false, None).remove(0);
             assert!(
                 wait.reason.as_str() == reason && wait.message.ends_with(end),
                 "{wait:?}"
             );
         }
         assert_eq!(
-            of(&ready, &[&without("order_close"), &good], false),
+            reasons(&ready, &[&runner_with_broken("order_close"), &good], false),
             "turn",
             "another runner can load it"
         );
         assert_eq!(
-            of(
+            reasons(
                 &ready,
-                &[&with(|info| info.queues = vec![name("vip")])],
+                &[&runner_with(|info| info.queues = vec![name("vip")])],
                 false
             ),
             "no_handler"
         );
-        assert_eq!(of(&ready, &[&good], true), "paused_queue");
-        let full = with(|info| info.running = 128);
-        assert_eq!(of(&ready, &[&full], false), "full_runners");
-        assert_eq!(of(&ready, &[&full, &good], false), "turn");
+        assert_eq!(reasons(&ready, &[&good], true), "paused_queue");
+        let full = runner_with(|info| info.running = 128);
+        assert_eq!(reasons(&ready, &[&full], false), "full_runners");
+        assert_eq!(reasons(&ready, &[&full, &good], false), "turn");
+
         let scheduled = JobView {
             state: State::Scheduled,
             ..sample()
         };
-        assert_eq!(of(&scheduled, &[&full], false), "due_time");
+        assert_eq!(reasons(&scheduled, &[&full], false), "due_time");
         assert_eq!(
-            of(&scheduled, &[], true),
+            reasons(&scheduled, &[], true),
             "due_time paused_queue no_runner",
             "all that will stop it"
         );
-        assert_eq!(of(&sample(), &[], true), "", "it has finished");
+        assert_eq!(reasons(&sample(), &[], true), "", "it has finished");
     }
 }

@@ -37,7 +37,7 @@ pub use wake::wake;
 const GIVE_BACK_MAX: Duration = Duration::from_secs(1);
 /// How long a runner may take to stop a cancelled job.
 const STOP_MAX: Duration = Duration::from_secs(2);
-/// The pause between two reads.
+/// The pause between two store calls while waiting for a runner.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// The outcome of changing one job.
@@ -69,7 +69,8 @@ pub struct Answer<'a> {
     pub message: String,
 }
 
-/// Makes a change to the jobs with these ids. Returns an answer for each, in the same order, and how it ended.
+/// Changes the jobs with these ids. Returns an answer for each id, in the same order, and the
+/// error that stopped the change midway, if any.
 pub async fn act<'a>(
     store: &dyn Operate,
     change: Change,
@@ -78,50 +79,44 @@ pub async fn act<'a>(
     queue: Option<&Name>,
 ) -> (Vec<Answer<'a>>, Result<(), ActionError>) {
     let untried = |id| {
-        Answer::new(
-            id,
-            "untried",
-            ExitCode::Unavailable,
-            format!("{id} was not tried"),
-        )
+        let message = format!("{id} was not tried");
+        Answer::new(id, "untried", ExitCode::Unavailable, message)
     };
     let mut answers: Vec<_> = ids.iter().map(untried).collect();
-    let ended = async {
-        for step in steps(store, change, ids, queue).await? {
-            let ids = step.into_iter().map(|n| (n, &ids[n])).collect();
-            chunk(store, change, by, ids, queue, &mut answers).await?;
+
+    let result = async {
+        for indexes in steps(store, change, ids, queue).await? {
+            let indexed_ids = indexes
+                .into_iter()
+                .map(|index| (index, &ids[index]))
+                .collect();
+            chunk(store, change, by, indexed_ids, queue, &mut answers).await?;
         }
         Ok(())
     }
     .await;
-    (answers, ended)
+    (answers, result)
 }
 
-/// The positions of the ids of each call of the store.
+/// Splits the ids into calls of the store. Returns the indexes of each call's ids.
 async fn steps(
     store: &dyn Operate,
     change: Change,
     ids: &[JobId],
     queue: Option<&Name>,
 ) -> Result<Vec<Vec<usize>>, ActionError> {
-    if ids.len() <= BATCH_MAX || !removes(change) {
-        return Ok(Vec::from_iter(0..ids.len())
-            .chunks(BATCH_MAX)
-            .map(<[_]>::to_vec)
-            .collect());
+    let order_matters = ids.len() > BATCH_MAX && removes(change);
+    if !order_matters {
+        let indexes = Vec::from_iter(0..ids.len());
+        return Ok(indexes.chunks(BATCH_MAX).map(<[_]>::to_vec).collect());
     }
-    let mut ties = Vec::new();
+
+    let mut dependencies = Vec::new();
     for id in ids {
-        ties.push(
-            store
-                .find(queue, id)
-                .await?
-                .first()
-                .map(Ties::of)
-                .unwrap_or_default(),
-        );
+        let views = store.find(queue, id).await?;
+        dependencies.push(views.first().map(Ties::of).unwrap_or_default());
     }
-    Ok(removal::steps(&Vec::from_iter(&ties), change))
+    Ok(removal::steps(&Vec::from_iter(&dependencies), change))
 }
 
 /// Whether a change runs jobs again.
@@ -129,7 +124,15 @@ pub(super) fn requeues(change: Change) -> bool {
     matches!(change, Change::Requeue | Change::RequeueDead(_))
 }
 
-/// Writes the answer for each id at its position. After an error the remaining answers stay as they are.
+/// A job that the caller has named, once its queue is known.
+struct JobToChange<'a> {
+    answer_index: usize,
+    id: &'a JobId,
+    job: JobRef,
+}
+
+/// Changes jobs in one call of the store, and writes each id's answer at its index. After an error
+/// the remaining answers stay as they are.
 async fn chunk<'a>(
     store: &dyn Operate,
     change: Change,
@@ -138,65 +141,92 @@ async fn chunk<'a>(
     queue: Option<&Name>,
     answers: &mut [Answer<'a>],
 ) -> Result<(), ActionError> {
-    let mut places = Vec::new();
-    for (n, id) in ids {
-        match locate(store, queue, id).await {
-            Ok(place) if requeues(change) => {
-                match deadline::check(store, &place, Some(change), None).await {
-                    Ok(_) => places.push((n, id, place)),
-                    Err(ActionError {
-                        code: code @ ExitCode::Conflict,
-                        message,
-                    }) => answers[n] = Answer::new(id, "conflict", code, message),
-                    Err(error) => return Err(error),
-                }
-            }
-            Ok(place) => places.push((n, id, place)),
-            Err(ActionError {
-                code: ExitCode::NotFound,
-                ..
-            }) => answers[n] = absent(store, change, queue, id).await?,
-            Err(ActionError {
-                code: code @ ExitCode::Conflict,
-                message,
-            }) => answers[n] = Answer::new(id, "ambiguous", code, message),
-            Err(error) => return Err(error),
-        }
-    }
-    let refs: Vec<JobRef> = places.iter().map(|(_, _, place)| place.clone()).collect();
-    if refs.is_empty() {
+    let targets = locate_changeable_jobs(store, change, ids, queue, answers).await?;
+    if targets.is_empty() {
         return Ok(());
     }
-    let verdicts = match store.change(&refs, change, by).await {
+
+    let jobs: Vec<JobRef> = targets.iter().map(|target| target.job.clone()).collect();
+    let verdicts = match store.change(&jobs, change, by).await {
         Ok(verdicts) => verdicts,
         Err(error) => {
             if matches!(error, StoreError::Unreachable(_)) {
-                for (n, id, place) in places {
-                    answers[n] = Answer::unsure(change, id, place);
+                for target in targets {
+                    answers[target.answer_index] = Answer::unsure(change, target.id, target.job);
                 }
             }
             return Err(error.into());
         }
     };
-    let mut ended = Ok(());
-    for ((n, id, place), verdict) in places.into_iter().zip(verdicts) {
-        // The store has failed: do not wait for runners, but still report what was done.
-        if ended.is_err() && verdict == Verdict::Asked {
-            answers[n] = Answer::asked(id, place, None);
+
+    let mut result = Ok(());
+    for (target, verdict) in targets.into_iter().zip(verdicts) {
+        let JobToChange {
+            answer_index,
+            id,
+            job,
+        } = target;
+
+        // Once the store has failed, don't wait for runners, but still report the changes.
+        if result.is_err() && verdict == Verdict::Asked {
+            answers[answer_index] = Answer::asked(id, job, None);
             continue;
         }
-        match settle(store, change, by, id, place.clone(), verdict).await {
-            Ok(answer) => answers[n] = answer,
+
+        match settle(store, change, by, id, job.clone(), verdict).await {
+            Ok(answer) => answers[answer_index] = answer,
             Err(error) => {
-                answers[n] = match change {
-                    Change::Cancel(_) => Answer::asked(id, place, None),
-                    _ => Answer::unsure(change, id, place),
+                answers[answer_index] = match change {
+                    Change::Cancel(_) => Answer::asked(id, job, None),
+                    _ => Answer::unsure(change, id, job),
                 };
-                ended = Err(error.into());
+                result = Err(error.into());
             }
         }
     }
-    ended
+    result
+}
+
+/// Finds the queue of each job. A job that is missing, is ambiguous, or would expire after a retry
+/// gets its answer here, and is not returned.
+async fn locate_changeable_jobs<'a>(
+    store: &dyn Operate,
+    change: Change,
+    ids: Vec<(usize, &'a JobId)>,
+    queue: Option<&Name>,
+    answers: &mut [Answer<'a>],
+) -> Result<Vec<JobToChange<'a>>, ActionError> {
+    let mut targets = Vec::new();
+    for (answer_index, id) in ids {
+        let job = match locate(store, queue, id).await {
+            Ok(job) => job,
+            Err(error) => {
+                answers[answer_index] = match error.code {
+                    ExitCode::NotFound => absent(store, change, queue, id).await?,
+                    ExitCode::Conflict => Answer::new(id, "ambiguous", error.code, error.message),
+                    _ => return Err(error),
+                };
+                continue;
+            }
+        };
+
+        if requeues(change)
+            && let Err(error) = deadline::check(store, &job, Some(change), None).await
+        {
+            if error.code != ExitCode::Conflict {
+                return Err(error);
+            }
+            answers[answer_index] = Answer::conflict(id, error.message);
+            continue;
+        }
+
+        targets.push(JobToChange {
+            answer_index,
+            id,
+            job,
+        });
+    }
+    Ok(targets)
 }
 
 /// The answer for an id without a record. If the id is still taken, another delete frees it.
@@ -206,63 +236,68 @@ async fn absent<'a>(
     queue: Option<&Name>,
     id: &'a JobId,
 ) -> Result<Answer<'a>, StoreError> {
-    let all = removed_jobs(store, queue, id).await?;
-    let [kept] = &all[..] else {
+    let reservations = removed_jobs(store, queue, id).await?;
+    let [reservation] = &reservations[..] else {
         let error = not_found(store, queue, id).await?;
         return Ok(Answer {
             queue: queue.cloned(),
             ..Answer::new(id, "not_found", error.code, error.message)
         });
     };
-    let place = JobRef {
-        queue: kept.queue.clone(),
+
+    let job = JobRef {
+        queue: reservation.queue.clone(),
         id: id.clone(),
     };
-    if change.deletes() && (kept.state == State::Dead || !change.only_if_dead()) {
-        store.free_ids(std::slice::from_ref(&place)).await?;
-        actions::report_job(&place, "deleted, and its id freed");
+    let frees_id = change.deletes() && (reservation.state == State::Dead || !change.only_if_dead());
+    if frees_id {
+        store.free_ids(std::slice::from_ref(&job)).await?;
+        actions::report_job(&job, "deleted, and its id freed");
         let answer = Answer::done(id, "freed", format!("{id} is free again"));
         return Ok(Answer {
-            queue: Some(place.queue),
+            queue: Some(job.queue),
             ..answer
         });
     }
-    let message = removed_text(id, kept);
+
+    let message = removed_text(id, reservation);
     Ok(Answer {
-        queue: Some(place.queue),
-        state: Some(kept.state.as_str()),
-        id_taken_until: Some(rfc3339(kept.until_ms)),
+        queue: Some(job.queue),
+        state: Some(reservation.state.as_str()),
+        id_taken_until: Some(rfc3339(reservation.until_ms)),
         ..Answer::new(id, "not_found", ExitCode::NotFound, message)
     })
 }
 
-/// The answer for a verdict of the store. If a runner was asked, waits for it.
+/// Turns the store's verdict into an answer. If the store has asked a runner to stop or release the
+/// job, waits for that runner.
 async fn settle<'a>(
     store: &dyn Operate,
     change: Change,
     by: &str,
     id: &'a JobId,
-    place: JobRef,
+    job: JobRef,
     verdict: Verdict,
 ) -> Result<Answer<'a>, StoreError> {
     let verdict = match (verdict, change) {
         (Verdict::Asked, Change::Cancel(_)) => {
-            actions::report_job(&place, "asked to stop");
-            return stopped(store, id, place).await;
+            actions::report_job(&job, "asked to stop");
+            return stopped(store, id, job).await;
         }
-        (Verdict::Asked, _) => change_released(store, &place, change, by).await?,
+        (Verdict::Asked, _) => change_released(store, &job, change, by).await?,
         (verdict, _) => verdict,
     };
+
     let mut answer = match verdict {
         Verdict::Done => {
-            actions::report_job(&place, change.done());
+            actions::report_job(&job, change.done());
             let mut answer = Answer::done(id, change.done(), format!("{id} {}", change.done()));
             answer.state = change.state_after().map(State::as_str);
             if requeues(change) {
-                answer.warning = after_retry(store, &place).await;
+                answer.warning = after_retry(store, &job).await;
             }
             if change.deletes() {
-                answer.say_if_taken(store, &place).await;
+                answer.say_if_taken(store, &job).await;
             }
             answer
         }
@@ -272,63 +307,110 @@ async fn settle<'a>(
             ExitCode::Conflict,
             format!("{id}: its runner did not release it"),
         ),
-        Verdict::NotFound => return absent(store, change, Some(&place.queue), id).await,
+        Verdict::NotFound => return absent(store, change, Some(&job.queue), id).await,
         Verdict::Conflict(state) => {
-            let state = state_word(store, &place.queue, id, state).await;
+            let state = state_word(store, &job.queue, id, state).await;
             let message = match change {
                 Change::RequeueDead(_) | Change::DeleteDead(_) => {
                     format!("{id} is {state}: expected a dead letter")
                 }
                 _ => format!("{id} is {state}: cannot be {}", change.done()),
             };
-            let mut answer = Answer::new(id, "conflict", ExitCode::Conflict, message);
+            let mut answer = Answer::conflict(id, message);
             answer.state = Some(state);
             answer
         }
     };
-    answer.queue = Some(place.queue);
+
+    answer.queue = Some(job.queue);
     Ok(answer)
 }
 
-/// Gives a job another payload, or a deadline that counts from now. It keeps its id, its key and its place.
+/// Gives a job another payload, or a deadline that counts from now. The job keeps its id, its key
+/// and its position.
 ///
 /// # Errors
 /// When there is no such job, it runs, it can't have this payload, it would expire, or the store fails.
 pub async fn edit<'a>(
     store: &dyn Operate,
-    place: &'a JobRef,
-    mut edit: Amendment,
+    job: &'a JobRef,
+    mut amendment: Amendment,
     deadline: Option<Due>,
     by: &str,
 ) -> Result<Answer<'a>, ActionError> {
-    let JobRef { queue, id } = place;
-    let deadline_ms = deadline::check(
-        store,
-        place,
-        edit.requeue.then_some(Change::Requeue),
-        deadline,
-    )
-    .await?;
-    edit.meta.extend(
-        deadline
-            .and(deadline_ms)
-            .map(|ms| (META_DEADLINE.to_owned(), format!("@{ms}"))),
-    );
+    let JobRef { queue, id } = job;
+    let change = amendment.requeue.then_some(Change::Requeue);
+    let deadline_ms = deadline::check(store, job, change, deadline).await?;
+    if deadline.is_some()
+        && let Some(ms) = deadline_ms
+    {
+        amendment
+            .meta
+            .push((META_DEADLINE.to_owned(), format!("@{ms}")));
+    }
+
+    amend_once_released(store, job, &amendment, by).await?;
+    let action = if amendment.requeue {
+        "edited and requeued"
+    } else {
+        "edited"
+    };
+    actions::report_job(job, action);
+
+    // An error here only makes the answer shorter.
+    let view = store.find(Some(queue), id).await.unwrap_or_default().pop();
+    let state = view.as_ref().map(JobView::state_word);
+    let is_finished = view.as_ref().is_some_and(|view| view.state.is_finished());
+    let message = match state {
+        Some(state) if is_finished && !amendment.requeue => {
+            format!("{id} edited, and is {state}: it runs with this payload once you retry it")
+        }
+        Some(state) => format!("{id} edited, and is {state}"),
+        None => format!("{id} edited"),
+    };
+
+    let steps_warning = match &view {
+        Some(view) if amendment.payload.is_some() => super::steps::keeps_its_steps(view),
+        _ => None,
+    };
+    let warning = if amendment.requeue {
+        after_retry(store, job).await
+    } else {
+        None
+    };
+
+    Ok(Answer {
+        queue: Some(queue.clone()),
+        state,
+        warning: steps_warning.or(warning),
+        ..Answer::done(id, "edited", message)
+    })
+}
+
+/// Amends a job. If a runner has prefetched it, retries until the runner has released it.
+async fn amend_once_released(
+    store: &dyn Operate,
+    job: &JobRef,
+    amendment: &Amendment,
+    by: &str,
+) -> Result<(), ActionError> {
+    let JobRef { queue, id } = job;
     let began = clock::monotonic();
+
     loop {
-        match store
-            .amend(place, &edit, by)
+        let verdict = store
+            .amend(job, amendment, by)
             .await
-            .map_err(|error| ActionError::unsure(error, id.as_str(), "edited"))?
-        {
-            Verdict::Done => break,
+            .map_err(|error| ActionError::unsure(error, id.as_str(), "edited"))?;
+
+        match verdict {
+            Verdict::Done => return Ok(()),
             Verdict::Asked if clock::monotonic().duration_since(began) < GIVE_BACK_MAX => {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
             Verdict::Asked => {
-                return Err(ActionError::conflict(format!(
-                    "{id}: its runner did not release it"
-                )));
+                let message = format!("{id}: its runner did not release it");
+                return Err(ActionError::conflict(message));
             }
             Verdict::NotFound => return Err(not_found(store, Some(queue), id).await?),
             Verdict::Conflict(state) => {
@@ -338,88 +420,55 @@ pub async fn edit<'a>(
             }
         }
     }
-    actions::report_job(
-        place,
-        if edit.requeue {
-            "edited and requeued"
-        } else {
-            "edited"
-        },
-    );
-    // An error here only makes the answer shorter.
-    let view = store.find(Some(queue), id).await.unwrap_or_default().pop();
-    let state = view.as_ref().map(JobView::state_word);
-    let with_new_payload = view.as_ref().filter(|_| edit.payload.is_some());
-    let warning_of_run = with_new_payload.and_then(super::steps::keeps_its_steps);
-    let message = match state {
-        Some(state) if !edit.requeue && view.is_some_and(|view| view.state.is_finished()) => {
-            format!("{id} edited, and is {state}: it runs with this payload once you retry it")
-        }
-        Some(state) => format!("{id} edited, and is {state}"),
-        None => format!("{id} edited"),
-    };
-    let warning = if edit.requeue {
-        after_retry(store, place).await
-    } else {
-        None
-    };
-    Ok(Answer {
-        queue: Some(queue.clone()),
-        state,
-        warning: warning_of_run.or(warning),
-        ..Answer::done(id, "edited", message)
-    })
 }
 
 /// The warning for a job that was just retried.
 async fn after_retry(store: &dyn Operate, job: &JobRef) -> Option<String> {
-    superseded(store, job)
-        .await
-        .or(still_follows(store, job).await)
-        .or(super::steps::starts_again(store, job).await)
+    let superseded_text = superseded(store, job).await;
+    let waiting_text = still_follows(store, job).await;
+    let restart_text = super::steps::starts_again(store, job).await;
+
+    superseded_text.or(waiting_text).or(restart_text)
 }
 
-/// Waits until a running job has stopped.
+/// Waits up to [`STOP_MAX`] until a cancelled job has stopped, and answers with its state.
 async fn stopped<'a>(
     store: &dyn Operate,
     id: &'a JobId,
-    place: JobRef,
+    job: JobRef,
 ) -> Result<Answer<'a>, StoreError> {
-    let told = clock::monotonic();
-    let mut view = store.find(Some(&place.queue), id).await?.into_iter().next();
-    while let Some(seen) = view.as_ref().filter(|view| !view.state.is_finished()) {
-        if clock::monotonic().duration_since(told) >= STOP_MAX {
-            break;
-        }
+    let began = clock::monotonic();
+    let mut view = store.find(Some(&job.queue), id).await?.into_iter().next();
+    while let Some(last_view) = &view
+        && !last_view.state.is_finished()
+        && clock::monotonic().duration_since(began) < STOP_MAX
+    {
         tokio::time::sleep(LOOK_EVERY).await;
-        view = find_same(store, seen).await?;
+        view = find_same(store, last_view).await?;
     }
+
     let state = match view {
         Some(view) => Some(view.state),
-        None => removed_job(store, &place.queue, id)
+        None => removed_job(store, &job.queue, id)
             .await?
-            .map(|kept| kept.state),
+            .map(|reservation| reservation.state),
     };
     let mut answer = match state {
         // Without a record: retention may have removed it since.
         Some(State::Cancelled) | None => Answer::done(id, "cancelled", format!("{id} cancelled")),
-        Some(state) if state.is_finished() => Answer::new(
-            id,
-            "conflict",
-            ExitCode::Conflict,
-            format!("{id} is {state}: it finished first"),
-        ),
-        Some(state) => return Ok(Answer::asked(id, place, Some(state))),
+        Some(state) if state.is_finished() => {
+            Answer::conflict(id, format!("{id} is {state}: it finished first"))
+        }
+        Some(state) => return Ok(Answer::asked(id, job, Some(state))),
     };
-    (answer.queue, answer.state) = (
-        Some(place.queue),
-        Some(state.unwrap_or(State::Cancelled).as_str()),
-    );
+
+    answer.queue = Some(job.queue);
+    answer.state = Some(state.unwrap_or(State::Cancelled).as_str());
     Ok(answer)
 }
 
-/// Changes several jobs. Repeats that for those that a runner has prefetched, until it has released them, or time runs
-/// out.
+/// Changes several jobs. Retries the prefetched ones until their runners have released them, for up
+/// to [`GIVE_BACK_MAX`]. A cancel is never retried.
 pub async fn change_released_all(
     store: &dyn ChangeJobs,
     jobs: &[JobRef],
@@ -428,28 +477,33 @@ pub async fn change_released_all(
 ) -> Result<Vec<Verdict>, StoreError> {
     let began = clock::monotonic();
     let mut verdicts = store.change(jobs, change, by).await?;
-    while !matches!(change, Change::Cancel(_))
-        && clock::monotonic().duration_since(began) < GIVE_BACK_MAX
-    {
-        let asked: Vec<usize> = (0..jobs.len())
-            .filter(|place| verdicts[*place] == Verdict::Asked)
+
+    if matches!(change, Change::Cancel(_)) {
+        return Ok(verdicts);
+    }
+
+    while clock::monotonic().duration_since(began) < GIVE_BACK_MAX {
+        let prefetched: Vec<usize> = (0..jobs.len())
+            .filter(|&index| verdicts[index] == Verdict::Asked)
             .collect();
-        if asked.is_empty() {
+        if prefetched.is_empty() {
             break;
         }
+
         tokio::time::sleep(LOOK_EVERY).await;
-        let again: Vec<JobRef> = asked.iter().map(|place| jobs[*place].clone()).collect();
-        for (place, verdict) in asked
-            .into_iter()
-            .zip(store.change(&again, change, by).await?)
-        {
-            verdicts[place] = verdict;
+        let retried_jobs: Vec<JobRef> = prefetched
+            .iter()
+            .map(|&index| jobs[index].clone())
+            .collect();
+        let new_verdicts = store.change(&retried_jobs, change, by).await?;
+        for (index, verdict) in prefetched.into_iter().zip(new_verdicts) {
+            verdicts[index] = verdict;
         }
     }
     Ok(verdicts)
 }
 
-/// The same for one job.
+/// Changes one job. If a runner has prefetched it, retries until the runner has released it.
 async fn change_released(
     store: &dyn ChangeJobs,
     job: &JobRef,
@@ -475,12 +529,12 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// What was done, in a word for programs.
+    /// The outcome as one word for programs, such as `cancelled`.
     pub fn result(&self) -> &'static str {
         self.result
     }
 
-    /// The error of an answer that is none.
+    /// Converts the answer of a failed change into an error.
     pub fn into_error(self) -> ActionError {
         ActionError {
             code: self.code,
@@ -492,29 +546,35 @@ impl<'a> Answer<'a> {
         Self::new(id, result, ExitCode::Done, message)
     }
 
+    fn conflict(id: &'a JobId, message: String) -> Self {
+        Self::new(id, "conflict", ExitCode::Conflict, message)
+    }
+
     /// Frees the id of a finished job that was deleted.
     ///
     /// # Errors
     /// When the store fails.
     pub async fn free_id(&mut self, store: &dyn JobIds, id: &JobId) -> Result<(), ActionError> {
-        if let (Some(queue), Some(_)) = (&self.queue, &self.id_taken_until) {
-            store
-                .free_ids(&[JobRef {
-                    queue: queue.clone(),
-                    id: id.clone(),
-                }])
-                .await?;
-            (self.id_taken_until, self.message) =
-                (None, format!("{id} deleted, and its id is free"));
+        if let Some(queue) = &self.queue
+            && self.id_taken_until.is_some()
+        {
+            let job = JobRef {
+                queue: queue.clone(),
+                id: id.clone(),
+            };
+            store.free_ids(&[job]).await?;
+
+            self.id_taken_until = None;
+            self.message = format!("{id} deleted, and its id is free");
         }
         Ok(())
     }
 
     /// Adds how long the id of a deleted job stays taken.
-    async fn say_if_taken(&mut self, store: &dyn JobIds, place: &JobRef) {
+    async fn say_if_taken(&mut self, store: &dyn JobIds, job: &JobRef) {
         // An error here only makes the answer shorter.
-        if let Ok(Some(kept)) = removed_job(store, &place.queue, &place.id).await {
-            let until = rfc3339(kept.until_ms);
+        if let Ok(Some(reservation)) = removed_job(store, &job.queue, &job.id).await {
+            let until = rfc3339(reservation.until_ms);
             self.message +=
                 &format!("; its id stays taken until {until}, unless it is deleted again");
             self.id_taken_until = Some(until);
@@ -522,23 +582,23 @@ impl<'a> Answer<'a> {
     }
 
     /// The runner was asked to stop the job. `state` is the last known state.
-    fn asked(id: &'a JobId, place: JobRef, state: Option<State>) -> Self {
-        let is = state
+    fn asked(id: &'a JobId, job: JobRef, state: Option<State>) -> Self {
+        let state_text = state
             .map(|state| format!(" is {state}"))
             .unwrap_or_default();
-        let message = format!("{id}{is}: its runner was asked to stop it");
+        let message = format!("{id}{state_text}: its runner was asked to stop it");
         Self {
-            queue: Some(place.queue),
+            queue: Some(job.queue),
             state: state.map(State::as_str),
             ..Self::done(id, "asked", message)
         }
     }
 
     /// The reply of the store was lost.
-    fn unsure(change: Change, id: &'a JobId, place: JobRef) -> Self {
+    fn unsure(change: Change, id: &'a JobId, job: JobRef) -> Self {
         let message = format!("{id} may or may not have been {}", change.done());
         Self {
-            queue: Some(place.queue),
+            queue: Some(job.queue),
             ..Self::new(id, "unsure", ExitCode::Unavailable, message)
         }
     }

@@ -30,23 +30,24 @@ pub fn report_many(count: u64, text: String) {
     }
 }
 
-/// Reports a change of one job. Those of a queue are counted in one event, so a script can't flood the list.
+/// Reports a change of one job. The same changes in one queue share an event, so that a script
+/// can't flood the list.
 pub fn report_job(JobRef { queue, id }: &JobRef, done: &str) {
     let name = format!("job in queue {queue} {done}");
-    add(Event::new(
-        Sort::Action,
-        name,
-        format!("job {id} in queue {queue} {done}"),
-    ));
+    let text = format!("job {id} in queue {queue} {done}");
+    add(Event::new(Sort::Action, name, text));
 }
 
 fn add(event: Event) {
     _ = REPORTED.try_with(|reported| {
         let mut reported = reported.borrow_mut();
-        match reported.iter_mut().find(|known| known.name == event.name) {
-            Some(known) => {
-                *known = Event {
-                    count: known.count + event.count,
+        match reported
+            .iter_mut()
+            .find(|earlier| earlier.name == event.name)
+        {
+            Some(earlier) => {
+                *earlier = Event {
+                    count: earlier.count + event.count,
                     ..event
                 }
             }
@@ -57,11 +58,14 @@ fn add(event: Event) {
 
 /// Runs a request, and records the changes that it reports, also if it fails midway.
 pub async fn recorded<T>(store: &dyn Store, by: &str, request: impl Future<Output = T>) -> T {
+    let request_with_reports = async {
+        let answer = request.await;
+        (answer, REPORTED.with(RefCell::take))
+    };
     let (answer, reported) = REPORTED
-        .scope(RefCell::default(), async {
-            (request.await, REPORTED.with(RefCell::take))
-        })
+        .scope(RefCell::default(), request_with_reports)
         .await;
+
     record(store, by, reported).await;
     answer
 }
@@ -69,18 +73,18 @@ pub async fn recorded<T>(store: &dyn Store, by: &str, request: impl Future<Outpu
 /// Runs a command, and returns the changes that it reports on this thread.
 pub fn collect<T>(command: impl FnOnce() -> T) -> (T, Vec<Event>) {
     REPORTED.sync_scope(RefCell::default(), || {
-        (command(), REPORTED.with(RefCell::take))
+        let output = command();
+        (output, REPORTED.with(RefCell::take))
     })
 }
 
-/// Records reported changes. They wait for the store together, so a store that hangs costs one timeout.
+/// Stores reported changes as events. The writes are concurrent, so a store that hangs costs only
+/// one timeout.
 pub async fn record(store: &dyn Store, by: &str, reported: Vec<Event>) {
-    join_all(
-        reported
-            .into_iter()
-            .map(|event| events::note(store, event.by(by))),
-    )
-    .await;
+    let writes = reported
+        .into_iter()
+        .map(|event| events::note(store, event.by(by)));
+    join_all(writes).await;
 }
 
 /// Marks an event as seen, which ends its problem. Safe to repeat.

@@ -1,4 +1,4 @@
-//! Looking at batches, and deleting them.
+//! Lists, finds and deletes batches.
 
 use hourhand_core::clock::monotonic;
 use hourhand_core::job::BatchScope;
@@ -8,7 +8,8 @@ use hourhand_util::problems::cut_short;
 use super::exit::ActionError;
 use super::search::SEARCH_FOR;
 
-/// The batches that a caller reaches: all by their stored names, or those of a scope by their plain names.
+/// The batches that a caller may access: all by their stored names, or those of one scope by their
+/// names without the scope's suffix.
 pub struct Reach<'a> {
     store: &'a dyn Operate,
     /// Empty without a scope.
@@ -46,22 +47,22 @@ impl<'a> Reach<'a> {
         limit: usize,
         cursor: Option<String>,
     ) -> Result<Page<BatchSeen>, ActionError> {
-        let (began, mut found) = (
-            monotonic(),
-            Page {
-                items: Vec::new(),
-                cursor,
-            },
-        );
+        let began = monotonic();
+        let mut found = Page {
+            items: Vec::new(),
+            cursor,
+        };
         if found.cursor.is_none() && !prefix.is_empty() {
             found.items.extend(self.look(prefix).await?);
         }
+
         loop {
             let page = self.step(prefix, limit, found.cursor).await?;
             found.items.extend(page.items);
             found.cursor = page.cursor;
-            let is_over = monotonic().saturating_duration_since(began) >= SEARCH_FOR;
-            if found.items.len() >= limit || found.cursor.is_none() || is_over {
+
+            let is_time_up = monotonic().saturating_duration_since(began) >= SEARCH_FOR;
+            if found.items.len() >= limit || found.cursor.is_none() || is_time_up {
                 return Ok(found);
             }
         }
@@ -80,6 +81,7 @@ impl<'a> Reach<'a> {
             cursor,
         };
         let Page { items, cursor } = self.store.batches(&query).await?;
+
         Ok(Page {
             items: items.into_iter().map(|batch| self.plain(batch)).collect(),
             cursor,
@@ -95,26 +97,25 @@ impl<'a> Reach<'a> {
     /// # Errors
     /// When the store fails.
     pub async fn look(&self, name: &str) -> Result<Option<BatchSeen>, ActionError> {
-        Ok(self
-            .store
-            .batch(&self.stored(name))
-            .await?
-            .map(|batch| self.plain(batch)))
+        let batch = self.store.batch(&self.stored(name)).await?;
+        Ok(batch.map(|batch| self.plain(batch)))
     }
 
-    /// Deletes the numbers of a batch. Its jobs stay.
+    /// Deletes the counts of a batch. Its jobs stay.
     ///
     /// # Errors
     /// When there is no such batch, it is in use, or the store fails.
     pub async fn delete(&self, name: &str) -> Result<(), ActionError> {
         let unsure =
             |error| ActionError::unsure(error, &cut_short(format!("batch {name}")), "deleted");
-        let why = match self
+        let stored_name = self.stored(name);
+        let outcome = self
             .store
-            .delete_batch(&self.stored(name))
+            .delete_batch(&stored_name)
             .await
-            .map_err(unsure)?
-        {
+            .map_err(unsure)?;
+
+        let reason = match outcome {
             BatchDeleted::Done => return Ok(()),
             BatchDeleted::NotFound => return Err(unknown(name)),
             BatchDeleted::InUse(BatchSeen { open: 0, .. }) => {
@@ -124,8 +125,9 @@ impl<'a> Reach<'a> {
                 format!("{open} of its jobs have not ended: wait for them, or cancel them")
             }
         };
+
         Err(ActionError::conflict(format!(
-            "batch {name} is in use, because {why}"
+            "batch {name} is in use, because {reason}"
         )))
     }
 
@@ -135,12 +137,9 @@ impl<'a> Reach<'a> {
     }
 
     fn plain(&self, mut batch: BatchSeen) -> BatchSeen {
-        batch.name.truncate(
-            batch
-                .name
-                .strip_suffix(&self.suffix)
-                .map_or(batch.name.len(), str::len),
-        );
+        if let Some(unscoped_name) = batch.name.strip_suffix(&self.suffix) {
+            batch.name.truncate(unscoped_name.len());
+        }
         batch
     }
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Borrow;
 use std::cmp::Reverse;
-use std::mem::{replace, take};
+use std::mem::take;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ spelled! {
 }
 
 impl Action {
-    /// The order to do it to `jobs`, such as "Run 3 jobs now".
+    /// The action as a command with `jobs` as its object, such as "Run 3 jobs now".
     pub fn of(self, jobs: &str) -> String {
         match self {
             Self::Retry => format!("Retry {jobs}"),
@@ -57,17 +57,20 @@ impl Action {
         }
     }
 
-    /// The states of a filter that it applies to. A retry needs named states: it would repeat all completed work.
+    /// The `named` states that the action applies to, or all that it applies to if none is named. A
+    /// retry needs named states, because it would otherwise repeat all completed work.
     pub fn states(self, named: &[State]) -> Vec<State> {
         use State::{Cancelled, Completed, Dead, Ready, Running, Scheduled};
-        let own: &[State] = match self {
+        let applicable: &[State] = match self {
             Self::Retry if named.is_empty() => &[],
             Self::Retry => &[Completed, Cancelled, Dead],
             Self::RunNow => &[Scheduled],
             Self::Cancel => &[Scheduled, Ready, Running],
             Self::Delete => &[Scheduled, Ready, Completed, Cancelled, Dead],
         };
-        own.iter()
+
+        applicable
+            .iter()
             .copied()
             .filter(|state| named.is_empty() || named.contains(state))
             .collect()
@@ -83,16 +86,14 @@ impl FromStr for Action {
     }
 }
 
-/// The time that parts the jobs so far from those that come or change from now on. It is the last millisecond that is over by
-/// the store's clock: more may happen in the current one.
+/// The timestamp that separates the existing jobs from those that are enqueued or changed from now
+/// on. It is the store's last complete millisecond, because more may happen in the current one.
 pub async fn cutoff_ms(store: &dyn Operate) -> Result<u64, StoreError> {
-    // A job that was enqueued just before this call belongs to those so far.
+    // A job that was enqueued just before this call must fall before the cutoff.
     tokio::time::sleep(Duration::from_millis(1)).await;
-    Ok(store
-        .counts_of(Counted::None)
-        .await?
-        .now_ms
-        .saturating_sub(1))
+
+    let now_ms = store.counts_of(Counted::None).await?.now_ms;
+    Ok(now_ms.saturating_sub(1))
 }
 
 /// Whether a job was in one of these states at `until_ms` already, and has not changed since.
@@ -105,17 +106,15 @@ pub fn was_there(view: &JobView, states: &[State], until_ms: u64) -> bool {
         State::Ready | State::Running if !states.contains(&State::Scheduled) => view.due_ms,
         _ => 0,
     };
-    entered_ms <= until_ms
-        && view
-            .history
-            .iter()
-            .all(|event| event.at_us / 1_000 <= until_ms)
+
+    let mut events = view.history.iter();
+    entered_ms <= until_ms && events.all(|event| event.at_us / 1_000 <= until_ms)
 }
 
 /// Whether a job waited for a retry at `until_ms`, and has only failed again since. If the states have running jobs, the retry
 /// may have been running then.
 pub fn was_retrying(view: &JobView, states: &[State], until_ms: u64) -> bool {
-    let last = view
+    let last_relevant_event = view
         .history
         .iter()
         .rfind(|event| match event.event.as_str() {
@@ -123,10 +122,10 @@ pub fn was_retrying(view: &JobView, states: &[State], until_ms: u64) -> bool {
             "started" | "retry" => event.at_us / 1_000 <= until_ms,
             _ => true,
         });
-    last.is_some_and(|event| event.event == "retry")
+    last_relevant_event.is_some_and(|event| event.event == "retry")
 }
 
-/// What became of jobs that were to be changed.
+/// The jobs of a bulk change, counted by outcome.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts {
     pub done: u64,
@@ -143,7 +142,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Both together.
+    /// The sum of both counts.
     pub fn and(self, other: Self) -> Self {
         Self {
             done: self.done + other.done,
@@ -164,6 +163,7 @@ impl Counts {
         let Self {
             outdated, expired, ..
         } = self;
+
         let mut texts = Vec::new();
         if outdated > 0 {
             texts.push(format!(
@@ -178,14 +178,13 @@ impl Counts {
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 
-    /// Counts the verdict on a job.
     fn add(&mut self, change: Change, verdict: Verdict) {
-        *match verdict {
-            Verdict::Done => &mut self.done,
-            Verdict::Asked if matches!(change, Change::Cancel(_)) => &mut self.asked,
-            Verdict::Conflict(State::Dead) => &mut self.later,
-            _ => &mut self.changed,
-        } += 1;
+        match verdict {
+            Verdict::Done => self.done += 1,
+            Verdict::Asked if matches!(change, Change::Cancel(_)) => self.asked += 1,
+            Verdict::Conflict(State::Dead) => self.later += 1,
+            _ => self.changed += 1,
+        }
     }
 }
 
@@ -212,33 +211,45 @@ pub fn warning_text(superseded: u64, expired: u64) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 
-/// Changes the wanted jobs of a query for which `keeps` is true, page by page, while `goes_on` returns true for what was done so
-/// far. Once false, it must stay so. Returns the counts also after an error: the same call goes on with the rest.
+/// Changes the jobs that match `query`, `filter` and `is_selected`, page by page.
+///
+/// Stops when `should_continue` returns false for the counts so far. Once false, it must stay false.
+/// Returns the counts also after an error. Repeating the call changes the remaining jobs.
 ///
 /// A retry begins with the oldest, so that the jobs of an ordering key run again in their order.
 pub async fn change_all(
     store: &dyn Operate,
     change: Change,
     by: &str,
-    (query, wanted): (ListQuery, &Wanted),
-    keeps: impl Fn(&mut JobView) -> bool,
-    goes_on: impl Fn(Counts) -> bool,
+    (query, filter): (ListQuery, &Wanted),
+    is_selected: impl Fn(&mut JobView) -> bool,
+    should_continue: impl Fn(Counts) -> bool,
 ) -> (Counts, Result<(), ActionError>) {
-    let mut pages = Pages {
+    let mut changer = Pages {
         store,
         change,
         by,
         query,
-        wanted,
-        keeps,
-        goes_on,
+        wanted: filter,
+        keeps: is_selected,
+        goes_on: should_continue,
         counts: Counts::default(),
     };
-    let ended = match requeues(change) {
-        true => pages.oldest_first().await,
-        false => pages.as_listed().await,
+
+    let result = if requeues(change) {
+        changer.oldest_first().await
+    } else {
+        changer.as_listed().await
     };
-    (pages.counts, ended)
+    (changer.counts, result)
+}
+
+/// Whether jobs may have changed since they were listed.
+#[derive(Clone, Copy)]
+enum ListingFreshness {
+    Fresh,
+    /// The jobs were listed some pages ago.
+    Stale,
 }
 
 /// A change of many jobs that is under way.
@@ -258,97 +269,121 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
         !(self.goes_on)(self.counts)
     }
 
-    /// A cancel or delete keeps the waiting jobs that may block others until it has listed all waiting jobs: see [`removal`].
+    /// Changes the jobs page by page. A cancel or delete defers the jobs that may block others until
+    /// it has listed all waiting jobs: see [`removal`].
     async fn as_listed(&mut self) -> Result<(), ActionError> {
-        let (mut cursor, mut blocking) = (None, Vec::new());
+        let mut cursor = None;
+        let mut deferred = Vec::new();
+
         loop {
             let mut page = self.read(cursor).await?;
             cursor = page.cursor;
-            let more_wait = matches!(
-                cursor.as_deref().and_then(reached),
-                Some((Phase::Waiting, _))
-            );
-            if more_wait && removal::removes(self.change) {
-                blocking.extend(page.items.extract_if(.., |job| job.ties.may_block()));
-                self.apply(&page.items, false).await?;
+
+            let position = cursor.as_deref().and_then(reached);
+            let has_more_waiting_jobs = matches!(position, Some((Phase::Waiting, _)));
+            if has_more_waiting_jobs && removal::removes(self.change) {
+                deferred.extend(page.items.extract_if(.., |job| job.ties.may_block()));
+                self.apply(&page.items, ListingFreshness::Fresh).await?;
             } else {
-                let is_stale = !blocking.is_empty();
-                blocking.extend(page.items);
-                self.apply(&take(&mut blocking), is_stale).await?;
+                let freshness = if deferred.is_empty() {
+                    ListingFreshness::Fresh
+                } else {
+                    ListingFreshness::Stale
+                };
+                deferred.extend(page.items);
+                self.apply(&take(&mut deferred), freshness).await?;
             }
+
             if self.is_stopped() || cursor.is_none() {
                 return Ok(());
             }
         }
     }
 
-    /// Stores list finished jobs with the newest first. So this walks to the end, keeps only the cursors, and reads the pages again on its
-    /// way back. It keeps the first page itself: that has no cursor, and jobs that end meanwhile would shift it. It also keeps the
-    /// jobs that [held their keys](Listed::held_key), whose turn may be on an older page.
+    /// Changes finished jobs from the oldest to the newest, although stores list the newest first.
+    ///
+    /// A first pass walks to the end of the list and saves the cursors. A second pass reads the pages
+    /// again, backwards. These jobs stay in memory between the passes:
+    /// - the first page, which has no cursor, and would shift as more jobs end;
+    /// - the jobs that [held their keys](Listed::held_key), whose turn may be on an older page.
     async fn oldest_first(&mut self) -> Result<(), ActionError> {
-        let Page {
-            items,
-            cursor: mut next,
-        } = self.read(None).await?;
-        let (mut holders, newest): (Vec<_>, Vec<_>) =
-            items.into_iter().partition(|job| job.held_key);
-        // The store checks dead letters as it changes them. Other jobs that are kept may change during the walk.
-        let is_stale = next.is_some() && !self.change.only_if_dead();
+        let first_page = self.read(None).await?;
+        let mut next_cursor = first_page.cursor;
+        let (mut key_holders, newest): (Vec<_>, Vec<_>) =
+            first_page.items.into_iter().partition(|job| job.held_key);
+
+        // The store checks dead letters as it changes them. Other jobs may change during the passes.
+        let first_page_freshness = if next_cursor.is_some() && !self.change.only_if_dead() {
+            ListingFreshness::Stale
+        } else {
+            ListingFreshness::Fresh
+        };
+
         let mut cursors = Vec::new();
-        while let Some(cursor) = next {
+        while let Some(cursor) = next_cursor {
             if self.is_stopped() {
                 return Ok(());
             }
+
             let page = self.read(Some(cursor.clone())).await?;
-            cursors.extend((!page.items.is_empty()).then_some(cursor));
-            holders.extend(page.items.into_iter().filter(|job| job.held_key));
-            if holders.len() > HOLDERS_MAX {
+            if !page.items.is_empty() {
+                cursors.push(cursor);
+            }
+
+            key_holders.extend(page.items.into_iter().filter(|job| job.held_key));
+            if key_holders.len() > HOLDERS_MAX {
                 return Err(ActionError::conflict(format!(
                     "expected at most {HOLDERS_MAX} jobs that were cancelled while they held an ordering key, got more: \
                      none of them was retried. Retry one queue at a time, or narrow the filter"
                 )));
             }
-            next = page.cursor;
+            next_cursor = page.cursor;
         }
-        holders.sort_by_key(|job| Reverse(job.turn));
+        key_holders.sort_by_key(|job| Reverse(job.turn));
+
         let mut jobs: Vec<Listed> = Vec::new();
         while let Some(cursor) = cursors.pop() {
             let mut page = self.read(Some(cursor)).await?.items;
             page.retain(|new| !new.held_key && jobs.iter().all(|known| known.job != new.job));
             jobs.extend(page);
-            let last = jobs.iter().map(|job| job.turn).max().unwrap_or_default();
-            let older = holders.split_off(holders.partition_point(|job| job.turn > last));
-            jobs.extend(self.still_kept(older).await?);
+
+            let last_turn = jobs.iter().map(|job| job.turn).max().unwrap_or_default();
+            let later_holder_count = key_holders.partition_point(|job| job.turn > last_turn);
+            let due_holders = key_holders.split_off(later_holder_count);
+            jobs.extend(self.still_kept(due_holders).await?);
             jobs.sort_by_key(|job| job.turn);
-            let rest = jobs.split_off(sure(&jobs));
-            self.apply(&replace(&mut jobs, rest), false).await?;
+
+            let deferred = jobs.split_off(sure(&jobs));
+            self.apply(&jobs, ListingFreshness::Fresh).await?;
+            jobs = deferred;
             if self.is_stopped() {
                 return Ok(());
             }
         }
-        jobs.extend(newest.into_iter().chain(holders));
+
+        jobs.extend(newest.into_iter().chain(key_holders));
         jobs.sort_by_key(|job| job.turn);
-        self.apply(&jobs, is_stale).await
+        self.apply(&jobs, first_page_freshness).await
     }
 
+    /// Reads the jobs again, and returns those that the caller's predicate still selects.
     async fn still_kept<L: Borrow<Listed>>(&self, jobs: Vec<L>) -> Result<Vec<L>, StoreError> {
-        let mut kept = Vec::new();
-        for listed in jobs.into_iter().take_while(|_| !self.is_stopped()) {
+        let mut selected = Vec::new();
+        for listed in jobs {
+            if self.is_stopped() {
+                break;
+            }
+
             let JobRef { queue, id } = &listed.borrow().job;
-            if self
-                .store
-                .find(Some(queue), id)
-                .await?
-                .iter_mut()
-                .any(&self.keeps)
-            {
-                kept.push(listed);
+            let mut views = self.store.find(Some(queue), id).await?;
+            if views.iter_mut().any(&self.keeps) {
+                selected.push(listed);
             }
         }
-        Ok(kept)
+        Ok(selected)
     }
 
-    /// The wanted jobs of a page. For a retry, the oldest come first.
+    /// The matching jobs of a page. For a retry, the oldest come first.
     async fn read(&self, cursor: Option<String>) -> Result<Page<Listed>, StoreError> {
         let query = ListQuery {
             cursor,
@@ -356,6 +391,7 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
             ..self.query.clone()
         };
         let Page { mut items, cursor } = self.wanted.list(self.store, &query, &self.keeps).await?;
+
         if requeues(self.change) {
             items.reverse();
         }
@@ -365,34 +401,38 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
         })
     }
 
-    /// Changes jobs. Stale ones were listed some pages ago, and are read again first.
-    async fn apply(&mut self, jobs: &[Listed], is_stale: bool) -> Result<(), ActionError> {
+    /// Changes jobs, then counts and reports the outcomes. Stale jobs are read again first.
+    async fn apply(
+        &mut self,
+        jobs: &[Listed],
+        freshness: ListingFreshness,
+    ) -> Result<(), ActionError> {
         let change = self.change;
         for jobs in steps(jobs, change) {
-            let mut jobs = if is_stale {
-                self.still_kept(jobs).await?
-            } else {
-                jobs
+            let mut jobs = match freshness {
+                ListingFreshness::Fresh => jobs,
+                ListingFreshness::Stale => self.still_kept(jobs).await?,
             };
             if self.is_stopped() {
                 break;
             }
+
             self.counts.outdated += drop_outdated(&mut jobs, change);
             self.counts.expired += drop_expired(self.store, &mut jobs, change).await?;
+
             let unsure = |error| {
                 ActionError::unsure(error, &format!("up to {} more", jobs.len()), change.done())
             };
             let verdicts = change_step(self.store, &jobs, change, self.by)
                 .await
                 .map_err(unsure)?;
-            let before = self.counts.done + self.counts.asked;
+
+            let affected_before = self.counts.done + self.counts.asked;
             for verdict in verdicts {
                 self.counts.add(change, verdict);
             }
-            actions::report_many(
-                self.counts.done + self.counts.asked - before,
-                self.in_words(),
-            );
+            let affected = self.counts.done + self.counts.asked - affected_before;
+            actions::report_many(affected, self.in_words());
         }
         Ok(())
     }
@@ -404,18 +444,15 @@ impl<K: Fn(&mut JobView) -> bool, G: Fn(Counts) -> bool> Pages<'_, K, G> {
         } else {
             "jobs"
         };
-        let kind = self
-            .query
-            .kind
-            .as_ref()
-            .map(|kind| format!(" of kind {kind}"))
-            .unwrap_or_default();
-        let queue = self
-            .query
-            .queue
-            .as_ref()
-            .map(|queue| format!(" in queue {queue}"))
-            .unwrap_or_default();
+        let kind = match &self.query.kind {
+            Some(kind) => format!(" of kind {kind}"),
+            None => String::new(),
+        };
+        let queue = match &self.query.queue {
+            Some(queue) => format!(" in queue {queue}"),
+            None => String::new(),
+        };
+
         format!("{jobs}{kind}{queue} {}", self.change.done())
     }
 }

@@ -1,4 +1,4 @@
-//! What operators decide about canaries.
+//! Applies an operator's decision about a canary: share, shadow, promote, abort or restart.
 
 use hourhand_core::names::Name;
 use hourhand_fleet::release_event::note_switch;
@@ -20,22 +20,22 @@ pub use show::{CanaryOut, all, show};
 /// How often a change is tried when runners change the record too.
 const TRIES: usize = 10;
 
-/// What an operator decides.
+/// An operator's decision about a canary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// The candidate runs this share of the jobs, in percent, until an operator changes it.
     Share(u8),
-    /// It runs finished jobs again, without any effect.
+    /// The candidate reruns finished jobs, without side effects.
     Shadow,
-    /// It runs all jobs.
+    /// The candidate runs all jobs.
     Promote,
-    /// It runs none.
+    /// The candidate runs no jobs.
     Abort,
-    /// What was decided is forgotten. If the manifest has a ramp, that begins again.
+    /// Clears earlier decisions. If the manifest has a ramp, the ramp begins again.
     Restart,
 }
 
-/// A decision that the store has.
+/// A decision that was written to the store.
 pub struct Decided {
     /// The kind or module that the operator has named.
     kind: Name,
@@ -43,11 +43,11 @@ pub struct Decided {
     versions: Versions,
     /// `None` after a restart.
     state: Option<State>,
-    /// The version of the record.
+    /// The version of the canaries record that contains the decision.
     record: u64,
 }
 
-/// What the record and the live runners have of one module.
+/// One module's stored canary, and the candidates that the live runners report for it.
 struct Module<'a> {
     name: &'a Name,
     kinds: Vec<Name>,
@@ -58,11 +58,13 @@ struct Module<'a> {
     live: &'a [LiveRunner],
 }
 
-/// Makes a decision about the canary of a kind or a module. `by` is who makes it. Returns `None` if there is nothing to restart.
+/// Stores a decision about the canary of a kind or a module. `by` names the operator. Returns `None`
+/// if there is nothing to restart.
 ///
-/// With `may_wait`, the caller tries again while the error is "not found". The promoted version then doesn't count as the
-/// candidate, because the runners may be loading the next one. With `seen`, the canary must still have that mark, and the
-/// decision must be about its versions.
+/// With `may_wait`, the caller retries while the error is "not found". The promoted version then
+/// doesn't count as the candidate, because the runners may be loading the next one. With
+/// `expected_mark`, the canary must still have that mark, and the decision must be about its
+/// versions.
 ///
 /// # Errors
 /// When no live runner has a candidate, the runners differ, or the store is unavailable.
@@ -71,7 +73,7 @@ pub async fn decide(
     name: &Name,
     decision: &Decision,
     (by, may_wait): (&str, bool),
-    seen: Option<&str>,
+    expected_mark: Option<&str>,
 ) -> Result<Option<Decided>, ActionError> {
     let (state, percent) = match decision {
         Decision::Share(percent) => (Some(State::Running), *percent),
@@ -80,27 +82,30 @@ pub async fn decide(
         Decision::Abort => (Some(State::Aborted), 0),
         Decision::Restart => (None, 0),
     };
+    let awaits_next_candidate =
+        may_wait && !matches!(decision, Decision::Abort | Decision::Restart);
+
     for _ in 0..TRIES {
         let stored = store.canaries().await?;
         let mut canaries = Canaries::read(&stored.record)?;
-        let (live, now_ms) = (
-            hourhand_fleet::runners::live(store).await?,
-            store.counts_of(Counted::None).await?.now_ms,
-        );
-        let waits = may_wait && !matches!(decision, Decision::Abort | Decision::Restart);
-        let found = Module::find(name, &canaries, &live, (!waits).then_some(stored.version));
-        let seen = seen.map(|mark| found.marked(mark)).transpose()?;
+        let live = hourhand_fleet::runners::live(store).await?;
+        let now_ms = store.counts_of(Counted::None).await?.now_ms;
+
+        let record_version = (!awaits_next_candidate).then_some(stored.version);
+        let status = Module::find(name, &canaries, &live, record_version);
+        let expected_canary = expected_mark.map(|mark| status.marked(mark)).transpose()?;
         let Some(Trial {
             module,
             kinds,
             versions,
             drops_steps,
             ..
-        }) = found.subject(decision, may_wait)?
+        }) = status.subject(decision, may_wait)?
         else {
             return Ok(None);
         };
-        if seen.is_some_and(|seen| !seen.versions.matches(&versions)) {
+
+        if expected_canary.is_some_and(|canary| !canary.versions.matches(&versions)) {
             return Err(ActionError::conflict(format!(
                 "the runners have other versions of {name} by now, {} beside {}: nothing was done",
                 versions.candidate_name(),
@@ -110,74 +115,65 @@ pub async fn decide(
         if *decision == Decision::Promote {
             super::open_runs::check(store, &drops_steps, &[]).await?;
         }
-        match state {
-            None => canaries.forget(&kinds, &versions),
-            Some(state)
-                if state != State::Running
-                    && canaries.decide(&kinds, &versions, state, now_ms, by) => {}
-            Some(state) => {
-                let new = Canary::new(
-                    versions.clone(),
-                    Ramp::fixed(percent),
-                    now_ms,
-                    stored.version + 1,
-                );
-                let module = Some(module).filter(|module| !module.is_empty());
-                canaries.begin(&kinds, new.of_module(module).in_state(state), by);
+
+        if let Some(state) = state {
+            // A new share always begins a new canary.
+            let has_updated_canary =
+                state != State::Running && canaries.decide(&kinds, &versions, state, now_ms, by);
+            if !has_updated_canary {
+                let ramp = Ramp::fixed(percent);
+                let canary = Canary::new(versions.clone(), ramp, now_ms, stored.version + 1);
+                let module = (!module.is_empty()).then_some(module);
+                canaries.begin(&kinds, canary.of_module(module).in_state(state), by);
             }
+        } else {
+            canaries.forget(&kinds, &versions);
         }
-        let before = canaries.releases.current().cloned();
+
+        let previous_release = canaries.releases.current().cloned();
         let has_switched = canaries.release_promoted(now_ms);
-        if let Some(record) = store
+        let written = store
             .change_canaries(stored.version, &canaries.record())
-            .await?
-        {
-            if has_switched {
-                note_switch(
-                    store,
-                    before.as_ref(),
-                    canaries.releases.current(),
-                    Some(by),
-                )
-                .await;
-            } else {
-                let now = state.map_or("restarted", State::as_str);
-                actions::report(format!("canary of {name}: {now}"));
-            }
-            return Ok(Some(Decided {
-                kind: name.clone(),
-                kinds,
-                versions,
-                state,
-                record,
-            }));
+            .await?;
+        let Some(record_version) = written else {
+            continue;
+        };
+
+        if has_switched {
+            let current_release = canaries.releases.current();
+            note_switch(store, previous_release.as_ref(), current_release, Some(by)).await;
+        } else {
+            let new_state = state.map_or("restarted", State::as_str);
+            actions::report(format!("canary of {name}: {new_state}"));
         }
+        return Ok(Some(Decided {
+            kind: name.clone(),
+            kinds,
+            versions,
+            state,
+            record: record_version,
+        }));
     }
+
     Err(ActionError::conflict(
         "the canaries keep changing: try again".to_owned(),
     ))
 }
 
-/// Names the state of a canary, its versions and when that state began, for a decision that is made later. A step of the ramp
-/// keeps it, so that an abort gets through.
-fn mark_of(
-    Canary {
-        state,
-        versions,
-        events,
-        since_ms,
-        ..
-    }: &Canary,
-) -> String {
-    let begun = events
+/// A token that identifies a canary's state, its versions and when that state began. A later
+/// decision sends it back. A step of the ramp doesn't change it, so that an abort still succeeds.
+fn mark_of(canary: &Canary) -> String {
+    let last_state_change = canary
+        .events
         .iter()
         .rfind(|event| !matches!(event.what, What::Raised | What::Waiting));
-    let begun_ms = begun.map_or(*since_ms, |event| event.at_ms);
+    let begun_ms = last_state_change.map_or(canary.since_ms, |event| event.at_ms);
+
     format!(
         "{}:{}:{}:{begun_ms}",
-        state.as_str(),
-        versions.candidate_name(),
-        versions.stable_name()
+        canary.state.as_str(),
+        canary.versions.candidate_name(),
+        canary.versions.stable_name()
     )
 }
 
@@ -191,55 +187,65 @@ fn can_withdraw(live: &[LiveRunner], kinds: &[Name], Canary { versions, .. }: &C
     live.iter()
         .filter(|runner| !runner.has_releases())
         .any(|runner| {
-            let serving = runner.serving(kinds);
-            serving.is_some_and(|own| {
-                own.source == Source::Promoted && versions.is_candidate(&own.version)
-            }) || runner.has_trial(kinds, versions)
+            let serves_by_promotion = runner.serving(kinds).is_some_and(|serving| {
+                serving.source == Source::Promoted && versions.is_candidate(&serving.version)
+            });
+            serves_by_promotion || runner.has_trial(kinds, versions)
         })
 }
 
 /// The latest canary of a kind, or else of the module with that name.
 fn known<'a>(canaries: &'a Canaries, name: &Name) -> Option<(&'a Name, &'a Canary)> {
-    let of_module = || {
-        canaries
-            .kinds
-            .iter()
-            .find(|(_, canary)| canary.module.as_deref() == Some(name.as_str()))
-    };
+    if let Some(of_kind) = canaries.latest(std::slice::from_ref(name)) {
+        return Some(of_kind);
+    }
+
     canaries
-        .latest(std::slice::from_ref(name))
-        .or_else(of_module)
+        .kinds
+        .iter()
+        .find(|(_, canary)| canary.module.as_deref() == Some(name.as_str()))
+}
+
+/// The kinds that share a canary with `name`, which is a kind or else a module. The reports of the
+/// runners take precedence over the stored record.
+fn canary_kinds(name: &Name, canaries: &Canaries, live: &[LiveRunner]) -> Vec<Name> {
+    let is_kind = live.iter().any(|runner| runner.info.kinds.contains(name));
+
+    let reported_trial = live
+        .iter()
+        .filter_map(|runner| runner.report.as_ref())
+        .flat_map(|report| &report.trials)
+        .find(|trial| trial.kinds.contains(name) || !is_kind && trial.module == name.as_str());
+    if let Some(trial) = reported_trial {
+        return trial.kinds.clone();
+    }
+
+    match known(canaries, name) {
+        Some((_, canary)) if !is_kind || canary.kinds.contains(name) => canary.kinds.clone(),
+        _ => vec![name.clone()],
+    }
 }
 
 impl<'a> Module<'a> {
-    /// With the version of the `record`, a candidate whose promotion a directory has ended counts too.
+    /// Collects the canary and the candidates of a kind or a module. With `record_version`, a promoted
+    /// candidate counts too if a handlers directory has ended its promotion.
     fn find(
         name: &'a Name,
         canaries: &Canaries,
         live: &'a [LiveRunner],
-        record: Option<u64>,
+        record_version: Option<u64>,
     ) -> Self {
-        let reported = || {
-            live.iter()
-                .filter_map(|runner| runner.report.as_ref())
-                .flat_map(|it| &it.trials)
-        };
-        let is_kind = live.iter().any(|runner| runner.info.kinds.contains(name));
-        let is_it = |trial: &&Trial| {
-            trial.kinds.contains(name) || !is_kind && trial.module == name.as_str()
-        };
-        let recorded = known(canaries, name).map(|(_, canary)| &canary.kinds);
-        let kinds = reported().find(is_it).map(|trial| &trial.kinds);
-        let kinds = kinds.or(recorded.filter(|kinds| !is_kind || kinds.contains(name)));
-        let kinds = kinds.cloned().unwrap_or_else(|| vec![name.clone()]);
+        let kinds = canary_kinds(name, canaries, live);
 
-        let trial = |runner: &LiveRunner| {
+        let open_trial = |runner: &LiveRunner| {
             let trial = runner.trial(&kinds)?;
             let is_promoted = canaries.promotion(&kinds, &trial.versions) == Promotion::Stands;
-            (!is_promoted || record.is_some_and(|it| runner.has_taken_promotions(it)))
-                .then_some(trial)
+            let is_open = !is_promoted
+                || record_version.is_some_and(|version| runner.has_taken_promotions(version));
+            is_open.then_some(trial)
         };
-        let mut trials: Vec<Trial> = live.iter().filter_map(trial).collect();
+        let mut trials: Vec<Trial> = live.iter().filter_map(open_trial).collect();
+
         // Runners of 0.2 come last, and match the runner before them.
         trials.sort_by(|a, b| b.versions.cmp(&a.versions));
         trials.dedup_by(|next, kept| {
@@ -247,6 +253,7 @@ impl<'a> Module<'a> {
                 || next.versions.candidate_manifest.is_none()
                     && kept.versions.matches(&next.versions)
         });
+
         let canary = canaries.latest(&kinds).map(|(_, canary)| canary.clone());
         Self {
             name,
@@ -264,12 +271,14 @@ impl<'a> Module<'a> {
             .canary
             .as_ref()
             .ok_or_else(|| ActionError::not_found(format!("{name} has no canary")))?;
-        match mark_of(canary) {
-            now if now == mark => Ok(canary),
-            now => Err(ActionError::conflict(format!(
-                "the canary of {name} has changed from {mark} to {now}: nothing was done. Look at it again"
-            ))),
+
+        let current_mark = mark_of(canary);
+        if current_mark != mark {
+            return Err(ActionError::conflict(format!(
+                "the canary of {name} has changed from {mark} to {current_mark}: nothing was done. Look at it again"
+            )));
         }
+        Ok(canary)
     }
 
     /// The versions that a decision is about; `None` if there is nothing to restart.
@@ -285,30 +294,32 @@ impl<'a> Module<'a> {
             .canary
             .as_ref()
             .filter(|canary| canary.state == State::Promoted);
+
         let mut trials = self.trials.clone();
-        // A candidate beside another version than the promoted one is not the next one: its runner differs from the others.
-        let is_stray = |promoted: &Canary| {
-            let is_stray = |it: &Trial| {
-                it.versions.stable != promoted.versions.candidate
-                    && !promoted.versions.matches(&it.versions)
+        if let Some(promoted) = promoted {
+            let follows_promoted =
+                |trial: &Trial| trial.versions.stable == promoted.versions.candidate;
+
+            // A candidate beside another version than the promoted one is not the next candidate:
+            // its runner differs from the others.
+            let is_stray = |trial: &Trial| {
+                !follows_promoted(trial) && !promoted.versions.matches(&trial.versions)
             };
-            !trials.is_empty() && trials.iter().all(is_stray)
-        };
-        if promoted.is_some_and(|promoted| {
-            is_stray(promoted) && can_withdraw(self.live, &self.kinds, promoted)
-        }) {
-            trials.extend(recorded.clone());
-        }
-        // Once a runner has the next candidate, an abort is about that one, whatever other runners have.
-        let is_next = |it: &Trial| {
-            promoted.is_some_and(|promoted| it.versions.stable == promoted.versions.candidate)
-        };
-        if *decision == Decision::Abort && self.trials.iter().any(is_next) {
-            trials.retain(is_next);
-            if trials.len() > 1 {
-                return Err(self.differs(&trials));
+            let has_only_strays = !trials.is_empty() && trials.iter().all(is_stray);
+            if has_only_strays && can_withdraw(self.live, &self.kinds, promoted) {
+                trials.extend(recorded.clone());
+            }
+
+            // Once a runner has the next candidate, an abort is about that one, whatever other
+            // runners have.
+            if *decision == Decision::Abort && self.trials.iter().any(follows_promoted) {
+                trials.retain(follows_promoted);
+                if trials.len() > 1 {
+                    return Err(self.differs(&trials));
+                }
             }
         }
+
         let trial = match (&trials[..], decision, recorded, promoted) {
             ([trial], ..) => trial.clone(),
             (trials, Decision::Restart, recorded, _) => {
@@ -333,26 +344,29 @@ impl<'a> Module<'a> {
             ([], ..) => return Err(self.has_no_candidate()),
             _ => return Err(self.differs(&trials)),
         };
+
         self.check_open(&trial.versions, decision)?;
         Ok(Some(trial))
     }
 
-    /// Refuses to start again what was decided: most probably the runners have not loaded the next candidate yet.
+    /// Rejects a decision about a candidate that is already promoted or given up. Most probably the
+    /// runners have not loaded the next candidate yet.
     fn check_open(&self, versions: &Versions, decision: &Decision) -> Result<(), ActionError> {
-        let is_over = |canary: &&Canary| match decision {
+        let Some(canary) = &self.canary else {
+            return Ok(());
+        };
+
+        let is_decided = match decision {
             Decision::Share(_) | Decision::Shadow => {
                 canary.state == State::Promoted || canary.is_given_up()
             }
             Decision::Promote => canary.is_given_up(),
             Decision::Abort | Decision::Restart => false,
         };
-        let same = self
-            .canary
-            .as_ref()
-            .filter(|canary| canary.versions.has_candidate_of(versions));
-        let Some(canary) = same.filter(is_over) else {
+        if !is_decided || !canary.versions.has_candidate_of(versions) {
             return Ok(());
-        };
+        }
+
         Err(ActionError::conflict(format!(
             "{} was {}. If you have just replaced it, try again in 10 s. To decide about the same version again, first run: \
              hourhand handler canary {} restart",
@@ -367,7 +381,7 @@ impl<'a> Module<'a> {
         let module = self
             .canary
             .as_ref()
-            .and_then(|it| it.module.as_deref())
+            .and_then(|canary| canary.module.as_deref())
             .unwrap_or(name.as_str());
         let advice = match self.live.iter().any(LiveRunner::has_releases) {
             true => "deploy the new version with `hourhand deploy DIR --canary 10`".to_owned(),
@@ -376,6 +390,7 @@ impl<'a> Module<'a> {
                  {module}.next.toml"
             ),
         };
+
         ActionError::not_found(format!(
             "no live runner has a candidate for {name}: {advice}, and try again in a moment. If it is there already, \
              `hourhand handler list` shows its errors. A copy of the stable version is no candidate, and a pinned module has none"
@@ -383,18 +398,19 @@ impl<'a> Module<'a> {
     }
 
     fn differs(&self, trials: &[Trial]) -> ActionError {
-        let both = |it: &Trial| {
+        let describe_versions = |trial: &Trial| {
             format!(
                 "{} beside {}",
-                it.versions.candidate_name(),
-                it.versions.stable_name()
+                trial.versions.candidate_name(),
+                trial.versions.stable_name()
             )
         };
+
         ActionError::conflict(format!(
             "the runners have different versions of {}, expected the same on all: {}. Put the version that is to be \
              stable, and the candidate, into every handlers directory",
             self.name,
-            Vec::from_iter(trials.iter().map(both)).join(", ")
+            Vec::from_iter(trials.iter().map(describe_versions)).join(", ")
         ))
     }
 }

@@ -25,7 +25,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// None yet. The first one dies at this time.
+    /// An empty group, whose first job dies at this time.
     pub fn from(at_ms: u64) -> Self {
         Self {
             count: 0,
@@ -43,11 +43,10 @@ impl Group {
 
 /// The reason and the headline of the error, with ids and numbers as `#`: jobs that failed alike have the same.
 pub fn error_group(view: &JobView) -> String {
-    let group = view
-        .error
-        .as_ref()
-        .map(|error| format!("{}: {}", error.reason, error_key(&error.message)));
-    group.unwrap_or_else(|| OTHER.to_owned())
+    match &view.error {
+        Some(error) => format!("{}: {}", error.reason, error_key(&error.message)),
+        None => OTHER.to_owned(),
+    }
 }
 
 /// The reason and the first line of the error, with `#` for codes too: the released form of `dead list --by error --json`.
@@ -59,81 +58,82 @@ pub fn coarse_group(view: &JobView) -> String {
     format!("{}: {}", error.reason, without_numbers(&error_key(line)))
 }
 
-/// The reason at the start of a text that may be that of a group.
+/// The failure reason with which the text begins, if it has the form of an error group.
 pub(super) fn reason_of_group(text: &str) -> Option<&str> {
     let (word, _) = text.split_once(':')?;
-    Reason::ALL
-        .iter()
-        .any(|reason| reason.as_str() == word)
-        .then_some(word)
+    let is_reason = Reason::ALL.iter().any(|reason| reason.as_str() == word);
+    is_reason.then_some(word)
 }
 
 /// Whether this is the text of the job's group, in either form. A table doesn't show spaces at its end.
 pub(super) fn is_of_group(view: &JobView, text: &str) -> bool {
-    [error_group, coarse_group]
-        .iter()
-        .any(|group| group(view).trim_end() == text.trim_end())
+    let text = text.trim_end();
+    error_group(view).trim_end() == text || coarse_group(view).trim_end() == text
 }
 
 /// The first line of a message. If that ends with a colon, as a panic's does, the second line follows.
 pub fn headline(message: &str) -> String {
-    let lines = if message
-        .lines()
-        .next()
-        .is_some_and(|first| first.ends_with(':'))
-    {
-        2
-    } else {
-        1
-    };
-    // A form would change a line end.
-    message
-        .lines()
-        .take(lines)
-        .collect::<Vec<_>>()
-        .join(" ")
-        .replace(char::is_control, " ")
+    let first_line = message.lines().next().unwrap_or_default();
+    let line_count = if first_line.ends_with(':') { 2 } else { 1 };
+    let lines: Vec<_> = message.lines().take(line_count).collect();
+
+    // Browsers change line endings when they submit a form.
+    lines.join(" ").replace(char::is_control, " ")
 }
 
 /// The headline of a message with `#` for each id and each number that is no code.
 fn error_key(message: &str) -> String {
     let line = headline(message).replace("HTTP/1.1", "HTTP");
-    let is_of_word = |c: char| c.is_ascii_alphanumeric() || c == '-';
-    let (mut key, mut before, mut rest) = (String::new(), "", line.as_str());
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || c == '-';
+
+    let mut key = String::new();
+    let mut previous_word = "";
+    let mut rest = line.as_str();
     while !rest.is_empty() {
-        let (gap, word) = rest.split_at(rest.find(is_of_word).unwrap_or(rest.len()));
-        let (word, after) = word.split_at(word.find(|c| !is_of_word(c)).unwrap_or(word.len()));
+        let word_start = rest.find(is_word_char).unwrap_or(rest.len());
+        let (gap, after_gap) = rest.split_at(word_start);
+        let word_len = after_gap
+            .find(|c| !is_word_char(c))
+            .unwrap_or(after_gap.len());
+        let (word, after_word) = after_gap.split_at(word_len);
+
         key += gap;
-        if !word.contains(|c: char| c.is_ascii_digit()) || is_code(before, gap, word) {
+        let has_digit = word.contains(|c: char| c.is_ascii_digit());
+        if !has_digit || is_code(previous_word, gap, word) {
             key += word;
         } else if word.chars().all(|c| c.is_ascii_hexdigit() || c == '-') {
             key.push('#');
         } else {
-            key += &word
-                .split('-')
-                .map(without_id)
-                .collect::<Vec<_>>()
-                .join("-");
+            let parts: Vec<_> = word.split('-').map(without_id).collect();
+            key += &parts.join("-");
         }
-        (before, rest) = (word, after);
+
+        previous_word = word;
+        rest = after_word;
     }
+
     key.chars().take(KEY_CHARS_MAX).collect()
 }
 
-/// Whether a word with a digit is a code. Its size can't tell: `HTTP 402` has one, and `order 402` has none.
-fn is_code(before: &str, gap: &str, word: &str) -> bool {
+/// Whether a word with a digit is an error code. Only its context shows that: `HTTP 402` has a code,
+/// and `order 402` has none.
+fn is_code(previous_word: &str, gap: &str, word: &str) -> bool {
     let follows = |words: &str| {
         words
             .split(' ')
-            .any(|word| before.eq_ignore_ascii_case(word))
+            .any(|word| previous_word.eq_ignore_ascii_case(word))
     };
+
     let is_short = word.len() <= CODE_CHARS_MAX && !word.contains(char::is_lowercase);
-    let stands_alone = before.is_empty() || gap.ends_with(": ") || gap.ends_with(" (");
-    let is_status = word
+    if follows(BEFORE_CODE) && is_short && !gap.contains(['/', '#', '.', ',']) {
+        return true;
+    }
+
+    let stands_alone = previous_word.is_empty() || gap.ends_with(": ") || gap.ends_with(" (");
+    let is_http_error_status = word
         .parse()
         .is_ok_and(|status: u16| (400..600).contains(&status));
-    follows(BEFORE_CODE) && is_short && !gap.contains(['/', '#', '.', ','])
-        || is_status && (follows(BEFORE_STATUS) || stands_alone && !follows("id"))
+    is_http_error_status && (follows(BEFORE_STATUS) || stands_alone && !follows("id"))
 }
 
 /// `#` for an id. In any other word, such as `250ms`, only the numbers become `#`.

@@ -7,25 +7,27 @@ use hourhand_store::{Enqueued, FindJobs, IdMemory};
 
 use super::exit::ActionError;
 
-/// The error of a failed call, with what it means for the job.
+/// The error of a failed enqueue. If the job may have been stored, it adds whether a repeat is safe.
 pub fn unsure(error: EnqueueError, job: &NewJob) -> ActionError {
-    let what = job.id.as_ref().map_or("the job", JobId::as_str);
-    unsure_of_all(error, what, std::slice::from_ref(job))
+    let subject = job.id.as_ref().map_or("the job", JobId::as_str);
+    unsure_of_all(error, subject, std::slice::from_ref(job))
 }
 
-/// The same for all jobs of a call, which `what` names.
-pub fn unsure_of_all(error: EnqueueError, what: &str, jobs: &[NewJob]) -> ActionError {
+/// Like [`unsure`], for all jobs of a call. `subject` names them in the message.
+pub fn unsure_of_all(error: EnqueueError, subject: &str, jobs: &[NewJob]) -> ActionError {
     if !error.is_unsure() {
         return error.into();
     }
-    let advice = if jobs.iter().any(|job| job.id.is_none() || frees_its_id(job)) {
+
+    let repeat_can_duplicate = jobs.iter().any(|job| job.id.is_none() || frees_its_id(job));
+    let advice = if repeat_can_duplicate {
         "a repeat can run a job twice, so check with `hourhand job list` first"
     } else {
         "repeat the same call. A job then writes twice only if the store loses it after its start; in a Redis failover, \
          wait_replicas on the runners prevents that"
     };
     ActionError::from(error).and(&format!(
-        "{what} may or may not have been enqueued: {advice}"
+        "{subject} may or may not have been enqueued: {advice}"
     ))
 }
 
@@ -35,12 +37,21 @@ pub fn frees_its_id(job: &NewJob) -> bool {
     if job.facts().event().is_some() {
         return false;
     }
-    let lasts = |until| matches!(until, IdUntil::For(ms) if ms >= IdMemory::default().age_ms);
-    matches!(
+    if matches!(
         job.on_conflict,
         OnConflict::Replace | OnConflict::Reschedule
-    ) || !job.facts().id_until().is_none_or(lasts)
-        || matches!(job.facts().deadline(), Some(Due::In(ms)) if !lasts(IdUntil::For(ms)))
+    ) {
+        return true;
+    }
+
+    let default_reservation_ms = IdMemory::default().age_ms;
+    let has_short_reservation = match job.facts().id_until() {
+        None => false,
+        Some(IdUntil::For(ms)) => ms < default_reservation_ms,
+        Some(_) => true,
+    };
+    has_short_reservation
+        || matches!(job.facts().deadline(), Some(Due::In(ms)) if ms < default_reservation_ms)
 }
 
 /// The error for a job whose id another one has.

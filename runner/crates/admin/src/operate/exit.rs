@@ -63,18 +63,19 @@ impl ActionError {
         }
     }
 
-    /// The error of a store call that changes `what`. If the reply was lost, it adds that `what` may have been `done`.
-    pub fn unsure(error: StoreError, what: &str, done: &str) -> Self {
-        let lost = matches!(error, StoreError::Unreachable(_));
+    /// The error of a store call that changes `subject`. If the reply was lost, the message adds that
+    /// `subject` may have been `done`.
+    pub fn unsure(error: StoreError, subject: &str, done: &str) -> Self {
+        let is_reply_lost = matches!(error, StoreError::Unreachable(_));
         let error = Self::from(error);
-        if lost {
-            error.and(&format!("{what} may or may not have been {done}"))
+        if is_reply_lost {
+            error.and(&format!("{subject} may or may not have been {done}"))
         } else {
             error
         }
     }
 
-    /// The same error with another line.
+    /// Appends a line to the message.
     pub fn and(self, line: &str) -> Self {
         Self {
             message: format!("{}\n{line}", self.message),

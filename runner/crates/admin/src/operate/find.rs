@@ -3,7 +3,7 @@
 use hourhand_core::job::{JobView, Key, State};
 use hourhand_core::names::{JobId, Name};
 use hourhand_fleet::delay::Delay;
-use hourhand_fleet::report::live;
+use hourhand_fleet::report::{LiveRunner, live};
 use hourhand_fleet::work::{LATELY, Runs};
 use hourhand_store::checks::{is_lasting_name_of, lasting_name};
 use hourhand_store::{Counted, FindJobs, JobIds, JobRef, KeptId, Lane, Operate, Store, StoreError};
@@ -14,7 +14,7 @@ use super::exit::ActionError;
 use super::steps::{awaited, steps_of};
 use crate::json::waits_out::{WaitOut, doing, waits_for};
 
-/// What is known of a job whose record was removed, while its id is taken.
+/// A job whose record was removed, but whose id is still reserved.
 #[derive(Debug, Serialize)]
 pub struct RemovedOut<'a> {
     id: &'a str,
@@ -25,13 +25,13 @@ pub struct RemovedOut<'a> {
 }
 
 impl<'a> RemovedOut<'a> {
-    pub fn new(id: &'a JobId, kept: KeptId) -> Self {
+    pub fn new(id: &'a JobId, reserved: KeptId) -> Self {
         Self {
             id: id.as_str(),
-            queue: kept.queue,
-            state: kept.state,
-            due_at: rfc3339(kept.due_ms),
-            id_taken_until: rfc3339(kept.until_ms),
+            queue: reserved.queue,
+            state: reserved.state,
+            due_at: rfc3339(reserved.due_ms),
+            id_taken_until: rfc3339(reserved.until_ms),
         }
     }
 }
@@ -42,11 +42,14 @@ pub async fn removed_jobs(
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<Vec<KeptId>, StoreError> {
-    let kept = store.kept_ids(queue, id).await?;
-    Ok(kept.into_iter().filter(|kept| !kept.has_record).collect())
+    let reserved = store.kept_ids(queue, id).await?;
+    Ok(reserved
+        .into_iter()
+        .filter(|reserved| !reserved.has_record)
+        .collect())
 }
 
-/// The one in this queue.
+/// The finished job with this id in this queue, if its record was removed.
 pub async fn removed_job(
     store: &dyn JobIds,
     queue: &Name,
@@ -65,9 +68,9 @@ pub fn ambiguous<'a>(id: &JobId, queues: impl Iterator<Item = &'a Name>) -> Acti
 }
 
 /// Describes a job whose record was removed.
-pub fn removed_text(id: &JobId, kept: &KeptId) -> String {
-    let KeptId { queue, state, .. } = kept;
-    let until = rfc3339(kept.until_ms);
+pub fn removed_text(id: &JobId, reserved: &KeptId) -> String {
+    let KeptId { queue, state, .. } = reserved;
+    let until = rfc3339(reserved.until_ms);
     format!(
         "{id} in queue {queue} is {state} and its record is gone: its id is taken until {until}"
     )
@@ -119,12 +122,12 @@ pub async fn not_found(
     queue: Option<&Name>,
     id: &JobId,
 ) -> Result<ActionError, StoreError> {
-    let gone = removed_jobs(store, queue, id).await?;
-    Ok(match (&gone[..], queue) {
+    let removed = removed_jobs(store, queue, id).await?;
+    Ok(match (&removed[..], queue) {
         ([], Some(queue)) => no_job(id, queue),
         ([], None) => ActionError::not_found(format!("there is no job {id}")),
-        ([kept], _) => ActionError::not_found(removed_text(id, kept)),
-        (several, _) => ambiguous(id, several.iter().map(|kept| &kept.queue)),
+        ([reserved], _) => ActionError::not_found(removed_text(id, reserved)),
+        (several, _) => ambiguous(id, several.iter().map(|reserved| &reserved.queue)),
     })
 }
 
@@ -139,99 +142,117 @@ pub async fn what_waits(
     if view.state.is_finished() {
         return Ok((Vec::new(), store.counts_of(Counted::None).await?.now_ms));
     }
+
     let queue = &view.job.queue;
-    let all = store.registered().await?;
+    let registered = store.registered().await?;
     let (counts, backlogs) = store.counts_by_lane(Counted::One(queue)).await?;
-    let paused = counts
+    let now_ms = counts.now_ms;
+    let is_paused = counts
         .queues
         .iter()
         .any(|counts| counts.queue == *queue && counts.paused);
-    let before = match (
-        view.job.key(),
-        view.blocked
-            .as_ref()
-            .and_then(|blocked| blocked.by.as_ref()),
-    ) {
+    let runners = live(&registered.sessions, &registered.reports, now_ms);
+
+    let blocked_by = view
+        .blocked
+        .as_ref()
+        .and_then(|blocked| blocked.by.as_ref());
+    let predecessor = match (view.job.key(), blocked_by) {
         (Some(Key::Ordering(_)), Some(id)) => store.find(Some(queue), id).await?.pop(),
         _ => None,
     };
-    let runners = live(&all.sessions, &all.reports, counts.now_ms);
+
     let lane = Lane {
         queue: queue.clone(),
         kind: view.job.kind.clone(),
     };
-    let mut late = backlogs
-        .0
-        .get(&lane)
-        .filter(|it| it.overdue.jobs > 0)
-        .map(|it| (*it, Runs::default()));
-    // Programs poll jobs, so runs are read only if they can matter.
-    if let Some((_, runs)) = &mut late
-        && runners
-            .iter()
-            .filter_map(|runner| runner.work())
-            .any(|work| work.failing.contains_key(&lane.kind))
-    {
-        let minutes = store
-            .runs_since((counts.now_ms / 60_000 + 1).saturating_sub(LATELY))
-            .await?;
-        *runs = Runs::sum(
-            minutes
-                .iter()
-                .filter(|it| it.kind == lane.kind.as_str() && !it.is_of_canary())
-                .map(Runs::of),
-        );
-    }
-    let mut waits = waits_for(view, before.as_ref(), &runners, paused, late);
-    if let Some(message) = awaited(&steps_of(store, view).await?, counts.now_ms) {
-        let was_moved = view
+    let overdue_lane = match backlogs.0.get(&lane) {
+        Some(backlog) if backlog.overdue.jobs > 0 => {
+            let runs = recent_runs_if_failing(store, &lane.kind, &runners, now_ms).await?;
+            Some((*backlog, runs))
+        }
+        _ => None,
+    };
+
+    let mut waits = waits_for(
+        view,
+        predecessor.as_ref(),
+        &runners,
+        is_paused,
+        overdue_lane,
+    );
+    let wait = |reason, message| WaitOut { reason, message };
+
+    if let Some(message) = awaited(&steps_of(store, view).await?, now_ms) {
+        let was_rescheduled = view
             .history
             .last()
             .is_some_and(|event| event.event == "rescheduled");
-        waits.retain(|wait| wait.reason != Delay::DueTime || was_moved);
-        waits.insert(
-            0,
-            WaitOut {
-                reason: Delay::Step,
-                message,
-            },
-        );
+        waits.retain(|wait| wait.reason != Delay::DueTime || was_rescheduled);
+        waits.insert(0, wait(Delay::Step, message));
     }
     if let Some(earlier) = earlier_job(store, view).await? {
-        let message = earlier_job_text(&earlier);
-        waits.insert(
-            0,
-            WaitOut {
-                reason: Delay::Key,
-                message,
-            },
-        );
+        waits.insert(0, wait(Delay::Key, earlier_job_text(&earlier)));
     }
-    let missed = |is_untouched| {
+    if let Some(by_ms) = missed_start_deadline_ms(store, view, now_ms).await? {
+        let message = format!("a runner to end it: it can't start by {}", rfc3339(by_ms));
+        waits.insert(0, wait(Delay::Expired, message));
+    }
+
+    Ok((waits, now_ms))
+}
+
+/// Counts the recent attempts of a kind. Programs poll jobs, so this reads the store only if a
+/// runner reports failures of the kind.
+async fn recent_runs_if_failing(
+    store: &dyn Store,
+    kind: &Name,
+    runners: &[LiveRunner],
+    now_ms: u64,
+) -> Result<Runs, StoreError> {
+    let is_failing = runners
+        .iter()
+        .filter_map(|runner| runner.work())
+        .any(|work| work.failing.contains_key(kind));
+    if !is_failing {
+        return Ok(Runs::default());
+    }
+
+    let first_minute = (now_ms / 60_000 + 1).saturating_sub(LATELY);
+    let minutes = store.runs_since(first_minute).await?;
+    let minutes_of_kind = minutes
+        .iter()
+        .filter(|minute| minute.kind == kind.as_str() && !minute.is_of_canary());
+    Ok(Runs::sum(minutes_of_kind.map(Runs::of)))
+}
+
+/// The time by which a waiting job has to start, if it can no longer do so.
+async fn missed_start_deadline_ms(
+    store: &dyn Store,
+    view: &JobView,
+    now_ms: u64,
+) -> Result<Option<u64>, StoreError> {
+    let earliest_start_ms = view.due_ms.max(now_ms);
+    let missed_deadline = |is_untouched| {
         view.job
             .start_by_ms(view.due_ms, is_untouched)
-            .filter(|ms| *ms < view.due_ms.max(counts.now_ms))
+            .filter(|&by_ms| by_ms < earliest_start_ms)
     };
-    if view.state != State::Running
-        && missed(true).is_some()
-        && let Some(life) = store
-            .life(&JobRef {
-                queue: queue.clone(),
-                id: view.job.id.clone(),
-            })
-            .await?
-        && let Some(by_ms) = missed(!life.has_run && !life.was_requeued)
-    {
-        let message = format!("a runner to end it: it can't start by {}", rfc3339(by_ms));
-        waits.insert(
-            0,
-            WaitOut {
-                reason: Delay::Expired,
-                message,
-            },
-        );
+
+    // An untouched job has the earliest deadline. Checking that one first saves a read.
+    if view.state == State::Running || missed_deadline(true).is_none() {
+        return Ok(None);
     }
-    Ok((waits, counts.now_ms))
+
+    let job = JobRef {
+        queue: view.job.queue.clone(),
+        id: view.job.id.clone(),
+    };
+    let Some(lifecycle) = store.life(&job).await? else {
+        return Ok(None);
+    };
+    let is_untouched = !lifecycle.has_run && !lifecycle.was_requeued;
+    Ok(missed_deadline(is_untouched))
 }
 
 fn earlier_job_text(earlier: &JobView) -> String {
@@ -253,19 +274,19 @@ pub async fn still_follows(store: &dyn FindJobs, job: &JobRef) -> Option<String>
     ))
 }
 
-/// The job for which claims postpone this one.
+/// An unfinished job that had this job's id before. Claims postpone this job until that one ends.
 async fn earlier_job(store: &dyn FindJobs, view: &JobView) -> Result<Option<JobView>, StoreError> {
     let may_wait = view.attempt == 0 && !matches!(view.job.key(), Some(Key::Ordering(_)));
-    for record in view.job.follows().filter(|_| may_wait) {
-        let found = store
-            .find(Some(&view.job.queue), &lasting_name(&view.job.id, record))
-            .await?
-            .pop();
-        if found
-            .as_ref()
-            .is_some_and(|earlier| !earlier.state.is_finished())
+    if !may_wait {
+        return Ok(None);
+    }
+
+    for record in view.job.follows() {
+        let earlier_id = lasting_name(&view.job.id, record);
+        if let Some(earlier) = store.find(Some(&view.job.queue), &earlier_id).await?.pop()
+            && !earlier.state.is_finished()
         {
-            return Ok(found);
+            return Ok(Some(earlier));
         }
     }
     Ok(None)
@@ -278,36 +299,34 @@ pub async fn state_word(
     id: &JobId,
     state: State,
 ) -> &'static str {
+    if state != State::Ready {
+        return state.as_str();
+    }
+
     // After an error the word is only less exact.
-    let found = match state {
-        State::Ready => store.find(Some(queue), id).await.unwrap_or_default(),
-        _ => Vec::new(),
-    };
-    found
-        .iter()
-        .find(|view| view.state == state)
-        .map_or(state.as_str(), JobView::state_word)
+    let views = store.find(Some(queue), id).await.unwrap_or_default();
+    match views.iter().find(|view| view.state == state) {
+        Some(view) => view.state_word(),
+        None => state.as_str(),
+    }
 }
 
 /// The warning for a retry of this job, if a newer job has its id.
 pub async fn superseded(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
     let (id, _) = job.id.as_str().rsplit_once('~')?;
-    let id = JobId::new(id)
-        .ok()
-        .filter(|id| is_lasting_name_of(&job.id, id))?;
+    let id = JobId::new(id).ok()?;
+    if !is_lasting_name_of(&job.id, &id) {
+        return None;
+    }
+
     // A job that still has its id is found under both names, and shows the plain one.
-    store
-        .find(Some(&job.queue), &job.id)
-        .await
-        .ok()?
-        .pop()
-        .filter(|view| view.job.id == job.id)?;
-    let state = store
-        .find(Some(&job.queue), &id)
-        .await
-        .ok()?
-        .pop()?
-        .state_word();
+    let retried = store.find(Some(&job.queue), &job.id).await.ok()?.pop()?;
+    if retried.job.id != job.id {
+        return None;
+    }
+
+    let newer = store.find(Some(&job.queue), &id).await.ok()?.pop()?;
+    let state = newer.state_word();
     Some(format!(
         "a newer job has the id {id} and is {state}: a retry of {} does not replace it",
         job.id

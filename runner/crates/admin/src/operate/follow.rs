@@ -9,11 +9,12 @@ use hourhand_core::steps::event::Delivery;
 use hourhand_store::checks::{is_lasting_name_of, unique_id};
 use hourhand_store::{Disposition, Enqueued, FindJobs, JobRef, ListQuery, StoreError};
 
-/// The search for a job whose id a newer job has: the jobs of a page, and the most pages of unfinished jobs.
+/// The page size of the search for a job whose id a newer job has taken.
 const PAGE: usize = 200;
+/// How many pages of unfinished jobs that search reads at most.
 const PAGES_MAX: usize = 25;
-/// The first and the longest pause between two reads of the job.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(250));
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Prepares a job whose caller waits for its end.
 pub fn make_awaited(job: &mut NewJob) -> Result<(), StoreError> {
@@ -26,15 +27,15 @@ pub fn make_awaited(job: &mut NewJob) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Reads a job again that was `seen` before. A newer job may have its id by now. `None` if its record was removed.
+/// Reads a job again, even if a newer job has its id by now. `None` if its record was removed.
 pub async fn find_same(
     store: &dyn FindJobs,
-    seen: &JobView,
+    view: &JobView,
 ) -> Result<Option<JobView>, StoreError> {
-    Followed::seen(seen).read(store).await
+    Followed::seen(view).read(store).await
 }
 
-/// Identifies a job, also after a newer job has taken its id.
+/// Reads one job repeatedly, and finds it also after a newer job has taken its id.
 pub struct Followed {
     pub place: JobRef,
     /// The start of its source: a spool appends to it.
@@ -65,22 +66,24 @@ impl Followed {
             answer.disposition,
             Disposition::Created | Disposition::Replaced
         );
+        let source_prefix = if is_own {
+            job.source.clone()
+        } else {
+            String::new()
+        };
+
         Self {
             place: JobRef {
                 queue: job.queue.clone(),
                 id: answer.id.clone(),
             },
-            source: if is_own {
-                job.source.clone()
-            } else {
-                String::new()
-            },
+            source: source_prefix,
             enqueued_ms: None,
             due_ms: answer.due_ms,
             yields_early: yields_early(&job.meta),
             is_replaceable: true,
             is_repeat: !is_own && job.facts().event().is_some(),
-            pause: PAUSES.0,
+            pause: FIRST_POLL_INTERVAL,
         }
     }
 
@@ -95,46 +98,51 @@ impl Followed {
             enqueued_ms: Some(job.enqueued_ms),
             due_ms: view.due_ms,
             yields_early: yields_early(&job.meta),
-            // Also if it runs: it can fail and be replaced between two reads.
+            // This includes a running job, which can fail and be replaced between two reads.
             is_replaceable: view.attempt == 0 || id_until(&job.meta) != Some(IdUntil::Started),
             is_repeat: false,
-            pause: PAUSES.0,
+            pause: FIRST_POLL_INTERVAL,
         }
     }
 
     /// Reads the job, or the one that has replaced it. `None` if its record was removed.
     pub async fn read(&mut self, store: &dyn FindJobs) -> Result<Option<JobView>, StoreError> {
         let JobRef { queue, id } = &self.place;
-        let mut view = match store.find(Some(queue), id).await?.pop() {
+        let view = match store.find(Some(queue), id).await?.pop() {
             Some(other) if !self.is(&other) => {
                 // A job that this one enqueued under the same id has not replaced it.
-                let place = format!("{queue}/{id}");
-                let goes_on = other
+                let own_path = format!("{queue}/{id}");
+                let is_follow_up = other
                     .job
                     .meta
                     .iter()
-                    .any(|(key, parent)| key == META_PARENT && *parent == place);
-                self.renamed(store)
-                    .await?
-                    .or((self.is_replaceable && !goes_on).then_some(other))
+                    .any(|(key, parent)| key == META_PARENT && *parent == own_path);
+                let is_replacement = self.is_replaceable && !is_follow_up;
+
+                let original = self.renamed(store).await?;
+                original.or(is_replacement.then_some(other))
             }
             view => view,
         };
-        if let Some(view) = &mut view {
-            *self = Self {
-                pause: self.pause,
-                is_repeat: self.is_repeat,
-                ..Self::seen(view)
-            };
-            let result = |delivery: Delivery| Some(format!("{:?}", delivery.as_str()).into());
-            let is_stored = [Delivery::Delivered, Delivery::Late]
-                .map(result)
-                .contains(&view.result);
-            if self.is_repeat && is_stored {
-                view.result = result(Delivery::Repeat);
-            }
+        let Some(mut view) = view else {
+            return Ok(None);
+        };
+
+        *self = Self {
+            pause: self.pause,
+            is_repeat: self.is_repeat,
+            ..Self::seen(&view)
+        };
+
+        // The result is that of the earlier event. The caller's own event was only a repeat.
+        let to_result = |delivery: Delivery| Some(format!("{:?}", delivery.as_str()).into());
+        let is_event_stored = [Delivery::Delivered, Delivery::Late]
+            .map(to_result)
+            .contains(&view.result);
+        if self.is_repeat && is_event_stored {
+            view.result = to_result(Delivery::Repeat);
         }
-        Ok(view)
+        Ok(Some(view))
     }
 
     fn is(&self, JobView { job, due_ms, .. }: &JobView) -> bool {
@@ -144,26 +152,21 @@ impl Followed {
         }
     }
 
-    /// Searches for the job under its lasting name, which only lists show.
+    /// Searches for the job under its name `ID~NUMBER`, which only lists show.
     async fn renamed(&self, store: &dyn FindJobs) -> Result<Option<JobView>, StoreError> {
         use State::{Cancelled, Completed, Dead, Ready, Running, Scheduled};
-        // In the order in which a job moves, so that it is met even if it moves during the search.
-        let mut lists = vec![(vec![Completed, Cancelled, Dead], 1)];
+
+        // The searches follow a job's lifecycle, so they find it even if its state changes meanwhile.
+        let mut searches = Vec::new();
         if self.yields_early {
-            let retries = (
-                vec![Scheduled, Ready],
-                if self.is_replaceable { 1 } else { PAGES_MAX },
-            );
-            lists.splice(
-                ..0,
-                [
-                    (vec![Running], PAGES_MAX),
-                    retries,
-                    (vec![Running], PAGES_MAX),
-                ],
-            );
+            let waiting_pages = if self.is_replaceable { 1 } else { PAGES_MAX };
+            searches.push((vec![Running], PAGES_MAX));
+            searches.push((vec![Scheduled, Ready], waiting_pages));
+            searches.push((vec![Running], PAGES_MAX));
         }
-        for (states, pages) in lists {
+        searches.push((vec![Completed, Cancelled, Dead], 1));
+
+        for (states, max_pages) in searches {
             let queue = Some(self.place.queue.clone());
             let mut query = ListQuery {
                 queue,
@@ -171,14 +174,16 @@ impl Followed {
                 limit: PAGE,
                 ..ListQuery::default()
             };
-            for _ in 0..pages {
+
+            for _ in 0..max_pages {
                 let page = store.list(&query).await?;
-                let is_it = |view: &JobView| {
+                let is_polled_job = |view: &JobView| {
                     is_lasting_name_of(&view.job.id, &self.place.id) && self.is(view)
                 };
-                if let Some(view) = page.items.into_iter().find(is_it) {
+                if let Some(view) = page.items.into_iter().find(is_polled_job) {
                     return Ok(Some(view));
                 }
+
                 let Some(cursor) = page.cursor else { break };
                 query.cursor = Some(cursor);
             }
@@ -188,7 +193,7 @@ impl Followed {
 
     /// The pause before the next read. It grows with each call.
     pub fn pause(&mut self) -> Duration {
-        let next = (self.pause * 3 / 2).min(PAUSES.1);
+        let next = (self.pause * 3 / 2).min(MAX_POLL_INTERVAL);
         std::mem::replace(&mut self.pause, next)
     }
 }

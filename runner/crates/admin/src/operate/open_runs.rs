@@ -4,12 +4,15 @@ use std::collections::HashSet;
 
 use hourhand_core::job::State;
 use hourhand_core::names::Name;
-use hourhand_store::{FindJobs, ListQuery};
+use hourhand_store::{FindJobs, ListQuery, StoreError};
 
 use super::exit::ActionError;
 
-/// Checks a change. `before` and `after` are the kinds with steps. Dead and cancelled runs don't count: they may stay for
-/// weeks, and after a retry they wait for a version with steps.
+const PAGE_SIZE: usize = 500;
+
+/// Fails if a kind with open runs would lose its steps. `before` and `after` are the kinds with
+/// steps. Dead and cancelled runs don't count: they may stay for weeks, and after a retry they wait
+/// for a version with steps.
 ///
 /// # Errors
 /// With the number of open runs, or when the store is unavailable.
@@ -19,29 +22,8 @@ pub async fn check(
     after: &[Name],
 ) -> Result<(), ActionError> {
     for kind in before.iter().filter(|kind| !after.contains(kind)) {
-        let (states, mut open) = (
-            vec![State::Scheduled, State::Ready, State::Running],
-            HashSet::new(),
-        );
-        let query = ListQuery {
-            kind: Some(kind.clone()),
-            states,
-            limit: 500,
-            ..ListQuery::default()
-        };
-        let mut next = Some(None);
-        while let Some(cursor) = next {
-            let page = store
-                .list(&ListQuery {
-                    cursor,
-                    ..query.clone()
-                })
-                .await?;
-            let runs = page.items.into_iter().filter(|view| view.job.has_stepped());
-            open.extend(runs.map(|view| (view.job.queue, view.job.id)));
-            next = page.cursor.map(Some);
-        }
-        if let count @ 1.. = open.len() {
+        let count = count_open_runs(store, kind).await?;
+        if count > 0 {
             let runs = if count == 1 { "run" } else { "runs" };
             return Err(ActionError::conflict(format!(
                 "nothing was changed: {kind} has {count} open {runs}, and would have no version with steps. Wait for \
@@ -50,4 +32,25 @@ pub async fn check(
         }
     }
     Ok(())
+}
+
+async fn count_open_runs(store: &dyn FindJobs, kind: &Name) -> Result<usize, StoreError> {
+    let mut query = ListQuery {
+        kind: Some(kind.clone()),
+        states: vec![State::Scheduled, State::Ready, State::Running],
+        limit: PAGE_SIZE,
+        ..ListQuery::default()
+    };
+
+    let mut open_runs = HashSet::new();
+    loop {
+        let page = store.list(&query).await?;
+        let runs = page.items.into_iter().filter(|view| view.job.has_stepped());
+        open_runs.extend(runs.map(|view| (view.job.queue, view.job.id)));
+
+        query.cursor = page.cursor;
+        if query.cursor.is_none() {
+            return Ok(open_runs.len());
+        }
+    }
 }

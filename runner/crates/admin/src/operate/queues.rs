@@ -1,4 +1,4 @@
-//! Looking at queues, pausing and resuming them.
+//! Reads, pauses and resumes queues.
 
 use hourhand_core::names::Name;
 use hourhand_store::{CountJobs, Counted, Counts, Operate, QueueCounts, Registered, SessionSeen};
@@ -32,7 +32,7 @@ pub struct PausedOut<'a> {
     pub paused: bool,
 }
 
-/// Reads sessions, and counts of queues, with those first that need attention.
+/// Reads the registered runners and the counts of queues, the most urgent queue first.
 pub async fn look(
     store: &dyn Operate,
     queues: Counted<'_>,
@@ -49,8 +49,10 @@ pub async fn look(
 /// When the store fails.
 pub async fn pause(store: &dyn Operate, queue: &Name) -> Result<bool, ActionError> {
     let was_paused = is_paused(store, queue).await?;
+
     let unsure = |error| ActionError::unsure(error, &format!("queue {queue}"), "paused");
     store.pause(queue).await.map_err(unsure)?;
+
     if was_paused != Some(true) {
         actions::report(format!("queue {queue} paused"));
     }
@@ -65,8 +67,10 @@ pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), ActionError
     let was_paused = is_paused(store, queue)
         .await?
         .ok_or_else(|| unknown(queue))?;
+
     let unsure = |error| ActionError::unsure(error, &format!("queue {queue}"), "resumed");
     store.resume(queue).await.map_err(unsure)?;
+
     if was_paused {
         actions::report(format!("queue {queue} resumed"));
     }
@@ -75,12 +79,8 @@ pub async fn resume(store: &dyn Operate, queue: &Name) -> Result<(), ActionError
 
 /// `None` if there is no such queue.
 async fn is_paused(store: &dyn CountJobs, queue: &Name) -> Result<Option<bool>, ActionError> {
-    Ok(store
-        .counts_of(Counted::One(queue))
-        .await?
-        .queues
-        .first()
-        .map(|counts| counts.paused))
+    let counts = store.counts_of(Counted::One(queue)).await?;
+    Ok(counts.queues.first().map(|queue| queue.paused))
 }
 
 pub fn unknown(queue: &Name) -> ActionError {

@@ -1,8 +1,11 @@
-//! The steps of every change of the releases: [`begin`], then [`advance`] until it is done, with [`put`] for the files that
-//! it lacks; or [`give_up`].
+//! The steps of a deploy, a rollback or any other change of the releases: [`begin`], then [`advance`]
+//! until it is done, with [`put`] for the missing files; or [`give_up`].
 //!
-//! The steps keep no state outside the store, so that the HTTP API offers the same. Each is short, and safe to repeat after
-//! a lost reply. Each renews the slot's lease, so the command must make one every few seconds.
+//! Only one change can be pending. It holds the *slot*, a lock with a lease. Each step renews that
+//! lease, so the command must make a step every few seconds.
+//!
+//! The steps keep no state outside the store, so the HTTP API can offer them too. Each is short, and
+//! safe to repeat after a lost reply.
 
 use hourhand_config::DeploySettings;
 use hourhand_fleet::differences::elsewhere;
@@ -30,9 +33,9 @@ mod warnings;
 
 /// The ids of changes. They differ from the numbers of releases, and every JSON parser keeps them exact.
 const IDS: std::ops::Range<u64> = 1 << 32..1 << 53;
-/// The longest name of who makes a change, and the longest message, in characters.
+/// The maximum length of a release's author and of its message, in characters.
 const LINE_CHARS_MAX: usize = 200;
-/// Most tries of a write that conflicts with other writers of the record.
+/// How often a write is tried while it conflicts with other writers of the record.
 const TRIES: usize = 20;
 
 /// A random number that the client chooses for one deploy.
@@ -105,8 +108,8 @@ impl Holder {
 impl From<Refused> for ActionError {
     fn from(refused: Refused) -> Self {
         match refused {
-            Refused::NotFound(why) => Self::not_found(why),
-            Refused::Conflict(why) => Self::conflict(why),
+            Refused::NotFound(reason) => Self::not_found(reason),
+            Refused::Conflict(reason) => Self::conflict(reason),
         }
     }
 }
@@ -120,6 +123,7 @@ impl Begin {
         let random = getrandom::u64()
             .map_err(|error| ActionError::failed(format!("no random numbers: {error}")))?;
         let id = IDS.start + random % (IDS.end - IDS.start);
+
         Ok(Self {
             id,
             change,
@@ -131,7 +135,7 @@ impl Begin {
     }
 }
 
-/// Takes the slot for a change, after all checks that need no upload. `by` is who makes it.
+/// Takes the slot for a change, after all checks that need no upload. `by` names the operator.
 ///
 /// # Errors
 /// When the change is invalid or too large, or another command is making one. Then nothing is written.
@@ -147,67 +151,67 @@ pub async fn begin(
         dry_run,
         ..
     } = request;
+
     if !IDS.contains(&id) {
         return Err(ActionError::usage(format!(
             "id: expected a random number from 2^32 to 2^53 - 1, got {id}"
         )));
     }
+
     let mut uploaded = Sets::new();
     if let Some((index, signature)) = change.upload() {
-        let set = FileHash::of(index.as_bytes());
-        check_signature(&settings.keys, &set, signature).map_err(ActionError::usage)?;
-        uploaded.insert(
-            set,
-            Set::parse(index.as_bytes()).map_err(ActionError::usage)?,
-        );
+        let hash = FileHash::of(index.as_bytes());
+        check_signature(&settings.keys, &hash, signature).map_err(ActionError::usage)?;
+        let set = Set::parse(index.as_bytes()).map_err(ActionError::usage)?;
+        uploaded.insert(hash, set);
     }
-    let mut has_asked = false;
+
+    let mut has_checked_for_lost_sets = false;
     for _ in 0..TRIES {
         let mut record = Record::read(store).await?;
         let releases = &record.canaries.releases;
-        if releases.list.iter().any(|release| release.id == id) {
+        let has_switched_already = releases.list.iter().any(|release| release.id == id);
+        if has_switched_already {
             return Ok(Begun::Taken(Changes::default()));
         }
         if let Some(holder) = other_holder(releases, request, record.now_ms)? {
             return Ok(Begun::Busy(holder));
         }
+
         let mut sets = files::read_sets(store, &Vec::from_iter(&releases.list)).await?;
         sets.extend(uploaded.clone());
-        if !std::mem::replace(&mut has_asked, true)
-            && verify::ask_for_sets(store, releases, change, &sets).await?
-        {
-            continue;
+        if !has_checked_for_lost_sets {
+            has_checked_for_lost_sets = true;
+            let has_waited = verify::ask_for_sets(store, releases, change, &sets).await?;
+            if has_waited {
+                continue;
+            }
         }
+
         let mut release = record.canaries.plan(change, id, &first_line(by), &sets)?;
-        let of_canary = release
-            .message
-            .filter(|_| matches!(change, Change::Promote {}));
-        release.message = request.message.as_deref().map(first_line).or(of_canary);
+        release.message = match (&request.message, change) {
+            (Some(message), _) => Some(first_line(message)),
+            // A promotion keeps the message of its canary.
+            (None, Change::Promote {}) => release.message,
+            (None, _) => None,
+        };
+
         let releases = &mut record.canaries.releases;
         let changes = Changes::between(releases.current(), &release, &sets);
-        let before = releases
-            .current()
-            .map(|it| with_steps(it, &sets))
-            .unwrap_or_default();
-        super::open_runs::check(store, &before, &with_steps(&release, &sets)).await?;
-        if matches!(change, Change::Deploy { .. }) && !request.beside_directories {
-            check_directories(store, &release, &sets).await?;
-        }
-        let (base, until_ms) = (
-            releases.current().map(|current| current.id),
-            record.now_ms + SLOT_LEASE_MS,
-        );
-        // An unpin needs no file that the current release doesn't have, and the loss of another pin must not stop it.
-        let (since_ms, loading) = (record.now_ms, matches!(change, Change::Unpin { .. }));
+        check_planned_release(store, request, releases.current(), &release, &sets).await?;
+
         releases.pending = Some(Pending {
             release,
-            base,
-            until_ms,
-            since_ms,
+            base: releases.current().map(|current| current.id),
+            until_ms: record.now_ms + SLOT_LEASE_MS,
+            since_ms: record.now_ms,
             verified: 0,
-            loading,
+            // An unpin skips the verification. It needs only files of the current release, and
+            // the loss of another pin's files must not stop it.
+            loading: matches!(change, Change::Unpin { .. }),
             dry_run,
         });
+
         // Other changes add no file, and must work after the limit was lowered.
         if change.upload().is_some() {
             let trimmed = if dry_run {
@@ -217,17 +221,42 @@ pub async fn begin(
             };
             make_room(trimmed, &sets, settings.bytes)?;
         }
+
         if !record.write(store).await? {
             continue;
         }
-        if let Some(((index, _), set)) = change.upload().zip(uploaded.keys().next())
+
+        if let Some((index, _)) = change.upload()
+            && let Some(set) = uploaded.keys().next()
             && files::read_index(store, set).await?.is_none()
         {
             files::write(store, set, index.as_bytes()).await?;
         }
         return Ok(Begun::Taken(changes));
     }
+
     Err(keeps_changing())
+}
+
+/// Rejects a release that would strand open runs, or that runners with a handlers directory
+/// contradict.
+async fn check_planned_release(
+    store: &dyn Store,
+    request: &Begin,
+    current: Option<&Release>,
+    planned: &Release,
+    sets: &Sets,
+) -> Result<(), ActionError> {
+    let kinds_before = current
+        .map(|current| with_steps(current, sets))
+        .unwrap_or_default();
+    let kinds_after = with_steps(planned, sets);
+    super::open_runs::check(store, &kinds_before, &kinds_after).await?;
+
+    if matches!(request.change, Change::Deploy { .. }) && !request.beside_directories {
+        check_directories(store, planned, sets).await?;
+    }
+    Ok(())
 }
 
 /// The kinds that have steps in a stable version or a candidate.
@@ -235,13 +264,12 @@ fn with_steps(release: &Release, sets: &Sets) -> Vec<hourhand_core::names::Name>
     let candidates = release
         .candidates
         .iter()
-        .filter_map(|(name, it)| it.place.module(name, sets));
-    release
-        .modules(sets)
-        .unwrap_or_default()
-        .into_values()
+        .filter_map(|(name, candidate)| candidate.place.module(name, sets));
+    let stable = release.modules(sets).unwrap_or_default().into_values();
+
+    stable
         .chain(candidates)
-        .flat_map(|it| it.steps)
+        .flat_map(|module| module.steps)
         .collect()
 }
 
@@ -253,7 +281,8 @@ fn first_line(text: &str) -> String {
         .collect()
 }
 
-/// The command to wait for, if there is one. A change that goes back takes the slot from a deploy.
+/// The other change that holds the slot, if the request must wait for it. A change that returns to
+/// an earlier version doesn't wait for a deploy, and takes its slot.
 fn other_holder(
     releases: &Releases,
     request: &Begin,
@@ -264,25 +293,26 @@ fn other_holder(
         request.change,
         Rollback { .. } | Abort {} | ModuleRollback { .. } | Pin { .. }
     );
-    let pending = releases
-        .pending
-        .as_ref()
-        .filter(|pending| !(goes_back && pending.release.what.is_deploy()));
-    let holder = pending.and_then(|pending| Holder::of(pending, now_ms));
-    let holder = holder.filter(|holder| holder.id != request.id);
+    let holder = match &releases.pending {
+        Some(pending) if goes_back && pending.release.what.is_deploy() => None,
+        Some(pending) if pending.release.id != request.id => Holder::of(pending, now_ms),
+        _ => None,
+    };
     let Some(waited_for) = &request.waited_for else {
         return Ok(holder);
     };
-    if let Some(won) = releases
+
+    let finished = releases
         .list
         .iter()
-        .find(|release| release.id == waited_for.id)
-    {
+        .find(|release| release.id == waited_for.id);
+    if let Some(winner) = finished {
         return Err(ActionError::conflict(format!(
             "the {} by {} came first, and is release {}: to replace it, run the command again",
-            won.what, won.by, won.number
+            winner.what, winner.by, winner.number
         )));
     }
+
     match holder {
         Some(Holder { what, by, .. }) if holder.as_ref() != Some(waited_for) => {
             Err(ActionError::conflict(format!(
@@ -293,55 +323,58 @@ fn other_holder(
     }
 }
 
+/// Fails if a runner with a handlers directory serves other versions than the release has.
 async fn check_directories(
     store: &dyn Store,
     release: &Release,
     sets: &Sets,
 ) -> Result<(), ActionError> {
-    let mut live = runners::live(store).await?;
-    live.retain(|runner| {
+    let mut directory_runners = runners::live(store).await?;
+    directory_runners.retain(|runner| {
         runner
             .report
             .as_ref()
             .is_none_or(|report| report.release.is_none())
     });
+
     let modules = release.modules(sets).unwrap_or_default();
-    let kinds = modules.values().flat_map(|it| {
-        it.kinds
+    let versions_by_kind = modules.values().flat_map(|module| {
+        module
+            .kinds
             .iter()
-            .map(|kind| (kind.clone(), it.version().full_name()))
+            .map(|kind| (kind.clone(), module.version().full_name()))
     });
-    let lines = elsewhere(&live, &kinds.collect());
-    if lines.is_empty() {
+    let differences = elsewhere(&directory_runners, &versions_by_kind.collect());
+    if differences.is_empty() {
         return Ok(());
     }
+
     Err(ActionError::conflict(format!(
         "{}\nthese runners take their handlers from a directory, so a deploy doesn't reach them: set handlers_from = \
          \"store\" there, or add --beside-directories",
-        lines.join("\n")
+        differences.join("\n")
     )))
 }
 
 /// Drops old releases until the files of the others and of the pending one fit.
 fn make_room(releases: &mut Releases, sets: &Sets, bytes_max: u64) -> Result<(), ActionError> {
-    if releases.drop_until(sets, |releases| {
-        bytes_of(&releases.files(sets)) <= bytes_max
-    }) {
+    let fits = |releases: &Releases| bytes_of(&releases.files(sets)) <= bytes_max;
+    if releases.drop_until(sets, fits) {
         return Ok(());
     }
-    let kept = Vec::from_iter(
-        releases
-            .list
-            .iter()
-            .map(|release| format!("release {}", release.number)),
-    );
-    let beside = match kept.is_empty() {
-        true => String::new(),
-        false => format!(
-            " together with {}, which must stay for a rollback",
-            kept.join(" and ")
-        ),
+
+    let kept: Vec<_> = releases
+        .list
+        .iter()
+        .map(|release| format!("release {}", release.number))
+        .collect();
+    let beside = if kept.is_empty() {
+        String::new()
+    } else {
+        let kept = kept.join(" and ");
+        format!(" together with {kept}, which must stay for a rollback")
     };
+
     Err(ActionError::usage(format!(
         "the set needs {} bytes{beside}, and deploy_bytes is {}: raise that setting, or deploy smaller modules",
         bytes_of(&releases.files(sets)),
@@ -361,6 +394,7 @@ pub async fn put(
     part: &[u8],
 ) -> Result<(), ActionError> {
     renew(store, id, |_| ()).await?;
+
     files::put(store, file, offset, part)
         .await
         .map_err(|error| match error {
@@ -377,19 +411,15 @@ pub async fn put(
 /// # Errors
 /// When the store is unavailable. Then the lease ends by itself.
 pub async fn give_up(store: &dyn Store, id: u64) -> Result<Option<u64>, ActionError> {
-    // If this fails, the next change removes them.
+    // If this fails, the next change removes the uploaded files.
     let _ = verify::remove_upload(store, id).await;
-    update(store, |Record { canaries, .. }| {
-        canaries
-            .releases
-            .pending
-            .take_if(|pending| pending.release.id == id);
-        Ok(canaries
-            .releases
-            .list
-            .iter()
-            .find(|release| release.id == id)
-            .map(|release| release.number))
+
+    update(store, |record| {
+        let releases = &mut record.canaries.releases;
+        releases.pending.take_if(|pending| pending.release.id == id);
+
+        let switched_to = releases.list.iter().find(|release| release.id == id);
+        Ok(switched_to.map(|release| release.number))
     })
     .await
 }
@@ -414,10 +444,10 @@ impl Record {
 
     /// False if another writer came first.
     async fn write(&self, store: &dyn Store) -> Result<bool, ActionError> {
-        Ok(store
+        let new_version = store
             .change_canaries(self.version, &self.canaries.record())
-            .await?
-            .is_some())
+            .await?;
+        Ok(new_version.is_some())
     }
 }
 
@@ -430,6 +460,7 @@ async fn update<T>(
         let mut record = Record::read(store).await?;
         let before = record.canaries.clone();
         let answer = change(&mut record)?;
+
         if record.canaries == before || record.write(store).await? {
             return Ok(answer);
         }
@@ -443,30 +474,28 @@ async fn renew(
     id: u64,
     change: impl Fn(&mut Pending),
 ) -> Result<Releases, ActionError> {
-    update(
-        store,
-        |&mut Record {
-             ref mut canaries,
-             now_ms,
-             ..
-         }| {
-            let pending = slot(&mut canaries.releases, id)?;
-            let unrenewed_ms = pending.until_ms.abs_diff(now_ms + SLOT_LEASE_MS);
-            if unrenewed_ms > SLOT_LEASE_MS * 3 / 4 {
-                pending.since_ms = now_ms;
-            }
-            // Every runner reads the record after each write, so not every step writes.
-            if unrenewed_ms > SLOT_LEASE_MS / 5 {
-                pending.until_ms = now_ms + SLOT_LEASE_MS;
-            }
-            change(pending);
-            Ok(canaries.releases.clone())
-        },
-    )
+    update(store, |record| {
+        let pending = slot(&mut record.canaries.releases, id)?;
+        let renewed_until_ms = record.now_ms + SLOT_LEASE_MS;
+        let lease_age_ms = pending.until_ms.abs_diff(renewed_until_ms);
+
+        // After a long gap the store may have been unavailable, so runners get time to report again.
+        if lease_age_ms > SLOT_LEASE_MS * 3 / 4 {
+            pending.since_ms = record.now_ms;
+        }
+        // Every runner reads the record after each write, so not every step writes.
+        if lease_age_ms > SLOT_LEASE_MS / 5 {
+            pending.until_ms = renewed_until_ms;
+        }
+
+        change(pending);
+        Ok(record.canaries.releases.clone())
+    })
     .await
 }
 
-/// The slot, if this change has it. A lease that has ended still counts until another command takes the slot.
+/// The pending change, if it has this id. An expired lease still counts until another command takes
+/// the slot.
 fn slot(releases: &mut Releases, id: u64) -> Result<&mut Pending, ActionError> {
     match releases.pending.as_mut() {
         Some(pending) if pending.release.id == id => Ok(pending),

@@ -7,7 +7,7 @@ use hourhand_core::names::Name;
 use hourhand_store::checks::lasting_record;
 use hourhand_store::{BATCH_MAX, Change};
 
-/// What makes a job wait for other jobs, or those for it.
+/// The properties of a job that make it wait for other jobs, or block them.
 #[derive(Default)]
 pub(crate) struct Ties {
     /// Its queue and its ordering key.
@@ -23,14 +23,15 @@ pub(crate) struct Ties {
 
 impl Ties {
     pub(crate) fn of(view: &JobView) -> Self {
-        let (line, after_batch) = match view.job.key() {
+        let (ordering_key, after_batch) = match view.job.key() {
             Some(Key::Ordering(key)) => (Some((view.job.queue.clone(), key.to_owned())), None),
             Some(Key::AfterBatch(batch)) => (None, Some(batch.to_owned())),
             _ => (None, None),
         };
         let has_run = view.attempt > 0 || view.started_us.is_some();
+
         Self {
-            line,
+            line: ordering_key,
             batch: view.job.batch().map(str::to_owned),
             after_batch,
             has_run,
@@ -49,36 +50,41 @@ pub(crate) fn removes(change: Change) -> bool {
     matches!(change, Change::Cancel(_) | Change::Delete)
 }
 
-/// Parts jobs in the order of a list into calls of the store. Returns their positions.
+/// Splits jobs, given in list order, into calls of the store. Returns the indexes of each call's jobs.
 ///
-/// Last jobs go before the members of their batches. A line goes in one call if it fits, and its holder goes last. A delete
-/// begins with the last blocked job. A cancel can't, because a retry follows the order in which jobs were cancelled.
+/// Last jobs go before the members of their batches. The jobs of an ordering key go in one call if
+/// they fit, and the key's holder goes last. A delete begins with the last blocked job. A cancel
+/// can't, because a retry follows the order in which jobs were cancelled.
 pub(crate) fn steps(jobs: &[&Ties], change: Change) -> Vec<Vec<usize>> {
     let (mut last_jobs, mut others): (Vec<_>, Vec<_>) =
-        (0..jobs.len()).partition(|n| jobs[*n].after_batch.is_some());
+        (0..jobs.len()).partition(|index| jobs[*index].after_batch.is_some());
+
     let mut order = Vec::new();
     // A last job may be a member of another batch.
     for _ in 0..last_jobs.len() {
-        let awaited: HashSet<_> = last_jobs.iter().map(|n| &jobs[*n].after_batch).collect();
-        order.extend(last_jobs.extract_if(.., |n| !awaited.contains(&jobs[*n].batch)));
+        let awaited_batches: HashSet<_> = last_jobs
+            .iter()
+            .map(|index| &jobs[*index].after_batch)
+            .collect();
+        order.extend(
+            last_jobs.extract_if(.., |index| !awaited_batches.contains(&jobs[*index].batch)),
+        );
     }
+
     if change.deletes() {
         others.reverse();
-        others.sort_by_key(|n| !jobs[*n].is_blocked);
+        others.sort_by_key(|index| !jobs[*index].is_blocked);
     }
-    others.sort_by_key(|n| (&jobs[*n].line, jobs[*n].has_run));
-    let mut steps: Vec<Vec<usize>> = Vec::new();
-    for line in [order, last_jobs, others]
-        .concat()
-        .chunk_by(|a, b| jobs[*a].line == jobs[*b].line)
-    {
-        match steps
-            .last_mut()
-            .filter(|step| step.len() + line.len() <= BATCH_MAX)
-        {
-            Some(step) => step.extend(line),
-            None => steps.extend(line.chunks(BATCH_MAX).map(<[_]>::to_vec)),
+    others.sort_by_key(|index| (&jobs[*index].line, jobs[*index].has_run));
+    order.extend(last_jobs);
+    order.extend(others);
+
+    let mut calls: Vec<Vec<usize>> = Vec::new();
+    for same_key in order.chunk_by(|a, b| jobs[*a].line == jobs[*b].line) {
+        match calls.last_mut() {
+            Some(call) if call.len() + same_key.len() <= BATCH_MAX => call.extend(same_key),
+            _ => calls.extend(same_key.chunks(BATCH_MAX).map(<[_]>::to_vec)),
         }
     }
-    steps
+    calls
 }

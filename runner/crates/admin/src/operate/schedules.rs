@@ -1,4 +1,4 @@
-//! Looking at schedules, and changing them. A change and what it does to waiting jobs are one step of the store.
+//! Reads and changes schedules. The store changes a schedule and its waiting jobs atomically.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use hourhand_handlers::schedule::{
 };
 use hourhand_store::{
     Change, Counted, Enqueued, JobRef, ListQuery, Page, Records, Retention, ScheduleChange,
-    ScheduleChanged, SessionSeen, Store, StoreError, StoredSchedule,
+    ScheduleChanged, Store, StoreError, StoredSchedule,
 };
 use hourhand_util::schema;
 use schemars::JsonSchema;
@@ -31,7 +31,8 @@ const AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// How many pages of a kind's scheduled jobs are searched for old slots that an operator has postponed. The kind may have millions.
 const SCHEDULED_PAGES: usize = 10;
 
-/// Refuses a change of a schedule. It sees the schedule as the change finds it, so no other writer can come between.
+/// Can reject a change of a schedule. It gets the very record that the change replaces, so no other
+/// writer can come between the check and the change.
 pub(crate) type Guard<'a> = &'a (dyn Fn(&Record) -> Result<(), ActionError> + Sync);
 
 /// The guard that allows every change.
@@ -56,7 +57,9 @@ pub async fn all(
     store: &dyn Records,
 ) -> Result<(Vec<(Name, Record)>, Unreadable, u64), StoreError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let (mut schedules, mut errors) = (Vec::new(), Vec::new());
+    let mut schedules = Vec::new();
+    let mut errors = Vec::new();
+
     for stored in Page::all(|cursor| store.schedules(cursor)).await? {
         match Record::read(&stored) {
             Ok(record) if record.is_removed() => {}
@@ -64,6 +67,7 @@ pub async fn all(
             Err(error) => errors.push((stored.name, error)),
         }
     }
+
     schedules.sort_by(|(a, _), (b, _)| a.cmp(b));
     schedules.dedup_by(|(a, _), (b, _)| a == b);
     Ok((schedules, errors, now_ms))
@@ -75,26 +79,28 @@ pub async fn all(
 /// When there is none of this name, or the store fails.
 pub async fn find(store: &dyn Store, name: &Name) -> Result<(Record, u64), ActionError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let stored = store
-        .schedules_named(std::slice::from_ref(name))
+    let stored = read_stored(store, name)
         .await?
-        .pop();
-    let record = stored
-        .as_ref()
-        .map(Record::read)
-        .transpose()?
-        .filter(|record| !record.is_removed());
-    Ok((
-        follow(store, name, record.ok_or_else(|| unknown(name))?, now_ms).await?,
-        now_ms,
-    ))
+        .ok_or_else(|| unknown(name))?;
+    let record = Record::read(&stored)?;
+    if record.is_removed() {
+        return Err(unknown(name));
+    }
+
+    let record = follow(store, name, record, now_ms).await?;
+    Ok((record, now_ms))
+}
+
+async fn read_stored(store: &dyn Store, name: &Name) -> Result<Option<StoredSchedule>, StoreError> {
+    let mut found = store.schedules_named(std::slice::from_ref(name)).await?;
+    Ok(found.pop())
 }
 
 pub fn unknown(name: &Name) -> ActionError {
     ActionError::not_found(format!("there is no schedule {name}"))
 }
 
-/// What [`add`] did.
+/// The result of [`add`].
 pub struct Added {
     /// `added`, `changed` or `unchanged`.
     pub result: &'static str,
@@ -105,7 +111,7 @@ pub struct Added {
     pub spent: Spent,
 }
 
-/// Adds a schedule, or puts it in the place of the one of this name.
+/// Adds a schedule, or replaces the one with this name.
 ///
 /// # Errors
 /// When it would never fire, when the schedule of this name is in a file, or the store fails.
@@ -118,56 +124,61 @@ pub async fn add(
 ) -> Result<Added, ActionError> {
     let times = schedule.times().map_err(ActionError::failed)?;
     let origin = || Origin::Added { by: by.to_owned() };
-    let done = |result, record: &Record| Added {
+    let outcome = |result, record: &Record| Added {
         result,
         is_paused: record.paused,
         yielded: None,
         spent: record.spent.clone(),
     };
-    let added = change(store, name, guard, &[], |known, now_ms| {
+
+    let added = change(store, name, guard, &[], |current, now_ms| {
         schedule
             .first_ms(&times, now_ms)
             .map_err(ActionError::usage)?;
-        let fresh = || Record::new(schedule.clone(), origin(), now_ms);
-        let Ok((stored, record)) = existing(known, name) else {
-            let new = fresh().after(known.map(|(_, removed)| removed));
-            let version = known.map_or(0, |(stored, _)| stored.version);
-            return Ok((
-                done("added", &new),
-                Some(new.look_after(name, version, now_ms, None)?),
-            ));
+
+        let new_record = || Record::new(schedule.clone(), origin(), now_ms);
+        let Ok((stored, record)) = existing(current, name) else {
+            let new = new_record().after(current.map(|(_, removed)| removed));
+            let version = current.map_or(0, |(stored, _)| stored.version);
+            let added = outcome("added", &new);
+            let write = new.look_after(name, version, now_ms, None)?;
+            return Ok((added, Some(write)));
         };
+
         if record.schedule.yields_to(schedule) {
             let added = Added {
                 yielded: Some(record.yielded()),
-                ..done("added", &fresh())
+                ..outcome("added", &new_record())
             };
-            return Ok((added, Some(record.yield_to(fresh(), stored, now_ms)?)));
+            let write = record.yield_to(new_record(), stored, now_ms)?;
+            return Ok((added, Some(write)));
         }
+
         if let Origin::Declared(Declared { file, .. }) = &record.origin {
-            let how = if file == SCHEDULES_FILE {
+            let advice = if file == SCHEDULES_FILE {
                 "change it there".to_owned()
             } else {
                 format!("to change it, add a table [{name}] to {SCHEDULES_FILE} beside it")
             };
             return Err(ActionError::conflict(format!(
-                "schedule {name} is in {file} of a runner: {how}"
+                "schedule {name} is in {file} of a runner: {advice}"
             )));
         }
+
         if record.schedule == *schedule {
-            return Ok((done("unchanged", record), None));
+            return Ok((outcome("unchanged", record), None));
         }
+
         let new = Record {
             schedule: schedule.clone(),
             origin: origin(),
             ..record.clone()
         };
-        Ok((
-            done("changed", record),
-            Some(record.change_to(new, stored, now_ms, None)?),
-        ))
+        let write = record.change_to(new, stored, now_ms, None)?;
+        Ok((outcome("changed", record), Some(write)))
     })
     .await?;
+
     if added.result != "unchanged" {
         actions::report(format!("schedule {name} {}", added.result));
     }
@@ -185,31 +196,17 @@ pub async fn remove(
     retention: Retention,
     guard: Guard<'_>,
 ) -> Result<(), ActionError> {
-    let live = store.sessions().await?;
-    let is_live = |session: &str| {
-        live.iter()
-            .any(|seen: &SessionSeen| &*seen.session.0 == session)
-    };
-    if let Some(stored) = store
-        .schedules_named(std::slice::from_ref(name))
-        .await?
-        .pop()
+    let sessions = store.sessions().await?;
+    let is_live = |id: &str| sessions.iter().any(|session| &*session.session.0 == id);
+
+    if let Some(stored) = read_stored(store, name).await?
         && Record::read(&stored).is_err()
     {
-        // This version can't read the record, so it does not know which jobs wait. They stay.
-        let gone = ScheduleChange::new(stored.name, stored.version, None);
-        return match store.change_schedules(&[gone]).await?[..] {
-            [ScheduleChanged::Done] => {
-                actions::report(format!("schedule {name} removed"));
-                Ok(())
-            }
-            _ => Err(ActionError::conflict(format!(
-                "schedule {name} has just changed: try again"
-            ))),
-        };
+        return remove_unreadable(store, name, stored).await;
     }
-    let (record, now_ms) = change(store, name, guard, &[], |known, now_ms| {
-        let (stored, record) = existing(known, name)?;
+
+    let (record, now_ms) = change(store, name, guard, &[], |current, now_ms| {
+        let (stored, record) = existing(current, name)?;
         if let Origin::Declared(declared) = &record.origin
             && declared.upheld.iter().any(|by| is_live(&by.session))
         {
@@ -218,38 +215,50 @@ pub async fn remove(
                 declared.file
             )));
         }
-        let record = Record {
+
+        let unpaused = Record {
             paused: false,
             ..record.clone()
-        }
-        .restored(now_ms);
-        let change = record.remove(stored, now_ms);
-        Ok(((record, now_ms), Some(change)))
+        };
+        let record = unpaused.restored(now_ms);
+        let write = record.remove(stored, now_ms);
+        Ok(((record, now_ms), Some(write)))
     })
     .await?;
     actions::report(format!("schedule {name} removed"));
-    let queue = &record.schedule.queue;
+
     // One by one, because a cancel would stop a job that has started since the list was read.
-    for slot in slots_left(store, name, &record, now_ms)
-        .await?
-        .into_iter()
-        .rev()
-    {
-        if let (SlotJob::Waits { .. }, Some(id)) =
-            (job_of(store, name, queue, slot).await?, slot_id(name, slot))
+    let queue = &record.schedule.queue;
+    let slots = slots_left(store, name, &record, now_ms).await?;
+    for slot in slots.into_iter().rev() {
+        if let SlotJob::Waits { .. } = job_of(store, name, queue, slot).await?
+            && let Some(id) = slot_id(name, slot)
         {
-            store
-                .change(
-                    &[JobRef {
-                        queue: queue.clone(),
-                        id,
-                    }],
-                    Change::Cancel(retention),
-                    by,
-                )
-                .await?;
+            let job = JobRef {
+                queue: queue.clone(),
+                id,
+            };
+            store.change(&[job], Change::Cancel(retention), by).await?;
         }
     }
+    Ok(())
+}
+
+/// Deletes a record that this version can't read. Its waiting jobs stay, because only the record
+/// identifies them.
+async fn remove_unreadable(
+    store: &dyn Store,
+    name: &Name,
+    stored: StoredSchedule,
+) -> Result<(), ActionError> {
+    let deletion = ScheduleChange::new(stored.name, stored.version, None);
+    let outcomes = store.change_schedules(&[deletion]).await?;
+    if !matches!(outcomes[..], [ScheduleChanged::Done]) {
+        let message = format!("schedule {name} has just changed: try again");
+        return Err(ActionError::conflict(message));
+    }
+
+    actions::report(format!("schedule {name} removed"));
     Ok(())
 }
 
@@ -260,11 +269,10 @@ async fn slots_left(
     record: &Record,
     now_ms: u64,
 ) -> Result<BTreeSet<u64>, StoreError> {
-    let (lane, mut slots) = (
-        record.lane(),
-        BTreeSet::from_iter(record.followed.postponed(now_ms)),
-    );
-    for (state, pages) in [
+    let lane = record.lane();
+    let mut slots = BTreeSet::from_iter(record.followed.postponed(now_ms));
+
+    for (state, max_pages) in [
         (State::Ready, usize::MAX),
         (State::Scheduled, SCHEDULED_PAGES),
     ] {
@@ -275,18 +283,18 @@ async fn slots_left(
             limit: 1_000,
             ..ListQuery::default()
         };
-        for _ in 0..pages {
+
+        for _ in 0..max_pages {
             let page = store.list(&query).await?;
-            let jobs = page
-                .items
-                .into_iter()
-                .map(|view| view.job)
-                .filter(|job| job.enqueued_ms <= now_ms);
-            let all = jobs.filter_map(|job| Slot::of(&job.id, &job.meta));
-            slots.extend(
-                all.filter(|slot| slot.schedule == *name)
-                    .map(|slot| slot.slot_ms),
-            );
+            for view in page.items {
+                if view.job.enqueued_ms <= now_ms
+                    && let Some(slot) = Slot::of(&view.job.id, &view.job.meta)
+                    && slot.schedule == *name
+                {
+                    slots.insert(slot.slot_ms);
+                }
+            }
+
             query.cursor = page.cursor;
             if query.cursor.is_none() {
                 break;
@@ -306,37 +314,38 @@ pub async fn pause(
     paused: bool,
     guard: Guard<'_>,
 ) -> Result<(), ActionError> {
-    let was_paused = change(store, name, guard, &[], |known, now_ms| {
-        let (stored, record) = existing(known, name)?;
+    let was_paused = change(store, name, guard, &[], |current, now_ms| {
+        let (stored, record) = existing(current, name)?;
         if record.paused == paused {
             return Ok((paused, None));
         }
+
         let new = Record {
             paused,
             ..record.clone()
         };
-        Ok((!paused, Some(record.change_to(new, stored, now_ms, None)?)))
+        let write = record.change_to(new, stored, now_ms, None)?;
+        Ok((record.paused, Some(write)))
     })
     .await?;
+
     if was_paused != paused {
-        actions::report(format!(
-            "schedule {name} {}",
-            if paused { "paused" } else { "resumed" }
-        ));
+        let action = if paused { "paused" } else { "resumed" };
+        actions::report(format!("schedule {name} {action}"));
     }
     Ok(())
 }
 
 /// Enqueues the cancelled and deleted jobs of a schedule's coming times again.
 pub async fn restore(store: &dyn Store, name: &Name) -> Result<(), ActionError> {
-    change(store, name, ANY, &[], |known, now_ms| {
-        let (stored, record) = existing(known, name)?;
-        Ok((
-            (),
-            Some(record.change_to(record.clone().restored(now_ms), stored, now_ms, None)?),
-        ))
+    change(store, name, ANY, &[], |current, now_ms| {
+        let (stored, record) = existing(current, name)?;
+        let restored = record.clone().restored(now_ms);
+        let write = record.change_to(restored, stored, now_ms, None)?;
+        Ok(((), Some(write)))
     })
     .await?;
+
     actions::report(format!("cancelled times of schedule {name} restored"));
     Ok(())
 }
@@ -344,7 +353,7 @@ pub async fn restore(store: &dyn Store, name: &Name) -> Result<(), ActionError> 
 /// Enqueues a job of a schedule now, beside its slots. With `force`, the job may overlap others.
 ///
 /// # Errors
-/// When there is none, when a job holds it, or the store fails.
+/// When there is no such schedule, the job would overlap another, or the store fails.
 pub async fn trigger(
     store: &dyn Store,
     name: &Name,
@@ -354,11 +363,13 @@ pub async fn trigger(
 ) -> Result<Enqueued, ActionError> {
     let (record, now_ms) = find(store, name).await?;
     guard(&record)?;
+
     let times = record.schedule.times().map_err(ActionError::failed)?;
     let mut job = NewJob {
         source: by.to_owned(),
         ..record.schedule.job_now(name, &times, now_ms)
     };
+
     if record.schedule.overlap == Overlap::Skip {
         if !force && let Some(holder) = holder_of(store, name, &record, now_ms).await? {
             return Err(ActionError::conflict(format!(
@@ -370,6 +381,7 @@ pub async fn trigger(
         let overlap = if force { Overlap::Allow.as_str() } else { WAIT };
         job.meta.push((META_OVERLAP.to_owned(), overlap.to_owned()));
     }
+
     let mut answers = store
         .enqueue(&[job])
         .await
@@ -385,48 +397,49 @@ type NextJobs = Vec<(Name, Vec<(u64, SlotJob)>)>;
 
 /// Reads the next jobs of a queue's schedules, before a purge.
 pub async fn next_jobs(store: &dyn Store, queue: &Name) -> Result<NextJobs, ActionError> {
-    let ((all, _, now_ms), mut jobs) = (self::all(store).await?, Vec::new());
-    for (name, record) in all
-        .iter()
-        .filter(|(_, record)| record.schedule.queue == *queue && !record.paused)
-    {
-        jobs.push((
-            name.clone(),
-            jobs_of(store, name, record, |slot| slot > now_ms).await?,
-        ));
+    let (schedules, _, now_ms) = all(store).await?;
+
+    let mut upcoming = Vec::new();
+    for (name, record) in schedules {
+        if record.schedule.queue == *queue && !record.paused {
+            let jobs = jobs_of(store, &name, &record, |slot| slot > now_ms).await?;
+            upcoming.push((name, jobs));
+        }
     }
-    Ok(jobs)
+    Ok(upcoming)
 }
 
 /// Enqueues the [`next_jobs`] again that a purge has deleted. Returns how many schedules there are.
 pub async fn renew(store: &dyn Store, purged: &NextJobs) -> Result<usize, ActionError> {
     for (name, jobs) in purged {
-        change(store, name, ANY, jobs, |known, now_ms| {
-            let Ok((stored, record)) = existing(known, name) else {
+        change(store, name, ANY, jobs, |current, now_ms| {
+            let Ok((stored, record)) = existing(current, name) else {
                 return Ok(((), None));
             };
-            Ok((
-                (),
-                Some(record.change_to(record.clone(), stored, now_ms, None)?),
-            ))
+            let write = record.change_to(record.clone(), stored, now_ms, None)?;
+            Ok(((), Some(write)))
         })
         .await?;
     }
     Ok(purged.len())
 }
 
+/// A schedule as it is stored and as it is parsed, even if it is marked as removed.
 type Known<'a> = Option<(&'a StoredSchedule, &'a Record)>;
 
 fn existing<'a>(
-    known: Known<'a>,
+    current: Known<'a>,
     name: &Name,
 ) -> Result<(&'a StoredSchedule, &'a Record), ActionError> {
-    known
+    current
         .filter(|(_, record)| !record.is_removed())
         .ok_or_else(|| unknown(name))
 }
 
-/// Makes the change that `decide` wants of the schedule as it is, until the store has taken it. `purged` jobs count as not deleted.
+/// Changes a schedule by compare-and-set, and retries after a conflict.
+///
+/// `decide` gets the current schedule and the store's time. It returns the answer for the caller,
+/// and the write to make, if any. `purged` jobs count as not deleted.
 async fn change<T>(
     store: &dyn Store,
     name: &Name,
@@ -435,54 +448,63 @@ async fn change<T>(
     decide: impl Fn(Known<'_>, u64) -> Result<(T, Option<ScheduleChange>), ActionError>,
 ) -> Result<T, ActionError> {
     let began = monotonic();
-    // After a lost reply, the store may have taken a change and say that it is stale.
-    let mut tried = None;
+    // After a lost reply, the store may have applied a write and still report it as stale.
+    let mut unconfirmed_answer = None;
+
     loop {
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
-        let stored = store
-            .schedules_named(std::slice::from_ref(name))
-            .await?
-            .pop();
-        let mut record = stored.as_ref().map(Record::read).transpose()?;
-        // Also after a try: the schedule is then another's, who was first.
-        record
-            .as_ref()
-            .filter(|record| !record.is_removed())
-            .map_or(Ok(()), guard)?;
-        if let Some(known) = record.take() {
-            let mut jobs = jobs_of(store, name, &known, |_| true).await?;
-            for gone in jobs.iter_mut().filter(|(_, job)| *job == SlotJob::Gone) {
-                *gone = *purged
-                    .iter()
-                    .find(|(slot, _)| *slot == gone.0)
-                    .unwrap_or(gone);
+        let stored = read_stored(store, name).await?;
+
+        let mut record = None;
+        if let Some(stored) = &stored {
+            let current = Record::read(stored)?;
+            // Retries are checked too: the schedule may now belong to a caller who wrote first.
+            if !current.is_removed() {
+                guard(&current)?;
             }
-            record = Some(known.following(name, &jobs, now_ms));
+
+            let mut jobs = jobs_of(store, name, &current, |_| true).await?;
+            ignore_purge(&mut jobs, purged);
+            record = Some(current.following(name, &jobs, now_ms));
         }
+
         let decided = decide(stored.as_ref().zip(record.as_ref()), now_ms);
-        let (answer, change) = match (decided, tried.take()) {
-            (Ok((answer, Some(change))), _) => (answer, change),
+        let (answer, write) = match (decided, unconfirmed_answer.take()) {
+            (Ok((answer, Some(write))), _) => (answer, write),
             (_, Some(answer)) => return Ok(answer),
             (Ok((answer, None)), None) => return Ok(answer),
             (Err(error), None) => return Err(error),
         };
+
         let unsure = |error| ActionError::unsure(error, &format!("schedule {name}"), "changed");
-        let changed = store.change_schedules(&[change]).await.map_err(unsure)?;
-        let why = match changed.first() {
+        let outcomes = store.change_schedules(&[write]).await.map_err(unsure)?;
+        let reason = match outcomes.first() {
             Some(ScheduleChanged::Done) => return Ok(answer),
             Some(ScheduleChanged::Held) => {
                 "a runner has prefetched its next job, and does not release it"
             }
             _ => {
-                tried = Some(answer);
+                unconfirmed_answer = Some(answer);
                 "others keep changing it"
             }
         };
+
         if monotonic().duration_since(began) > GIVE_BACK_MAX {
             return Err(ActionError::conflict(format!(
-                "schedule {name} was not changed: {why}. Try again"
+                "schedule {name} was not changed: {reason}. Try again"
             )));
         }
         tokio::time::sleep(AGAIN_AFTER).await;
+    }
+}
+
+/// Gives each slot whose job a purge has deleted its state from before that purge.
+fn ignore_purge(jobs: &mut [(u64, SlotJob)], purged: &[(u64, SlotJob)]) {
+    for (slot_ms, job) in jobs {
+        if *job == SlotJob::Gone
+            && let Some((_, before_purge)) = purged.iter().find(|(ms, _)| ms == slot_ms)
+        {
+            *job = *before_purge;
+        }
     }
 }

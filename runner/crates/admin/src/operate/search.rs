@@ -1,6 +1,6 @@
 //! Walks through jobs for a bounded time, newest first, and keeps those that match.
 //!
-//! No store has an index of texts. So a search looks at jobs one page after the other, and says how far it came.
+//! No store has a text index. So a search scans the jobs page by page, and reports how far it came.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,22 +14,22 @@ use hourhand_store::{FindJobs, ListQuery, Page, StoreError};
 
 use super::dead::{error_group, is_of_group, reason_of_group};
 
-/// How long a page is searched for.
+/// How long a search may take to fill a page.
 pub const SEARCH_FOR: Duration = Duration::from_millis(300);
 /// Bytes of found payloads after which a page ends.
 const PAYLOAD_BYTES: usize = 4 << 20;
-/// Bytes that stay of a payload that is not kept.
+/// The length to which payloads are truncated, unless the search keeps them whole.
 pub const PAYLOAD_START: usize = 160;
 /// The states of a job that waits for a retry.
 pub const WAITING: [State; 2] = [State::Scheduled, State::Ready];
 /// Jobs that one call of the store returns while most of them don't match.
 const STEP: usize = 200;
 
-/// What a job must have besides what a [`ListQuery`] asks for, and how to search.
+/// The criteria that a [`ListQuery`] can't express, and the options of a search.
 #[derive(Debug, Clone)]
 pub struct Wanted {
-    /// A text in its id, its metadata or its payload, whatever the case of ASCII letters, in one of these forms. None
-    /// for any job.
+    /// The spellings of a text to find in the id, the metadata or the payload, ignoring ASCII case.
+    /// Empty to match any job.
     pub texts: Vec<String>,
     /// Whether the text may not be searched in payloads.
     pub without_payloads: bool,
@@ -78,56 +78,52 @@ pub struct FoundJobs {
 }
 
 impl Wanted {
-    /// With this text. JSON may have other letters than those of ASCII as `\u00fc`.
+    /// Searches for this text, and for its JSON spelling with escapes such as `\u00fc`.
     pub fn with_text(self, text: Option<&str>) -> Self {
         let Some(text) = text else { return self };
-        let escape = |c: char| match c {
-            c if c.is_ascii() => c.to_string(),
-            c => c
-                .encode_utf16(&mut [0; 2])
-                .iter()
-                .map(|unit| format!("\\u{unit:04x}"))
-                .collect(),
-        };
+
         let mut texts = vec![text.to_owned()];
-        texts.extend((!text.is_ascii()).then(|| text.chars().map(escape).collect()));
+        if !text.is_ascii() {
+            texts.push(escape_non_ascii(text));
+        }
         Self { texts, ..self }
     }
 
-    /// One page of the store, with the jobs that match. `shown` removes the parts of a job that the caller may not see, and
-    /// says whether the caller may see the job. What is hidden is not found either.
+    /// Reads one page of the store, and keeps the jobs that match.
+    ///
+    /// `apply_access` removes the parts of a job that the caller may not see, and returns whether the
+    /// caller may see the job at all. Hidden parts never match.
     pub async fn list(
         &self,
         store: &dyn FindJobs,
         query: &ListQuery,
-        shown: impl Fn(&mut JobView) -> bool,
+        apply_access: impl Fn(&mut JobView) -> bool,
     ) -> Result<Page<JobView>, StoreError> {
-        let mut asked = query.clone();
-        // A store knows no groups, so it filters only by their reason.
-        let group = query
-            .error
-            .as_deref()
-            .filter(|text| reason_of_group(text).is_some());
-        asked.error = group
-            .and_then(reason_of_group)
-            .map(str::to_owned)
-            .or(asked.error);
-        if self.retrying {
-            asked.error = Some(String::new());
-            asked.states = if query.states.is_empty() {
-                WAITING.to_vec()
-            } else {
-                asked.states
-            };
+        let mut store_query = query.clone();
+
+        // A store can't filter by error group, only by the group's failure reason.
+        let mut group = None;
+        if let Some(text) = query.error.as_deref()
+            && let Some(reason) = reason_of_group(text)
+        {
+            group = Some(text);
+            store_query.error = Some(reason.to_owned());
         }
-        let mut page = store.list(&asked).await?;
+        if self.retrying {
+            store_query.error = Some(String::new());
+            if query.states.is_empty() {
+                store_query.states = WAITING.to_vec();
+            }
+        }
+
+        let mut page = store.list(&store_query).await?;
         page.items.retain(|view| {
-            listing::wanted(view, query) || group.is_some_and(|it| is_of_group(view, it))
+            listing::wanted(view, query) || group.is_some_and(|group| is_of_group(view, group))
         });
-        // `shown` removes the scope from the name of a batch.
+        // The batch is checked first, because `apply_access` removes the scope from its name.
         page.items.retain(|view| self.is_of_batch(&view.job));
         page.items
-            .retain_mut(|view| shown(view) && self.matches(view));
+            .retain_mut(|view| apply_access(view) && self.matches(view));
         Ok(page)
     }
 
@@ -144,22 +140,29 @@ impl Wanted {
     }
 
     fn is_of_batch(&self, job: &Job) -> bool {
-        let is_of = |batch| job.batch() == Some(batch) || job.key() == Some(Key::AfterBatch(batch));
-        self.batch.as_deref().is_none_or(is_of)
+        match self.batch.as_deref() {
+            Some(batch) => job.batch() == Some(batch) || job.key() == Some(Key::AfterBatch(batch)),
+            None => true,
+        }
     }
 
-    /// Whether a job has all of it but the batch.
+    fn matches_text(&self, job: &Job) -> bool {
+        if self.texts.is_empty() {
+            return true;
+        }
+
+        let has_text = |bytes: &[u8]| self.texts.iter().any(|text| contains(bytes, text));
+        let mut meta = job.shown_meta().flat_map(|(key, value)| [key, value]);
+        has_text(job.id.as_str().as_bytes())
+            || meta.any(|part| has_text(part.as_bytes()))
+            || !self.without_payloads && has_text(&job.payload)
+    }
+
+    /// Whether a job meets all criteria except the batch.
     pub fn matches(&self, view: &JobView) -> bool {
-        let has = |bytes: &[u8]| self.texts.iter().any(|text| contains(bytes, text));
-        let job = &view.job;
-        let has_text = || {
-            let mut meta = job.shown_meta().flat_map(|(key, value)| [key, value]);
-            has(job.id.as_str().as_bytes())
-                || meta.any(|part| has(part.as_bytes()))
-                || !self.without_payloads && has(&job.payload)
-        };
         let mut failures = view.history.iter().filter(|event| event.reason.is_some());
-        (self.texts.is_empty() || has_text())
+
+        self.matches_text(&view.job)
             && (self.runner.is_none() || view.runner == self.runner)
             && (self.failed_on.is_none() || failures.any(|event| event.runner == self.failed_on))
             && (!self.retrying || is_retrying(view))
@@ -170,6 +173,20 @@ impl Wanted {
     }
 }
 
+fn escape_non_ascii(text: &str) -> String {
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if character.is_ascii() {
+            escaped.push(character);
+            continue;
+        }
+        for unit in character.encode_utf16(&mut [0; 2]) {
+            escaped += &format!("\\u{unit:04x}");
+        }
+    }
+    escaped
+}
+
 /// Whether a job waits for another attempt after a failure. One that has snoozed since keeps its error, but waits on purpose.
 pub(super) fn is_retrying(view: &JobView) -> bool {
     let last_end = view
@@ -177,6 +194,7 @@ pub(super) fn is_retrying(view: &JobView) -> bool {
         .iter()
         .rfind(|event| event.reason.is_some() || event.event == "snoozed");
     let has_failed = view.attempt > 0 && view.error.is_some();
+
     WAITING.contains(&view.state)
         && has_failed
         && last_end.is_some_and(|event| event.reason.is_some())
@@ -187,6 +205,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
     let Some(first) = text.first() else {
         return true;
     };
+
     let mut from = 0;
     while let Some(at) = bytes[from..]
         .iter()
@@ -204,36 +223,43 @@ fn contains(bytes: &[u8], text: &str) -> bool {
     false
 }
 
-/// Fills a page as far as that goes quickly. When few jobs match, it may have some more than the limit. `shown` is as for
-/// [`Wanted::list`].
+/// Fills a page within the filter's time budget. When few jobs match, the page may have some more
+/// than the limit. `apply_access` is as for [`Wanted::list`].
 pub async fn search(
     store: &dyn FindJobs,
     mut query: ListQuery,
-    wanted: &Wanted,
-    shown: impl Fn(&mut JobView) -> bool,
+    filter: &Wanted,
+    apply_access: impl Fn(&mut JobView) -> bool,
 ) -> Result<FoundJobs, StoreError> {
-    let (began, limit) = (monotonic(), query.limit);
-    let (mut found, mut bytes) = (FoundJobs::default(), 0);
+    let began = monotonic();
+    let limit = query.limit;
+    let mut found = FoundJobs::default();
+    let mut payload_bytes = 0;
+
     loop {
-        query.limit = if wanted.wants_all() {
+        query.limit = if filter.wants_all() {
             limit - found.items.len()
         } else {
             STEP
         };
-        let page = wanted.list(store, &query, &shown).await?;
+        let page = filter.list(store, &query, &apply_access).await?;
+
         for mut view in page.items {
-            if !wanted.keeps_payloads {
-                let start = &view.job.payload[..view.job.payload.len().min(PAYLOAD_START)];
-                (view.job.payload, view.result) = (Bytes::copy_from_slice(start), None);
+            if !filter.keeps_payloads {
+                let preview_len = view.job.payload.len().min(PAYLOAD_START);
+                view.job.payload = Bytes::copy_from_slice(&view.job.payload[..preview_len]);
+                view.result = None;
             }
-            bytes += view.job.payload.len();
+            payload_bytes += view.job.payload.len();
             found.items.push(view);
         }
         query.cursor = page.cursor;
-        let is_over =
-            monotonic().saturating_duration_since(began) >= wanted.within || bytes >= PAYLOAD_BYTES;
-        if found.items.len() >= limit || query.cursor.is_none() || is_over {
-            found.is_cut_short = is_over && found.items.len() < limit;
+
+        let elapsed = monotonic().saturating_duration_since(began);
+        let is_over_budget = elapsed >= filter.within || payload_bytes >= PAYLOAD_BYTES;
+        let is_full = found.items.len() >= limit;
+        if is_full || query.cursor.is_none() || is_over_budget {
+            found.is_cut_short = is_over_budget && !is_full;
             found.reached = query.cursor.as_deref().and_then(listing::reached);
             found.cursor = query.cursor;
             return Ok(found);
@@ -241,64 +267,71 @@ pub async fn search(
     }
 }
 
-/// The same in several queues, one after the other. The cursor is `queue/` and the cursor in it. `None` if it is not one
-/// of these.
+/// Splits a cursor of [`search_each`] into its queue and the store's cursor in that queue.
+fn parse_queue_cursor<'a>(
+    queues: &'a BTreeSet<Name>,
+    cursor: Option<&str>,
+) -> Option<(&'a Name, Option<String>)> {
+    let Some(cursor) = cursor else {
+        return Some((queues.first()?, None));
+    };
+
+    let (name, store_cursor) = cursor.split_once('/')?;
+    let queue = queues.iter().find(|queue| queue.as_str() == name)?;
+    let store_cursor = (!store_cursor.is_empty()).then(|| store_cursor.to_owned());
+    Some((queue, store_cursor))
+}
+
+/// Searches several queues, one after the other. A cursor is `QUEUE/` followed by the cursor in that
+/// queue. Returns `None` if the cursor names none of the `queues`.
 pub async fn search_each(
     store: &dyn FindJobs,
     queues: &BTreeSet<Name>,
     query: ListQuery,
-    wanted: &Wanted,
-    shown: impl Fn(&mut JobView) -> bool,
+    filter: &Wanted,
+    apply_access: impl Fn(&mut JobView) -> bool,
 ) -> Result<Option<FoundJobs>, StoreError> {
-    let (from, cursor) = match query.cursor.as_deref().map(|cursor| cursor.split_once('/')) {
-        None => (queues.first(), None),
-        Some(Some((queue, rest))) => (
-            queues.iter().find(|own| own.as_str() == queue),
-            (!rest.is_empty()).then(|| rest.to_owned()),
-        ),
-        Some(None) => (None, None),
+    let Some((first_queue, mut cursor)) = parse_queue_cursor(queues, query.cursor.as_deref())
+    else {
+        return Ok(None);
     };
-    let Some(from) = from else { return Ok(None) };
-    let (began, mut items, mut cursor) = (monotonic(), Vec::new(), cursor);
-    let left = || {
-        wanted
-            .within
-            .saturating_sub(monotonic().saturating_duration_since(began))
+
+    let began = monotonic();
+    let time_left = || {
+        let elapsed = monotonic().saturating_duration_since(began);
+        filter.within.saturating_sub(elapsed)
     };
-    let mut queues = queues.range(from.clone()..).peekable();
+
+    let mut items = Vec::new();
+    let mut queues = queues.range(first_queue.clone()..).peekable();
     while let Some(queue) = queues.next() {
-        let limit = query.limit - items.len();
-        let own = ListQuery {
+        let queue_query = ListQuery {
             queue: Some(queue.clone()),
             cursor: cursor.take(),
-            limit,
+            limit: query.limit - items.len(),
             ..query.clone()
         };
-        let mut found = search(
-            store,
-            own,
-            &Wanted {
-                within: left(),
-                ..wanted.clone()
-            },
-            &shown,
-        )
-        .await?;
+        let queue_filter = Wanted {
+            within: time_left(),
+            ..filter.clone()
+        };
+        let mut found = search(store, queue_query, &queue_filter, &apply_access).await?;
         items.append(&mut found.items);
-        let bytes: usize = items
+
+        let payload_bytes: usize = items
             .iter()
             .map(|view: &JobView| view.job.payload.len())
             .sum();
-        let is_full = items.len() >= query.limit || bytes >= PAYLOAD_BYTES;
+        let is_full = items.len() >= query.limit || payload_bytes >= PAYLOAD_BYTES;
         let cursor = match (found.cursor, queues.peek()) {
             (Some(cursor), _) => format!("{queue}/{cursor}"),
-            (None, Some(next)) if is_full || left().is_zero() => format!("{next}/"),
+            (None, Some(next)) if is_full || time_left().is_zero() => format!("{next}/"),
             (None, _) => continue,
         };
-        // The time that it has reached holds for one queue only.
-        let reached = found
-            .reached
-            .filter(|_| queue == from && queues.peek().is_none());
+
+        // The time that a search has reached is meaningful only within one queue.
+        let is_only_queue = queue == first_queue && queues.peek().is_none();
+        let reached = if is_only_queue { found.reached } else { None };
         return Ok(Some(FoundJobs {
             items,
             cursor: Some(cursor),
@@ -306,6 +339,7 @@ pub async fn search_each(
             reached,
         }));
     }
+
     Ok(Some(FoundJobs {
         items,
         ..FoundJobs::default()

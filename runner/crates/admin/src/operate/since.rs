@@ -1,11 +1,11 @@
-//! Since when jobs are listed.
+//! The `since` filter of job lists.
 
 use hourhand_store::{CountJobs, Counted, StoreError};
 use hourhand_util::units;
 
-/// The beginning of a list.
+/// The earliest time that a list covers.
 pub enum Since {
-    /// None.
+    /// No limit.
     Always,
     /// So long before now by the store's clock, in milliseconds.
     Ago(u64),
@@ -14,7 +14,7 @@ pub enum Since {
 }
 
 impl Since {
-    /// Parses an instant, or a duration back from now.
+    /// Parses a timestamp, or a duration back from now.
     ///
     /// # Errors
     /// When the text has another form.
@@ -34,13 +34,10 @@ impl Since {
     pub async fn ms(self, store: &dyn CountJobs) -> Result<Option<u64>, StoreError> {
         Ok(match self {
             Self::Always => None,
-            Self::Ago(ms) => Some(
-                store
-                    .counts_of(Counted::None)
-                    .await?
-                    .now_ms
-                    .saturating_sub(ms),
-            ),
+            Self::Ago(duration_ms) => {
+                let now_ms = store.counts_of(Counted::None).await?.now_ms;
+                Some(now_ms.saturating_sub(duration_ms))
+            }
             Self::At(ms) => Some(ms),
         })
     }

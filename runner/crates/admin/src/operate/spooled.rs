@@ -19,35 +19,45 @@ pub async fn check_sent(
     (ids, queue): (&[JobId], Option<&Name>),
     is_own: impl Fn(&SpoolEntry) -> bool,
 ) -> Result<Result<(), String>, StoreError> {
-    let (Some(spool), Some(first)) = (spool.filter(Spool::exists), ids.first()) else {
+    let (Some(spool), Some(first_id)) = (spool.filter(Spool::exists), ids.first()) else {
         return Ok(Ok(()));
     };
+
     // During an outage the change fails anyway, and the spool can be long.
-    store.find(queue, first).await?;
-    let (address, ids) = (
-        store.address(),
-        ids.iter().map(ToString::to_string).collect::<Vec<_>>(),
-    );
-    let found = tokio::task::spawn_blocking(move || {
-        let (mut found, mut after) = (Vec::new(), 0);
-        while let Ok(page) = spool.list(after, PAGE)
-            && let Some(last) = page.last()
-        {
-            after = last.place;
-            let waiting = page
-                .into_iter()
-                .filter(|job| job.aside.is_none() && job.store == address);
-            found.extend(waiting.filter(|job| ids.contains(&job.id)));
-        }
-        found
-    });
-    let is_meant =
+    store.find(queue, first_id).await?;
+
+    let address = store.address();
+    let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
+    let spooled = tokio::task::spawn_blocking(move || find_unsent(&spool, &address, &ids))
+        .await
+        .unwrap_or_default();
+
+    let is_target =
         |job: &SpoolEntry| queue.is_none_or(|queue| queue.as_str() == job.queue) && is_own(job);
-    let Some(job) = found.await.unwrap_or_default().into_iter().find(is_meant) else {
+    let Some(job) = spooled.into_iter().find(is_target) else {
         return Ok(Ok(()));
     };
     Ok(Err(format!(
         "{} still waits in the spool, and nothing was changed: try again after a runner or `hourhand spool drain` has sent it",
         job.id
     )))
+}
+
+/// The spooled jobs with these ids that wait to be sent to this store. A read error ends the scan.
+fn find_unsent(spool: &Spool, store_address: &str, ids: &[String]) -> Vec<SpoolEntry> {
+    let mut found = Vec::new();
+    let mut position = 0;
+
+    while let Ok(page) = spool.list(position, PAGE)
+        && let Some(last) = page.last()
+    {
+        position = last.place;
+        for job in page {
+            let is_waiting = job.aside.is_none() && job.store == store_address;
+            if is_waiting && ids.contains(&job.id) {
+                found.push(job);
+            }
+        }
+    }
+    found
 }

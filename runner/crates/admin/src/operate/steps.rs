@@ -19,29 +19,10 @@ pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>,
     } else {
         stored(store, view).await?
     };
-    let is_retrying = is_retrying(view);
-    let is_trying = is_retrying || matches!(view.state, State::Running | State::Dead);
-    if is_trying && steps.last().is_some_and(|last| last.ended_ms.is_some()) {
-        let mut own = view
-            .history
-            .iter()
-            .rev()
-            .take_while(|event| event_word(event) != "step");
-        let failure = view
-            .error
-            .as_ref()
-            .filter(|_| own.any(|event| event.reason.is_some()));
-        let error = failure.map(|failure| failure.message.clone());
-        let named = error
-            .as_deref()
-            .and_then(Step::named_in)
-            .unwrap_or_default();
-        steps.push(Step {
-            error,
-            attempts: view.attempt,
-            started_ms: view.started_us.unwrap_or(0) / 1_000,
-            ..named
-        });
+
+    let is_in_step = is_retrying(view) || matches!(view.state, State::Running | State::Dead);
+    if is_in_step && steps.last().is_some_and(|last| last.ended_ms.is_some()) {
+        steps.push(unstored_current_step(view));
     }
 
     // A warning shows at the last wait for its event, or else at the last step.
@@ -53,36 +34,60 @@ pub async fn steps_of(store: &dyn Store, view: &JobView) -> Result<Vec<StepOut>,
         }
     }
 
-    let shown = |((step, warnings), number): ((Step, Vec<String>), usize)| StepOut {
+    let numbered = (1..).zip(steps).zip(warnings);
+    let shown = numbered.map(|((number, step), warnings)| step_out(view, number, step, warnings));
+    Ok(shown.collect())
+}
+
+/// Reconstructs the step that a run is in from the job's last attempt.
+fn unstored_current_step(view: &JobView) -> Step {
+    let has_failed_in_step = view
+        .history
+        .iter()
+        .rev()
+        .take_while(|event| event_word(event) != "step")
+        .any(|event| event.reason.is_some());
+    let error = match &view.error {
+        Some(failure) if has_failed_in_step => Some(failure.message.clone()),
+        _ => None,
+    };
+    let named_in_error = error.as_deref().and_then(Step::named_in);
+
+    Step {
+        error,
+        attempts: view.attempt,
+        started_ms: view.started_us.unwrap_or(0) / 1_000,
+        ..named_in_error.unwrap_or_default()
+    }
+}
+
+fn step_out(view: &JobView, number: usize, step: Step, warnings: Vec<String>) -> StepOut {
+    let state = match (step.ended_ms, &step.error) {
+        (Some(_), None) => "completed",
+        (Some(_), Some(_)) if step.kind == StepKind::Step => "failed",
+        (Some(_), Some(_)) => "timed_out",
+        (None, _) if step.wait_ms.is_some() && !view.state.is_finished() => "waiting",
+        (None, _) if is_retrying(view) => "retrying",
+        (None, _) => view.state.as_str(),
+    };
+
+    StepOut {
         number,
         warnings,
         holds_failure: step.holds_failure(),
         event: step.event().map(|event| event.name),
-        state: match (step.ended_ms, &step.error) {
-            (Some(_), None) => "completed",
-            (Some(_), Some(_)) if step.kind == StepKind::Step => "failed",
-            (Some(_), Some(_)) => "timed_out",
-            (None, _) if step.wait_ms.is_some() && !view.state.is_finished() => "waiting",
-            (None, _) if is_retrying => "retrying",
-            (None, _) => view.state.as_str(),
-        },
+        state,
         until_ms: step.wait_ms.map(|_| step.until_ms()),
         kind: step.kind,
         name: step.name,
         value: step.value.map(|json| json.as_str().to_owned()),
         error: step.error,
         attempts: step.attempts,
-        started_ms: Some(step.started_ms).filter(|ms| *ms > 0),
+        started_ms: (step.started_ms > 0).then_some(step.started_ms),
         ended_ms: step.ended_ms,
         children: step.children,
         other_names: step.other_names,
-    };
-    Ok(steps
-        .into_iter()
-        .zip(warnings)
-        .zip(1..)
-        .map(shown)
-        .collect())
+    }
 }
 
 async fn stored(store: &dyn Store, view: &JobView) -> Result<(Vec<Step>, Inbox), StoreError> {
@@ -94,8 +99,8 @@ async fn stored(store: &dyn Store, view: &JobView) -> Result<(Vec<Step>, Inbox),
     match run_of(store, job).await {
         Ok(Some(mut run)) => {
             let now_ms = store.counts_of(Counted::None).await?.now_ms;
-            run.catch_up(store, finished_us(view).map_or(now_ms, |us| us / 1_000))
-                .await?;
+            let until_ms = finished_us(view).map_or(now_ms, |us| us / 1_000);
+            run.catch_up(store, until_ms).await?;
             return Ok((run.steps, run.inbox));
         }
         // Unreadable steps must not hide the job. Its next attempt reports them.
@@ -104,13 +109,14 @@ async fn stored(store: &dyn Store, view: &JobView) -> Result<(Vec<Step>, Inbox),
     }
 
     // The job may have completed since the view was read.
-    let now = store.find(Some(&job.queue), &job.id).await?.pop();
-    let completed = now.filter(|now| now.state == State::Completed);
-    let steps = completed.map(|view| view.completed_steps());
-    Ok((steps.unwrap_or_default(), Inbox::default()))
+    let steps = match store.find(Some(&job.queue), &job.id).await?.pop() {
+        Some(latest) if latest.state == State::Completed => latest.completed_steps(),
+        _ => Vec::new(),
+    };
+    Ok((steps, Inbox::default()))
 }
 
-/// The run of a job that was found by its id or by its lasting name. `None` if it has no stored steps.
+/// The run of a job that was found as `ID` or as `ID~NUMBER`. `None` if it has no stored steps.
 pub(super) async fn run_of(store: &dyn Store, job: &Job) -> Result<Option<Run>, StoreError> {
     let parts = job.id.as_str().rsplit_once('~');
     let original_id = parts.and_then(|(id, _)| id.parse().ok());
@@ -126,7 +132,8 @@ pub(super) async fn run_of(store: &dyn Store, job: &Job) -> Result<Option<Run>, 
 
 /// The warning after an edit of a job's payload, if the job is an open run.
 pub(super) fn keeps_its_steps(view: &JobView) -> Option<String> {
-    (view.job.has_stepped() && view.state != State::Completed).then(|| {
+    let is_open_run = view.job.has_stepped() && view.state != State::Completed;
+    is_open_run.then(|| {
         format!(
             "the finished steps of {} keep their places: a list in the payload must still begin with the finished items, \
              or the run skips as many others",
@@ -139,6 +146,7 @@ pub(super) fn keeps_its_steps(view: &JobView) -> Option<String> {
 pub(super) fn awaited(steps: &[StepOut], now_ms: u64) -> Option<String> {
     let step = steps.last().filter(|step| step.state == "waiting")?;
     let until = rfc3339(step.until_ms.filter(|ms| *ms > now_ms)?);
+
     Some(match step.kind {
         StepKind::Wait => {
             let names = [std::slice::from_ref(&step.name), &step.other_names].concat();
@@ -154,19 +162,21 @@ pub(super) fn awaited(steps: &[StepOut], now_ms: u64) -> Option<String> {
 
 /// The warning after a retry, if the job is a run that had completed.
 pub(super) async fn starts_again(store: &dyn FindJobs, job: &JobRef) -> Option<String> {
-    let view = store
-        .find(Some(&job.queue), &job.id)
-        .await
-        .ok()?
-        .pop()
-        .filter(|view| view.job.is_run())?;
-    let mut before = view
+    let view = store.find(Some(&job.queue), &job.id).await.ok()?.pop()?;
+    if !view.job.is_run() {
+        return None;
+    }
+
+    let before_requeue = view
         .history
         .iter()
         .rev()
         .skip_while(|event| event.event != "requeued")
-        .skip(1);
-    (before.find(|event| event.event != "edited")?.event == "completed").then(|| {
+        .skip(1)
+        .find(|event| event.event != "edited")?;
+    let had_completed = before_requeue.event == "completed";
+
+    had_completed.then(|| {
         format!(
             "{} repeats all its steps: send its events again, or its waits time out",
             job.id
@@ -180,8 +190,10 @@ pub fn advice(steps: &[StepOut]) -> Option<String> {
     let title = last.title();
     let stored_failure = earlier.iter().rfind(|step| step.holds_failure);
 
-    if let Some(failed) = stored_failure.filter(|_| last.state == "dead" && last.name.is_empty()) {
-        return Some(if failed.number == earlier.len() {
+    let died_outside_a_step = last.state == "dead" && last.name.is_empty();
+    if died_outside_a_step && let Some(failed) = stored_failure {
+        let is_latest_stored_step = failed.number == earlier.len();
+        return Some(if is_latest_stored_step {
             format!("a retry repeats what has failed in {}", failed.title())
         } else {
             format!(

@@ -17,27 +17,33 @@ pub(super) async fn check(
     let Some(view) = store.find(Some(queue), id).await?.pop() else {
         return Ok(None);
     };
-    let waits = matches!(view.state, State::Scheduled | State::Ready);
+
+    let is_waiting = matches!(view.state, State::Scheduled | State::Ready);
     let due = match change {
-        Some(Change::Reschedule(due)) => waits.then_some(due),
-        None if waits => Some(Due::At(view.due_ms)),
+        Some(Change::Reschedule(due)) => is_waiting.then_some(due),
+        None if is_waiting => Some(Due::At(view.due_ms)),
         None if deadline.is_none() => None,
         _ => Some(Due::NOW),
     };
-    let Some((due, deadline)) = due.zip(deadline.or(view.job.deadline_ms().map(Due::At))) else {
+    let deadline = deadline.or(view.job.deadline_ms().map(Due::At));
+    let (Some(due), Some(deadline)) = (due, deadline) else {
         return Ok(None);
     };
+
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let [due_ms, deadline_ms] = [due, deadline].map(|time| match time {
-        Due::In(ms) => now_ms.saturating_add(ms),
-        Due::At(ms) => ms,
-    });
-    if due_ms.max(now_ms) < deadline_ms {
+    let timestamp_ms = |time| match time {
+        Due::In(delay_ms) => now_ms.saturating_add(delay_ms),
+        Due::At(at_ms) => at_ms,
+    };
+    let earliest_start_ms = timestamp_ms(due).max(now_ms);
+    let deadline_ms = timestamp_ms(deadline);
+    if earliest_start_ms < deadline_ms {
         return Ok(Some(deadline_ms));
     }
+
     Err(ActionError::conflict(format!(
         "{id} would expire: expected a start before the deadline {}, got {}. Set a later one: hourhand job edit {id} --deadline WHEN",
         rfc3339(deadline_ms),
-        rfc3339(due_ms.max(now_ms))
+        rfc3339(earliest_start_ms)
     )))
 }

@@ -14,28 +14,28 @@ use crate::operate::find::not_found;
 /// When there is no such job, its state or deadline does not allow it, or the store fails.
 pub async fn reschedule(
     store: &dyn Operate,
-    place: &JobRef,
+    job: &JobRef,
     due: Due,
     by: &str,
 ) -> Result<Option<JobView>, Refusal> {
-    let JobRef { queue, id } = place;
-    deadline::check(store, place, Some(Change::Reschedule(due)), None).await?;
-    let unsure = |error| ActionError::unsure(error, id.as_str(), "rescheduled");
-    match change_released(store, place, Change::Reschedule(due), by)
+    let JobRef { queue, id } = job;
+    let change = Change::Reschedule(due);
+    deadline::check(store, job, Some(change), None).await?;
+
+    let verdict = change_released(store, job, change, by)
         .await
-        .map_err(unsure)?
-    {
-        Verdict::Done => actions::report_job(place, "rescheduled"),
+        .map_err(|error| ActionError::unsure(error, id.as_str(), "rescheduled"))?;
+    match verdict {
+        Verdict::Done => actions::report_job(job, "rescheduled"),
         Verdict::Asked => {
-            return Err(
-                ActionError::conflict(format!("{id}: its runner did not release it")).into(),
-            );
+            let error = ActionError::conflict(format!("{id}: its runner did not release it"));
+            return Err(error.into());
         }
         Verdict::NotFound => {
-            return Err(not_found(store, Some(queue), id)
+            let error = not_found(store, Some(queue), id)
                 .await
-                .unwrap_or_else(ActionError::from)
-                .into());
+                .unwrap_or_else(ActionError::from);
+            return Err(error.into());
         }
         Verdict::Conflict(state) => {
             let error = ActionError::conflict(format!(
@@ -47,8 +47,10 @@ pub async fn reschedule(
             });
         }
     }
-    let found = store.find(Some(queue), id).await;
-    let views = found
+
+    let views = store
+        .find(Some(queue), id)
+        .await
         .map_err(|error| ActionError::from(error).and(&format!("{id} has been rescheduled")))?;
     Ok(views.into_iter().next())
 }

@@ -14,14 +14,14 @@ use crate::operate::steps::run_of;
 /// # Errors
 /// When the run is not parked, or the store fails.
 pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, ActionError> {
-    let place = JobRef {
+    let job = JobRef {
         queue: view.job.queue.clone(),
         id: view.job.id.clone(),
     };
     let not_parked = || {
         ActionError::conflict(format!(
             "{} is not parked: expected a run in a sleep, a wait or a call",
-            place.id
+            job.id
         ))
     };
 
@@ -35,14 +35,14 @@ pub async fn wake(store: &dyn Store, view: &JobView, by: &str) -> Result<Step, A
     if !store.change_state(&run.into_effects()).await? {
         return Err(ActionError::conflict(format!(
             "{} has changed meanwhile: look at it again",
-            place.id
+            job.id
         )));
     }
 
-    // A run that is running conflicts with this change, and reads it then.
-    change_released(store, &place, Change::Reschedule(Due::NOW), by)
+    // If an attempt is running, its write conflicts with the one above, and it rereads the step.
+    change_released(store, &job, Change::Reschedule(Due::NOW), by)
         .await
         .map_err(|error| ActionError::from(error).and("`hourhand job retry` makes the run due"))?;
-    actions::report_job(&place, "woken");
+    actions::report_job(&job, "woken");
     Ok(step)
 }

@@ -11,13 +11,24 @@ use crate::json::job_out::finished_us;
 use crate::operate::act::{change_released_all, requeues};
 use crate::operate::removal::{self, Ties, removes};
 
-/// A job of a list, with what decides its turn.
+/// A job's position in a bulk change.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BulkChangeSortKey {
+    /// When the job finished, or when it started if it held its key. `u64::MAX` for an unfinished job,
+    /// so that finished jobs come first.
+    at_us: u64,
+    /// Breaks ties. It is 0 if the due time doesn't matter.
+    due_ms: u64,
+}
+
+/// A listed job, with everything that decides its position in a bulk change.
 pub struct Listed {
     pub job: JobRef,
     pub(super) ties: Ties,
-    /// Jobs are changed by this time in microseconds, then by this due time. Finished jobs come before waiting ones.
-    pub turn: (u64, u64),
-    /// Whether it was cancelled while it held its key. It goes by its start: the jobs behind it may have ended before it.
+    /// Jobs are changed in ascending order of this key.
+    pub turn: BulkChangeSortKey,
+    /// Whether the job was cancelled while it held its ordering key. Such a job is sorted by its start,
+    /// because the jobs behind it may have ended before it.
     pub(super) held_key: bool,
     deadline_ms: Option<u64>,
     /// Whether it has ended, and a newer job has taken its id.
@@ -26,26 +37,29 @@ pub struct Listed {
 
 impl From<&JobView> for Listed {
     fn from(view: &JobView) -> Self {
-        let ties = Ties::of(view);
-        let was_in_line = ties.line.is_some() && view.state == State::Cancelled;
-        let requeued = view.history.iter().rfind(|event| event.event == "requeued");
-        let held_us = view
-            .started_us
-            .filter(|us| was_in_line && requeued.is_none_or(|at| at.at_us <= *us));
-        let turn = match (held_us, finished_us(view)) {
-            (Some(held_us), _) => (held_us, 0),
-            (None, Some(ended_us)) => (ended_us, if was_in_line { view.due_ms } else { 0 }),
+        let dependencies = Ties::of(view);
+        let is_cancelled_with_key = dependencies.line.is_some() && view.state == State::Cancelled;
+        let last_requeue = view.history.iter().rfind(|event| event.event == "requeued");
+        let held_key_since_us = view.started_us.filter(|&started_us| {
+            is_cancelled_with_key && last_requeue.is_none_or(|requeue| requeue.at_us <= started_us)
+        });
+
+        let (at_us, due_ms) = match (held_key_since_us, finished_us(view)) {
+            (Some(started_us), _) => (started_us, 0),
+            (None, Some(ended_us)) if is_cancelled_with_key => (ended_us, view.due_ms),
+            (None, Some(ended_us)) => (ended_us, 0),
             (None, None) => (u64::MAX, view.due_ms),
         };
+
         let job = JobRef {
             queue: view.job.queue.clone(),
             id: view.job.id.clone(),
         };
         Self {
             job,
-            ties,
-            turn,
-            held_key: held_us.is_some(),
+            ties: dependencies,
+            turn: BulkChangeSortKey { at_us, due_ms },
+            held_key: held_key_since_us.is_some(),
             deadline_ms: view.job.deadline_ms(),
             is_outdated: view.state.is_finished() && lasting_record(&view.job.id).is_some(),
         }
@@ -55,33 +69,44 @@ impl From<&JobView> for Listed {
 /// How many of these sorted jobs can be retried before the next page is read. Stores list the jobs that were cancelled in one
 /// millisecond by their order of enqueue, so that page may have some that go before the last ones here.
 pub(super) fn sure(jobs: &[Listed]) -> usize {
-    let last_ms = jobs.last().map_or(0, |job| job.turn.0 / 1_000);
+    let last_ms = jobs.last().map_or(0, |job| job.turn.at_us / 1_000);
+    let may_have_unread_predecessor =
+        |job: &Listed| job.turn.at_us / 1_000 == last_ms && job.turn.due_ms > 0;
+
     jobs.iter()
-        .position(|job| job.turn.0 / 1_000 == last_ms && job.turn.1 > 0)
+        .position(may_have_unread_predecessor)
         .unwrap_or(jobs.len())
 }
 
-/// Parts sorted jobs into calls of [`change_step`]. Jobs that get one due time go by their order of enqueue, so each due time
-/// of a key needs a call of its own.
+/// Splits sorted jobs into calls of [`change_step`]. Jobs that are rescheduled to the same time run
+/// in their order of enqueue, so each old due time of an ordering key needs a call of its own.
 pub fn steps(jobs: &[Listed], change: Change) -> Vec<Vec<&Listed>> {
     if removes(change) {
-        let steps = removal::steps(&Vec::from_iter(jobs.iter().map(|job| &job.ties)), change);
-        return steps
+        let dependencies = Vec::from_iter(jobs.iter().map(|job| &job.ties));
+        return removal::steps(&dependencies, change)
             .iter()
-            .map(|step| step.iter().map(|n| &jobs[*n]).collect())
+            .map(|indexes| indexes.iter().map(|&index| &jobs[index]).collect())
             .collect();
     }
-    let (mut rounds, mut last) = (Vec::<Vec<&Listed>>::new(), HashMap::new());
-    for listed @ Listed { ties, turn, .. } in jobs {
+
+    let is_reschedule = matches!(change, Change::Reschedule(_));
+    let mut rounds: Vec<Vec<&Listed>> = Vec::new();
+    let mut latest_by_key = HashMap::new();
+    for job in jobs {
         let mut round = 0;
-        if let (Some(line), Change::Reschedule(_)) = (&ties.line, change) {
-            let before = last.entry(line).or_insert((0, turn));
-            round = before.0 + usize::from(before.1 != turn);
-            *before = (round, turn);
+        if is_reschedule && let Some(key) = &job.ties.line {
+            let (key_round, key_turn) = latest_by_key.entry(key).or_insert((0, job.turn));
+            if *key_turn != job.turn {
+                *key_round += 1;
+                *key_turn = job.turn;
+            }
+            round = *key_round;
         }
+
         rounds.resize_with(rounds.len().max(round + 1), Vec::new);
-        rounds[round].push(listed);
+        rounds[round].push(job);
     }
+
     rounds
         .iter()
         .flat_map(|round| round.chunks(BATCH_MAX))
@@ -95,27 +120,28 @@ pub async fn drop_expired(
     jobs: &mut Vec<&Listed>,
     change: Change,
 ) -> Result<u64, StoreError> {
-    let (before, runs) = (
-        jobs.len(),
-        change
-            .state_after()
-            .is_some_and(|state| !state.is_finished()),
-    );
-    if runs && jobs.iter().any(|job| job.deadline_ms.is_some()) {
+    let count_before = jobs.len();
+    let will_run = change
+        .state_after()
+        .is_some_and(|state| !state.is_finished());
+
+    if will_run && jobs.iter().any(|job| job.deadline_ms.is_some()) {
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
         jobs.retain(|job| job.deadline_ms.is_none_or(|ms| now_ms < ms));
     }
-    Ok((before - jobs.len()) as u64)
+    Ok((count_before - jobs.len()) as u64)
 }
 
 /// Removes the jobs whose retry would apply an old payload after that of a newer job with their id, and counts them.
 pub(super) fn drop_outdated(jobs: &mut Vec<&Listed>, change: Change) -> u64 {
-    let before = jobs.len();
-    jobs.retain(|job| !(requeues(change) && job.is_outdated));
-    (before - jobs.len()) as u64
+    let count_before = jobs.len();
+    if requeues(change) {
+        jobs.retain(|job| !job.is_outdated);
+    }
+    (count_before - jobs.len()) as u64
 }
 
-/// Changes the jobs of one of the [`steps`].
+/// Changes one group of jobs from [`steps`].
 pub async fn change_step(
     store: &dyn Operate,
     jobs: &[&Listed],
@@ -123,9 +149,10 @@ pub async fn change_step(
     by: &str,
 ) -> Result<Vec<Verdict>, StoreError> {
     if matches!(change, Change::Reschedule(_)) {
-        // Now must be later than in the step before.
+        // These jobs must get a later due time than those of the previous call.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
+
     let jobs: Vec<JobRef> = jobs.iter().map(|job| job.job.clone()).collect();
     change_released_all(store, &jobs, change, by).await
 }

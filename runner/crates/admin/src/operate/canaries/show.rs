@@ -1,10 +1,10 @@
-//! What operators see of canaries.
+//! The state of canaries, as JSON and as text.
 
 use hourhand_core::names::Name;
 use hourhand_fleet::report::LiveRunner;
 use hourhand_fleet::runners;
 use hourhand_handlers::Trial;
-use hourhand_handlers::canary::{Canaries, Canary, Example, Ground, Shadow, State, Versions};
+use hourhand_handlers::canary::{Canaries, Canary, Ground, Shadow, State, Versions};
 use hourhand_store::{Counted, KindMinute, Store, StoreError};
 use hourhand_util::schema;
 use hourhand_util::units::rfc3339;
@@ -13,6 +13,10 @@ use serde::Serialize;
 
 use super::{can_withdraw, known, mark_of};
 use crate::operate::exit::ActionError;
+
+/// The indexes of both versions in a canary's pairs of counts.
+const STABLE: usize = 0;
+const CANDIDATE: usize = 1;
 
 /// The trial of a candidate beside the stable version.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -101,7 +105,7 @@ pub struct EventOut {
     pub why: String,
 }
 
-/// All canaries as they are now, without anything from a job.
+/// The latest canary of each module, without the examples of shadows, which contain job data.
 ///
 /// # Errors
 /// When the store is unavailable.
@@ -110,20 +114,25 @@ pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
     let Some(since) = canaries.kinds.values().map(Canary::counts_since).min() else {
         return Ok(Vec::new());
     };
-    let (minutes, live) = (store.runs_since(since).await?, runners::live(store).await?);
-    let is_latest = |(key, canary): &(&Name, &Canary)| {
-        canaries
+    let minutes = store.runs_since(since).await?;
+    let live = runners::live(store).await?;
+
+    let mut listed = Vec::new();
+    for (kind, canary) in &canaries.kinds {
+        let is_latest = canaries
             .latest(&canary.kinds)
-            .is_some_and(|(it, _)| it == *key)
-    };
-    let out = |(kind, canary)| {
+            .is_some_and(|(latest_kind, _)| latest_kind == kind);
+        if !is_latest {
+            continue;
+        }
+
         let mut out = CanaryOut::new(kind, canary, &minutes, &live);
-        out.shadow
-            .iter_mut()
-            .for_each(|shadow| shadow.examples.clear());
-        out
-    };
-    Ok(canaries.kinds.iter().filter(is_latest).map(out).collect())
+        if let Some(shadow) = &mut out.shadow {
+            shadow.examples.clear();
+        }
+        listed.push(out);
+    }
+    Ok(listed)
 }
 
 /// The canary of a kind or a module as it is now.
@@ -132,22 +141,20 @@ pub async fn all(store: &dyn Store) -> Result<Vec<CanaryOut>, StoreError> {
 /// When there is none, or the store is unavailable.
 pub async fn show(store: &dyn Store, name: &Name) -> Result<CanaryOut, ActionError> {
     let canaries = Canaries::read(&store.canaries().await?.record)?;
-    let none = || {
-        ActionError::not_found(format!(
-            "{name} has had no canary: `--percent 10` begins one"
-        ))
+    let Some((stored_kind, canary)) = known(&canaries, name) else {
+        let message = format!("{name} has had no canary: `--percent 10` begins one");
+        return Err(ActionError::not_found(message));
     };
-    let (key, canary) = known(&canaries, name).ok_or_else(none)?;
-    let (minutes, live) = (
-        store.runs_since(canary.counts_since()).await?,
-        runners::live(store).await?,
-    );
+
+    let minutes = store.runs_since(canary.counts_since()).await?;
+    let live = runners::live(store).await?;
     let kind = if canary.kinds.contains(name) {
         name
     } else {
-        key
+        stored_kind
     };
     let mut canary = CanaryOut::new(kind, canary, &minutes, &live);
+
     if let Some(shadow) = &mut canary.shadow {
         // Runners remove expired examples from the store only some seconds later.
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
@@ -164,13 +171,13 @@ impl CanaryOut {
     /// The module, with its kinds if they have other names.
     pub fn name(&self) -> String {
         let Self { kind, kinds, .. } = self;
-        match self.module.as_deref().unwrap_or(kind.as_str()) {
-            module if kinds.iter().all(|kind| kind.as_str() == module) => module.to_owned(),
-            module => format!(
-                "{module} ({})",
-                Vec::from_iter(kinds.iter().map(Name::as_str)).join(", ")
-            ),
+        let module = self.module.as_deref().unwrap_or(kind.as_str());
+        if kinds.iter().all(|kind| kind.as_str() == module) {
+            return module.to_owned();
         }
+
+        let kinds = Vec::from_iter(kinds.iter().map(Name::as_str));
+        format!("{module} ({})", kinds.join(", "))
     }
 
     /// Whether its candidate is that of this trial.
@@ -179,7 +186,7 @@ impl CanaryOut {
             && self.versions.has_candidate_of(&trial.versions)
     }
 
-    /// The state in lines for people, without anything from a job.
+    /// The state in lines for people, without job data.
     pub fn lines(&self) -> Vec<String> {
         let Self {
             versions,
@@ -189,15 +196,23 @@ impl CanaryOut {
             runners,
             ..
         } = self;
-        let (candidate, stable) = (versions.candidate_name(), versions.stable_name());
-        let (name, state) = (self.name(), self.state.as_str());
-        let share = match self.steps {
-            _ if self.state == State::Promoted && *runners > 0 && *runners_with_it == 0 => {
-                "but no runner serves it now".to_owned()
-            }
-            0 | 1 => format!("{percent} % of the jobs"),
-            steps => format!("{percent} % of the jobs, step {} of {steps}", self.step),
+        let candidate = versions.candidate_name();
+        let stable = versions.stable_name();
+        let name = self.name();
+        let state = self.state.as_str();
+
+        let is_unserved = *runners > 0 && *runners_with_it == 0;
+        let share = if self.state == State::Promoted && is_unserved {
+            "but no runner serves it now".to_owned()
+        } else if self.steps <= 1 {
+            format!("{percent} % of the jobs")
+        } else {
+            format!(
+                "{percent} % of the jobs, step {} of {}",
+                self.step, self.steps
+            )
         };
+
         let mut lines = vec![
             format!("{name}: {state} since {since}, {share}"),
             format!(
@@ -218,13 +233,16 @@ impl CanaryOut {
             memory_bytes,
             ..
         } = self.shadow.as_ref()?;
+
+        let plural = if *compared == 1 { "" } else { "s" };
+        let slowdown = duration_us[CANDIDATE] as f64 / duration_us[STABLE].max(1) as f64;
+        let candidate_mib = memory_bytes[CANDIDATE] as f64 / f64::from(1 << 20);
+        let stable_mib = memory_bytes[STABLE] as f64 / f64::from(1 << 20);
+
         Some(format!(
-            "shadow: {compared} job{} compared, {different} different, {left_out} left out; {:.2} times as long; at most \
-             {:.1} MiB of memory, stable {:.1} MiB",
-            if *compared == 1 { "" } else { "s" },
-            duration_us[1] as f64 / duration_us[0].max(1) as f64,
-            memory_bytes[1] as f64 / f64::from(1 << 20),
-            memory_bytes[0] as f64 / f64::from(1 << 20)
+            "shadow: {compared} job{plural} compared, {different} different, {left_out} left out; \
+             {slowdown:.2} times as long; at most {candidate_mib:.1} MiB of memory, stable \
+             {stable_mib:.1} MiB"
         ))
     }
 
@@ -232,11 +250,7 @@ impl CanaryOut {
     pub fn examples(&self) -> Vec<String> {
         let examples = self.shadow.iter().flat_map(|shadow| &shadow.examples);
         examples
-            .map(
-                |Example {
-                     job, difference, ..
-                 }| format!("  {job}: {difference}"),
-            )
+            .map(|example| format!("  {}: {}", example.job, example.difference))
             .collect()
     }
 
@@ -250,31 +264,41 @@ impl CanaryOut {
             stable_manifest,
             ..
         } = versions.clone();
+
         let sides = canary.sides(minutes);
-        let runs = |side: usize, version: &String| RunsOut {
-            version: version.clone(),
-            is_candidate: side == 1,
-            runs: sides.against(Ground::Failed)[side].1,
-            failed: sides.against(Ground::Failed)[side].0,
-            snoozed: sides.against(Ground::Snoozed)[side].0,
-            unfinished: sides.against(Ground::Unfinished)[side].0,
-            slow: sides.against(Ground::Slow)[side].0,
-            fat: sides.against(Ground::Fat)[side].0,
+        let version_counts = |side: usize, version: &String| {
+            let (failed, runs) = sides.against(Ground::Failed)[side];
+            let (snoozed, _) = sides.against(Ground::Snoozed)[side];
+            let (unfinished, _) = sides.against(Ground::Unfinished)[side];
+            let (slow, _) = sides.against(Ground::Slow)[side];
+            let (fat, _) = sides.against(Ground::Fat)[side];
+            RunsOut {
+                version: version.clone(),
+                is_candidate: side == CANDIDATE,
+                runs,
+                failed,
+                snoozed,
+                unfinished,
+                slow,
+                fat,
+            }
         };
-        let runners = || {
+
+        let module_runners = || {
             live.iter()
                 .filter(|runner| canary.is_of(&runner.info.kinds))
         };
-        let has_it = |runner: &&LiveRunner| {
-            let serves_it = runner
+        let has_candidate = |runner: &&LiveRunner| {
+            let serves_candidate = runner
                 .serving(kinds)
-                .is_some_and(|own| versions.is_candidate(&own.version));
+                .is_some_and(|serving| versions.is_candidate(&serving.version));
             match canary.state {
                 // A runner of 0.2 serves a promoted version as its candidate.
-                State::Promoted if runner.report.is_some() => serves_it,
+                State::Promoted if runner.report.is_some() => serves_candidate,
                 _ => runner.has_trial(kinds, versions),
             }
         };
+
         let event = |event: &hourhand_handlers::canary::Event| EventOut {
             at: rfc3339(event.at_ms),
             at_ms: event.at_ms,
@@ -284,12 +308,16 @@ impl CanaryOut {
             percent: event.percent,
             why: event.why.clone(),
         };
+
         Self {
-            runs: vec![runs(1, &candidate), runs(0, &stable)],
-            runners_with_it: runners().filter(has_it).count(),
-            runners: runners().count(),
+            runs: vec![
+                version_counts(CANDIDATE, &candidate),
+                version_counts(STABLE, &stable),
+            ],
+            runners_with_it: module_runners().filter(has_candidate).count(),
+            runners: module_runners().count(),
             events: canary.events.iter().map(event).collect(),
-            shadow: Some(canary.shadow.clone()).filter(|shadow| *shadow != Shadow::default()),
+            shadow: (canary.shadow != Shadow::default()).then(|| canary.shadow.clone()),
             kind: kind.clone(),
             module: canary.module.clone(),
             kinds: kinds.clone(),

@@ -6,7 +6,7 @@ use hourhand_fleet::liveness::FRESH_MS;
 use hourhand_fleet::release_event::note_switch;
 use hourhand_fleet::report::{self, ReleaseReport};
 use hourhand_handlers::canary::{Canary, Ramp};
-use hourhand_handlers::release::{FileHash, Release, What, files};
+use hourhand_handlers::release::{FileHash, Release, Sets, What, files};
 use hourhand_store::{Counted, Store};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,18 @@ pub struct Progress {
     /// What may not work as intended, beside the `notes` of the runners. Only at `ready`, and from the step that switches.
     #[serde(default)]
     pub warnings: Vec<String>,
+}
+
+impl Progress {
+    fn new(stage: Stage, runners: Vec<RunnerProgress>) -> Self {
+        Self {
+            stage,
+            release: None,
+            missing: Vec::new(),
+            runners,
+            warnings: Vec::new(),
+        }
+    }
 }
 
 /// How far a change is.
@@ -98,35 +110,40 @@ pub enum RunnerState {
 ///
 /// # Errors
 /// When the change has lost the slot, or another release has come meanwhile.
-pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Progress, ActionError> {
-    if let Some(percent) = terms
-        .canaries
-        .values()
-        .find(|percent| !(1..=100).contains(*percent))
-    {
+pub async fn advance(
+    store: &dyn Store,
+    id: u64,
+    request: &Advance,
+) -> Result<Progress, ActionError> {
+    let mut percents = request.canaries.values();
+    if let Some(percent) = percents.find(|percent| !(1..=100).contains(*percent)) {
         return Err(ActionError::usage(format!(
             "canaries: expected a percentage from 1 to 100, got {percent}"
         )));
     }
+
     let releases = Record::read(store).await?.canaries.releases;
-    if let Some((own, current)) = releases
-        .list
-        .iter()
-        .find(|release| release.id == id)
-        .zip(releases.current())
+    if let Some(own) = releases.list.iter().find(|release| release.id == id)
+        && let Some(current) = releases.current()
     {
         return after_switch(store, own, current).await;
     }
+
     let mut releases = renew(store, id, |_| ()).await?;
     let pending = slot(&mut releases, id)?.clone();
     let mut reports = reports(store, Some(pending.since_ms)).await?;
-    let of = |reported: &Reported| runner(reported, &pending.release.what, id, None);
+    let progress_of =
+        |reported: &RunnerReleaseStatus| runner(reported, &pending.release.what, id, None);
+
     // Each unpin may be one of several that a runner needs before it can load any release.
     if matches!(pending.release.what, What::Unpin(_)) {
         let current = releases.current().map(|current| current.number);
-        reports.retain(|it| it.1.serves == current || of(it).state != RunnerState::Failed);
+        reports.retain(|reported| {
+            reported.report.serves == current || progress_of(reported).state != RunnerState::Failed
+        });
     }
-    let runners = Vec::from_iter(reports.iter().map(of));
+    let runners = Vec::from_iter(reports.iter().map(progress_of));
+
     if !pending.loading {
         let missing = verify::step(store, &releases, &pending).await?;
         let stage = if missing.is_empty() {
@@ -135,71 +152,82 @@ pub async fn advance(store: &dyn Store, id: u64, terms: &Advance) -> Result<Prog
             Stage::Uploading
         };
         return Ok(Progress {
-            stage,
-            release: None,
             missing,
-            runners,
-            warnings: Vec::new(),
+            ..Progress::new(stage, runners)
         });
     }
+
     let stage = match stage_of(&runners, RunnerState::Ready, Stage::Loading) {
-        Stage::Done if runners.is_empty() && !terms.checked => Stage::NoRunner,
+        Stage::Done if runners.is_empty() && !request.checked => Stage::NoRunner,
         stage => stage,
     };
     if stage != Stage::Done {
-        return Ok(Progress {
-            stage,
-            release: None,
-            missing: Vec::new(),
-            runners,
-            warnings: Vec::new(),
-        });
+        return Ok(Progress::new(stage, runners));
     }
+
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
     let warnings = warnings::of(store, &releases, &pending.release, &sets).await?;
-    if terms.hold || pending.dry_run {
+    if request.hold || pending.dry_run {
         return Ok(Progress {
-            stage: Stage::Ready,
-            release: None,
-            missing: Vec::new(),
-            runners,
             warnings,
+            ..Progress::new(Stage::Ready, runners)
         });
     }
-    // After a loss of data, runners serve numbers that the store has forgotten.
-    let above = reports
+
+    // After a data loss, runners serve numbers that the store no longer has.
+    let highest_served_number = reports
         .iter()
-        .filter_map(|(_, report, _)| report.serves.or(report.part))
+        .filter_map(|reported| reported.report.serves.or(reported.report.part))
         .max()
         .unwrap_or(0);
-    let switched = update(store, |record| {
-        let before = record.canaries.releases.current().cloned();
-        // A repeat of this step may have overtaken it.
-        if before.as_ref().is_none_or(|before| before.id != id) {
-            slot(&mut record.canaries.releases, id)?;
-            record.canaries.switch(&sets, record.now_ms, above)?;
-            start_canaries(record, &pending.release, &terms.canaries);
-        }
-        Ok((
-            before,
-            record
-                .canaries
-                .releases
-                .current()
-                .unwrap_or(&pending.release)
-                .clone(),
-        ))
-    });
-    let (before, current) = switched.await?;
-    note_switch(store, before.as_ref(), Some(&current), Some(&current.by)).await;
+    let number = make_current(
+        store,
+        &pending.release,
+        &sets,
+        highest_served_number,
+        request,
+    )
+    .await?;
+
     let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
     Ok(Progress {
-        stage,
-        release: Some(current.number),
-        missing: Vec::new(),
-        runners,
+        release: Some(number),
         warnings,
+        ..Progress::new(stage, runners)
     })
+}
+
+/// Switches to the pending release, starts its canaries, and records the event. Returns the number
+/// of the release, which is above `highest_served_number`.
+async fn make_current(
+    store: &dyn Store,
+    pending: &Release,
+    sets: &Sets,
+    highest_served_number: u64,
+    request: &Advance,
+) -> Result<u64, ActionError> {
+    let (previous, current) = update(store, |record| {
+        let previous = record.canaries.releases.current().cloned();
+
+        // A repeat of this step may have switched already.
+        if previous
+            .as_ref()
+            .is_none_or(|previous| previous.id != pending.id)
+        {
+            slot(&mut record.canaries.releases, pending.id)?;
+            record
+                .canaries
+                .switch(sets, record.now_ms, highest_served_number)?;
+            start_canaries(record, pending, &request.canaries);
+        }
+
+        let current = record.canaries.releases.current().unwrap_or(pending);
+        Ok((previous, current.clone()))
+    })
+    .await?;
+
+    note_switch(store, previous.as_ref(), Some(&current), Some(&current.by)).await;
+    Ok(current.number)
 }
 
 fn start_canaries(record: &mut Record, release: &Release, percents: &BTreeMap<String, u8>) {
@@ -207,6 +235,7 @@ fn start_canaries(record: &mut Record, release: &Release, percents: &BTreeMap<St
         let Some(ramp) = percents.get(name).copied().map(Ramp::fixed) else {
             continue;
         };
+
         let canary = Canary::new(
             candidate.versions.clone(),
             ramp,
@@ -226,106 +255,122 @@ async fn after_switch(
     own: &Release,
     current: &Release,
 ) -> Result<Progress, ActionError> {
-    let of = |reported: &Reported| runner(reported, &own.what, current.id, Some(current.number));
-    let runners = Vec::from_iter(reports(store, None).await?.iter().map(of));
+    let runners: Vec<_> = reports(store, None)
+        .await?
+        .iter()
+        .map(|reported| runner(reported, &own.what, current.id, Some(current.number)))
+        .collect();
+
     let stage = stage_of(&runners, RunnerState::Serving, Stage::Switched);
     Ok(Progress {
-        stage,
         release: Some(own.number),
-        missing: Vec::new(),
-        runners,
-        warnings: Vec::new(),
+        ..Progress::new(stage, runners)
     })
 }
 
-/// The name, the report and the notes of a runner.
-type Reported = (String, ReleaseReport, Vec<String>);
+/// The part of a runner's heartbeat that concerns releases.
+struct RunnerReleaseStatus {
+    name: String,
+    report: ReleaseReport,
+    notes: Vec<String>,
+}
 
 /// The reports of the live runners that take their handlers from the store. Silence before `since_ms` doesn't count
 /// against a runner, because the store may have been unavailable.
-async fn reports(store: &dyn Store, since_ms: Option<u64>) -> Result<Vec<Reported>, ActionError> {
+async fn reports(
+    store: &dyn Store,
+    since_ms: Option<u64>,
+) -> Result<Vec<RunnerReleaseStatus>, ActionError> {
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let mut all = store.registered().await?;
-    if since_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) < FRESH_MS) {
-        all.sessions
-            .iter_mut()
-            .for_each(|seen| seen.beat_ms = now_ms);
+    let mut registered = store.registered().await?;
+
+    let is_in_grace_period = since_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) < FRESH_MS);
+    if is_in_grace_period {
+        for session in &mut registered.sessions {
+            session.beat_ms = now_ms;
+        }
     }
-    let live = report::live(&all.sessions, &all.reports, now_ms).into_iter();
-    Ok(live
-        .filter_map(|it| {
-            it.report
-                .and_then(|report| Some((it.info.name, report.release?, report.notes)))
+
+    let live = report::live(&registered.sessions, &registered.reports, now_ms);
+    let statuses = live.into_iter().filter_map(|runner| {
+        let report = runner.report?;
+        Some(RunnerReleaseStatus {
+            name: runner.info.name,
+            report: report.release?,
+            notes: report.notes,
         })
-        .collect())
+    });
+    Ok(statuses.collect())
 }
 
-/// How far a runner is with the release that has this id, and this number once it is current. A failure that a runner
-/// has already stops a deploy, but no change that goes back.
+/// How far a runner is with the release that has this `id`, and this `number` once it is current.
+/// A runner's existing failure stops a deploy, but not a return to an earlier version.
 fn runner(
-    (name, report, notes): &Reported,
-    what: &What,
+    status: &RunnerReleaseStatus,
+    change: &What,
     id: u64,
     number: Option<u64>,
 ) -> RunnerProgress {
+    let report = &status.report;
     let next = report
         .next
         .as_ref()
         .filter(|(next, _)| *next == id || Some(*next) == number);
-    let goes_back = !what.is_deploy();
+    let goes_back = !change.is_deploy();
     let serves_none = report.serves.or(report.part).is_none();
-    let whole = number.is_some() && report.serves == number;
-    let mut notes = notes.clone();
+    let has_switched = number.is_some();
+    let serves_all = has_switched && report.serves == number;
+    let serves_part = has_switched && report.part == number;
+
+    let mut notes = status.notes.clone();
     let (state, reason) = match next.map(|(_, progress)| progress) {
         Some(report::Progress::Part(_)) if goes_back => (RunnerState::Ready, None),
-        Some(report::Progress::Failed(_)) if goes_back && serves_none && number.is_none() => {
+        Some(report::Progress::Failed(_)) if goes_back && serves_none && !has_switched => {
             (RunnerState::Ready, None)
         }
-        Some(report::Progress::Failed(why))
-            if goes_back && (serves_none || number.is_some() && report.part == number) =>
-        {
+        Some(report::Progress::Failed(error)) if goes_back && (serves_none || serves_part) => {
             let how_much = if serves_none {
                 "nothing"
             } else {
                 "only a part"
             };
-            notes.push(format!("it serves {how_much} of the release: {why}"));
+            notes.push(format!("it serves {how_much} of the release: {error}"));
             notes.push("schedules may stay as they were until a runner serves the whole release: see `hourhand cron list`".into());
             (RunnerState::Serving, None)
         }
-        Some(report::Progress::Failed(why) | report::Progress::Part(why)) => {
-            (RunnerState::Failed, Some(why.clone()))
+        Some(report::Progress::Failed(error) | report::Progress::Part(error)) => {
+            (RunnerState::Failed, Some(error.clone()))
         }
-        _ if whole => (RunnerState::Serving, None),
+        _ if serves_all => (RunnerState::Serving, None),
         Some(report::Progress::Ready) => (RunnerState::Ready, None),
         Some(report::Progress::Loading) | None => (RunnerState::Loading, None),
     };
+
     let notes = match state {
         RunnerState::Serving => notes,
-        RunnerState::Ready if !goes_back && number.is_none() => report
+        RunnerState::Ready if !goes_back && !has_switched => report
             .warnings
             .clone()
             .unwrap_or_else(|| vec![UNCHECKED.to_owned()]),
         _ => Vec::new(),
     };
+
     RunnerProgress {
-        name: name.clone(),
+        name: status.name.clone(),
         state,
-        whole,
+        whole: serves_all,
         reason,
         notes,
     }
 }
 
 fn stage_of(runners: &[RunnerProgress], goal: RunnerState, meanwhile: Stage) -> Stage {
-    match runners {
-        _ if runners
-            .iter()
-            .any(|runner| runner.state == RunnerState::Failed) =>
-        {
-            Stage::Failed
-        }
-        _ if runners.iter().all(|runner| runner.state == goal) => Stage::Done,
-        _ => meanwhile,
+    let mut states = runners.iter().map(|runner| runner.state);
+    if states.clone().any(|state| state == RunnerState::Failed) {
+        Stage::Failed
+    } else if states.all(|state| state == goal) {
+        Stage::Done
+    } else {
+        meanwhile
     }
 }

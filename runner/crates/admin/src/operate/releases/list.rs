@@ -1,4 +1,4 @@
-//! What operators see of the releases.
+//! Lists the releases for operators.
 
 use hourhand_core::names::Name;
 use hourhand_fleet::runners;
@@ -75,7 +75,7 @@ pub struct ModuleOut {
     pub canary: Option<String>,
 }
 
-/// The record with the indexes of all its sets.
+/// Reads the record of canaries and releases, and the indexes of all its file sets.
 ///
 /// # Errors
 /// When the store is unavailable, or this version can't read them.
@@ -100,64 +100,91 @@ pub async fn all(store: &dyn Store) -> Result<Listing, ActionError> {
         .pending
         .take()
         .and_then(|pending| Holder::of(&pending, now_ms));
-    let (releases, list) = (&canaries.releases, &canaries.releases.list);
+
+    let releases = &canaries.releases;
+    let list = &releases.list;
     let sets = files::read_sets(store, &Vec::from_iter(list)).await?;
-    let reports = runners::live(store)
-        .await?
-        .into_iter()
-        .filter_map(|runner| runner.report?.release);
-    let mut keys =
-        Vec::from_iter(reports.map(|it| it.keys.iter().flat_map(|key| key.parse()).collect()));
-    keys.dedup();
-    let out = |at: usize| ReleaseOut::new(&list[at], list[..at].last(), &sets, &canaries, &keys);
+    let keys = read_deploy_keys(store).await?;
+
+    let newest_first = list.iter().enumerate().rev().map(|(index, release)| {
+        let previous = list[..index].last();
+        ReleaseOut::new(release, previous, &sets, &canaries, &keys)
+    });
+
+    let planned_rollback = releases.plan(&Change::Rollback { to: None }, 0, "", &sets);
+    let rollback_to = if let Ok(planned) = planned_rollback
+        && let What::Rollback(number) = planned.what
+        && !is_refused(&planned, &keys)
+    {
+        Some(number)
+    } else {
+        None
+    };
+
     Ok(Listing {
-        releases: (0..list.len()).rev().map(out).collect(),
+        releases: newest_first.collect(),
         cursor: None,
         pending,
-        rollback_to: match releases.plan(&Change::Rollback { to: None }, 0, "", &sets) {
-            Ok(
-                next @ Release {
-                    what: What::Rollback(number),
-                    ..
-                },
-            ) if !is_refused(&next, &keys) => Some(number),
-            _ => None,
-        },
+        rollback_to,
         bytes: bytes_of(&releases.files(&sets)),
     })
 }
 
-/// `keys` has the `deploy_keys` of each runner.
+/// The `deploy_keys` of each live runner that takes its handlers from the store.
+async fn read_deploy_keys(store: &dyn Store) -> Result<Vec<Vec<PublicKey>>, ActionError> {
+    let live = runners::live(store).await?;
+    let mut keys: Vec<Vec<PublicKey>> = live
+        .into_iter()
+        .filter_map(|runner| runner.report?.release)
+        .map(|report| report.keys.iter().flat_map(|key| key.parse()).collect())
+        .collect();
+
+    keys.dedup();
+    Ok(keys)
+}
+
+/// Whether a runner rejects the release's signatures. `keys` has the `deploy_keys` of each runner.
 fn is_refused(release: &Release, keys: &[Vec<PublicKey>]) -> bool {
-    let fails = |set| {
+    let is_set_refused = |set| {
         keys.iter()
             .any(|keys| check_signature(keys, set, release.signatures.get(set)).is_err())
     };
-    release.sets().into_iter().any(fails)
+    release.sets().into_iter().any(is_set_refused)
 }
 
 impl ReleaseOut {
     fn new(
         release: &Release,
-        before: Option<&Release>,
+        previous: Option<&Release>,
         sets: &Sets,
         canaries: &Canaries,
         keys: &[Vec<PublicKey>],
     ) -> Self {
-        let module = |(name, module): (String, Module)| {
+        let module_out = |(name, module): (String, Module)| {
             let candidate = release.candidates.get(&name);
             let canary =
                 candidate.and_then(|candidate| canaries.of(&candidate.kinds, &candidate.versions));
+            let candidate_module =
+                candidate.and_then(|candidate| candidate.place.module(&name, sets));
+
             ModuleOut {
                 version: module.version().full_name(),
                 kinds: module.kinds,
                 pinned: release.pins.contains_key(&name),
-                candidate: candidate
-                    .and_then(|it| Some(it.place.module(&name, sets)?.version().full_name())),
+                candidate: candidate_module.map(|module| module.version().full_name()),
                 canary: canary.map(|canary| canary.state.as_str().to_owned()),
                 name,
             }
         };
+        let modules = release.modules(sets).into_iter().flatten();
+
+        let was_previous_dropped = previous.is_none() && release.number != 1;
+        let changes = if was_previous_dropped {
+            Changes::default()
+        } else {
+            Changes::between(previous, release, sets)
+        };
+
         Self {
             number: release.number,
             at: rfc3339(release.at_ms),
@@ -168,16 +195,8 @@ impl ReleaseOut {
             refused: is_refused(release, keys),
             message: release.message.clone(),
             left: release.left,
-            changes: match before.is_some() || release.number == 1 {
-                true => Changes::between(before, release, sets),
-                false => Changes::default(),
-            },
-            modules: release
-                .modules(sets)
-                .into_iter()
-                .flatten()
-                .map(module)
-                .collect(),
+            changes,
+            modules: modules.map(module_out).collect(),
         }
     }
 }

@@ -7,11 +7,13 @@ use hourhand_core::clock::monotonic;
 use hourhand_handlers::release::Change;
 use hourhand_store::Store;
 
-use super::{Begin, Begun, Holder, Progress, Record, RunnerState, Stage, advance, begin, give_up};
+use super::{
+    Begin, Begun, Holder, Record, RunnerProgress, RunnerState, Stage, advance, begin, give_up,
+};
 use crate::json::deploy_bodies::Advance;
 use crate::operate::exit::ActionError;
 
-/// Less than a request may take.
+/// Shorter than the timeout of an HTTP request.
 const WITHIN: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -28,12 +30,14 @@ pub async fn roll_back(
 ) -> Result<Vec<String>, ActionError> {
     // A request from an outdated page must not end a deploy.
     check_current(store, from).await?;
+
     let request = Begin::new(Change::Rollback { to: None })?;
     if let Begun::Busy(Holder { what, by, .. }) = begin(store, &request, by, settings).await? {
         return Err(ActionError::conflict(format!(
             "the {what} by {by} is under way: nothing was done"
         )));
     }
+
     let switched = switch(store, request.id, from).await;
     if switched.is_err() {
         give_up(store, request.id).await?;
@@ -43,10 +47,8 @@ pub async fn roll_back(
 
 async fn check_current(store: &dyn Store, from: u64) -> Result<(), ActionError> {
     let releases = Record::read(store).await?.canaries.releases;
-    if releases
-        .current()
-        .is_none_or(|current| current.number != from)
-    {
+    let current_number = releases.current().map(|current| current.number);
+    if current_number != Some(from) {
         return Err(ActionError::conflict(format!(
             "release {from} is no longer the current one: nothing was done"
         )));
@@ -57,39 +59,47 @@ async fn check_current(store: &dyn Store, from: u64) -> Result<(), ActionError> 
 async fn switch(store: &dyn Store, id: u64, from: u64) -> Result<Vec<String>, ActionError> {
     // A release that comes after this check makes the switch fail.
     check_current(store, from).await?;
-    let until = monotonic() + WITHIN;
-    loop {
-        let Progress {
-            stage,
-            release,
-            runners,
-            ..
-        } = advance(store, id, &Advance::default()).await?;
-        if !matches!(stage, Stage::Done | Stage::Failed | Stage::Uploading) && monotonic() < until {
-            tokio::time::sleep(PAUSE).await;
-            continue;
+
+    let deadline = monotonic() + WITHIN;
+    let progress = loop {
+        let progress = advance(store, id, &Advance::default()).await?;
+        let cannot_advance = matches!(
+            progress.stage,
+            Stage::Done | Stage::Failed | Stage::Uploading
+        );
+        if cannot_advance || monotonic() >= deadline {
+            break progress;
         }
-        let mut lines = Vec::new();
-        for runner in runners {
-            let is_loading = runner.state == RunnerState::Loading;
-            let late = runner
-                .reason
-                .or(is_loading.then(|| "it is still loading".to_owned()));
-            lines.extend(
-                late.iter()
-                    .chain(&runner.notes)
-                    .map(|line| format!("{}: {line}", runner.name)),
-            );
-        }
-        if release.is_some() {
-            return Ok(lines);
-        }
-        lines.push(format!(
-            "release {from} goes on serving. To wait longer, run: hourhand deploy rollback --from {from}"
-        ));
-        return Err(ActionError::conflict(format!(
-            "the runners have not loaded the rollback: {}",
-            lines.join("; ")
-        )));
+        tokio::time::sleep(PAUSE).await;
+    };
+
+    let mut lines = describe_runner_problems(&progress.runners);
+    if progress.release.is_some() {
+        return Ok(lines);
     }
+
+    lines.push(format!(
+        "release {from} goes on serving. To wait longer, run: hourhand deploy rollback --from {from}"
+    ));
+    Err(ActionError::conflict(format!(
+        "the runners have not loaded the rollback: {}",
+        lines.join("; ")
+    )))
+}
+
+fn describe_runner_problems(runners: &[RunnerProgress]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for runner in runners {
+        let mut add_line = |text: &str| lines.push(format!("{}: {text}", runner.name));
+
+        if let Some(reason) = &runner.reason {
+            add_line(reason);
+        } else if runner.state == RunnerState::Loading {
+            add_line("it is still loading");
+        }
+        for note in &runner.notes {
+            add_line(note);
+        }
+    }
+    lines
 }

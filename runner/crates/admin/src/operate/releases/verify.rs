@@ -1,5 +1,5 @@
-//! Brings the files of the pending release into order: removes those that no release uses, finds those that are missing,
-//! and checks the hashes of all. Only the holder of the slot removes any.
+//! Verifies the files of the pending release: removes unused files, finds the missing ones, and
+//! checks all hashes. Only the holder of the slot removes files.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use crate::operate::exit::ActionError;
 
 /// A step begins no further file after this time.
 const STEP: Duration = Duration::from_secs(1);
+const RESTORE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long live runners get to restore a file from their copies.
 pub const RESTORED_WITHIN: Duration = Duration::from_secs(8);
@@ -24,7 +25,7 @@ pub(super) async fn ask_for_sets(
     change: &Change,
     sets: &Sets,
 ) -> Result<bool, ActionError> {
-    let needed = match change {
+    let needed_release_count = match change {
         Change::Unpin { .. } => 0,
         Change::Deploy { .. }
         | Change::Candidate { .. }
@@ -32,50 +33,43 @@ pub(super) async fn ask_for_sets(
         | Change::Abort {} => 1,
         _ => releases.list.len(),
     };
-    let mut lost = Vec::from_iter(
-        releases
-            .list
-            .iter()
-            .rev()
-            .take(needed)
-            .flat_map(|it| it.sets()),
-    );
-    lost.retain(|set| !sets.contains_key(set));
-    if lost.is_empty()
-        || !runners::live(store)
-            .await?
-            .iter()
-            .any(|runner| runner.has_releases())
-    {
+    let needed_releases = releases.list.iter().rev().take(needed_release_count);
+    let lost_sets: Vec<_> = needed_releases
+        .flat_map(|release| release.sets())
+        .filter(|set| !sets.contains_key(set))
+        .collect();
+    if lost_sets.is_empty() {
         return Ok(false);
     }
+
+    let live = runners::live(store).await?;
+    if !live.iter().any(|runner| runner.has_releases()) {
+        return Ok(false);
+    }
+
     // After each write of the record, runners restore the files that are not listed as whole.
-    for (hash, listed) in files::catalog(store)
-        .await?
-        .into_iter()
-        .filter(|(hash, _)| lost.contains(&hash))
-    {
-        files::list(
-            store,
-            &[&File {
+    for (hash, listed) in files::catalog(store).await? {
+        if lost_sets.contains(&&hash) {
+            let file = File {
                 hash,
                 bytes: listed.bytes,
-            }],
-            false,
-        )
-        .await?;
+            };
+            files::list(store, &[&file], false).await?;
+        }
     }
     Record::read(store).await?.write(store).await?;
-    let until = monotonic() + RESTORED_WITHIN;
-    for set in lost {
-        while monotonic() < until && files::read_index(store, set).await?.is_none() {
-            tokio::time::sleep(STEP / 5).await;
+
+    let deadline = monotonic() + RESTORED_WITHIN;
+    for set in lost_sets {
+        while monotonic() < deadline && files::read_index(store, set).await?.is_none() {
+            tokio::time::sleep(RESTORE_POLL_INTERVAL).await;
         }
     }
     Ok(true)
 }
 
-/// Does some of the work, and notes in the slot how far it is. Returns the files to upload.
+/// Removes unused files and verifies the needed ones for about [`STEP`], and saves its progress in
+/// the pending change. Returns the files to upload.
 pub(super) async fn step(
     store: &dyn Store,
     releases: &Releases,
@@ -83,44 +77,40 @@ pub(super) async fn step(
 ) -> Result<Vec<MissingFile>, ActionError> {
     let id = pending.release.id;
     let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
-    if let Some(set) = pending
-        .release
-        .sets()
-        .into_iter()
-        .find(|set| !sets.contains_key(set))
-    {
+    let needed_sets = pending.release.sets();
+    if let Some(set) = needed_sets.into_iter().find(|set| !sets.contains_key(set)) {
         return Err(ActionError::conflict(format!(
             "the store has lost set {}: run the command again",
             set.short()
         )));
     }
-    let (used, mut catalog, until) = (
-        releases.files(&sets),
-        files::catalog(store).await?,
-        monotonic() + STEP,
-    );
+
+    let used = releases.files(&sets);
+    let mut catalog = files::catalog(store).await?;
+    let deadline = monotonic() + STEP;
+
+    // Remove unused files, and partial uploads of the wrong size.
     for (hash, listed) in catalog.clone() {
         match used.get(&hash) {
             Some((_, file)) if file.bytes == listed.bytes => continue,
             Some((name, file)) if listed.is_whole => {
-                let (expected, got) = (listed.bytes, file.bytes);
+                let expected = listed.bytes;
+                let got = file.bytes;
                 return Err(ActionError::usage(format!(
                     "{name}: expected {expected} bytes in the index, got {got}"
                 )));
             }
             _ => catalog.remove(&hash),
         };
+
         // A later holder of the slot may need this file.
         renew(store, id, |_| ()).await?;
-        files::remove(
-            store,
-            &File {
-                hash,
-                bytes: listed.bytes,
-            },
-        )
-        .await?;
-        if monotonic() > until {
+        let file = File {
+            hash,
+            bytes: listed.bytes,
+        };
+        files::remove(store, &file).await?;
+        if monotonic() > deadline {
             return Ok(Vec::new());
         }
     }
@@ -131,71 +121,73 @@ pub(super) async fn step(
             .get(&file.hash)
             .is_some_and(|listed| listed.is_whole)
     };
-    let (mut missing, mut verified) = (Vec::new(), pending.verified);
-    if needed
+    let mut missing: Vec<_> = needed
         .iter()
-        .any(|(_, file)| !catalog.contains_key(&file.hash))
-    {
-        missing.extend(
-            needed
-                .iter()
-                .filter(|(_, file)| !catalog.contains_key(&file.hash)),
-        );
-        verified = 0;
-    } else {
-        for named @ (_, file) in needed.iter().skip(verified) {
+        .filter(|(_, file)| !catalog.contains_key(&file.hash))
+        .collect();
+
+    // Hashes are checked only once the catalog lists every file.
+    let mut verified_count = 0;
+    if missing.is_empty() {
+        verified_count = pending.verified;
+        for named_file @ (_, file) in needed.iter().skip(pending.verified) {
             if files::read(store, file).await?.is_none() {
-                missing.push(named);
+                missing.push(named_file);
             } else if !is_whole(file) {
                 files::list(store, &[file], true).await?;
             }
-            verified += usize::from(missing.is_empty());
-            if monotonic() > until {
+
+            if missing.is_empty() {
+                verified_count += 1;
+            }
+            if monotonic() > deadline {
                 break;
             }
         }
     }
+
     renew(store, id, |pending| {
-        (pending.verified, pending.loading) = (verified, verified >= needed.len())
+        pending.verified = verified_count;
+        pending.loading = verified_count >= needed.len();
     })
     .await?;
-    files::list(
-        store,
-        &Vec::from_iter(missing.iter().map(|(_, file)| file)),
-        false,
-    )
-    .await?;
-    let out = |(name, File { hash, bytes }): &(String, File)| MissingFile {
+
+    let missing_files = Vec::from_iter(missing.iter().map(|(_, file)| file));
+    files::list(store, &missing_files, false).await?;
+
+    let to_upload = missing.into_iter().map(|(name, file)| MissingFile {
         name: name.clone(),
-        hash: hash.clone(),
-        bytes: *bytes,
-    };
-    Ok(missing.into_iter().map(out).collect())
+        hash: file.hash.clone(),
+        bytes: file.bytes,
+    });
+    Ok(to_upload.collect())
 }
 
 /// Removes the uploaded files that no release uses. It needs no room in the store.
 pub(super) async fn remove_upload(store: &dyn Store, id: u64) -> Result<(), ActionError> {
     let mut uploaded = files::catalog(store).await?;
     let mut releases = Record::read(store).await?.canaries.releases;
+
     // A step that is still on its way may switch to verified files.
     if !slot(&mut releases, id)?.dry_run {
         uploaded.retain(|_, listed| !listed.is_whole);
     }
+
     releases.pending = None;
-    let used = releases.files(&files::read_sets(store, &Vec::from_iter(releases.all())).await?);
-    for (hash, listed) in uploaded
-        .into_iter()
-        .filter(|(hash, _)| !used.contains_key(hash))
-    {
-        slot(&mut Record::read(store).await?.canaries.releases, id)?;
-        files::remove(
-            store,
-            &File {
-                hash,
-                bytes: listed.bytes,
-            },
-        )
-        .await?;
+    let sets = files::read_sets(store, &Vec::from_iter(releases.all())).await?;
+    let used = releases.files(&sets);
+    uploaded.retain(|hash, _| !used.contains_key(hash));
+
+    for (hash, listed) in uploaded {
+        // A later holder of the slot may need this file.
+        let mut record = Record::read(store).await?;
+        slot(&mut record.canaries.releases, id)?;
+
+        let file = File {
+            hash,
+            bytes: listed.bytes,
+        };
+        files::remove(store, &file).await?;
     }
     Ok(())
 }

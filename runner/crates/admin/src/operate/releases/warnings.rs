@@ -18,17 +18,16 @@ pub(super) async fn of(
     if next.what != What::Deploy {
         return Ok(Vec::new());
     }
+
     let changes = Changes::between(releases.current(), next, sets);
-    let mut with_directories = runners::live(store).await?;
-    with_directories.retain(|runner| !runner.has_releases());
-    let mut warnings = unserved_schedules(store, next, sets, &with_directories).await?;
-    warnings.extend(kept_schedules(store, &changes.schedules_removed, &with_directories).await?);
-    warnings.extend(
-        changes
-            .changed
-            .iter()
-            .filter_map(|name| undone_promotion(name, releases, next, sets)),
-    );
+    let mut directory_runners = runners::live(store).await?;
+    directory_runners.retain(|runner| !runner.has_releases());
+
+    let mut warnings = unserved_schedules(store, next, sets, &directory_runners).await?;
+    warnings.extend(kept_schedules(store, &changes.schedules_removed, &directory_runners).await?);
+    for module in &changes.changed {
+        warnings.extend(undone_promotion(module, releases, next, sets));
+    }
     Ok(warnings)
 }
 
@@ -39,7 +38,10 @@ fn undone_promotion(
     next: &Release,
     sets: &Sets,
 ) -> Option<String> {
-    releases.current()?.promoted.get(name)?;
+    if !releases.current()?.promoted.contains_key(name) {
+        return None;
+    }
+
     let version = |release: &Release| Some(release.place(name).module(name, sets)?.version());
     let number = releases
         .list
@@ -51,61 +53,69 @@ fn undone_promotion(
     ))
 }
 
-/// Warns of schedules whose kind has no handler in the release, or on one of the `others`.
+/// Warns of schedules whose kind has no handler, neither in the release nor in a runner's directory.
 async fn unserved_schedules(
     store: &dyn Store,
     next: &Release,
     sets: &Sets,
-    others: &[LiveRunner],
+    directory_runners: &[LiveRunner],
 ) -> Result<Vec<String>, StoreError> {
     let Some(file) = sets.get(&next.set).and_then(|set| set.schedules.as_ref()) else {
         return Ok(Vec::new());
     };
     let text = files::read(store, file).await?.unwrap_or_default();
-    let mut served = Vec::from_iter(
-        next.modules(sets)
-            .into_iter()
-            .flatten()
-            .flat_map(|(_, it)| it.kinds),
-    );
-    served.extend(others.iter().flat_map(|runner| runner.info.kinds.clone()));
-    let schedules = schedules_file::parse(&String::from_utf8_lossy(&text))
-        .schedules
-        .into_iter();
-    Ok(schedules
-        .filter_map(|(name, schedule)| Some((name, schedule?.kind)))
-        .filter(|(_, kind)| !served.iter().any(|served| covers(served, kind.as_str())))
-        .map(|(name, kind)| {
-            format!("schedule {name}: no handler has the kind {kind}, so its jobs will wait")
-        })
-        .collect())
+    let schedules = schedules_file::parse(&String::from_utf8_lossy(&text)).schedules;
+
+    let modules = next.modules(sets).into_iter().flatten();
+    let mut served_kinds = Vec::from_iter(modules.flat_map(|(_, module)| module.kinds));
+    for runner in directory_runners {
+        served_kinds.extend_from_slice(&runner.info.kinds);
+    }
+
+    let mut warnings = Vec::new();
+    for (name, schedule) in schedules {
+        let Some(schedule) = schedule else { continue };
+        let kind = schedule.kind;
+        let is_served = served_kinds
+            .iter()
+            .any(|served| covers(served, kind.as_str()));
+        if !is_served {
+            warnings.push(format!(
+                "schedule {name}: no handler has the kind {kind}, so its jobs will wait"
+            ));
+        }
+    }
+    Ok(warnings)
 }
 
-/// Warns of `removed` schedules that one of the `others` still declares.
+/// Warns of `removed` schedules that a runner's handlers directory still declares.
 async fn kept_schedules(
     store: &dyn Store,
     removed: &[String],
-    others: &[LiveRunner],
+    directory_runners: &[LiveRunner],
 ) -> Result<Vec<String>, StoreError> {
-    if removed.is_empty() || others.is_empty() {
+    if removed.is_empty() || directory_runners.is_empty() {
         return Ok(Vec::new());
     }
-    let all = Page::all(|cursor| store.schedules(cursor)).await?;
-    let warnings = all
-        .iter()
-        .filter(|it| removed.contains(&it.name.to_string()))
-        .filter_map(|stored| {
-            let Origin::Declared(declared) = Record::read(stored).ok()?.origin else {
-                return None;
-            };
-            let by = declared
-                .upheld
-                .iter()
-                .find(|by| others.iter().any(|it| it.info.name == by.runner))?;
-            Some(format!(
+
+    let has_directory = |name: &str| {
+        directory_runners
+            .iter()
+            .any(|runner| runner.info.name == name)
+    };
+
+    let mut warnings = Vec::new();
+    for stored in Page::all(|cursor| store.schedules(cursor)).await? {
+        if removed.contains(&stored.name.to_string())
+            && let Ok(record) = Record::read(&stored)
+            && let Origin::Declared(declared) = record.origin
+            && let Some(declarer) = declared.upheld.iter().find(|by| has_directory(&by.runner))
+        {
+            warnings.push(format!(
                 "schedule {} keeps firing: remove it from {} too",
-                stored.name, by.home
-            ))
-        });
-    Ok(warnings.collect())
+                stored.name, declarer.home
+            ));
+        }
+    }
+    Ok(warnings)
 }

@@ -27,26 +27,30 @@ impl Listed {
         Self::of(store, schedules, unreadable, now_ms).await
     }
 
-    /// Only what concerns one name.
+    /// Reads the schedule with this name, and the errors that concern it.
     pub async fn named(store: &dyn Store, name: &Name) -> Result<Self, StoreError> {
         let now_ms = store.counts_of(Counted::None).await?.now_ms;
-        let (mut schedules, mut unreadable) = (Vec::new(), Vec::new());
+        let mut schedules = Vec::new();
+        let mut unreadable = Vec::new();
+
         for stored in store.schedules_named(std::slice::from_ref(name)).await? {
             match Record::read(&stored) {
                 Ok(record) if record.is_removed() => {}
                 Ok(record) => {
-                    schedules.push((stored.name, follow(store, name, record, now_ms).await?))
+                    let record = follow(store, name, record, now_ms).await?;
+                    schedules.push((stored.name, record));
                 }
                 Err(error) => unreadable.push((stored.name, error)),
             }
         }
-        // Without a record, it may be in the file that is rejected.
+
+        // A schedule without a record may be in a rejected file.
         let may_be_in_file =
             schedules.iter().all(|(_, record)| is_in_file(record)) && unreadable.is_empty();
         let mut listed = Self::of(store, schedules, unreadable, now_ms).await?;
-        listed
-            .broken
-            .retain(|it| it.name == name.as_str() || it.name == SCHEDULES_FILE && may_be_in_file);
+        listed.broken.retain(|broken| {
+            broken.name == name.as_str() || broken.name == SCHEDULES_FILE && may_be_in_file
+        });
         Ok(listed)
     }
 
@@ -56,49 +60,35 @@ impl Listed {
         unreadable: Unreadable,
         now_ms: u64,
     ) -> Result<Self, StoreError> {
-        let unreadable = unreadable
-            .into_iter()
-            .map(|(name, error)| (name, why(error)));
-        // Parsing is the slowest part of a long list, and many schedules share their times.
-        let mut parsed = HashMap::new();
-        let without_times = schedules
-            .iter()
-            .filter_map(|(name, Record { schedule, .. })| {
-                let error = parsed
-                    .entry((&schedule.cron, &schedule.tz))
-                    .or_insert_with(|| schedule.times().err());
-                error.clone().map(|error| (name.clone(), error))
-            });
-        let stored = |(name, error): (Name, _)| BrokenSchedule {
-            name: name.into(),
-            error,
-            runner: None,
-            runners: Vec::new(),
-            fires: false,
-        };
-        let mut broken: Vec<_> = unreadable.chain(without_times).map(stored).collect();
+        let mut broken = broken_in_store(&schedules, unreadable);
+
         let runners = match runners::live(store).await {
             // This user may have the permission for schedules only.
             Err(StoreError::Refused(_)) => Vec::new(),
             runners => runners?,
         };
         for runner in runners {
-            for RejectedSchedule {
-                name,
-                error,
-                is_stored,
-            } in runner.report.unwrap_or_default().schedules
-            {
-                let is_same =
-                    |it: &BrokenSchedule| it.error == error || is_stored && it.runner.is_none();
-                if let Some(same) = broken.iter_mut().find(|it| it.name == name && is_same(it)) {
-                    same.runners.push(runner.info.name.clone());
+            for rejected in runner.report.unwrap_or_default().schedules {
+                let RejectedSchedule {
+                    name,
+                    error,
+                    is_stored,
+                } = rejected;
+
+                let same_problem = broken.iter_mut().find(|other| {
+                    other.name == name
+                        && (other.error == error || is_stored && other.runner.is_none())
+                });
+                if let Some(same_problem) = same_problem {
+                    same_problem.runners.push(runner.info.name.clone());
                     continue;
                 }
+
                 let fires = !is_stored
-                    && schedules.iter().any(|(own, record)| {
-                        (own.as_str() == name || name == SCHEDULES_FILE && is_in_file(record))
-                            && record.fires_after(now_ms)
+                    && schedules.iter().any(|(stored_name, record)| {
+                        let is_affected = stored_name.as_str() == name
+                            || name == SCHEDULES_FILE && is_in_file(record);
+                        is_affected && record.fires_after(now_ms)
                     });
                 let runners = vec![runner.info.name.clone()];
                 broken.push(BrokenSchedule {
@@ -110,6 +100,7 @@ impl Listed {
                 });
             }
         }
+
         broken.sort_by(|a, b| a.name.cmp(&b.name));
         broken.dedup();
         Ok(Self {
@@ -133,6 +124,34 @@ impl Listed {
             (None, None) => Err(unknown(name)),
         }
     }
+}
+
+/// The stored schedules whose record, cron expression or time zone this version can't read.
+fn broken_in_store(schedules: &[(Name, Record)], unreadable: Unreadable) -> Vec<BrokenSchedule> {
+    let broken_schedule = |name: Name, error| BrokenSchedule {
+        name: name.into(),
+        error,
+        runner: None,
+        runners: Vec::new(),
+        fires: false,
+    };
+
+    let mut broken = Vec::new();
+    for (name, error) in unreadable {
+        broken.push(broken_schedule(name, why(error)));
+    }
+
+    // Parsing is the slowest part of a long list, and many schedules share their times.
+    let mut parse_errors = HashMap::new();
+    for (name, Record { schedule, .. }) in schedules {
+        let parse_error = parse_errors
+            .entry((&schedule.cron, &schedule.tz))
+            .or_insert_with(|| schedule.times().err());
+        if let Some(error) = parse_error {
+            broken.push(broken_schedule(name.clone(), error.clone()));
+        }
+    }
+    broken
 }
 
 fn is_in_file(record: &Record) -> bool {
