@@ -1,7 +1,9 @@
-//! Alerts: what is wrong now, in one log line and one call of a webhook each, and the same when it is over.
+//! Alerts. Each problem causes one log line and one webhook call when it begins, and again when it
+//! ends.
 //!
-//! [`watch`] runs in each runner and in `hourhand watch`. A runner reports that its own claims fail. What is wrong with
-//! the store is reported by one runner for all ([`Reporter`](hourhand_fleet::reporter::Reporter)), and by each `watch`.
+//! [`watch`] runs in each runner and in `hourhand watch`. Each runner reports the failures of its own
+//! claims. One elected runner ([`Reporter`](hourhand_fleet::reporter::Reporter)) reports the problems
+//! in the store, and so does each `watch`.
 //!
 //! Alerts have no payload, no result and no text of a handler.
 
@@ -46,27 +48,29 @@ use watcher::Watcher;
 pub async fn watch(settings: AlertSettings, view: Arc<StoreView>, runner: Option<RunnerStatus>) {
     let AlertSettings {
         name,
-        after,
+        after: alert_after,
         webhooks,
         proxy,
     } = settings;
-    let Some(after) = after else {
+    let Some(alert_after) = alert_after else {
         return std::future::pending().await;
     };
     if let Some(runner) = &runner {
         runner.reporter.offer(!webhooks.is_empty());
     }
+
     let board = Board::for_urls(webhooks.len());
     let ledger = webhooks
         .first()
-        .map(|webhook| Ledger::new(view.clone(), webhook, after));
-    let watcher = Watcher::new(name, after, view.clone(), runner, ledger.clone());
+        .map(|webhook| Ledger::new(view.clone(), webhook, alert_after));
+    let watcher = Watcher::new(name, alert_after, view.clone(), runner, ledger.clone());
     let posters = Poster::all(webhooks, proxy.as_ref());
     let history = board.record(&**view.store());
-    // A slow webhook delays no look.
+
+    // The loops run concurrently, so a slow webhook delays no check.
     tokio::join!(
         watcher.run(&board),
-        board.post(posters, after),
+        board.post(posters, alert_after),
         Ledger::keep(ledger, &board),
         history
     );
@@ -74,47 +78,45 @@ pub async fn watch(settings: AlertSettings, view: Arc<StoreView>, runner: Option
 
 /// Sends one message from the process with this name to each URL. Returns the first answer with an error, if any.
 pub async fn test(name: String, webhooks: Vec<Webhook>, proxy: Option<Proxy>) -> Answer {
-    let (key, text) = (
-        format!("test/{name}/{}", wall_ms()),
-        "this is a test, and needs no action".to_owned(),
-    );
-    let message = Message::new(
-        Subject::Test,
-        key,
-        text,
-        &Context {
-            runner: name,
-            ..Context::default()
-        },
-    );
+    let key = format!("test/{name}/{}", wall_ms());
+    let text = "this is a test, and needs no action".to_owned();
+    let context = Context {
+        runner: name,
+        ..Context::default()
+    };
     let message = Message {
         status: Status::Info,
         urgent: false,
-        ..message
+        ..Message::new(Subject::Test, key, text, &context)
     };
-    let tests = Poster::all(webhooks, proxy.as_ref())
+
+    let calls = Poster::all(webhooks, proxy.as_ref())
         .into_iter()
-        .map(|it| test_one(it, message.clone()));
-    join_all(tests)
-        .await
+        .map(|client| test_one(client, message.clone()));
+    let answers = join_all(calls).await;
+
+    // `false` sorts first, so an error wins over a success.
+    answers
         .into_iter()
         .min_by_key(|answer| answer.error.is_none())
         .unwrap_or_default()
 }
 
-/// Leaves no incident open, or returns an error.
-async fn test_one(mut poster: Poster, message: Message) -> Answer {
-    let mut answer = poster.call(&message).await;
-    // A call without an answer may have arrived.
-    if poster.format() == Format::PagerDuty
-        && (answer.error.is_none() || answer.status.is_none())
-        && let Err(failure) = poster
-            .deliver(&Message {
-                status: Status::Resolved,
-                ..message
-            })
-            .await
-    {
+/// Sends the test, and resolves the incident that it opens at PagerDuty. If that incident may still
+/// be open, the answer has an error.
+async fn test_one(mut client: Poster, message: Message) -> Answer {
+    let mut answer = client.call(&message).await;
+
+    let may_have_arrived = answer.error.is_none() || answer.status.is_none();
+    if client.format() != Format::PagerDuty || !may_have_arrived {
+        return answer;
+    }
+
+    let resolution = Message {
+        status: Status::Resolved,
+        ..message
+    };
+    if let Err(failure) = client.deliver(&resolution).await {
         answer.error.get_or_insert(format!(
             "resolve its incident by hand, because that call failed: {}",
             failure.error

@@ -45,7 +45,7 @@ pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
 /// How long a page waits for the verdict on a store that answers. Prometheus takes a runner for down after 10 s.
 const WAIT: Duration = Duration::from_secs(8);
 
-/// Writes the page for one runner. To be made once, and kept.
+/// Renders the metrics of one runner. Create it once: it remembers which queues have series.
 pub struct MetricsPage {
     status: RunnerStatus,
     verdicts: Verdicts,
@@ -60,7 +60,7 @@ struct Samples {
     last: Arc<Sample>,
 }
 
-/// What a page shows of a verdict.
+/// The metrics that come from a verdict.
 #[derive(Debug, Default)]
 struct Sample {
     problems: ProblemSample,
@@ -71,17 +71,17 @@ struct Sample {
 
 impl Samples {
     fn of(&mut self, verdict: &Arc<Verdict>) -> Arc<Sample> {
-        if self.of.as_ptr() != Arc::as_ptr(verdict) {
+        let is_cached = self.of.as_ptr() == Arc::as_ptr(verdict);
+        if !is_cached {
             let store = self.shown.sample(verdict, monotonic());
             let problems = ProblemSample::new(&verdict.problems, |queue| self.shown.has(queue));
-            (self.of, self.last) = (
-                Arc::downgrade(verdict),
-                Arc::new(Sample {
-                    problems,
-                    is_up: store.is_some(),
-                    store,
-                }),
-            );
+
+            self.of = Arc::downgrade(verdict);
+            self.last = Arc::new(Sample {
+                problems,
+                is_up: store.is_some(),
+                store,
+            });
         }
         Arc::clone(&self.last)
     }
@@ -97,22 +97,34 @@ impl MetricsPage {
         }
     }
 
-    /// The text of one answer. If the store doesn't answer, it leaves out what needs the store.
+    /// The body of one response. If the store doesn't answer, the store's metrics are missing.
     pub async fn text(&self) -> String {
         let sample = self.sample().await;
-        let page =
-            Page {
-                recorded: self.status.metrics.recorded(),
-                slots: self.status.metrics.slots(),
-                connections: self.status.metrics.http_connections(),
-                databases: self.status.metrics.databases(),
-                outboxes: self.status.metrics.outboxes.samples(),
-                spans: self.status.spans.get().map(|spans| {
-                    [&spans.exported, &spans.dropped].map(|count| count.load(Relaxed))
-                }),
-                since_claim: self.status.claims.since_good(),
-                sample,
-            };
+        let metrics = &self.status.metrics;
+        let outbox_metrics = |(database, report, rows)| OutboxMetrics {
+            database,
+            report,
+            rows,
+        };
+
+        let page = Page {
+            recorded: metrics.recorded(),
+            slots: metrics.slots(),
+            connections: metrics.http_connections(),
+            databases: metrics.databases(),
+            outboxes: metrics
+                .outboxes
+                .samples()
+                .into_iter()
+                .map(outbox_metrics)
+                .collect(),
+            spans: self.status.spans.get().map(|spans| TraceSpanCounts {
+                exported: spans.exported.load(Relaxed),
+                dropped: spans.dropped.load(Relaxed),
+            }),
+            since_claim: self.status.claims.since_good(),
+            sample,
+        };
         page.text()
     }
 
@@ -125,26 +137,40 @@ impl MetricsPage {
                 store: None,
             });
         };
+
         let samples = Arc::clone(&self.samples);
-        // A hundred thousand queues take their time.
+        // With a hundred thousand queues, sampling would block the async runtime.
         tokio::task::spawn_blocking(move || samples.lock().of(&verdict))
             .await
             .unwrap_or_default()
     }
 }
 
-/// What one page shows.
+/// All values of one response.
 #[derive(Debug)]
 struct Page {
     recorded: Recorded,
     slots: Option<Slots>,
     connections: Option<HttpConnections>,
     databases: Vec<DatabaseSample>,
-    outboxes: Vec<(Name, OutboxReport, RowCounts)>,
-    /// Those exported and those dropped; `None` without a collector.
-    spans: Option<[u64; 2]>,
+    outboxes: Vec<OutboxMetrics>,
+    /// `None` without a collector.
+    spans: Option<TraceSpanCounts>,
     since_claim: Duration,
     sample: Arc<Sample>,
+}
+
+#[derive(Debug)]
+struct OutboxMetrics {
+    database: Name,
+    report: OutboxReport,
+    rows: RowCounts,
+}
+
+#[derive(Debug, Default)]
+struct TraceSpanCounts {
+    exported: u64,
+    dropped: u64,
 }
 
 impl Collector for Page {
@@ -152,18 +178,22 @@ impl Collector for Page {
         let mut metrics = Writer(encoder);
         self.encode_claims(&mut metrics)?;
         self.encode_jobs(&mut metrics)?;
-        self.encode_pool(&mut metrics)?;
+        self.encode_handlers(&mut metrics)?;
+        self.encode_slots(&mut metrics)?;
         self.encode_connections(&mut metrics)?;
         self.encode_databases(&mut metrics)?;
         self.encode_outboxes(&mut metrics)?;
-        let spans = ["exported", "dropped"]
-            .into_iter()
-            .zip(self.spans.into_iter().flatten());
+
+        let spans = self
+            .spans
+            .iter()
+            .flat_map(|spans| [("exported", spans.exported), ("dropped", spans.dropped)]);
         metrics.counters(
             "hourhand_trace_spans",
             "Spans that this runner has exported or dropped. It is missing unless traces are turned on",
             spans.map(|(outcome, spans)| ([("outcome", outcome)], spans)),
         )?;
+
         self.sample.problems.encode(&mut metrics)?;
         let is_up = u64::from(self.sample.is_up);
         metrics.gauge(
@@ -183,13 +213,14 @@ impl Page {
     fn text(self) -> String {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
+
         let mut text = String::new();
-        // A string takes everything.
+        // Writing to a `String` can't fail.
         let _ = prometheus_text::encode(&mut text, &registry);
         text
     }
 
-    /// How this runner's calls of the store fare.
+    /// The latency of this runner's claims and heartbeats.
     fn encode_claims(&self, metrics: &mut Writer<'_>) -> fmt::Result {
         let Recorded {
             claims,
@@ -197,6 +228,7 @@ impl Page {
             due_together,
             ..
         } = &self.recorded;
+
         metrics.gauge(
             "hourhand_last_claim_age_seconds",
             "Time since the store last answered a claim of this runner. A runner makes no claims while all \
@@ -213,6 +245,7 @@ impl Page {
             "Time until the store answered a heartbeat",
             [([], heartbeats)],
         )?;
+
         metrics.gauge(
             "hourhand_jobs_due_together",
             "Largest number of jobs that were due in the same millisecond, in the last one to two minutes. \
@@ -221,22 +254,24 @@ impl Page {
         )
     }
 
-    /// What became of jobs.
+    /// The start delays, durations and outcomes of jobs.
     fn encode_jobs(&self, metrics: &mut Writer<'_>) -> fmt::Result {
         let Recorded {
             kinds, reclaimed, ..
         } = &self.recorded;
-        let ran = || kinds.iter().filter(|(_, counts)| counts.run.count() > 0);
+
+        let kinds_with_runs = || kinds.iter().filter(|(_, counts)| counts.run.count() > 0);
         metrics.histograms(
             "hourhand_start_delay_seconds",
             "Time from a job's due time to its start, counted when the run ends",
-            ran().map(|(kind, counts)| ([("kind", kind)], &counts.start_delay)),
+            kinds_with_runs().map(|(kind, counts)| ([("kind", kind)], &counts.start_delay)),
         )?;
         metrics.histograms(
             "hourhand_run_duration_seconds",
             "Duration of a run of a job",
-            ran().map(|(kind, counts)| ([("kind", kind)], &counts.run)),
+            kinds_with_runs().map(|(kind, counts)| ([("kind", kind)], &counts.run)),
         )?;
+
         let outcomes = kinds.iter().flat_map(|(kind, counts)| {
             let of_kind = OUTCOMES
                 .into_iter()
@@ -258,6 +293,7 @@ impl Page {
                 .iter()
                 .map(|(kind, counts)| ([("kind", kind)], counts.expired)),
         )?;
+
         let reclaimed = [
             ("ready", reclaimed.ready),
             ("dead", reclaimed.dead),
@@ -287,6 +323,7 @@ impl Page {
         else {
             return Ok(());
         };
+
         for (name, help, count) in [
             (
                 "hourhand_http_connections_opened",
@@ -307,6 +344,7 @@ impl Page {
         ] {
             metrics.counters(name, help, [([], count)])?;
         }
+
         metrics.gauge(
             "hourhand_http_connections_idle",
             "Connections of handlers that wait in the pool",
@@ -317,39 +355,42 @@ impl Page {
     /// The databases of handlers.
     fn encode_databases(&self, metrics: &mut Writer<'_>) -> fmt::Result {
         let mut gauge = |name, help, value: fn(&DatabaseSample) -> usize| {
-            let samples = self
-                .databases
-                .iter()
-                .map(|one| ([("database", one.name.as_str())], value(one) as u64));
+            let samples = self.databases.iter().map(|database| {
+                (
+                    [("database", database.name.as_str())],
+                    value(database) as u64,
+                )
+            });
             metrics.gauges(name, help, samples)
         };
+
         gauge(
             "hourhand_database_up",
             "0 while a kind of this runner waits because the database is unavailable, else 1",
-            |one| one.is_up.into(),
+            |database| database.is_up.into(),
         )?;
         gauge(
             "hourhand_database_connections_max",
             "Connections that this runner may have. It is below the setting `connections` while the server \
              refuses more",
-            |one| one.usage.max,
+            |database| database.usage.max,
         )?;
         gauge(
             "hourhand_database_connections_open",
             "Connections that this runner has",
-            |one| one.usage.open,
+            |database| database.usage.open,
         )?;
         gauge(
             "hourhand_database_connections_busy",
             "Connections in use. If all are busy while jobs are late, shorten the transactions or raise \
              `connections`",
-            |one| one.usage.busy,
+            |database| database.usage.busy,
         )?;
         gauge(
             "hourhand_database_waiting_attempts",
             "Running attempts that wait for a connection. Jobs with `write` access are not claimed without a \
              connection, so they count as overdue instead",
-            |one| one.usage.waiting,
+            |database| database.usage.waiting,
         )
     }
 
@@ -358,7 +399,7 @@ impl Page {
         let all = || {
             self.outboxes
                 .iter()
-                .map(|(name, report, _)| ([("database", name.as_str())], report))
+                .map(|outbox| ([("database", outbox.database.as_str())], &outbox.report))
         };
         metrics.gauges(
             "hourhand_outbox_up",
@@ -366,6 +407,7 @@ impl Page {
              rows are missing",
             all().map(|(labels, report)| (labels, u64::from(report.is_readable))),
         )?;
+
         let readable = all().filter(|(_, report)| report.is_readable);
         metrics.gauges(
             "hourhand_outbox_oldest_row_age_seconds",
@@ -378,13 +420,16 @@ impl Page {
             "Refused rows in the outbox table, counted up to 100,000",
             all().filter_map(|(labels, report)| Some((labels, report.refused?))),
         )?;
-        let drained = self.outboxes.iter().flat_map(|(name, _, rows)| {
+
+        let drained = self.outboxes.iter().flat_map(|outbox| {
+            let database = outbox.database.as_str();
+            let rows = &outbox.rows;
             [
                 ("sent", rows.sent),
                 ("refused", rows.refused),
                 ("resent", rows.resent),
             ]
-            .map(|(result, rows)| ([("database", name.as_str()), ("result", result)], rows))
+            .map(|(result, rows)| ([("database", database), ("result", result)], rows))
         });
         metrics.counters(
             "hourhand_outbox_rows",
@@ -392,22 +437,25 @@ impl Page {
              again because the store has lost data",
             drained,
         )?;
-        let ignored = self.outboxes.iter().flat_map(|(name, _, rows)| {
-            let labels =
-                RowResult::IGNORED.map(|it| [("database", name.as_str()), ("result", it.as_str())]);
-            labels.into_iter().zip(rows.ignored)
+
+        let ignored = self.outboxes.iter().flat_map(|outbox| {
+            let database = outbox.database.as_str();
+            let labels = RowResult::IGNORED
+                .map(|result| [("database", database), ("result", result.as_str())]);
+            labels.into_iter().zip(outbox.rows.ignored)
         });
         let help = "Sent rows that had no effect. `kept` counts enqueues that made no job, because the id was taken";
         metrics.counters("hourhand_outbox_ignored_rows", help, ignored)
     }
 
-    /// What this runner runs with.
-    fn encode_pool(&self, metrics: &mut Writer<'_>) -> fmt::Result {
+    /// The loads of modules, and the canaries.
+    fn encode_handlers(&self, metrics: &mut Writer<'_>) -> fmt::Result {
         let Recorded {
             modules_loaded,
             modules_failed,
             ..
         } = self.recorded;
+
         metrics.counters(
             "hourhand_handler_loads",
             "Versions of handler modules that were loaded, or failed to load",
@@ -416,6 +464,7 @@ impl Page {
                 ([("outcome", "failed")], modules_failed),
             ],
         )?;
+
         metrics.counters(
             "hourhand_canary_decisions",
             "Decisions of this runner about canaries of handlers",
@@ -431,7 +480,10 @@ impl Page {
                 .canary_shares
                 .iter()
                 .map(|(kind, share)| ([("kind", kind.as_str())], *share)),
-        )?;
+        )
+    }
+
+    fn encode_slots(&self, metrics: &mut Writer<'_>) -> fmt::Result {
         let Some(Slots {
             all,
             running,
@@ -440,6 +492,7 @@ impl Page {
         else {
             return Ok(());
         };
+
         metrics.gauge(
             "hourhand_slots",
             "Jobs that this runner may run at once",
@@ -458,7 +511,7 @@ impl Page {
     }
 }
 
-/// What every runner of a store shows alike.
+/// The metrics of the store, which are the same on every runner.
 fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
     let StoreSample {
         queues,
@@ -467,16 +520,18 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
         differences,
         quarantined,
     } = store;
-    let own = queues
+
+    let shown_queues = queues
         .iter()
         .map(|(queue, sample)| (queue.as_str(), sample));
-    let all: Vec<(&str, &QueueSample)> = own
+    let all: Vec<(&str, &QueueSample)> = shown_queues
         .chain(others.iter().map(|sample| (OTHERS, sample)))
         .collect();
     let by_queue = |value: fn(&QueueSample) -> u64| {
         all.iter()
             .map(move |(queue, sample)| ([("queue", *queue)], value(sample)))
     };
+
     let by_state = all.iter().flat_map(|(queue, sample)| {
         let jobs = STATES.into_iter().zip(sample.jobs);
         jobs.map(move |(state, jobs)| ([("queue", *queue), ("state", state)], jobs))
@@ -488,6 +543,7 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
              for a limit of their kind",
         by_queue(|sample| sample.overdue),
     )?;
+
     let ages = all
         .iter()
         .map(|(queue, sample)| ([("queue", *queue)], sample.oldest_due_ms as f64 / 1e3));
@@ -498,6 +554,7 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
         // An autoscaler needs a value before the first queue exists.
         ages.chain(all.is_empty().then_some(([("queue", OTHERS)], 0.0))),
     )?;
+
     metrics.gauges(
         "hourhand_unserved_queues",
         "1 if the queue has overdue jobs and no live runner serves any of its kinds",
@@ -508,6 +565,7 @@ fn encode_store(store: &StoreSample, metrics: &mut Writer<'_>) -> fmt::Result {
         "1 if the queue is paused",
         by_queue(|sample| sample.paused),
     )?;
+
     metrics.gauge(
         "hourhand_runners",
         "Runners with a heartbeat in the last 10 s",

@@ -1,4 +1,5 @@
-//! Builds snapshots for tests. A scene has the queue `q`, its kind `k`, and at first one idle runner `r1` that serves it.
+//! Builds snapshots for tests. Each has the queue `q`, its kind `k`, and at first one idle runner `r1`
+//! that serves it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,6 +63,7 @@ impl Scene {
             reports: Default::default(),
             took: Duration::ZERO,
         };
+
         let snapshot = Snapshot {
             seen: Arc::new(seen),
             waiting: Arc::default(),
@@ -80,6 +82,7 @@ impl Scene {
             own_claim_error: None,
             unreadable: Vec::new(),
         };
+
         Self {
             snapshot,
             runners: Vec::new(),
@@ -90,8 +93,8 @@ impl Scene {
     pub(crate) fn snapshot(mut self) -> Snapshot {
         let seen = Arc::get_mut(&mut self.snapshot.seen).unwrap();
         for (session, report) in self.runners {
-            seen.reports
-                .insert(session.session.clone(), report.write().1);
+            let (_, stored_report) = report.write();
+            seen.reports.insert(session.session.clone(), stored_report);
             seen.sessions.push(session);
         }
         self.snapshot.runners = live(&seen.sessions, &seen.reports, NOW);
@@ -117,38 +120,36 @@ impl Scene {
 
     pub(crate) fn event(self, event: Event, seconds_ago: u64) -> Self {
         let first_ms = NOW - seconds_ago * 1_000;
-        self.with(|snapshot| {
-            snapshot.events.insert(
-                0,
-                Event {
-                    first_ms,
-                    last_ms: first_ms,
-                    ..event
-                },
-            )
-        })
+        let event = Event {
+            first_ms,
+            last_ms: first_ms,
+            ..event
+        };
+        self.with(|snapshot| snapshot.events.insert(0, event))
     }
 }
 
 /// Runners. A change applies to the one that was added last.
 impl Scene {
-    pub(crate) fn with_runner(mut self, called: &str) -> Self {
+    pub(crate) fn with_runner(mut self, runner_name: &str) -> Self {
         let session = SessionSeen {
-            session: SessionId(called.into()),
+            session: SessionId(runner_name.into()),
             ..session(&["k"], 0)
         };
         self.runners.push((session, Report::default()));
-        self.info(|info| called.clone_into(&mut info.name))
+        self.info(|info| runner_name.clone_into(&mut info.name))
             .serving(MODULE)
     }
 
     pub(crate) fn info(mut self, change: impl FnOnce(&mut RunnerInfo)) -> Self {
-        change(self.runners.last_mut().unwrap().0.info.as_mut().unwrap());
+        let (session, _) = self.runners.last_mut().unwrap();
+        change(session.info.as_mut().unwrap());
         self
     }
 
     pub(crate) fn report(mut self, change: impl FnOnce(&mut Report)) -> Self {
-        change(&mut self.runners.last_mut().unwrap().1);
+        let (_, report) = self.runners.last_mut().unwrap();
+        change(report);
         self
     }
 

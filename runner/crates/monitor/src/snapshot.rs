@@ -1,4 +1,4 @@
-//! The facts about a fleet at one moment: all that a verdict follows from.
+//! The state of a fleet at one moment, which is the whole input of a verdict.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,18 +56,16 @@ impl Snapshot {
 
     /// The time since a timestamp of the store's clock.
     pub(crate) fn age(&self, since_ms: Option<u64>) -> Option<Duration> {
-        Some(Duration::from_millis(
-            self.now_ms().saturating_sub(since_ms?),
-        ))
+        let age_ms = self.now_ms().saturating_sub(since_ms?);
+        Some(Duration::from_millis(age_ms))
     }
 
     pub(crate) fn queue(&self, name: &Name) -> Option<&QueueCounts> {
         let queues = &self.seen.counts.queues;
-        queues.get(
-            queues
-                .binary_search_by_key(&name, |counts| &counts.queue)
-                .ok()?,
-        )
+        let index = queues
+            .binary_search_by_key(&name, |counts| &counts.queue)
+            .ok()?;
+        queues.get(index)
     }
 
     pub(crate) fn is_paused(&self, queue: &Name) -> bool {
@@ -76,15 +74,12 @@ impl Snapshot {
 
     /// Whether no runner is left. One that is stopping still ends its jobs.
     pub(crate) fn has_no_runner(&self) -> bool {
-        self.claim_error().is_none()
-            && !self
-                .seen
-                .sessions
-                .iter()
-                .any(|session| is_live(session, self.now_ms()))
+        let mut sessions = self.seen.sessions.iter();
+        self.claim_error().is_none() && !sessions.any(|session| is_live(session, self.now_ms()))
     }
 
-    /// Why no runner may be able to claim. Such runners can't send heartbeats either, and soon look lost.
+    /// An error that may keep all runners from claiming. Such runners can't send heartbeats either,
+    /// and soon seem lost.
     pub(crate) fn claim_error(&self) -> Option<&StoreError> {
         // A full store still lets jobs run.
         let write_error = self

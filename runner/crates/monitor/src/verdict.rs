@@ -52,24 +52,24 @@ pub struct Verdict {
     /// The latest comes first.
     pub events: Vec<Event>,
     pub retries: Arc<Retries>,
-    /// The causes whose problems may be missing, because their facts are unknown at the moment.
+    /// The causes whose problems may be missing, because their data is unavailable at the moment.
     pub(crate) unjudged: Vec<Delay>,
 }
 
-/// Finds everything that is wrong, or waits.
+/// Finds all problems in a snapshot, including jobs that wait on purpose.
 pub(crate) fn judge(snapshot: Snapshot) -> Verdict {
-    let kinds = kind_history::of(&snapshot);
+    let histories = kind_history::of(&snapshot);
     let differences = differences(&snapshot.runners);
 
-    let mut problems = queues::problems(&snapshot, &kinds);
+    let mut problems = queues::problems(&snapshot, &histories);
     problems.extend(unserved::problems(&snapshot, &problems));
-    problems.extend(failures::problems(&snapshot, &kinds, &problems));
+    problems.extend(failures::problems(&snapshot, &histories, &problems));
     problems.extend(runners::problems(&snapshot, &differences));
     problems.extend(store::problems(&snapshot));
     problems.extend(events::problems(&snapshot));
 
     for problem in &mut problems {
-        since_change::name_change(problem, &snapshot, &kinds);
+        since_change::name_change(problem, &snapshot, &histories);
     }
     problems.sort_by_key(rank);
 

@@ -1,4 +1,5 @@
-//! The latest verdict of a store, which all viewers share. It tells a slow store from a silent one.
+//! Caches the latest verdict of a store for all viewers, and distinguishes a slow store from an
+//! unavailable one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,20 +15,19 @@ use tokio::time::timeout;
 use crate::snapshot::reader::SnapshotReader;
 use crate::verdict::{Verdict, judge};
 
-/// After so long without a reading, a look asks whether the store answers at all.
+/// If a reading takes this long, a probe checks whether the store answers at all.
 const READ_WITHIN: Duration = Duration::from_secs(1);
-/// How long the store may take for that answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// After so long, a look doesn't rely on the last reading alone.
+/// An older verdict is returned only after a probe has confirmed that the store still answers.
 const CONFIRM_AFTER: Duration = Duration::from_secs(2);
-/// How long a verdict may stand in while a store that answers is still being read.
+/// How long the cached verdict is served while a slow store is still being read.
 const STANDS_IN_FOR: Duration = Duration::from_secs(60);
 /// A runner with a free slot claims every four seconds.
 const CLAIMS_FAIL_AFTER: Duration = Duration::from_secs(5);
 /// Two failures that are further apart are not taken for one outage.
 const SAME_OUTAGE: Duration = Duration::from_secs(300);
 
-/// The verdicts of one store.
+/// The latest verdict of one store. Clones share it.
 #[derive(Clone)]
 pub struct Verdicts(Arc<Shared>);
 
@@ -37,8 +37,14 @@ struct Shared {
     /// Allows one reading at a time.
     reader: tokio::sync::Mutex<SnapshotReader>,
     last: Mutex<Option<Last>>,
-    /// The first and the latest failure of the last outage.
-    outage: Mutex<Option<(Monotonic, Monotonic)>>,
+    /// The last outage.
+    outage: Mutex<Option<StoreOutage>>,
+}
+
+#[derive(Clone, Copy)]
+struct StoreOutage {
+    began: Monotonic,
+    last_failure: Monotonic,
 }
 
 /// A verdict of a store that has answered, and its reading.
@@ -61,81 +67,107 @@ impl Verdicts {
         }))
     }
 
-    /// The verdict for a command, which waits for the store as long as any other does.
+    /// Reads one verdict for a command, with the store's usual timeouts.
     ///
     /// # Errors
     /// When the store fails.
     pub async fn once(store: Arc<dyn Store>) -> Result<Read, StoreError> {
-        Self::new(Arc::new(StoreView::new(store)), None)
-            .read()
-            .await
+        let view = Arc::new(StoreView::new(store));
+        Self::new(view, None).read().await
     }
 
     /// The latest verdict. It takes at most three seconds to find that the store doesn't answer.
     pub async fn look(&self) -> Arc<Verdict> {
-        let (began, this) = (monotonic(), self.clone());
-        // It goes on when this look has ended, so that the next one has it.
-        let mut reading = tokio::spawn(async move { this.read().await });
-        let error = loop {
-            let read = tokio::select! {
-                read = &mut reading => read,
-                answer = tokio::time::sleep(READ_WITHIN).then(|()| self.probe()) => match (answer, &*self.0.last.lock()) {
-                    (Err(error), _) => break error,
-                    (Ok(()), Some(Last { verdict, at })) if self.stands_in(*at) => {
-                        return Arc::clone(verdict);
-                    }
-                    (Ok(()), _) => continue,
-                },
-            };
-            match read {
-                Ok(Ok((verdict, _)))
-                    if self
-                        .last_read()
-                        .is_some_and(|at| monotonic() < at + CONFIRM_AFTER) =>
-                {
-                    return verdict;
-                }
-                // A store that is large or far away is read only every few seconds.
-                Ok(Ok((verdict, _))) => match self.probe().await {
-                    Ok(()) => return verdict,
-                    Err(error) => break error,
-                },
-                Ok(Err(error)) => break error,
-                Err(error) => break StoreError::Refused(error.to_string()),
+        let began = monotonic();
+
+        match self.read_while_probing().await {
+            Ok(verdict) => verdict,
+            Err(error) => {
+                let outage_age = self.record_failure(began);
+                Arc::new(Verdict::without_store(&error, outage_age))
+            }
+        }
+    }
+
+    /// Reads a verdict, and probes the store if that is slow. Fails as soon as a probe fails. If the
+    /// store is only slow, returns the cached verdict as long as that is recent enough.
+    async fn read_while_probing(&self) -> Result<Arc<Verdict>, StoreError> {
+        // The task outlives this call, so the next call gets its result from the cache.
+        let cache = self.clone();
+        let mut reading = tokio::spawn(async move { cache.read().await });
+
+        let joined = loop {
+            tokio::select! {
+                joined = &mut reading => break joined,
+                probed = tokio::time::sleep(READ_WITHIN).then(|()| self.probe()) => probed?,
+            }
+
+            if let Some(cached) = &*self.0.last.lock()
+                && self.stands_in(cached.at)
+            {
+                return Ok(Arc::clone(&cached.verdict));
             }
         };
-        let read = self.last_read();
-        let (now, mut outage) = (monotonic(), self.0.outage.lock());
-        let goes_on = |(since, at): &(_, _)| read < Some(*since) && began < *at + SAME_OUTAGE;
-        let since = outage.filter(goes_on).map_or(began, |(since, _)| since);
-        *outage = Some((since, now));
-        Arc::new(Verdict::without_store(
-            &error,
-            now.saturating_duration_since(since),
-        ))
+        let (verdict, _) = joined.map_err(|error| StoreError::Refused(error.to_string()))??;
+
+        // A store that is large or far away is read only every few seconds.
+        let is_fresh = self
+            .last_read()
+            .is_some_and(|at| monotonic() < at + CONFIRM_AFTER);
+        if !is_fresh {
+            self.probe().await?;
+        }
+        Ok(verdict)
+    }
+
+    /// Starts or extends the outage after a failed read. Returns how long the outage has lasted.
+    fn record_failure(&self, read_began: Monotonic) -> Duration {
+        let last_success = self.last_read();
+        let now = monotonic();
+        let mut outage = self.0.outage.lock();
+
+        let is_ongoing = |outage: StoreOutage| {
+            last_success < Some(outage.began) && read_began < outage.last_failure + SAME_OUTAGE
+        };
+        let began = match *outage {
+            Some(previous) if is_ongoing(previous) => previous.began,
+            _ => read_began,
+        };
+
+        *outage = Some(StoreOutage {
+            began,
+            last_failure: now,
+        });
+        now.saturating_duration_since(began)
     }
 
     fn last_read(&self) -> Option<Monotonic> {
         Some(self.0.last.lock().as_ref()?.at)
     }
 
-    /// Whether a verdict from that time may stand in for a new one.
+    /// Whether a verdict from that time is recent enough, and the store has not failed since.
     fn stands_in(&self, at: Monotonic) -> bool {
-        monotonic() < at + STANDS_IN_FOR
-            && self.0.outage.lock().is_none_or(|(_, failed)| failed < at)
+        if monotonic() >= at + STANDS_IN_FOR {
+            return false;
+        }
+
+        let outage = *self.0.outage.lock();
+        outage.is_none_or(|outage| outage.last_failure < at)
     }
 
     /// Makes a call that costs the store next to nothing.
     async fn probe(&self) -> Result<(), StoreError> {
-        let silent =
-            |_| StoreError::Unreachable(format!("no answer within {} s", ANSWER_WITHIN.as_secs()));
-        timeout(ANSWER_WITHIN, self.0.view.store().counts_of(Counted::None))
-            .await
-            .map_err(silent)??;
-        Ok(())
+        let call = self.0.view.store().counts_of(Counted::None);
+        match timeout(ANSWER_WITHIN, call).await {
+            Ok(reply) => reply.map(drop),
+            Err(_) => {
+                let message = format!("no answer within {} s", ANSWER_WITHIN.as_secs());
+                Err(StoreError::Unreachable(message))
+            }
+        }
     }
 
-    /// The verdict for the latest reading of the view.
+    /// The verdict for the latest reading of the view, from the cache if that reading is judged already.
     pub async fn read(&self) -> Result<Read, StoreError> {
         let Shared {
             view,
@@ -152,18 +184,18 @@ impl Verdicts {
             && verdict
                 .seen
                 .as_ref()
-                .is_some_and(|known| Arc::ptr_eq(known, &seen))
+                .is_some_and(|judged_reading| Arc::ptr_eq(judged_reading, &seen))
         {
             return Ok((Arc::clone(verdict), seen));
         }
 
-        let own_claim_error = claims
-            .as_ref()
-            .filter(|claims| claims.since_good() >= CLAIMS_FAIL_AFTER)
-            .and_then(|claims| claims.error());
+        let own_claim_error = match claims {
+            Some(claims) if claims.since_good() >= CLAIMS_FAIL_AFTER => claims.error(),
+            _ => None,
+        };
         let snapshot = reader.read(view, &reading, own_claim_error).await?;
 
-        // A hundred thousand queues take their time.
+        // With a hundred thousand queues, judging would block the async runtime.
         let judged = tokio::task::spawn_blocking(move || judge(snapshot)).await;
         let verdict = Arc::new(judged.map_err(|error| StoreError::Refused(error.to_string()))?);
         *last.lock() = Some(Last {

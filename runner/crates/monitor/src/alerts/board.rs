@@ -1,7 +1,7 @@
-//! The open alerts of this process, and what the webhook knows of them.
+//! The open alerts of this process, and their delivery to the webhook.
 //!
-//! The webhook gets the latest state of each alert, one call at a time. So a slow or broken one leaves no growing queue,
-//! and hears of what is still wrong once it works again.
+//! The webhook gets only the latest state of each alert, one call at a time. So a slow or broken
+//! webhook causes no growing queue. Once it works again, it gets the alerts that are still open.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::post::{Failure, Poster};
 
 /// The longest time between two calls about an open alert, for Alertmanager. It ends alerts that are not repeated.
 const REPEAT_MAX: Duration = Duration::from_secs(30);
-/// Urgent messages go before others that have waited less long than this.
+/// Urgent messages overtake others that have waited less than this.
 const HEAD_START: Duration = Duration::from_secs(120);
 
 /// The alerts that were sent since the last write to the store, by key: `Some` if open, `None` if resolved.
@@ -38,7 +38,8 @@ pub(super) struct Board {
     left: Mutex<BTreeMap<String, Open>>,
     unsaved: Mutex<Changes>,
     to_save: Notify,
-    /// A board for each further member of an Alertmanager cluster, so that a member that hangs delays no other.
+    /// One dispatcher for each further member of an Alertmanager cluster, so that a member that hangs
+    /// delays no other.
     members: Vec<Self>,
     /// The events that are not recorded yet.
     events: Mutex<Vec<Event>>,
@@ -49,11 +50,11 @@ struct Alert {
     message: Arc<Message>,
     /// When this message is to be sent; `None` once the webhook has it.
     send_at: Option<Monotonic>,
-    /// How the webhook may have it as open.
+    /// The form in which the receiver may have this alert as open.
     known: Option<Open>,
     /// Why the latest call has failed.
     error: Option<String>,
-    /// Since when each look has found its problem gone.
+    /// Since when every check has found the problem gone.
     good_since: Option<Monotonic>,
 }
 
@@ -65,7 +66,7 @@ impl Board {
         }
     }
 
-    /// A board that posts to `count` URLs.
+    /// A dispatcher that posts to `count` URLs.
     pub(super) fn for_urls(count: usize) -> Self {
         Self {
             members: (1..count).map(|_| Self::new(true)).collect(),
@@ -73,89 +74,81 @@ impl Board {
         }
     }
 
-    /// This board and those of the further members.
+    /// This dispatcher, then those of the further cluster members.
     fn each(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(&self.members)
     }
 
-    /// Records the events of its alerts until it is dropped.
+    /// Writes the events of the alerts to the store, until the future is dropped.
     pub(super) async fn record(&self, store: &dyn Store) {
         loop {
             self.news.notified().await;
-            let happened = std::mem::take(&mut *self.events.lock());
-            for event in happened {
+            let unrecorded = std::mem::take(&mut *self.events.lock());
+            for event in unrecorded {
                 events::note(store, event).await;
             }
         }
     }
 
-    /// Whether this is wrong, and was reported.
+    /// Whether the alert with this key is firing.
     pub(super) fn is_open(&self, key: &str) -> bool {
         self.firing(key).is_some()
     }
 
     /// The last message of an open alert.
     pub(super) fn firing(&self, key: &str) -> Option<Arc<Message>> {
-        self.open
-            .lock()
-            .get(key)
-            .map(|alert| alert.message.clone())
-            .filter(|it| it.status == Status::Firing)
+        let alerts = self.open.lock();
+        let message = &alerts.get(key)?.message;
+        (message.status == Status::Firing).then(|| Arc::clone(message))
     }
 
-    /// The open alerts about this.
+    /// The last messages of the open alerts with this subject.
     pub(super) fn open(&self, subject: Subject) -> Vec<Arc<Message>> {
-        let open = self.open.lock();
-        let is_open =
-            |message: &&Arc<Message>| message.alert == subject && message.status == Status::Firing;
-        open.values()
+        let alerts = self.open.lock();
+        alerts
+            .values()
             .map(|alert| &alert.message)
-            .filter(is_open)
+            .filter(|message| message.alert == subject && message.status == Status::Firing)
             .cloned()
             .collect()
     }
 
-    /// Reports what is good to know.
+    /// Publishes a message that needs no action, and opens no alert.
     pub(super) fn tell(&self, message: Message) {
-        self.put(Message {
+        self.publish(Message {
             status: Status::Info,
             ..message
         });
     }
 
-    /// Reports that something is wrong, or has news about it.
-    pub(super) fn raise(&self, message: Message) {
-        self.put(message);
-    }
-
-    /// Reports with this message's text that its alert is over, if it is open. The other keys are those of the alert.
-    pub(super) fn resolve(
-        &self,
-        Message {
+    /// Resolves the alert with this message's key, if it is open. The resolution has this message's
+    /// text and context, and takes its other fields from the open alert.
+    pub(super) fn resolve(&self, resolution: Message) {
+        let Message {
             key, text, context, ..
-        }: Message,
-    ) {
+        } = resolution;
         if let Some(open) = self.firing(&key) {
-            self.put(Message::end_of(open.to_open(), key, text, &context));
+            self.publish(Message::end_of(open.to_open(), key, text, &context));
         }
     }
 
-    /// Takes in a look at the problem of an alert. Resolves the alert with `end` once all looks have been good for `recovery`.
+    /// Records one check of an alert's problem. Resolves the alert once all checks have been healthy
+    /// for `recovery_time`.
     pub(super) fn track_recovery(
         &self,
-        end: Message,
-        is_good: bool,
+        resolution: Message,
+        is_healthy: bool,
         now: Monotonic,
-        recovery: Duration,
+        recovery_time: Duration,
     ) {
-        let good_since = self.open.lock().get_mut(&end.key).and_then(|alert| {
-            let is_recovering = is_good && alert.message.status == Status::Firing;
+        let healthy_since = self.open.lock().get_mut(&resolution.key).and_then(|alert| {
+            let is_recovering = is_healthy && alert.message.status == Status::Firing;
             alert.good_since = is_recovering.then(|| alert.good_since.unwrap_or(now));
             alert.good_since
         });
 
-        if good_since.is_some_and(|since| since + recovery <= now) {
-            self.resolve(end);
+        if healthy_since.is_some_and(|since| since + recovery_time <= now) {
+            self.resolve(resolution);
         }
     }
 
@@ -167,22 +160,23 @@ impl Board {
             .any(|alert| alert.good_since.is_some())
     }
 
-    /// Another runner reports what is wrong with the store from now on, and finds the open alerts there.
+    /// Drops the alerts about the store without resolving them. Another runner reports on the store
+    /// from now on, and finds the open alerts there.
     pub(super) fn hand_over(&self) {
         for board in self.each() {
-            board
-                .open
-                .lock()
-                .retain(|_, alert| alert.message.alert == Subject::Claims);
+            let mut alerts = board.open.lock();
+            alerts.retain(|_, alert| alert.message.alert == Subject::Claims);
         }
         self.left.lock().clear();
     }
 
-    /// Takes in what the store has as open. The alerts of this process that it has lost are written again.
+    /// Inherits the stored alerts of other processes. If the store has lost an open alert of this
+    /// process, queues that alert to be saved again.
     pub(super) fn inherit(&self, mut stored: BTreeMap<String, Open>) {
-        let open = self.open.lock();
-        for (key, alert) in open.iter() {
-            if stored.remove(key).is_none() && alert.known.is_some() {
+        let alerts = self.open.lock();
+        for (key, alert) in alerts.iter() {
+            let is_stored = stored.remove(key).is_some();
+            if !is_stored && alert.known.is_some() {
                 self.unsaved.lock().insert(key.clone(), alert.known.clone());
                 self.to_save.notify_one();
             }
@@ -195,12 +189,10 @@ impl Board {
         self.left.lock().clone()
     }
 
-    /// What the store doesn't have yet.
     pub(super) fn changes(&self) -> Changes {
         self.unsaved.lock().clone()
     }
 
-    /// Waits until the store lacks something.
     pub(super) async fn next_changes(&self) -> Changes {
         while self.changes().is_empty() {
             self.to_save.notified().await;
@@ -208,142 +200,153 @@ impl Board {
         self.changes()
     }
 
-    /// The store has these changes. There may be newer ones by now.
+    /// Removes saved changes from the unsaved ones. A newer change of the same alert stays.
     pub(super) fn saved(&self, changes: &Changes) {
         self.unsaved
             .lock()
             .retain(|key, open| changes.get(key) != Some(open));
     }
 
-    /// From now on the webhook may have an alert as open, or has its end.
-    fn set_known(&self, key: &str, known: Option<Open>) {
+    /// Records that the receiver may have an alert as open, or with `None`, that it has the resolution.
+    /// Queues the change to be saved.
+    fn set_known(&self, key: &str, open_alert: Option<Open>) {
         if let Some(alert) = self.open.lock().get_mut(key)
-            && alert.known != known
+            && alert.known != open_alert
         {
-            alert.known.clone_from(&known);
-            self.unsaved.lock().insert(key.to_owned(), known);
+            alert.known.clone_from(&open_alert);
+            self.unsaved.lock().insert(key.to_owned(), open_alert);
             self.to_save.notify_one();
         }
     }
 
-    /// Reports a message with the status that it has.
-    pub(super) fn put(&self, message: Message) {
+    /// Logs a message and queues it for every URL. A firing message opens or updates its alert. The
+    /// message also becomes an event, unless it only repeats an open alert.
+    pub(super) fn publish(&self, message: Message) {
         message.log();
-        let is_repeat = |open: Arc<Message>| {
-            (open.status, open.urgent, open.cause)
-                == (message.status, message.urgent, message.cause)
-        };
-        if !self.firing(&message.key).is_some_and(is_repeat) {
+
+        let is_repeat = self.firing(&message.key).is_some_and(|open| {
+            open.status == message.status
+                && open.urgent == message.urgent
+                && open.cause == message.cause
+        });
+        if !is_repeat {
             self.events.lock().push(history::event(&message));
             self.news.notify_one();
         }
+
         let inherited = self.left.lock().remove(&message.key);
-        self.each()
-            .for_each(|board| board.queue(message.clone(), inherited.clone()));
+        for board in self.each() {
+            board.queue(message.clone(), inherited.clone());
+        }
     }
 
     fn queue(&self, message: Message, inherited: Option<Open>) {
-        let mut open = self.open.lock();
+        let mut alerts = self.open.lock();
         if message.status != Status::Firing && !self.has_webhook {
-            open.remove(&message.key);
+            alerts.remove(&message.key);
             return;
         }
-        let (known, error) = open
-            .remove(&message.key)
-            .map(|it| (it.known, it.error))
-            .unwrap_or_default();
-        let known = known.or(inherited);
-        open.insert(
-            message.key.clone(),
-            Alert {
-                message: Arc::new(message),
-                send_at: Some(monotonic()),
-                known,
-                error,
-                good_since: None,
-            },
-        );
+
+        let (open_at_receiver, error) = match alerts.remove(&message.key) {
+            Some(previous) => (previous.known, previous.error),
+            None => (None, None),
+        };
+        let alert = Alert {
+            message: Arc::new(message),
+            send_at: Some(monotonic()),
+            known: open_at_receiver.or(inherited),
+            error,
+            good_since: None,
+        };
+        alerts.insert(alert.message.key.clone(), alert);
         self.changed.notify_one();
     }
 
-    /// The next message for the webhook, and when to send it. What began and ended without its knowledge is left out.
+    /// The next message for the webhook, and when to send it. Drops the alerts that were resolved
+    /// before the receiver got them.
     fn next(&self) -> Option<(Monotonic, Arc<Message>)> {
-        let mut open = self.open.lock();
-        open.retain(|_, alert| alert.known.is_some() || alert.message.status != Status::Resolved);
-        let pending = open
+        let mut alerts = self.open.lock();
+        alerts.retain(|_, alert| alert.known.is_some() || alert.message.status != Status::Resolved);
+
+        let pending = alerts
             .values()
             .filter_map(|alert| Some((alert.send_at?, alert.message.clone())));
         let now = monotonic();
-        pending.min_by_key(|(at, message)| {
-            (
-                now.max(*at),
-                if message.urgent {
-                    *at
-                } else {
-                    *at + HEAD_START
-                },
-            )
+        pending.min_by_key(|&(send_at, ref message)| {
+            // All due messages tie in the first key, so urgency decides among them.
+            let rank = if message.urgent {
+                send_at
+            } else {
+                send_at + HEAD_START
+            };
+            (now.max(send_at), rank)
         })
     }
 
-    /// The webhook has got this message, and needs an open alert again after `repeat`. There may be a newer one by now.
+    /// Records a delivery, and schedules the repeat of an open alert after `repeat`. If the alert has
+    /// a newer message by now, that one stays queued.
     fn delivered(&self, message: &Arc<Message>, repeat: Option<Duration>) {
-        self.set_known(
-            &message.key,
-            (message.status == Status::Firing).then(|| message.to_open()),
-        );
-        let mut open = self.open.lock();
-        let Some(alert) = open.get_mut(&message.key) else {
+        let is_firing = message.status == Status::Firing;
+        self.set_known(&message.key, is_firing.then(|| message.to_open()));
+
+        let mut alerts = self.open.lock();
+        let Some(alert) = alerts.get_mut(&message.key) else {
             return;
         };
         if Arc::ptr_eq(&alert.message, message) {
             alert.send_at = repeat.map(|repeat| monotonic() + repeat);
             alert.error = None;
-            if message.status != Status::Firing {
-                open.remove(&message.key);
+            if !is_firing {
+                alerts.remove(&message.key);
             }
         }
     }
 
-    /// The webhook has not got this message. Those about other things do not wait for it.
-    fn rejected(&self, message: &Arc<Message>, Failure { error, rest }: Failure) {
-        let mut open = self.open.lock();
-        if let Some(alert) = open.get_mut(&message.key)
+    /// Schedules the retry of a message that was not delivered. Other alerts don't wait for it.
+    fn rejected(&self, message: &Arc<Message>, failure: Failure) {
+        let mut alerts = self.open.lock();
+        if let Some(alert) = alerts.get_mut(&message.key)
             && Arc::ptr_eq(&alert.message, message)
         {
-            alert.send_at = Some(monotonic() + rest);
-            alert.error = Some(error);
+            alert.send_at = Some(monotonic() + failure.rest);
+            alert.error = Some(failure.error);
         }
     }
 
-    /// Sends messages to each URL until it is dropped. `after` is the time before an alert.
-    pub(super) async fn post(&self, posters: Vec<Poster>, after: Duration) {
-        let urls = self.each().zip(posters).zip(1..);
-        join_all(urls.map(|((board, poster), number)| board.post_to(poster, number, after))).await;
+    /// Sends the queued messages to each URL, until the future is dropped.
+    pub(super) async fn post(&self, clients: Vec<Poster>, alert_after: Duration) {
+        let urls = self.each().zip(clients).zip(1..);
+        let loops = urls
+            .map(|((board, client), url_number)| board.post_to(client, url_number, alert_after));
+        join_all(loops).await;
     }
 
-    async fn post_to(&self, mut poster: Poster, number: u32, after: Duration) {
-        let repeat = (poster.format() == Format::Alertmanager).then_some(after.min(REPEAT_MAX));
+    async fn post_to(&self, mut client: Poster, url_number: u32, alert_after: Duration) {
+        let needs_repeats = client.format() == Format::Alertmanager;
+        let repeat = needs_repeats.then_some(alert_after.min(REPEAT_MAX));
+
         loop {
             let error = self
                 .open
                 .lock()
                 .values()
                 .find_map(|alert| alert.error.clone());
-            Trouble::AlertWebhook.set(&format!("URL {number}"), error);
-            poster.wait().await;
-            let Some((at, message)) = self.next() else {
+            Trouble::AlertWebhook.set(&format!("URL {url_number}"), error);
+
+            client.wait().await;
+            let Some((send_at, message)) = self.next() else {
                 self.changed.notified().await;
                 continue;
             };
-            if at > monotonic() {
+            if send_at > monotonic() {
                 tokio::select! {
-                    () = tokio::time::sleep_until(at.into()) => {}
+                    () = tokio::time::sleep_until(send_at.into()) => {}
                     () = self.changed.notified() => {}
                 }
                 continue;
             }
-            match self.send(&mut poster, &message).await {
+
+            match self.send(&mut client, &message).await {
                 Ok(()) => self.delivered(&message, repeat),
                 Err(failure) => {
                     tracing::warn!(
@@ -357,32 +360,35 @@ impl Board {
         }
     }
 
-    /// Sends a message. At a pager, another severity makes another alert, so the one before is resolved; and a message that
-    /// needs no action is left out.
-    async fn send(&self, poster: &mut Poster, message: &Message) -> Result<(), Failure> {
-        let known = self
+    /// Sends a message. For a pager, each severity is a separate alert, so a change of severity first
+    /// resolves the old one. A pager gets no message that needs no action.
+    async fn send(&self, client: &mut Poster, message: &Message) -> Result<(), Failure> {
+        let open_as_urgent = self
             .open
             .lock()
             .get(&message.key)
             .and_then(|alert| Some(alert.known.as_ref()?.urgent));
-        let (is_pager, is_firing) = (poster.format().is_pager(), message.status == Status::Firing);
-        if let Some(urgent) =
-            known.filter(|urgent| is_pager && (!is_firing || *urgent != message.urgent))
+        let is_pager = client.format().is_pager();
+        let is_firing = message.status == Status::Firing;
+
+        if is_pager
+            && let Some(urgent) = open_as_urgent
+            && (!is_firing || urgent != message.urgent)
         {
-            poster
-                .deliver(&Message {
-                    status: Status::Resolved,
-                    urgent,
-                    ..message.clone()
-                })
-                .await?;
+            let resolution = Message {
+                status: Status::Resolved,
+                urgent,
+                ..message.clone()
+            };
+            client.deliver(&resolution).await?;
         }
+
         if is_firing {
-            // A call that fails may still have arrived, and then needs its end.
+            // A failed call may still have arrived, and then needs a resolution later.
             self.set_known(&message.key, Some(message.to_open()));
         }
         if is_firing || !is_pager {
-            poster.deliver(message).await
+            client.deliver(message).await
         } else {
             Ok(())
         }
@@ -413,10 +419,10 @@ mod tests {
     fn a_webhook_gets_the_latest_state_of_each_alert() {
         let board = Board::new(true);
         board.resolve(message("never raised"));
-        board.raise(message("short"));
+        board.publish(message("short"));
         board.resolve(message("short"));
         assert_eq!(next(&board), None, "it is over before it was sent");
-        board.raise(message("a"));
+        board.publish(message("a"));
         let (_, sent) = board.next().expect("a message");
         // While that is on its way, the alert ends.
         board.resolve(message("a"));
@@ -431,9 +437,9 @@ mod tests {
     #[test]
     fn a_rejected_message_keeps_no_other_waiting() {
         let board = Board::new(true);
-        board.raise(message("a"));
+        board.publish(message("a"));
         let (_, refused) = board.next().expect("a message");
-        board.raise(message("b"));
+        board.publish(message("b"));
         board.rejected(
             &refused,
             Failure {
@@ -446,15 +452,16 @@ mod tests {
         board.delivered(&other, None);
         let (at, again) = board.next().expect("a message");
         assert!(again.key == "a" && at > monotonic());
-        // News of it is sent at once.
-        board.raise(message("a"));
+
+        // A newer message of the same alert is sent at once.
+        board.publish(message("a"));
         assert!(board.next().expect("a message").0 <= monotonic());
     }
 
     #[test]
     fn an_alert_that_the_store_has_lost_is_written_again() {
         let board = Board::new(true);
-        board.raise(message("a"));
+        board.publish(message("a"));
         board.delivered(&board.next().expect("a message").1, None);
         let written = board.changes();
         board.saved(&written);
@@ -467,11 +474,11 @@ mod tests {
     #[test]
     fn an_urgent_message_goes_first() {
         let board = Board::new(true);
-        board.raise(Message {
+        board.publish(Message {
             urgent: false,
             ..message("a")
         });
-        board.raise(Message {
+        board.publish(Message {
             urgent: true,
             ..message("b")
         });
@@ -482,9 +489,9 @@ mod tests {
     fn a_broken_webhook_leaves_one_message_an_alert() {
         let board = Board::new(true);
         for _ in 0..1_000 {
-            board.raise(message("a"));
+            board.publish(message("a"));
             board.resolve(message("a"));
-            board.raise(message("b"));
+            board.publish(message("b"));
         }
         assert_eq!(next(&board), Some(("b".to_owned(), Status::Firing)));
         assert_eq!(board.open.lock().len(), 1);

@@ -13,19 +13,21 @@ use hourhand_store::{Counts, FindJobs, ListQuery, StoreError};
 pub(super) const PERIOD: Duration = Duration::from_secs(600);
 /// A dead letter is stored at most so long after its last attempt has ended, if the store works.
 const STORED_WITHIN_MS: u64 = 5_000;
-/// Most pages that are read at one look. Each has up to 1,000 dead letters, or little more than 4 MiB of payload.
+/// How many pages one poll reads at most. Each has up to 1,000 dead letters, or little more than
+/// 4 MiB of payload.
 const PAGES_MAX: usize = 10;
-/// Most kinds with a message at one look. The others have theirs at the next ones.
+/// How many kinds get a message after one poll. The others get theirs after the next polls.
 const KINDS_MAX: usize = 10;
 
 pub(super) struct DeadLetters {
-    /// Those that came before do not count.
+    /// Dead letters from before this time are not reported.
     began: Monotonic,
-    /// Those that ended before are known, on the store's clock; `None` before the first look.
+    /// All dead letters before this time of the store's clock are counted; `None` before the first poll.
     since_ms: Option<u64>,
-    /// How many attempts had failed at the last look, in each queue with dead letters. Without more there is no new one.
+    /// How many attempts had failed at the last poll, in each queue with dead letters. A new dead
+    /// letter changes these numbers.
     failed: HashMap<Name, u64>,
-    /// What was read last, by id and end.
+    /// The id and end time of each dead letter in the last read, which the next read overlaps.
     read: HashSet<(JobId, u64)>,
     kinds: BTreeMap<Name, Kind>,
 }
@@ -40,16 +42,16 @@ struct Kind {
     next: Option<Monotonic>,
 }
 
-/// News of a kind.
+/// A change of one kind's alert.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum News {
-    /// So many new dead letters, or more, and the commonest reason.
+    /// The number of new dead letters, whether there may be more, and the commonest reason.
     New {
         count: u64,
         more: bool,
         reason: Reason,
     },
-    /// None for a while.
+    /// The kind has had no new dead letter for a while.
     Over,
 }
 
@@ -64,100 +66,108 @@ impl DeadLetters {
         }
     }
 
-    /// Takes in new counts, and reads the new dead letters if there may be any.
+    /// Reads the new dead letters, if the counts show that there may be any.
     pub(super) async fn look(
         &mut self,
         store: &dyn FindJobs,
         counts: &Counts,
     ) -> Result<(), StoreError> {
-        let age_ms = monotonic()
-            .saturating_duration_since(self.began)
-            .as_millis() as u64;
-        let since_ms = self
-            .since_ms
-            .unwrap_or(counts.now_ms.saturating_sub(age_ms));
+        let uptime = monotonic().saturating_duration_since(self.began);
+        let began_ms = counts.now_ms.saturating_sub(uptime.as_millis() as u64);
+        let since_ms = self.since_ms.unwrap_or(began_ms);
+
         let with_dead = counts.queues.iter().filter(|queue| queue.dead > 0);
-        let failed: HashMap<_, _> = with_dead
+        let failed_totals: HashMap<_, _> = with_dead
             .map(|queue| (queue.queue.clone(), queue.failed_total))
             .collect();
-        if failed != self.failed {
+        if failed_totals != self.failed {
             self.read_since(store, since_ms).await?;
-            self.failed = failed;
+            self.failed = failed_totals;
         }
-        self.since_ms = Some(since_ms.max(counts.now_ms.saturating_sub(STORED_WITHIN_MS)));
+
+        let all_stored_until_ms = counts.now_ms.saturating_sub(STORED_WITHIN_MS);
+        self.since_ms = Some(since_ms.max(all_stored_until_ms));
         Ok(())
     }
 
     /// Reads the dead letters since then, and adds those that were not read before.
     async fn read_since(&mut self, store: &dyn FindJobs, since_ms: u64) -> Result<(), StoreError> {
-        let (mut read, mut new) = (HashSet::new(), Vec::new());
+        let mut read = HashSet::new();
+        let mut new = Vec::new();
         let mut query = ListQuery {
             states: vec![State::Dead],
             since_ms: Some(since_ms),
             limit: 1_000,
             ..ListQuery::default()
         };
+
         for _ in 0..PAGES_MAX {
             let page = store.list(&query).await?;
-            for job in page.items {
-                let key = (job.job.id, job.ended_us.unwrap_or_default());
-                if let Some(error) = job.error
+            for view in page.items {
+                let key = (view.job.id, view.ended_us.unwrap_or_default());
+                if let Some(error) = view.error
                     && !self.read.contains(&key)
                 {
-                    new.push((job.job.kind, error.reason));
+                    new.push((view.job.kind, error.reason));
                 }
                 read.insert(key);
             }
+
             query.cursor = page.cursor;
             if query.cursor.is_none() {
                 break;
             }
         }
+
         self.read = read;
+        let is_partial = query.cursor.is_some();
         for (kind, reason) in new {
-            self.add(kind, reason, query.cursor.is_some());
+            self.add(kind, reason, is_partial);
         }
         Ok(())
     }
 
-    fn add(&mut self, kind: Name, reason: Reason, more: bool) {
+    fn add(&mut self, kind: Name, reason: Reason, is_partial: bool) {
         let kind = self.kinds.entry(kind).or_default();
         *kind.reasons.entry(reason).or_default() += 1;
-        kind.more |= more;
+        kind.more |= is_partial;
     }
 
-    /// What is to be reported now.
+    /// Returns the updates that may be sent now, and resets the counts of their kinds.
     pub(super) fn news(&mut self, now: Monotonic) -> Vec<(Name, News)> {
         let due = self
             .kinds
             .iter_mut()
             .filter(|(_, kind)| kind.next.is_none_or(|next| next <= now));
-        let mut news = Vec::new();
-        for (name, kind) in due.take(KINDS_MAX) {
-            let commonest = kind
+
+        let mut updates = Vec::new();
+        for (name, unreported) in due.take(KINDS_MAX) {
+            let commonest = unreported
                 .reasons
                 .iter()
                 .max_by_key(|(reason, count)| (**count, reason.as_str()));
-            news.push((
-                name.clone(),
-                match commonest {
-                    Some((reason, _)) => News::New {
-                        count: kind.reasons.values().sum(),
-                        more: kind.more,
-                        reason: *reason,
-                    },
-                    None => News::Over,
+            let update = match commonest {
+                Some((reason, _)) => News::New {
+                    count: unreported.reasons.values().sum(),
+                    more: unreported.more,
+                    reason: *reason,
                 },
-            ));
-            *kind = Kind {
+                None => News::Over,
+            };
+
+            updates.push((name.clone(), update));
+            *unreported = Kind {
                 next: Some(now + PERIOD),
                 ..Kind::default()
             };
         }
-        for (name, _) in news.iter().filter(|(_, news)| *news == News::Over) {
-            self.kinds.remove(name);
+
+        for (name, update) in &updates {
+            if *update == News::Over {
+                self.kinds.remove(name);
+            }
         }
-        news
+        updates
     }
 }
 
@@ -167,7 +177,8 @@ mod tests {
 
     #[test]
     fn a_kind_has_one_message_in_ten_minutes_with_count_and_commonest_reason() {
-        let (mut letters, start) = (DeadLetters::new(monotonic()), monotonic());
+        let mut letters = DeadLetters::new(monotonic());
+        let start = monotonic();
         let kind = || Name::new("k").expect("a name");
         let at = |seconds| start + Duration::from_secs(seconds);
         let new = |count, reason| {
@@ -180,10 +191,12 @@ mod tests {
                 },
             )]
         };
+
         for reason in [Reason::Timeout, Reason::Error, Reason::Timeout] {
             letters.add(kind(), reason, false);
         }
         assert_eq!(letters.news(at(0)), new(3, Reason::Timeout));
+
         for second in 1..600 {
             letters.add(kind(), Reason::Panic, false);
             assert_eq!(letters.news(at(second)), []);
@@ -191,6 +204,7 @@ mod tests {
         assert_eq!(letters.news(at(600)), new(599, Reason::Panic));
         assert_eq!(letters.news(at(1_199)), []);
         assert_eq!(letters.news(at(1_200)), [(kind(), News::Over)]);
+
         letters.add(kind(), Reason::Trap, true);
         let news = letters.news(at(1_201));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The request that each receiver takes, and the answer by which it accepts one.
+//! Builds the request for each kind of receiver, and checks whether its response accepts the alert.
 
 mod chat;
 mod pager;
@@ -19,7 +19,7 @@ use url::Position;
 
 use super::message::{Message, Status};
 
-/// A part of the URLs of a receiver, and the formats that work there. The first is its own.
+/// For each receiver, a part of its URLs and the formats that it accepts, its native format first.
 const RECEIVERS: [(&str, &[Format]); 8] = [
     (
         "//hooks.slack.com/services/",
@@ -49,45 +49,29 @@ pub(super) fn pause(format: Format) -> Duration {
     Duration::from_secs(match format {
         Format::Hourhand | Format::Alertmanager => 0,
         Format::Text | Format::Slack | Format::GoogleChat | Format::Feishu | Format::PagerDuty => 1,
-        // Half of their 20 a minute, because `watch` may send too. Beyond them, DingTalk blocks the bot for 10 minutes.
+        // Half of their limit of 20 calls a minute, because `watch` may send too. Above the limit,
+        // DingTalk blocks the bot for 10 minutes.
         Format::DingTalk | Format::WeCom => 6,
         // A workflow posts 25 cards in 5 minutes.
         Format::Teams => 12,
     })
 }
 
-/// The call for a message at this time.
+/// Builds the HTTP request for a message, with the signature or login that its receiver needs.
 pub(super) fn request(
     webhook: &Webhook,
     message: &Message,
     now_ms: u64,
 ) -> http::Result<Request<Bytes>> {
     let secret = webhook.secret.as_ref().map(|secret| secret.0.as_str());
-    let (mut url, seconds) = (webhook.url.clone(), now_ms / 1_000);
+    let seconds = now_ms / 1_000;
+    let body = build_body(webhook, message, now_ms);
+
+    let mut url = webhook.url.clone();
     let mut request = Request::builder()
         .method("POST")
         .header(CONTENT_TYPE, "application/json");
-    let bytes = |body: Value| body.to_string().into_bytes();
-    let sign = sign(webhook, now_ms);
-    let body = match webhook.format {
-        Format::Hourhand => own(message),
-        Format::Text | Format::GoogleChat => bytes(json!({"text": chat::text(message)})),
-        Format::Slack => bytes(chat::slack(message)),
-        Format::Teams => bytes(chat::teams(message)),
-        Format::Feishu => {
-            let mut body = json!({"msg_type": "text", "content": {"text": chat::text(message)}});
-            if let Some(sign) = &sign {
-                body["sign"] = sign.as_str().into();
-                body["timestamp"] = seconds.to_string().into();
-            }
-            bytes(body)
-        }
-        Format::DingTalk | Format::WeCom => {
-            bytes(json!({"msgtype": "text", "text": {"content": chat::text(message)}}))
-        }
-        Format::PagerDuty => bytes(pager::pagerduty(message, secret.unwrap_or_default())),
-        Format::Alertmanager => bytes(pager::alertmanager(message, now_ms)),
-    };
+
     match (webhook.format, secret) {
         (Format::Hourhand | Format::Text, Some(secret)) => {
             request = request
@@ -95,29 +79,55 @@ pub(super) fn request(
                 .header("webhook-timestamp", seconds);
         }
         (Format::DingTalk, Some(_)) => {
-            let sign = sign.unwrap_or_default();
+            let sign = sign(webhook, now_ms).unwrap_or_default();
             url.query_pairs_mut()
                 .append_pair("timestamp", &now_ms.to_string())
                 .append_pair("sign", &sign);
         }
         // A bearer token has no colon.
         (Format::Alertmanager, Some(login)) if login.contains(':') => {
-            request = request.header(
-                AUTHORIZATION,
-                format!("Basic {}", BASE64_STANDARD.encode(login)),
-            );
+            let credentials = BASE64_STANDARD.encode(login);
+            request = request.header(AUTHORIZATION, format!("Basic {credentials}"));
         }
         (Format::Alertmanager, Some(token)) => {
             request = request.header(AUTHORIZATION, format!("Bearer {token}").into_bytes())
         }
         _ => {}
     }
+
     request.uri(&url[..Position::AfterQuery]).body(body.into())
+}
+
+fn build_body(webhook: &Webhook, message: &Message, now_ms: u64) -> Vec<u8> {
+    let body = match webhook.format {
+        Format::Hourhand => return own(message),
+        Format::Text | Format::GoogleChat => json!({"text": chat::text(message)}),
+        Format::Slack => chat::slack(message),
+        Format::Teams => chat::teams(message),
+        Format::Feishu => {
+            let mut body = json!({"msg_type": "text", "content": {"text": chat::text(message)}});
+            if let Some(sign) = sign(webhook, now_ms) {
+                body["sign"] = sign.into();
+                body["timestamp"] = (now_ms / 1_000).to_string().into();
+            }
+            body
+        }
+        Format::DingTalk | Format::WeCom => {
+            json!({"msgtype": "text", "text": {"content": chat::text(message)}})
+        }
+        Format::PagerDuty => {
+            let routing_key = webhook.secret.as_ref().map(|secret| secret.0.as_str());
+            pager::pagerduty(message, routing_key.unwrap_or_default())
+        }
+        Format::Alertmanager => pager::alertmanager(message, now_ms),
+    };
+
+    body.to_string().into_bytes()
 }
 
 /// The body in the default format.
 fn own(message: &Message) -> Vec<u8> {
-    let begin = if message.status == Status::Resolved {
+    let prefix = if message.status == Status::Resolved {
         "Hourhand, over"
     } else {
         "Hourhand"
@@ -129,22 +139,24 @@ fn own(message: &Message) -> Vec<u8> {
         }
         _ => escaped(&message.text).into_owned(),
     };
-    serde_json::to_vec(&Message {
-        text: format!("{begin}: {text}"),
+
+    let body = Message {
+        text: format!("{prefix}: {text}"),
         ..message.clone()
-    })
-    .expect("names and numbers are JSON")
+    };
+    serde_json::to_vec(&body).expect("names and numbers are JSON")
 }
 
 /// The signature of Feishu or DingTalk. It is good for any message within an hour, so it is a secret too.
 pub(super) fn sign(webhook: &Webhook, now_ms: u64) -> Option<String> {
     let secret = webhook.secret.as_ref()?.0.as_str();
-    Some(BASE64_STANDARD.encode(match webhook.format {
+    let tag = match webhook.format {
         // Time and secret are the key, and the signed text is empty.
         Format::Feishu => code(&format!("{}\n{secret}", now_ms / 1_000), b""),
         Format::DingTalk => code(secret, format!("{now_ms}\n{secret}").as_bytes()),
         _ => return None,
-    }))
+    };
+    Some(BASE64_STANDARD.encode(tag))
 }
 
 fn code(key: &str, text: &[u8]) -> hmac::Tag {
@@ -158,33 +170,36 @@ fn signature(secret: &str, time: u64, body: &[u8]) -> String {
 }
 
 /// Whether the receiver has accepted the message. Some refuse with status 200.
-pub(super) fn is_accepted(format: Format, status: StatusCode, answer: &str) -> bool {
-    let json: Value = serde_json::from_str(answer).unwrap_or_default();
+pub(super) fn is_accepted(format: Format, status: StatusCode, response_body: &str) -> bool {
+    let json: Value = serde_json::from_str(response_body).unwrap_or_default();
     let number = |key: &str| {
         json[key]
             .as_i64()
             .or_else(|| json[key].as_str()?.parse().ok())
     };
+
     // Many programs repeat the HTTP status as their code.
     let is_error = |key| number(key).is_some_and(|code| !matches!(code, 0 | 200..300));
     // Other programs have codes of their own for success, such as 1 or 1000. So only those of Feishu's bots count.
-    let is_of_feishu = |key| matches!(number(key), Some(9_499 | 11_232 | 19_000..20_000));
-    let is_refused = is_of_feishu("code")
-        || is_of_feishu("StatusCode")
+    let is_feishu_error = |key| matches!(number(key), Some(9_499 | 11_232 | 19_000..20_000));
+    let is_refused = is_feishu_error("code")
+        || is_feishu_error("StatusCode")
         || is_error("code") && !matches!(format, Format::Hourhand | Format::Text)
         || is_error("errcode")
         || json["ok"] == false
-        || answer.contains("Microsoft Teams endpoint returned HTTP error");
+        || response_body.contains("Microsoft Teams endpoint returned HTTP error");
+
     let is_expected = match format {
         Format::Hourhand | Format::Text => true,
         Format::Feishu => number("code").or(number("StatusCode")) == Some(0),
         Format::DingTalk | Format::WeCom => number("errcode") == Some(0),
         Format::PagerDuty => status == StatusCode::ACCEPTED,
-        // A page comes from something on the way, such as a login.
+        // An HTML page comes from a proxy or a login, not from the receiver.
         Format::Slack | Format::Teams | Format::GoogleChat | Format::Alertmanager => {
-            !answer.trim_start().starts_with('<')
+            !response_body.trim_start().starts_with('<')
         }
     };
+
     status.is_success() && is_expected && !is_refused
 }
 

@@ -23,6 +23,7 @@ pub(super) fn event(message: &Message) -> Event {
         Status::Info => Event::new(Sort::Alert, key, text),
         Status::Firing => Event::new(Sort::Alert, key, format!("fired: {text}")),
     };
+
     let alert = (*status == Status::Firing).then(|| Box::new(message.to_open()));
     Event {
         alert,
@@ -38,20 +39,27 @@ fn end_of(key: &str) -> String {
 /// The alerts that have fired and not ended, the latest first. Their problems must still exist, because a reporter that stops
 /// records no end.
 pub fn open_alerts(verdict: &Verdict) -> Vec<(&Event, &Open)> {
-    let (mut open, mut newer) = (Vec::new(), HashSet::new());
-    for event in verdict
+    let mut open = Vec::new();
+    let mut newer_names = HashSet::new();
+
+    let alert_events = verdict
         .events
         .iter()
-        .filter(|event| event.sort == Sort::Alert)
-    {
-        if newer.insert(&event.name)
-            && !newer.contains(&end_of(&event.name))
-            && let Some(alert) = event.alert.as_deref()
-            && verdict
-                .problems
-                .iter()
-                .any(|problem| is_about(&event.name, alert, problem, Duration::ZERO))
-        {
+        .filter(|event| event.sort == Sort::Alert);
+    for event in alert_events {
+        let is_latest = newer_names.insert(&event.name);
+        if !is_latest || newer_names.contains(&end_of(&event.name)) {
+            continue;
+        }
+        let Some(alert) = event.alert.as_deref() else {
+            continue;
+        };
+
+        let has_problem = verdict
+            .problems
+            .iter()
+            .any(|problem| is_about(&event.name, alert, problem, Duration::ZERO));
+        if has_problem {
             open.push((event, alert));
         }
     }

@@ -1,4 +1,5 @@
-//! The alerts that a receiver has as open, kept in the store, so that they end although their process is gone.
+//! Stores the alerts that are open at a receiver, so that another process can resolve them after
+//! their own process is gone.
 //!
 //! Each receiver has one [record](OpenAlerts): a JSON object with its open alerts by key. All processes with that receiver
 //! write their changes into it. Alerts that version 0.3 has stored count too, and move there with the next write.
@@ -38,136 +39,149 @@ pub(super) struct Ledger {
     quiet_since: BTreeMap<String, Monotonic>,
 }
 
+struct StoredOpenAlerts {
+    by_key: Map<String, Value>,
+    /// Whether the store still has a record of version 0.3.
+    has_legacy_record: bool,
+}
+
 impl Ledger {
-    pub(super) fn new(view: Arc<StoreView>, webhook: &Webhook, after: Duration) -> Self {
+    pub(super) fn new(view: Arc<StoreView>, webhook: &Webhook, alert_after: Duration) -> Self {
         // All services of PagerDuty have the same URL.
-        let service = webhook
-            .secret
-            .as_ref()
-            .filter(|_| webhook.format == Format::PagerDuty);
-        let receiver = format!(
-            "{} {} {}",
-            webhook.format.as_str(),
-            webhook.url,
-            service.map_or("", |key| &key.0)
-        );
-        // So short that it tells receivers apart, but can't give their tokens away.
+        let service_key = match &webhook.secret {
+            Some(secret) if webhook.format == Format::PagerDuty => secret.0.as_str(),
+            _ => "",
+        };
+        let receiver = format!("{} {} {service_key}", webhook.format.as_str(), webhook.url);
+
+        // The hash is long enough to distinguish receivers, and too short to reveal their tokens.
         let receiver = sha256_of(receiver.as_bytes())[..8].to_owned();
         Self {
             view,
             receiver,
-            after,
+            after: alert_after,
             quiet_since: BTreeMap::new(),
         }
     }
 
-    /// The record with these changes, and whether version 0.3 has one.
-    async fn read(&self, changes: Changes) -> Result<(Map<String, Value>, bool), StoreError> {
+    /// Reads the receiver's open alerts, and applies `changes` to the result.
+    async fn read(&self, changes: Changes) -> Result<StoredOpenAlerts, StoreError> {
         let store = &**self.view.store();
+
         // In this order, alerts that another process is moving are found in one of the two places.
-        let former = own::read_one(store, FormerOpenAlerts(&self.receiver)).await?;
+        let legacy = own::read_one(store, FormerOpenAlerts(&self.receiver)).await?;
         let stored = own::read_one(store, OpenAlerts(&self.receiver)).await?;
         let mut alerts: Map<String, Value> = stored
             .iter()
-            .chain(&former)
-            .flat_map(|it| parsed(it))
+            .chain(&legacy)
+            .flat_map(|record| parsed(record))
             .collect();
+
         alerts.retain(|key, _| !changes.contains_key(key));
         for (key, open) in changes {
-            if let Some(open) =
-                open.filter(|open| open.alert != Subject::DeadLetters || alerts.len() < ALERTS_MAX)
-            {
+            let Some(open) = open else { continue };
+            let is_over_limit = open.alert == Subject::DeadLetters && alerts.len() >= ALERTS_MAX;
+            if !is_over_limit {
                 alerts.insert(key, json!(open));
             }
         }
-        Ok((alerts, former.is_some()))
+
+        Ok(StoredOpenAlerts {
+            by_key: alerts,
+            has_legacy_record: legacy.is_some(),
+        })
     }
 
     async fn write(&self, changes: Changes) -> Result<(), StoreError> {
-        let ((alerts, has_former), store) = (self.read(changes).await?, &**self.view.store());
-        if alerts.is_empty() {
+        let alerts = self.read(changes).await?;
+        let store = &**self.view.store();
+
+        if alerts.by_key.is_empty() {
             own::delete(store, OpenAlerts(&self.receiver)).await?;
         } else {
-            own::write(
-                store,
-                OpenAlerts(&self.receiver),
-                Value::Object(alerts).to_string().as_bytes(),
-            )
-            .await?;
+            let record = Value::Object(alerts.by_key).to_string();
+            own::write(store, OpenAlerts(&self.receiver), record.as_bytes()).await?;
         }
-        if has_former {
-            own::delete(store, FormerOpenAlerts(&self.receiver)).await
-        } else {
-            Ok(())
+
+        if alerts.has_legacy_record {
+            own::delete(store, FormerOpenAlerts(&self.receiver)).await?;
         }
+        Ok(())
     }
 
-    /// Writes the changes of the board until it is dropped. No call of the webhook waits for that.
-    pub(super) async fn keep(ledger: Option<Self>, board: &Board) {
-        let Some(ledger) = ledger else { return };
-        let mut has_failed = false;
+    /// Saves the dispatcher's changes until the future is dropped. No webhook call waits for a save.
+    pub(super) async fn keep(alert_store: Option<Self>, board: &Board) {
+        let Some(alert_store) = alert_store else {
+            return;
+        };
+        let mut has_logged_failure = false;
+
         loop {
             let changes = board.next_changes().await;
-            let Err(error) = ledger.write(changes.clone()).await else {
+            let Err(error) = alert_store.write(changes.clone()).await else {
                 board.saved(&changes);
-                has_failed = false;
+                has_logged_failure = false;
                 Trouble::StoreCalls.end("open alerts");
                 continue;
             };
+
             if !error.is_passing() {
                 Trouble::StoreCalls.recur("open alerts", &error);
             }
-            if !std::mem::replace(&mut has_failed, true) {
-                tracing::warn!(%error, "cannot keep the open alerts in the store, trying again later");
+            if !has_logged_failure {
+                has_logged_failure = true;
+                tracing::warn!(
+                    %error,
+                    "cannot keep the open alerts in the store, trying again later"
+                );
             }
             tokio::time::sleep(RETRY).await;
         }
     }
 
-    /// Tells the board what other processes have raised. If that can't be read, the next look does it.
+    /// Passes the stored alerts to the dispatcher. After a read error, the next check retries.
     pub(super) async fn inherit(&self, board: &Board) {
-        let Ok((alerts, _)) = self.read(board.changes()).await else {
+        let Ok(alerts) = self.read(board.changes()).await else {
             return;
         };
-        // A later version may have other subjects.
-        board.inherit(
-            alerts
-                .iter()
-                .filter_map(|(key, open)| Some((key.clone(), Open::deserialize(open).ok()?)))
-                .collect(),
-        );
+
+        // A later version may have stored subjects that this one can't parse.
+        let readable = alerts
+            .by_key
+            .iter()
+            .filter_map(|(key, open)| Some((key.clone(), Open::deserialize(open).ok()?)));
+        board.inherit(readable.collect());
     }
 
     /// Ends the alerts of other processes that this one has not raised again, once their problem has been gone for a while.
     pub(super) fn end_left(&mut self, verdict: &Verdict, now: Monotonic, outlet: &Outlet<'_>) {
-        let before = std::mem::take(&mut self.quiet_since);
+        let healthy_before = std::mem::take(&mut self.quiet_since);
         for (key, open) in outlet.board.left() {
-            if verdict
+            let is_unjudged = verdict
                 .unjudged
                 .iter()
-                .any(|cause| open.cause.as_deref() == Some(cause.as_str()))
-                || verdict
-                    .problems
-                    .iter()
-                    .any(|problem| is_about(&key, &open, problem, self.after))
-            {
+                .any(|cause| open.cause.as_deref() == Some(cause.as_str()));
+            let is_its_problem = |problem| is_about(&key, &open, problem, self.after);
+            if is_unjudged || verdict.problems.iter().any(is_its_problem) {
                 continue;
             }
-            let since = before.get(&key).copied().unwrap_or(now);
-            if now.saturating_duration_since(since) < self.after + quiet(open.alert, self.after) {
+
+            let since = healthy_before.get(&key).copied().unwrap_or(now);
+            let resolve_after = self.after + quiet(open.alert, self.after);
+            if now.saturating_duration_since(since) < resolve_after {
                 self.quiet_since.insert(key, since);
                 continue;
             }
-            let what = key
+
+            let name = key
                 .strip_prefix(&format!("{}/", outlet.store))
                 .unwrap_or(&key);
             let text = format!(
-                "the problem {what}, which {} reported, has ended",
+                "the problem {name}, which {} reported, has ended",
                 open.runner
             );
-            outlet
-                .board
-                .put(Message::end_of(open, key, text, outlet.context));
+            let resolution = Message::end_of(open, key, text, outlet.context);
+            outlet.board.publish(resolution);
         }
     }
 }
@@ -181,6 +195,7 @@ fn parsed(record: &[u8]) -> Map<String, Value> {
 pub async fn open_keys(store: &dyn Store) -> Result<BTreeSet<String>, StoreError> {
     let mut records = own::read_all::<FormerOpenAlerts<'_>>(store).await?;
     records.extend(own::read_all::<OpenAlerts<'_>>(store).await?);
+
     Ok(records
         .iter()
         .flat_map(|(_, record)| parsed(record))

@@ -7,21 +7,25 @@ use hourhand_fleet::open_alert::{Open, Subject};
 
 use crate::verdict::{Problem, State};
 
-/// The key of a shared alert names no queue, kind or file. Its members are not kept, so each problem of its sort counts.
-pub(super) fn is_about(key: &str, open: &Open, problem: &Problem, after: Duration) -> bool {
-    let is_shared = open.alert != Subject::Store && key.matches('/').count() == 1;
-    let is_same = is_shared || (&open.queue, &open.name) == (&problem.queue, &problem.name);
-    let has_cause = open.cause.as_deref() == Some(problem.cause.as_str());
-    match open.alert {
+/// Whether this problem keeps the alert with this key open.
+///
+/// The key of a shared alert names no queue, kind or file. Its members are not stored, so each
+/// problem of its sort counts.
+pub(super) fn is_about(key: &str, alert: &Open, problem: &Problem, alert_after: Duration) -> bool {
+    let is_shared = alert.alert != Subject::Store && key.matches('/').count() == 1;
+    let has_same_target = is_shared || alert.queue == problem.queue && alert.name == problem.name;
+    let has_same_cause = alert.cause.as_deref() == Some(problem.cause.as_str());
+
+    match alert.alert {
         Subject::Claims => problem.cause == Delay::FailingClaims,
-        Subject::Overdue | Subject::Outbox if problem.age < Some(after / 2) => false,
-        Subject::Overdue if open.cause.is_none() => {
-            problem.is_overdue() && (problem.is_urgent() || !open.urgent)
+        Subject::Overdue | Subject::Outbox if problem.age < Some(alert_after / 2) => false,
+        Subject::Overdue if alert.cause.is_none() => {
+            problem.is_overdue() && (problem.is_urgent() || !alert.urgent)
         }
         Subject::Overdue | Subject::Outbox => {
-            is_same && (has_cause || !is_shared && problem.state == State::Late)
+            has_same_target && (has_same_cause || !is_shared && problem.state == State::Late)
         }
-        _ => is_same && has_cause,
+        _ => has_same_target && has_same_cause,
     }
 }
 
@@ -92,7 +96,7 @@ mod tests {
                 ..message
             });
             let found = [&late, &paused, &differs]
-                .map(|one| is_about(key, &open, one, Duration::from_secs(30)));
+                .map(|problem| is_about(key, &open, problem, Duration::from_secs(30)));
             assert_eq!(found, expected, "{key}");
         }
     }

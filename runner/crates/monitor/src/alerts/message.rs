@@ -1,4 +1,4 @@
-//! What an alert says: a text for people, and fields for programs.
+//! The content of an alert: a text for people, and fields for programs.
 
 use hourhand_core::names::Name;
 use hourhand_core::outcome::Reason;
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::verdict::{Problem, State};
 
-/// Whether something is wrong, is over, or is only good to know.
+/// Whether a message opens an alert, resolves it, or only informs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Status {
@@ -18,12 +18,12 @@ pub(super) enum Status {
     Info,
 }
 
-/// What every alert has beside its subject. `None` is not known.
+/// The state of the reporting process, which every alert includes. `None` means unknown.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct Context {
     /// The process that reports.
     pub(super) runner: String,
-    /// Without any password.
+    /// The store's address, without any password.
     pub(super) store: String,
     /// Time since the last good claim of the runner that reports.
     pub(super) last_claim_seconds: Option<u64>,
@@ -35,16 +35,16 @@ pub(super) struct Context {
     pub(super) running: Option<u32>,
 }
 
-/// An alert. `None` is what it is not about.
+/// One message of an alert. Fields that don't apply are `None`.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Message {
     /// Chat programs show the field of this name.
     pub(super) text: String,
-    /// The same for each message about one thing.
+    /// Identifies the alert: all its messages have the same key.
     pub(super) key: String,
     pub(super) status: Status,
     pub(super) alert: Subject,
-    /// Of its problem. A canary is none.
+    /// The state of its problem. A message about a canary has no problem.
     pub(super) state: Option<State>,
     pub(super) cause: Option<Delay>,
     pub(super) next_step: Option<String>,
@@ -74,7 +74,7 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// What the store keeps of it.
+    /// The fields that are stored while the alert is open.
     pub(super) fn to_open(&self) -> Open {
         Open {
             alert: self.alert,
@@ -132,34 +132,23 @@ impl Message {
         }
     }
 
-    /// With what the list of problems has about it.
+    /// Copies the state, cause, size, name, urgency and next step of a problem.
     pub(super) fn about(self, problem: &Problem) -> Self {
-        let (
-            urgent,
-            Problem {
-                state,
-                cause,
-                size,
-                name,
-                next_step,
-                ..
-            },
-        ) = (problem.is_urgent(), problem.clone());
         Self {
-            state: Some(state),
-            cause: Some(cause),
-            next_step: Some(next_step),
-            size: Some(size),
-            name,
-            urgent,
+            state: Some(problem.state),
+            cause: Some(problem.cause),
+            next_step: Some(problem.next_step.clone()),
+            size: Some(problem.size),
+            name: problem.name.clone(),
+            urgent: problem.is_urgent(),
             ..self
         }
     }
 
-    /// One line with all that is known.
+    /// Logs a firing or resolved alert in one line.
     pub(super) fn log(&self) {
-        macro_rules! line {
-            ($level:ident, $begin:literal) => {
+        macro_rules! log_at {
+            ($level:ident, $prefix:literal) => {
                 tracing::$level!(
                     alert = self.alert.as_str(),
                     cause = self.cause.map(Delay::as_str),
@@ -178,15 +167,16 @@ impl Message {
                     runner = self.context.runner,
                     next_step = self.next_step,
                     "{}: {}",
-                    $begin,
+                    $prefix,
                     self.text
                 )
             };
         }
+
         match self.status {
-            Status::Firing => line!(warn, "alert"),
-            Status::Resolved => line!(info, "alert over"),
-            // Who has decided has logged it.
+            Status::Firing => log_at!(warn, "alert"),
+            Status::Resolved => log_at!(info, "alert over"),
+            // The process that has decided about a canary has logged that already.
             Status::Info => {}
         }
     }

@@ -14,7 +14,7 @@ use super::message::Message;
 use super::outlet::Outlet;
 use crate::verdict;
 
-/// The outbox tables at the last looks.
+/// Fires and resolves the alerts about outbox tables.
 pub(super) struct Outboxes {
     after: Duration,
     tables: BTreeMap<Name, Table>,
@@ -24,7 +24,7 @@ struct Table {
     /// When a runner last reported it, and how long its rows had waited then.
     reported: Monotonic,
     waited: Duration,
-    /// The refused rows that the operator knows of, and when more may be reported.
+    /// The number of refused rows in the last alert, and when a higher one may be sent.
     refused: u64,
     next_refused: Monotonic,
 }
@@ -40,21 +40,21 @@ impl Outlet<'_> {
 }
 
 impl Outboxes {
-    pub(super) fn new(after: Duration) -> Self {
+    pub(super) fn new(alert_after: Duration) -> Self {
         Self {
-            after,
+            after: alert_after,
             tables: BTreeMap::new(),
         }
     }
 
-    /// Whether no row was late at the last look.
+    /// Whether no row was late at the last check.
     pub(super) fn is_calm(&self) -> bool {
         self.tables
             .values()
             .all(|table| table.waited < Duration::from_secs(1))
     }
 
-    /// Takes in new reports.
+    /// Fires and resolves alerts by the runners' latest reports.
     pub(super) fn look(
         &mut self,
         reports: BTreeMap<Name, OutboxReport>,
@@ -70,6 +70,7 @@ impl Outboxes {
             };
             let table = self.tables.entry(database.clone()).or_insert(new);
             table.reported = now;
+
             table.look_at_waiting(&database, &report, self.after, outlet);
             if let Some(rows) = report.refused {
                 table.look_at_refused(&database, rows, outlet);
@@ -82,6 +83,7 @@ impl Outboxes {
         let is_gone = |_: &Name, table: &mut Table| {
             now.saturating_duration_since(table.reported) > self.after
         };
+
         for (database, _) in self.tables.extract_if(.., is_gone) {
             for alert in [Subject::Outbox, Subject::OutboxRefused] {
                 let text = format!(
@@ -94,71 +96,78 @@ impl Outboxes {
 }
 
 impl Table {
-    /// A row can be old when it appears: after a long transaction, a retry, or a loss of data. So, as with queues, an
-    /// alert takes two looks between which the table has not caught up.
+    /// Alerts if the oldest row stays old. A row can be old when it appears: after a long transaction,
+    /// a retry, or a loss of data. So an alert takes two checks between which the table has not caught
+    /// up.
     fn look_at_waiting(
         &mut self,
         database: &Name,
         report: &OutboxReport,
-        after: Duration,
+        alert_after: Duration,
         outlet: &Outlet<'_>,
     ) {
-        let (before, waited) = (
-            std::mem::replace(&mut self.waited, report.waited()),
-            report.waited(),
-        );
+        let waited = report.waited();
+        let waited_before = std::mem::replace(&mut self.waited, waited);
         let message = |text| outlet.message(Subject::Outbox, database, text);
 
-        let is_on_time = report.is_readable && waited < after / 2;
-        let end = message(format!(
+        let is_on_time = report.is_readable && waited < alert_after / 2;
+        let resolution = message(format!(
             "the outbox of database {database} is on time again"
         ));
         outlet
             .board
-            .track_recovery(end, is_on_time, self.reported, after);
+            .track_recovery(resolution, is_on_time, self.reported, alert_after);
 
-        if waited >= after && before >= after / 2 && waited > before {
-            let problem = verdict::runners::stuck_outbox(database, report);
-            let message = Message {
-                late_seconds: Some(waited.as_secs()),
-                ..message(format!(
-                    "the outbox of database {database} is stuck: {}",
-                    report.explanation()
-                ))
-                .about(&problem)
-            };
-            // The end of an error is no new cause: the table catches up next.
-            let is_known = |cause| [cause, Delay::TooSlow].contains(&report.delay());
-            if !outlet
-                .board
-                .firing(&message.key)
-                .and_then(|open| open.cause)
-                .is_some_and(is_known)
-            {
-                outlet.board.raise(message);
-            }
+        let is_stuck =
+            waited >= alert_after && waited_before >= alert_after / 2 && waited > waited_before;
+        if !is_stuck {
+            return;
+        }
+
+        let problem = verdict::runners::stuck_outbox(database, report);
+        let text = format!(
+            "the outbox of database {database} is stuck: {}",
+            report.explanation()
+        );
+        let message = Message {
+            late_seconds: Some(waited.as_secs()),
+            ..message(text).about(&problem)
+        };
+
+        // The end of an error is no new cause: the table catches up next.
+        let open_cause = outlet
+            .board
+            .firing(&message.key)
+            .and_then(|open| open.cause);
+        let is_reported =
+            open_cause.is_some_and(|cause| [cause, Delay::TooSlow].contains(&report.delay()));
+        if !is_reported {
+            outlet.board.publish(message);
         }
     }
 
-    /// The reasons are left out, because they can quote a row.
+    /// Alerts about refused rows. It leaves out their reasons, which can quote a row.
     fn look_at_refused(&mut self, database: &Name, rows: u64, outlet: &Outlet<'_>) {
         let message = |text| outlet.message(Subject::OutboxRefused, database, text);
+        let is_update_due = rows > self.refused && self.next_refused <= self.reported;
+
         if rows == 0 {
-            outlet.board.resolve(message(format!(
-                "the outbox of database {database} has no refused rows"
-            )));
-        } else if self.refused == 0 || rows > self.refused && self.next_refused <= self.reported {
+            let text = format!("the outbox of database {database} has no refused rows");
+            outlet.board.resolve(message(text));
+        } else if self.refused == 0 || is_update_due {
             let text = format!(
                 "the outbox of database {database} has {}: `hourhand outbox list {database}` shows why",
                 refused_rows(rows)
             );
             let problem = verdict::runners::refusing_outbox(database, rows);
-            outlet.board.raise(Message {
+            outlet.board.publish(Message {
                 refused: Some(rows),
                 ..message(text).about(&problem)
             });
-            (self.refused, self.next_refused) = (rows, self.reported + PERIOD);
+            self.refused = rows;
+            self.next_refused = self.reported + PERIOD;
         }
+
         self.refused = self.refused.min(rows);
     }
 }
@@ -175,7 +184,9 @@ mod tests {
     /// Takes a report every ten seconds: the age of the oldest row, and the number of refused rows. Returns the number in the
     /// open alert after each report.
     fn open(alert: Subject, looks: &[Option<(u64, u64)>]) -> Vec<Option<u64>> {
-        let (board, context, start) = (Board::new(false), Context::default(), monotonic());
+        let board = Board::new(false);
+        let context = Context::default();
+        let start = monotonic();
         let outlet = Outlet {
             board: &board,
             context: &context,
@@ -184,7 +195,8 @@ mod tests {
         let mut outboxes = Outboxes::new(Duration::from_secs(30));
         let look = |(n, look): (u64, &Option<(u64, u64)>)| {
             let report = |&(waited_s, rows): &(u64, u64)| {
-                let (waited_ms, refused) = (waited_s * 1_000, Some(rows));
+                let waited_ms = waited_s * 1_000;
+                let refused = Some(rows);
                 (
                     name("shop"),
                     OutboxReport {

@@ -3,7 +3,7 @@
 use super::board::Board;
 use super::message::Context;
 
-/// Where the messages of one look go.
+/// Everything that one check needs to publish alerts.
 pub(super) struct Outlet<'a> {
     pub(super) board: &'a Board,
     pub(super) context: &'a Context,
@@ -13,7 +13,7 @@ pub(super) struct Outlet<'a> {
 
 impl Outlet<'_> {
     /// The key of an alert about the store: the same from every process that watches it.
-    pub(super) fn key(&self, what: &str) -> String {
-        format!("{}/{what}", self.store)
+    pub(super) fn key(&self, name: &str) -> String {
+        format!("{}/{name}", self.store)
     }
 }

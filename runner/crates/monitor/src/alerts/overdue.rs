@@ -9,19 +9,20 @@ use hourhand_fleet::delay::Delay;
 
 use crate::verdict::Problem;
 
-/// The late queues at the last looks.
+/// Finds the late queues that don't catch up.
 ///
-/// A queue that catches up, as after a restart, is no reason for an alert, however late its jobs are. So a queue is found
-/// only if its oldest job is no less late than a while ago. It counts as late until its oldest job is half as late as an
-/// alert takes, so that alerts don't flap. Jobs that have kept to a limit are late only since they were last seen doing so.
+/// A queue that catches up, as after a restart, needs no alert, however late its jobs are. So a
+/// queue is found only if its oldest job is no less late than a while ago. It counts as late until
+/// that delay is below half of `alert_after`, so that alerts don't flap. Jobs that have waited for a
+/// limit are late only since they were last seen doing so.
 pub(super) struct LateQueues {
     after: Duration,
     queues: BTreeMap<Name, Late>,
-    /// By queue and kind, the last look at which the backlog kept to a limit.
+    /// By queue and kind, the last check at which the backlog waited for a limit.
     limited: BTreeMap<(Name, Name), Monotonic>,
 }
 
-/// A queue at an earlier look.
+/// The delay of a queue's oldest job at an earlier check.
 struct Late {
     at: Monotonic,
     late: Duration,
@@ -50,9 +51,9 @@ fn lanes(problem: &Problem) -> impl Iterator<Item = (Name, Name)> {
 }
 
 impl LateQueues {
-    pub(super) fn new(after: Duration) -> Self {
+    pub(super) fn new(alert_after: Duration) -> Self {
         Self {
-            after,
+            after: alert_after,
             queues: BTreeMap::new(),
             limited: BTreeMap::new(),
         }
@@ -66,93 +67,100 @@ impl LateQueues {
         self.queues.is_empty()
     }
 
-    /// Takes in new problems.
+    /// Records the delays in a new verdict, and returns the queues that deserve an alert.
     pub(super) fn look<'a>(&mut self, problems: &'a [Problem], now: Monotonic) -> Vec<Found<'a>> {
-        let limited = std::mem::take(&mut self.limited);
-        let still_late = problems
-            .iter()
-            .filter(|one| one.is_overdue())
-            .flat_map(lanes);
-        self.limited
-            .extend(still_late.filter_map(|lane| limited.get(&lane).map(|at| (lane, *at))));
-        self.limited.extend(
-            problems
-                .iter()
-                .filter(|one| is_limited(one))
-                .flat_map(lanes)
-                .map(|it| (it, now)),
-        );
-        let mut before = std::mem::take(&mut self.queues);
-        let mut found = Vec::new();
-        for queue in self
-            .by_queue(problems, now)
-            .filter(|queue| queue.late >= self.after / 2)
-            .collect::<Vec<_>>()
-        {
-            let (name, mut next) = (
-                queue.queue.clone(),
-                Late {
-                    at: now,
-                    late: queue.late,
-                },
-            );
-            if let Some(before) = before.remove(&name) {
-                if now.saturating_duration_since(before.at) < self.after / 4 {
-                    next = before;
-                } else if queue.late >= self.after && queue.late >= before.late {
-                    found.push(queue);
+        self.update_limited_lanes(problems, now);
+
+        let mut previous_samples = std::mem::take(&mut self.queues);
+        let mut stuck = Vec::new();
+        for (name, queue) in self.by_queue(problems, now) {
+            if queue.late < self.after / 2 {
+                continue;
+            }
+
+            let mut sample = Late {
+                at: now,
+                late: queue.late,
+            };
+            if let Some(previous) = previous_samples.remove(name) {
+                let is_too_soon_to_compare =
+                    now.saturating_duration_since(previous.at) < self.after / 4;
+                if is_too_soon_to_compare {
+                    sample = previous;
+                } else if queue.late >= self.after && queue.late >= previous.late {
+                    stuck.push(queue);
                 }
             }
-            self.queues.insert(name, next);
+            self.queues.insert(name.clone(), sample);
         }
-        found
+        stuck
     }
 
+    /// Records the lanes that wait for a limit now. Earlier entries stay while their lanes are overdue.
+    fn update_limited_lanes(&mut self, problems: &[Problem], now: Monotonic) {
+        let previous = std::mem::take(&mut self.limited);
+
+        let overdue = problems.iter().filter(|problem| problem.is_overdue());
+        for lane in overdue.flat_map(lanes) {
+            if let Some(&at) = previous.get(&lane) {
+                self.limited.insert(lane, at);
+            }
+        }
+
+        let limited = problems.iter().filter(|problem| is_limited(problem));
+        for lane in limited.flat_map(lanes) {
+            self.limited.insert(lane, now);
+        }
+    }
+
+    /// The age of a problem, but at most the time since its lanes last waited for a limit.
     fn late(&self, problem: &Problem, now: Monotonic) -> Option<Duration> {
-        let since = |lane| {
-            self.limited
-                .get(&lane)
-                .map_or(Duration::MAX, |at| now.saturating_duration_since(*at))
+        let age = problem.age?;
+        let time_since_limited = |lane| match self.limited.get(&lane) {
+            Some(&at) => now.saturating_duration_since(at),
+            None => Duration::MAX,
         };
-        Some(
-            problem
-                .age?
-                .min(lanes(problem).map(since).max().unwrap_or(Duration::MAX)),
-        )
+
+        let longest = lanes(problem).map(time_since_limited).max();
+        Some(age.min(longest.unwrap_or(Duration::MAX)))
     }
 
+    /// Sums the overdue jobs of each queue, and picks the problem that its alert names.
     fn by_queue<'a>(
         &self,
         problems: &'a [Problem],
         now: Monotonic,
-    ) -> impl Iterator<Item = Found<'a>> {
+    ) -> BTreeMap<&'a Name, Found<'a>> {
         // A job without a handler stays late whatever becomes of the others, so it hides no cause but a pause.
-        let rank = |one: &Problem| {
-            let late = self.late(one, now);
+        let rank = |problem: &Problem| {
+            let late = self.late(problem, now);
             (
                 late >= Some(self.after),
-                one.is_urgent(),
-                one.cause != Delay::NoHandler,
+                problem.is_urgent(),
+                problem.cause != Delay::NoHandler,
                 late,
             )
         };
+
         let mut queues: BTreeMap<&Name, Found<'a>> = BTreeMap::new();
         for problem in problems.iter().filter(|problem| problem.is_overdue()) {
             let (Some(queue), Some(late)) = (&problem.queue, self.late(problem, now)) else {
                 continue;
             };
+
             let sum = queues.entry(queue).or_insert(Found {
                 queue,
                 overdue: 0,
                 late,
                 problem,
             });
-            (sum.overdue, sum.late) = (sum.overdue + problem.size, sum.late.max(late));
+            sum.overdue += problem.size;
+            sum.late = sum.late.max(late);
             if rank(problem) > rank(sum.problem) {
                 sum.problem = problem;
             }
         }
-        queues.into_values()
+        queues
     }
 }
 
@@ -164,10 +172,11 @@ mod tests {
     use super::*;
     use crate::scene::late_by;
 
-    /// How late the queue is at each look, ten seconds apart, and whether it is found.
+    /// Takes the queue's delay at checks ten seconds apart. Returns whether each check finds it.
     fn found(late_s: &[u64]) -> Vec<bool> {
-        let (mut queues, start) = (LateQueues::new(Duration::from_secs(30)), monotonic());
-        let look = |(n, late_s): (u64, &u64)| {
+        let mut queues = LateQueues::new(Duration::from_secs(30));
+        let start = monotonic();
+        let is_found = |(n, late_s): (u64, &u64)| {
             !queues
                 .look(
                     &late_by(late_s * 1_000),
@@ -175,7 +184,7 @@ mod tests {
                 )
                 .is_empty()
         };
-        (0..).zip(late_s).map(look).collect()
+        (0..).zip(late_s).map(is_found).collect()
     }
 
     #[test]
@@ -198,11 +207,13 @@ mod tests {
 
     #[test]
     fn the_time_in_which_a_backlog_kept_to_its_rate_does_not_count() {
-        let (mut queues, start) = (LateQueues::new(Duration::from_secs(30)), monotonic());
+        let mut queues = LateQueues::new(Duration::from_secs(30));
+        let start = monotonic();
         let mut limited = late_by(1_200_000);
-        (limited[0].state, limited[0].cause) = (crate::verdict::State::Waiting, Delay::Rate);
+        limited[0].state = crate::verdict::State::Waiting;
+        limited[0].cause = Delay::Rate;
         queues.look(&limited, start);
-        let look = |s| {
+        let is_found = |s| {
             !queues
                 .look(
                     &late_by((1_200 + s) * 1_000),
@@ -210,7 +221,7 @@ mod tests {
                 )
                 .is_empty()
         };
-        assert_eq!([10, 20, 30].map(look), [false, false, true]);
+        assert_eq!([10, 20, 30].map(is_found), [false, false, true]);
     }
 
     #[test]

@@ -33,11 +33,11 @@ pub(super) struct Poster {
     webhook: Webhook,
     /// The start of its errors, if there are several URLs.
     label: String,
-    /// The receiver takes no call before.
+    /// The earliest time at which the receiver accepts another call.
     free_at: Monotonic,
 }
 
-/// What became of one call.
+/// The outcome of one call of the webhook.
 #[derive(Debug, Default)]
 pub struct Answer {
     /// The HTTP status; `None` without an answer.
@@ -58,19 +58,18 @@ pub(super) struct Failure {
 }
 
 impl Poster {
-    /// One for each URL.
     pub(super) fn all(webhooks: Vec<Webhook>, proxy: Option<&Proxy>) -> Vec<Self> {
         let count = webhooks.len();
-        let label = |n| {
+        let label = |url_number| {
             if count > 1 {
-                format!("URL {n} of {count}: ")
+                format!("URL {url_number} of {count}: ")
             } else {
                 String::new()
             }
         };
         (1..)
             .zip(webhooks)
-            .map(|(n, webhook)| Self::new(webhook, label(n), proxy.cloned()))
+            .map(|(url_number, webhook)| Self::new(webhook, label(url_number), proxy.cloned()))
             .collect()
     }
 
@@ -103,25 +102,22 @@ impl Poster {
     /// Sends a message, in three tries. A long `Retry-After` ends them, because the message may be outdated by then.
     ///
     /// # Errors
-    /// Why the last one failed.
+    /// When the last try has failed.
     pub(super) async fn deliver(&mut self, message: &Message) -> Result<(), Failure> {
         let mut pauses = PAUSES.into_iter();
         loop {
-            let Answer {
-                error: Some(error),
-                retry_after,
-                ..
-            } = self.call(message).await
-            else {
+            let answer = self.call(message).await;
+            let Some(error) = answer.error else {
                 return Ok(());
             };
+            if answer.retry_after > WITHIN {
+                return Err(Failure {
+                    error,
+                    rest: answer.retry_after,
+                });
+            }
+
             match pauses.next() {
-                _ if retry_after > WITHIN => {
-                    return Err(Failure {
-                        error,
-                        rest: retry_after,
-                    });
-                }
                 Some(pause) => tokio::time::sleep(pause).await,
                 None => return Err(Failure { error, rest: REST }),
             }
@@ -131,18 +127,19 @@ impl Poster {
     /// Sends a message once.
     pub(super) async fn call(&mut self, message: &Message) -> Answer {
         self.wait().await;
+
         let now_ms = wall_ms();
-        let answer = self
-            .exchange(message, now_ms)
-            .await
-            .unwrap_or_else(|error| {
-                // Errors of TLS and of a proxy have the host's name.
-                Answer {
-                    error: Some(self.shown(error, now_ms)),
-                    ..Answer::default()
-                }
-            });
-        self.free_at = monotonic() + answer.retry_after.max(format::pause(self.format()));
+        let answer = match self.exchange(message, now_ms).await {
+            Ok(answer) => answer,
+            Err(error) => Answer {
+                // Errors of TLS and of a proxy contain the host's name.
+                error: Some(self.shown(error, now_ms)),
+                ..Answer::default()
+            },
+        };
+
+        let pause = answer.retry_after.max(format::pause(self.format()));
+        self.free_at = monotonic() + pause;
         Answer {
             error: answer.error.map(|error| format!("{}{error}", self.label)),
             ..answer
@@ -153,23 +150,27 @@ impl Poster {
         let request =
             format::request(&self.webhook, message, now_ms).map_err(|error| error.to_string())?;
         let (head, body) = self.client.send(request, WITHIN).await?.into_parts();
-        let (status, body) = (head.status, String::from_utf8_lossy(&body));
-        let shown = self.shown(body.to_string(), now_ms);
+        let status = head.status;
+        let body = String::from_utf8_lossy(&body);
+
+        let excerpt = self.shown(body.to_string(), now_ms);
         let mut answer = Answer {
             status: Some(status.as_u16()),
-            answer: Some(shown.clone()),
+            answer: Some(excerpt.clone()),
             ..Answer::default()
         };
+
         if !format::is_accepted(self.format(), status, &body) {
-            let why = match status.as_u16() {
+            let explanation = match status.as_u16() {
                 200..300 => ", but did not accept the message",
                 300..400 => ", and redirects are not followed: set alert_webhook to the new URL",
                 _ => "",
             };
-            let colon = if shown.is_empty() { "" } else { ": " };
-            answer.error = Some(format!("it answered {status}{why}{colon}{shown}"));
-            answer.retry_after = Duration::from_millis(retry_after_ms(&head.headers).unwrap_or(0))
-                .min(RETRY_AFTER_MAX);
+            let colon = if excerpt.is_empty() { "" } else { ": " };
+            answer.error = Some(format!("it answered {status}{explanation}{colon}{excerpt}"));
+
+            let retry_after = Duration::from_millis(retry_after_ms(&head.headers).unwrap_or(0));
+            answer.retry_after = retry_after.min(RETRY_AFTER_MAX);
         }
         Ok(answer)
     }
@@ -183,49 +184,48 @@ impl Poster {
     }
 }
 
-/// Hides what a receiver may quote: the secret as it is sent, and each part of the URL that can be a token.
+/// Builds a scrubber for everything that a receiver may quote: the secret as it is sent, and each
+/// part of the URL that can be a token.
 fn scrub(webhook: &Webhook, now_ms: u64) -> Scrub {
+    let mut secrets = Vec::new();
+    let mut hide = |setting: &str, value: &str| {
+        secrets.push(SecretGrant {
+            name: setting.to_owned(),
+            value: SecretText(value.to_owned()),
+            readable: false,
+            injections: Vec::new(),
+        });
+    };
+
     let url = &webhook.url;
+    for segment in url.path().split('/') {
+        if !WORDS.contains(&segment) {
+            hide("alert_webhook", segment);
+        }
+    }
     // The address of an IPv6 host stands in brackets.
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_token = |part: &&str| !WORDS.contains(part);
-    let query = url
-        .query_pairs()
-        .map(|(name, value)| if value.is_empty() { name } else { value }.into_owned());
-    let of_url = url
-        .path()
-        .split('/')
-        .filter(is_token)
-        .chain([host, url.path()])
-        .map(str::to_owned)
-        .chain(query);
-    let of_secret = webhook.secret.iter().flat_map(|SecretText(secret)| {
-        let password = secret
-            .split_once(':')
-            .map_or(&**secret, |(_, password)| password);
-        [
-            secret.clone(),
-            password.to_owned(),
-            BASE64_STANDARD.encode(secret),
-        ]
-    });
-    let signed = format::sign(webhook, now_ms)
-        .into_iter()
-        .flat_map(|sign| [sign, now_ms.to_string()]);
-    let grant = |name: &str, value| SecretGrant {
-        name: name.to_owned(),
-        value: SecretText(value),
-        readable: false,
-        injections: Vec::new(),
-    };
-    let secrets = of_url.map(|value| grant("alert_webhook", value));
-    let secrets = secrets
-        .chain(
-            of_secret
-                .chain(signed)
-                .map(|value| grant("alert_secret", value)),
-        )
-        .collect();
+    hide("alert_webhook", host);
+    hide("alert_webhook", url.path());
+    for (name, value) in url.query_pairs() {
+        let token = if value.is_empty() { name } else { value };
+        hide("alert_webhook", &token);
+    }
+
+    if let Some(SecretText(secret)) = &webhook.secret {
+        let password = match secret.split_once(':') {
+            Some((_, password)) => password,
+            None => secret,
+        };
+        hide("alert_secret", secret);
+        hide("alert_secret", password);
+        hide("alert_secret", &BASE64_STANDARD.encode(secret));
+    }
+    if let Some(signature) = format::sign(webhook, now_ms) {
+        hide("alert_secret", &signature);
+        hide("alert_secret", &now_ms.to_string());
+    }
+
     Scrub::new(&[&Grants {
         secrets,
         ..Grants::default()

@@ -21,7 +21,8 @@ use super::overdue::{Found, LateQueues};
 use crate::verdict::Verdict;
 use crate::verdict::unserved::START_A_RUNNER;
 
-/// Most queues with an alert of their own. Paused queues take no place from urgent ones.
+/// How many queues get an alert of their own. For an urgent queue only urgent alerts count, so paused
+/// queues can't crowd it out.
 const QUEUES_MAX: usize = 10;
 const NO_RUNNER: &str = "no runner is live, start one with `hourhand run`";
 
@@ -31,9 +32,9 @@ pub(super) struct Queues {
     /// The store's time of the last reading.
     read_ms: Option<u64>,
     sharing: BTreeMap<Name, Member>,
-    /// When the shared alert may next tell of new members.
+    /// When the shared alert may next report new members.
     next_members: Monotonic,
-    /// When the causes of open alerts are next looked at.
+    /// When open alerts may next report a changed cause.
     next_causes: Monotonic,
 }
 
@@ -44,19 +45,18 @@ struct Member {
 }
 
 impl Queues {
-    pub(super) fn new(after: Duration, now: Monotonic) -> Self {
-        let (late, sharing) = (LateQueues::new(after), BTreeMap::new());
+    pub(super) fn new(alert_after: Duration, now: Monotonic) -> Self {
         Self {
-            after,
-            late,
+            after: alert_after,
+            late: LateQueues::new(alert_after),
             read_ms: None,
-            sharing,
+            sharing: BTreeMap::new(),
             next_members: now,
             next_causes: now,
         }
     }
 
-    /// Takes in the latest reading, which a runner or `watch` has made.
+    /// Fires, updates and resolves alerts by a new verdict. `is_runner` is false in `hourhand watch`.
     pub(super) fn look(
         &mut self,
         verdict: &Verdict,
@@ -64,151 +64,183 @@ impl Queues {
         now: Monotonic,
         outlet: &Outlet<'_>,
     ) {
-        let Verdict {
-            problems,
-            seen: Some(seen),
-            ..
-        } = verdict
-        else {
+        let Some(reading) = &verdict.seen else {
             return;
         };
-        // A large store's reading serves several looks. Compared with itself, a queue that catches up would seem stuck.
-        if self.read_ms.replace(seen.counts.now_ms) == Some(seen.counts.now_ms) {
+
+        // A large store's reading serves several checks. Compared with itself, a queue that catches
+        // up would seem stuck.
+        let reading_ms = reading.counts.now_ms;
+        if self.read_ms == Some(reading_ms) {
             return;
         }
-        let (board, mut found) = (outlet.board, self.late.look(problems, now));
-        let is_dead = !seen
+        self.read_ms = Some(reading_ms);
+
+        let mut stuck = self.late.look(&verdict.problems, now);
+        let has_no_runner = !reading
             .sessions
             .iter()
-            .any(|session| has_started(session, seen.counts.now_ms));
-        if is_dead && (is_runner || problems.iter().any(|one| one.cause == Delay::FailingClaims)) {
-            // Runners look lost because their heartbeats fail. The claims or the store have an alert for that.
+            .any(|session| has_started(session, reading_ms));
+        let mut causes = verdict.problems.iter().map(|problem| problem.cause);
+        if has_no_runner && (is_runner || causes.any(|cause| cause == Delay::FailingClaims)) {
+            // Runners only seem lost, because their heartbeats fail. The alert about the claims or
+            // the store covers that.
             return;
         }
-        let was_dead = board.is_open(&outlet.key("runners"));
-        self.resolve(verdict, is_dead, now, outlet);
-        if is_dead && !was_dead && !found.is_empty() {
-            found.sort_by_key(|one| !one.problem.is_urgent());
-            board.raise(shared(
-                outlet.key("runners"),
-                &found,
-                Some(Delay::NoRunner),
-                outlet,
-            ));
-        }
-        if is_dead || was_dead {
+
+        let no_runner_key = outlet.key("runners");
+        let had_no_runner_alert = outlet.board.is_open(&no_runner_key);
+        self.resolve(verdict, has_no_runner, now, outlet);
+        if had_no_runner_alert {
             // A new runner has until the end of that alert to catch up.
             return;
         }
-        let own: Vec<_> = board
-            .open(Subject::Overdue)
-            .into_iter()
-            .filter(|it| it.queue.is_some())
-            .collect();
-        let (mut all, mut urgent) = (
-            own.len(),
-            own.iter().filter(|message| message.urgent).count(),
-        );
-        let is_time = self.next_causes <= now;
-        if is_time {
-            self.next_causes = now + NEWS_AFTER * self.after;
-        }
-        let is_loading = serving(&seen.sessions, seen.counts.now_ms).any(|info| info.loading);
-        found.sort_by_key(|one| Reverse((one.problem.is_urgent(), one.late)));
-        for one in &found {
-            let (cause, is_urgent) = (one.problem.cause, one.problem.is_urgent());
-            let is_news = match own
-                .iter()
-                .find(|message| message.queue.as_ref() == Some(one.queue))
-            {
-                Some(open) => open.urgent != is_urgent || is_time && open.cause != Some(cause),
-                None if self.gets_place(one, if is_urgent { urgent } else { all }) => {
-                    (all, urgent) = (all + 1, urgent + usize::from(is_urgent));
-                    true
-                }
-                None => false,
-            };
-            // A runner that has just started may be loading that handler.
-            if is_news && !(cause == Delay::NoHandler && is_loading) {
-                board.raise(alone(one, outlet));
+        if has_no_runner {
+            if !stuck.is_empty() {
+                stuck.sort_by_key(|late| !late.problem.is_urgent());
+                let message = shared(no_runner_key, &stuck, Some(Delay::NoRunner), outlet);
+                outlet.board.publish(message);
             }
+            return;
         }
-        found.retain(|one| self.sharing.contains_key(one.queue));
-        self.report_sharing(found, now, outlet);
+
+        let is_runner_loading = serving(&reading.sessions, reading_ms).any(|info| info.loading);
+        stuck.sort_by_key(|late| Reverse((late.problem.is_urgent(), late.late)));
+        self.publish_own_alerts(&stuck, is_runner_loading, now, outlet);
+
+        stuck.retain(|late| self.sharing.contains_key(late.queue));
+        self.report_sharing(stuck, now, outlet);
     }
 
-    /// Whether a queue gets an alert of its own, when so many places are taken. Otherwise it shares one, and asks again only
-    /// if it becomes urgent: a thousand queues that recover in turn must not get a place in turn.
-    fn gets_place(&mut self, one: &Found<'_>, taken: usize) -> bool {
-        let (urgent, member) = (one.problem.is_urgent(), self.sharing.remove(one.queue));
-        let stays = member.filter(|member| member.urgent || !urgent);
-        if stays.is_none() && taken < QUEUES_MAX {
-            return true;
+    /// Fires or updates the alerts of single queues. Queues over the limit join the shared alert.
+    fn publish_own_alerts(
+        &mut self,
+        stuck: &[Found<'_>],
+        is_runner_loading: bool,
+        now: Monotonic,
+        outlet: &Outlet<'_>,
+    ) {
+        let mut own_alerts = outlet.board.open(Subject::Overdue);
+        own_alerts.retain(|alert| alert.queue.is_some());
+        let mut total_count = own_alerts.len();
+        let mut urgent_count = own_alerts.iter().filter(|alert| alert.urgent).count();
+
+        let may_update_causes = self.next_causes <= now;
+        if may_update_causes {
+            self.next_causes = now + NEWS_AFTER * self.after;
         }
-        self.sharing.insert(
-            one.queue.clone(),
-            Member {
-                urgent,
-                told: stays.is_some_and(|it| it.told),
-            },
-        );
+
+        for late in stuck {
+            let cause = late.problem.cause;
+            let is_urgent = late.problem.is_urgent();
+            let open_alert = own_alerts
+                .iter()
+                .find(|alert| alert.queue.as_ref() == Some(late.queue));
+
+            if let Some(open) = open_alert {
+                let needs_update =
+                    open.urgent != is_urgent || may_update_causes && open.cause != Some(cause);
+                if !needs_update {
+                    continue;
+                }
+            } else {
+                let competing_alerts = if is_urgent { urgent_count } else { total_count };
+                if !self.gets_place(late, competing_alerts) {
+                    continue;
+                }
+                total_count += 1;
+                urgent_count += usize::from(is_urgent);
+            }
+
+            let may_be_loading_handler = cause == Delay::NoHandler && is_runner_loading;
+            if !may_be_loading_handler {
+                outlet.board.publish(alone(late, outlet));
+            }
+        }
+    }
+
+    /// Returns whether a queue gets an alert of its own. Otherwise the queue joins the shared alert,
+    /// and can leave it only by becoming urgent. A thousand queues that recover in turn must not each
+    /// get an alert in turn.
+    fn gets_place(&mut self, late: &Found<'_>, competing_alerts: usize) -> bool {
+        let urgent = late.problem.is_urgent();
+        let is_reported = match self.sharing.remove(late.queue) {
+            Some(member) if member.urgent || !urgent => member.told,
+            _ if competing_alerts < QUEUES_MAX => return true,
+            _ => false,
+        };
+
+        let member = Member {
+            urgent,
+            told: is_reported,
+        };
+        self.sharing.insert(late.queue.clone(), member);
         false
     }
 
-    /// Sends the shared alert at once if it is new or has another urgency, and now and then if it has new members.
-    fn report_sharing(&mut self, mut found: Vec<Found<'_>>, now: Monotonic, outlet: &Outlet<'_>) {
-        let (key, urgent) = (
-            outlet.key("more-queues"),
-            self.sharing.values().any(|member| member.urgent),
-        );
-        found.sort_by_key(|one| (!one.problem.is_urgent(), self.sharing[one.queue].told));
-        // The urgent members may be catching up.
-        if found
-            .first()
-            .is_none_or(|worst| worst.problem.is_urgent() != urgent)
-        {
+    /// Sends the shared alert at once if it is new or has another urgency. Updates for new members
+    /// are throttled.
+    fn report_sharing(&mut self, mut stuck: Vec<Found<'_>>, now: Monotonic, outlet: &Outlet<'_>) {
+        let key = outlet.key("more-queues");
+        let urgent = self.sharing.values().any(|member| member.urgent);
+        let is_reported = |late: &Found<'_>| self.sharing[late.queue].told;
+
+        stuck.sort_by_key(|late| (!late.problem.is_urgent(), is_reported(late)));
+        let Some(worst) = stuck.first() else {
+            return;
+        };
+        if worst.problem.is_urgent() != urgent {
+            // The urgent members may be catching up.
             return;
         }
-        if outlet
-            .board
-            .firing(&key)
-            .is_some_and(|open| open.urgent == urgent)
-        {
-            if now < self.next_members || found.iter().all(|one| self.sharing[one.queue].told) {
+
+        let open_alert = outlet.board.firing(&key);
+        if open_alert.is_some_and(|open| open.urgent == urgent) {
+            if now < self.next_members || stuck.iter().all(is_reported) {
                 return;
             }
             self.next_members = now + NEWS_AFTER * self.after;
         }
-        outlet.board.raise(shared(key, &found, None, outlet));
-        for one in found {
-            self.sharing
-                .entry(one.queue.clone())
-                .and_modify(|member| member.told = true);
+
+        outlet.board.publish(shared(key, &stuck, None, outlet));
+        for late in stuck {
+            if let Some(member) = self.sharing.get_mut(late.queue) {
+                member.told = true;
+            }
         }
     }
 
     /// Resolves the alerts about queues that have been on time for as long as an alert takes to fire.
-    fn resolve(&mut self, verdict: &Verdict, is_dead: bool, now: Monotonic, outlet: &Outlet<'_>) {
+    fn resolve(
+        &mut self,
+        verdict: &Verdict,
+        has_no_runner: bool,
+        now: Monotonic,
+        outlet: &Outlet<'_>,
+    ) {
         let is_late = |queue: &Name| self.late.has(queue) || waits_for_application(queue, verdict);
         self.sharing.retain(|queue, _| self.late.has(queue));
 
         for open in outlet.board.open(Subject::Overdue) {
-            let (is_good, text) = match (&open.queue, open.cause) {
+            let (is_healthy, text) = match (&open.queue, open.cause) {
                 (Some(queue), _) => (!is_late(queue), format!("queue {queue} is on time again")),
-                (None, Some(_)) if !is_dead => (true, "a runner is live again".to_owned()),
+                (None, Some(_)) if !has_no_runner => (true, "a runner is live again".to_owned()),
                 (None, Some(_)) => (self.late.is_empty(), "no queue is late any more".to_owned()),
                 (None, None) => (
                     self.sharing.is_empty(),
                     "no other queue is late any more".to_owned(),
                 ),
             };
-            let end = Message::new(Subject::Overdue, open.key.clone(), text, outlet.context);
-            outlet.board.track_recovery(end, is_good, now, self.after);
+            let resolution = Message::new(Subject::Overdue, open.key.clone(), text, outlet.context);
+            outlet
+                .board
+                .track_recovery(resolution, is_healthy, now, self.after);
         }
     }
 }
 
-/// Whether the application of a kind in this queue takes no jobs. A job that tries it runs or snoozes, but is still late.
+/// Whether the receiver of a webhook kind in this queue is down. A job that probes the receiver runs
+/// or snoozes, but is still late.
 fn waits_for_application(queue: &Name, verdict: &Verdict) -> bool {
     let Verdict {
         seen,
@@ -221,39 +253,39 @@ fn waits_for_application(queue: &Name, verdict: &Verdict) -> bool {
         return false;
     };
 
-    let has_completed = |kind: &Name| {
+    let has_completed_lately = |kind: &Name| {
         hour.counts.iter().any(|runs| {
             runs.minute + LATELY > hour.minute && runs.kind == kind.as_str() && runs.succeeded() > 0
         })
     };
-    let mut waiting = runners
+    let mut waiting_kinds = runners
         .iter()
         .flat_map(LiveRunner::origin_waits)
         .flat_map(|wait| &wait.kinds);
 
-    counts.scheduled + counts.ready + counts.running > 0
-        && waiting.any(|kind| counts.kinds.contains(kind) && !has_completed(kind))
+    let has_jobs = counts.scheduled + counts.ready + counts.running > 0;
+    has_jobs && waiting_kinds.any(|kind| counts.kinds.contains(kind) && !has_completed_lately(kind))
 }
 
-fn alone(
-    &Found {
+fn alone(stuck: &Found<'_>, outlet: &Outlet<'_>) -> Message {
+    let Found {
         queue,
         overdue,
         late,
         problem,
-    }: &Found<'_>,
-    outlet: &Outlet<'_>,
-) -> Message {
-    let why = match problem.cause {
+    } = *stuck;
+
+    let reason = match problem.cause {
         Delay::PausedQueue => "the queue is paused",
         Delay::NoRunner => NO_RUNNER,
         _ => &problem.detail,
     };
     let text = format!(
-        "{} of queue {queue}, overdue by up to {}: {why}",
+        "{} of queue {queue}, overdue by up to {}: {reason}",
         jobs(overdue),
         span(late)
     );
+
     let key = outlet.key(&format!("overdue/{queue}"));
     Message {
         queue: Some(queue.clone()),
@@ -264,40 +296,43 @@ fn alone(
 }
 
 /// One alert for several queues. The first is the worst.
-fn shared(key: String, found: &[Found<'_>], cause: Option<Delay>, outlet: &Outlet<'_>) -> Message {
-    let late = found.iter().map(|one| one.late).max().unwrap_or_default();
-    let (overdue, queues) = (
-        found.iter().map(|one| one.overdue).sum(),
-        listed(found.iter().map(|one| one.queue)),
-    );
-    let why = cause.map(|_| format!(": {NO_RUNNER}")).unwrap_or_default();
+fn shared(key: String, stuck: &[Found<'_>], cause: Option<Delay>, outlet: &Outlet<'_>) -> Message {
+    let late = stuck
+        .iter()
+        .map(|member| member.late)
+        .max()
+        .unwrap_or_default();
+    let overdue = stuck.iter().map(|member| member.overdue).sum();
+    let queues = listed(stuck.iter().map(|member| member.queue));
+
+    let (reason, next_step) = if cause.is_some() {
+        (format!(": {NO_RUNNER}"), START_A_RUNNER)
+    } else {
+        (String::new(), "`hourhand stats` lists their causes")
+    };
     let text = format!(
-        "{} of queues {queues}, overdue by up to {}{why}",
+        "{} of queues {queues}, overdue by up to {}{reason}",
         jobs(overdue),
         span(late)
     );
-    let next_step = if cause.is_some() {
-        START_A_RUNNER
-    } else {
-        "`hourhand stats` lists their causes"
-    };
+
     Message {
         cause,
         size: Some(overdue),
         next_step: Some(next_step.to_owned()),
         overdue: Some(overdue),
         late_seconds: Some(late.as_secs()),
-        ..Message::new(Subject::Overdue, key, text, outlet.context).about(found[0].problem)
+        ..Message::new(Subject::Overdue, key, text, outlet.context).about(stuck[0].problem)
     }
 }
 
 /// Whether a runner is live, and no longer waits for its first handler.
 fn has_started(session: &SessionSeen, now_ms: u64) -> bool {
-    is_live(session, now_ms)
-        && !session
-            .info
-            .as_ref()
-            .is_some_and(|info| info.loading && info.kinds.is_empty())
+    let is_loading_first_handler = session
+        .info
+        .as_ref()
+        .is_some_and(|info| info.loading && info.kinds.is_empty());
+    is_live(session, now_ms) && !is_loading_first_handler
 }
 
 #[cfg(test)]

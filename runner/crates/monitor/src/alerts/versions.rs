@@ -13,12 +13,12 @@ use super::message::Message;
 use super::outlet::Outlet;
 use crate::verdict::runners::of_difference;
 
-/// A difference is reported once it has lasted, without progress, so many times the age that makes a job late.
+/// A difference is reported once it has made no progress for this multiple of `alert_after`.
 const LASTS: u32 = 10;
 /// Most differences in a message.
 const TOLD_MAX: usize = 3;
 
-/// The differences at the last looks, each by its first kind. That of releases has none.
+/// Tracks the differences between runners, each by its first kind. A difference of releases has no kind.
 pub(super) struct Versions {
     after: Duration,
     lasting: BTreeMap<Option<Name>, Lasting>,
@@ -34,80 +34,96 @@ struct Lasting {
     told: Option<(What, bool)>,
 }
 
+impl Lasting {
+    /// Records that the difference still exists, and whether its rollout has made progress.
+    fn observe(&mut self, difference: &Difference, now: Monotonic) {
+        self.seen = now;
+
+        for (version, runners) in &difference.runners {
+            let previous_min = self.fewest.get(version);
+            if previous_min.is_none_or(|&min| runners.len() < min) {
+                self.fewest.insert(version.clone(), runners.len());
+                self.since = now;
+            }
+        }
+    }
+}
+
 impl Versions {
-    pub(super) fn new(after: Duration) -> Self {
+    pub(super) fn new(alert_after: Duration) -> Self {
         Self {
-            after,
+            after: alert_after,
             lasting: BTreeMap::new(),
         }
     }
 
-    /// Takes in the differences of a new reading.
+    /// Fires, updates or resolves the alert by the differences of a new reading.
     pub(super) fn look(&mut self, differences: &[Difference], now: Monotonic, outlet: &Outlet<'_>) {
-        let (mut long, mut is_news) = (Vec::new(), false);
-        for difference in differences.iter().filter(|one| one.is_fault()) {
-            let new = Lasting {
+        let mut stalled = Vec::new();
+        let mut has_unreported = false;
+
+        for difference in differences
+            .iter()
+            .filter(|difference| difference.is_fault())
+        {
+            let first_kind = difference.kinds.first().cloned();
+            let tracked = self.lasting.entry(first_kind).or_insert(Lasting {
                 fewest: BTreeMap::new(),
                 since: now,
                 seen: now,
                 told: None,
-            };
-            let lasting = self
-                .lasting
-                .entry(difference.kinds.first().cloned())
-                .or_insert(new);
-            lasting.seen = now;
-            for (version, runners) in &difference.runners {
-                if lasting
-                    .fewest
-                    .get(version)
-                    .is_none_or(|fewest| runners.len() < *fewest)
-                {
-                    lasting.fewest.insert(version.clone(), runners.len());
-                    lasting.since = now;
-                }
-            }
-            if lasting.told.is_some()
-                || now.saturating_duration_since(lasting.since) >= self.after * LASTS
-            {
+            });
+            tracked.observe(difference, now);
+
+            let stalled_for = now.saturating_duration_since(tracked.since);
+            if tracked.told.is_some() || stalled_for >= self.after * LASTS {
                 let state = Some((difference.what, difference.reason.is_some()));
-                is_news |= std::mem::replace(&mut lasting.told, state) != state;
-                long.push(difference);
+                has_unreported |= tracked.told != state;
+                tracked.told = state;
+                stalled.push(difference);
             }
         }
-        // A runner that restarts doesn't count for a moment, which ends nothing.
+
+        // A restarting runner is missing for a moment, which must not resolve the alert.
         self.lasting
-            .retain(|_, lasting| now.saturating_duration_since(lasting.seen) < self.after * 2);
+            .retain(|_, tracked| now.saturating_duration_since(tracked.seen) < self.after * 2);
+
         let key = outlet.key("versions");
         let message = |text| Message::new(Subject::Versions, key, text, outlet.context);
-        if is_news {
-            // The error of a manifest ends with the wrong value, which may be a secret.
-            let told = long
+        if has_unreported {
+            let text = describe_differences(&stalled, self.after * LASTS);
+            let kind = stalled
                 .iter()
-                .take(TOLD_MAX)
-                .filter_map(|one| one.message.split(", got ").next());
-            let told: Vec<&str> = told.collect();
-            let more = if long.len() > TOLD_MAX {
-                ". `hourhand runner list` shows more"
-            } else {
-                ""
-            };
-            let text = format!(
-                "for {} or longer, {}{more}",
-                span(self.after * LASTS),
-                told.join(". Also, ")
-            );
-            let kind = long.iter().find_map(|one| one.kinds.first().cloned());
-            outlet.board.raise(Message {
+                .find_map(|difference| difference.kinds.first().cloned());
+            outlet.board.publish(Message {
                 kind,
-                ..message(text).about(&of_difference(long[0]))
+                ..message(text).about(&of_difference(stalled[0]))
             });
-        } else if self.lasting.values().all(|lasting| lasting.told.is_none()) {
-            outlet.board.resolve(message(
-                "the live runners no longer differ in their versions".to_owned(),
-            ));
+        } else if self.lasting.values().all(|tracked| tracked.told.is_none()) {
+            let text = "the live runners no longer differ in their versions".to_owned();
+            outlet.board.resolve(message(text));
         }
     }
+}
+
+fn describe_differences(differences: &[&Difference], min_age: Duration) -> String {
+    // The error of a manifest ends with the wrong value, which may be a secret.
+    let texts: Vec<&str> = differences
+        .iter()
+        .take(TOLD_MAX)
+        .filter_map(|difference| difference.message.split(", got ").next())
+        .collect();
+    let more = if differences.len() > TOLD_MAX {
+        ". `hourhand runner list` shows more"
+    } else {
+        ""
+    };
+
+    format!(
+        "for {} or longer, {}{more}",
+        span(min_age),
+        texts.join(". Also, ")
+    )
 }
 
 #[cfg(test)]
@@ -122,7 +138,9 @@ mod tests {
 
     /// Looks once a minute at runners with these versions, one letter for each. Returns `!` where the alert is open.
     fn open(fleets: &str) -> String {
-        let (board, context, start) = (Board::new(false), Context::default(), monotonic());
+        let board = Board::new(false);
+        let context = Context::default();
+        let start = monotonic();
         let outlet = Outlet {
             board: &board,
             context: &context,

@@ -13,43 +13,69 @@ use crate::verdict::{Problem, State};
 /// Most kinds, modules, schedules and databases with series of their own, in each state.
 pub(super) const NAMES_MAX: usize = 20;
 
-/// State, cause, queue and name. The last two can be empty.
-type Labels = (State, &'static str, String, String);
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ProblemMetricLabels {
+    pub(super) state: State,
+    pub(super) cause: &'static str,
+    /// Empty if the problem has no queue.
+    pub(super) queue: String,
+    /// Empty if the problem has no name.
+    pub(super) name: String,
+}
+
+impl ProblemMetricLabels {
+    fn pairs(&self) -> [(&'static str, &str); 4] {
+        [
+            ("state", self.state.as_str()),
+            ("cause", self.cause),
+            ("queue", &self.queue),
+            ("name", &self.name),
+        ]
+    }
+}
 
 /// The problems at one moment.
 #[derive(Debug, Default)]
 pub(super) struct ProblemSample {
     counts: BTreeMap<State, u64>,
     /// The sum of the sizes, and the highest age.
-    pub(super) series: BTreeMap<Labels, (u64, Option<Duration>)>,
+    pub(super) series: BTreeMap<ProblemMetricLabels, (u64, Option<Duration>)>,
 }
 
 impl ProblemSample {
-    /// `is_shown` says whether a queue has series of its own.
+    /// Sums the problems by their labels. `is_shown` returns whether a queue has series of its own.
     pub(super) fn new(problems: &[Problem], is_shown: impl Fn(&Name) -> bool) -> Self {
-        let (mut sample, mut names) = (Self::default(), BTreeMap::<State, BTreeSet<&str>>::new());
+        let mut sample = Self::default();
+        let mut shown_names: BTreeMap<State, BTreeSet<&str>> = BTreeMap::new();
+
         for problem in problems {
             *sample.counts.entry(problem.state).or_default() += 1;
-            let queue = problem.queue.as_ref().map(|queue| {
-                if is_shown(queue) {
-                    queue.as_str()
-                } else {
-                    OTHERS
+
+            let queue = match &problem.queue {
+                Some(queue) if is_shown(queue) => queue.as_str(),
+                Some(_) => OTHERS,
+                None => "",
+            };
+            let name = match problem.name.as_deref() {
+                Some(name) => {
+                    let shown = shown_names.entry(problem.state).or_default();
+                    if shown.len() < NAMES_MAX {
+                        shown.insert(name);
+                    }
+                    if shown.contains(name) { name } else { OTHERS }
                 }
-            });
-            let name = problem.name.as_deref().map(|name| {
-                let shown = names.entry(problem.state).or_default();
-                if shown.len() < NAMES_MAX {
-                    shown.insert(name);
-                }
-                if shown.contains(name) { name } else { OTHERS }
-            });
-            let [queue, name] = [queue, name].map(|label| label.unwrap_or_default().to_owned());
-            let (size, age) = sample
-                .series
-                .entry((problem.state, problem.cause.as_str(), queue, name))
-                .or_default();
-            (*size, *age) = (*size + problem.size, problem.age.max(*age));
+                None => "",
+            };
+            let labels = ProblemMetricLabels {
+                state: problem.state,
+                cause: problem.cause.as_str(),
+                queue: queue.to_owned(),
+                name: name.to_owned(),
+            };
+
+            let (size, max_age) = sample.series.entry(labels).or_default();
+            *size += problem.size;
+            *max_age = problem.age.max(*max_age);
         }
         sample
     }
@@ -70,20 +96,11 @@ impl ProblemSample {
              read, `unknown` is 1 and the others are 0",
             State::ALL.map(|state| ([("state", state.as_str())], count(state))),
         )?;
+
         let all = || {
             self.series
                 .iter()
-                .map(|((state, cause, queue, name), values)| {
-                    (
-                        [
-                            ("state", state.as_str()),
-                            ("cause", *cause),
-                            ("queue", &**queue),
-                            ("name", &**name),
-                        ],
-                        *values,
-                    )
-                })
+                .map(|(labels, values)| (labels.pairs(), *values))
         };
         metrics.gauges(
             "hourhand_problem_size",

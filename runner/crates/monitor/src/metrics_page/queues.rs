@@ -1,4 +1,4 @@
-//! What the store counts, cut to the queues that need attention most.
+//! The store's counts as metrics. Only the most urgent queues get series of their own.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub(super) const QUEUES_MAX: usize = 50;
 /// A queue that has needed attention counts as needing it for so long. So a new queue can't displace it at each reading.
 const REMEMBERED: Duration = Duration::from_secs(10 * 60);
 
-/// What the store holds at one moment.
+/// The store's counts at one moment.
 #[derive(Debug)]
 pub(super) struct StoreSample {
     /// The queues with series of their own, by name.
@@ -40,7 +40,7 @@ pub(super) struct QueueSample {
     pub(super) jobs: [u64; STATES.len()],
     /// Jobs that have been due for a second or longer.
     pub(super) overdue: u64,
-    /// The highest [`Verdict::late_ms`].
+    /// The highest of the [`Verdict::overdue_ages`].
     pub(super) oldest_due_ms: u64,
     /// Queues with overdue jobs that no live runner serves. Of a single queue, 0 or 1.
     pub(super) unserved: u64,
@@ -61,131 +61,142 @@ pub(super) const STATES: [&str; 7] = [
 /// The attention that a queue needs, the most first: the state of its worst problem, and then its rank by [`attention`].
 type Rank = (State, u8);
 
-/// The queues with series of their own, each with the highest rank that it had in the time that [`REMEMBERED`] says, and
-/// when. A queue gives its place only to one that needs more attention.
+/// The queues with series of their own. Only a more urgent queue displaces one of them.
 #[derive(Debug, Default)]
-pub(super) struct ShownQueues(HashMap<Name, (Rank, Monotonic)>);
+pub(super) struct ShownQueues {
+    peaks: HashMap<Name, PeakQueueUrgency>,
+}
+
+/// The most urgent rank that a queue has had within [`REMEMBERED`], and when.
+#[derive(Debug)]
+struct PeakQueueUrgency {
+    rank: Rank,
+    at: Monotonic,
+}
 
 impl ShownQueues {
     /// Whether a queue has series of its own.
     pub(super) fn has(&self, queue: &Name) -> bool {
-        self.0.contains_key(queue)
+        self.peaks.contains_key(queue)
     }
 
-    /// What to show of a verdict; `None` if the store doesn't answer.
+    /// Updates the selection of queues, and returns the store's metrics; `None` if the store doesn't
+    /// answer.
     pub(super) fn sample(&mut self, verdict: &Verdict, now: Monotonic) -> Option<StoreSample> {
-        let seen = verdict.seen.as_deref()?;
+        let reading = verdict.seen.as_deref()?;
         let overdue_ages = verdict.overdue_ages();
-        self.choose(verdict, seen, now);
-        // One that is at rest may be missing among the counts. It is still shown.
+        self.choose(verdict, reading, now);
+
+        // An idle queue may be missing from the counts. It keeps its series.
         let mut queues: HashMap<&Name, QueueSample> = self
-            .0
+            .peaks
             .keys()
             .map(|queue| (queue, QueueSample::default()))
             .collect();
         let mut others = None;
-        for counts in &seen.counts.queues {
-            let sample = queues
-                .get_mut(&counts.queue)
-                .unwrap_or_else(|| others.get_or_insert_with(Default::default));
+        for counts in &reading.counts.queues {
+            let sample = match queues.get_mut(&counts.queue) {
+                Some(sample) => sample,
+                None => others.get_or_insert_with(QueueSample::default),
+            };
             let late = overdue_ages.get(&counts.queue).copied().unwrap_or_default();
-            sample.add(counts, seen, late.as_millis() as u64);
+            sample.add(counts, reading, late.as_millis() as u64);
         }
+
         let mut queues: Vec<_> = queues
             .into_iter()
             .map(|(queue, sample)| (queue.clone(), sample))
             .collect();
         queues.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-        let (counts, differences) = (&seen.counts, &verdict.differences);
+
+        let counts = &reading.counts;
+        let live_runners = reading
+            .sessions
+            .iter()
+            .filter(|session| is_live(session, counts.now_ms));
+        let differences = What::ALL.map(|sort| {
+            let of_sort = verdict
+                .differences
+                .iter()
+                .filter(|difference| difference.what == sort);
+            (sort, of_sort.count() as u64)
+        });
+
         Some(StoreSample {
             queues,
             others,
-            runners: seen
-                .sessions
-                .iter()
-                .filter(|session| is_live(session, counts.now_ms))
-                .count() as u64,
-            differences: What::ALL.map(|what| {
-                (
-                    what,
-                    differences.iter().filter(|one| one.what == what).count() as u64,
-                )
-            }),
+            runners: live_runners.count() as u64,
+            differences,
             quarantined: counts.orphans + counts.quarantined,
         })
     }
 
-    fn choose(&mut self, verdict: &Verdict, seen: &Seen, now: Monotonic) {
-        // The worst problem of a queue comes last here, and so it stays.
-        let worst: HashMap<&Name, State> = verdict
+    fn choose(&mut self, verdict: &Verdict, reading: &Seen, now: Monotonic) {
+        // In reverse order, a queue's worst problem overwrites its others.
+        let worst_states: HashMap<&Name, State> = verdict
             .problems
             .iter()
             .rev()
-            .filter_map(|one| Some((one.queue.as_ref()?, one.state)))
+            .filter_map(|problem| Some((problem.queue.as_ref()?, problem.state)))
             .collect();
+
         let mut candidates = Vec::new();
-        for counts in &seen.counts.queues {
-            let (rank, place) = attention(counts, &seen.sessions, seen.counts.now_ms);
-            let needs = (
-                (
-                    worst.get(&counts.queue).copied().unwrap_or(State::Waiting),
-                    rank,
-                ),
-                place,
-            );
-            match self.0.get_mut(&counts.queue) {
-                None => candidates.push((needs, &counts.queue)),
-                Some((rank, at))
-                    if needs.0 <= *rank || now.saturating_duration_since(*at) >= REMEMBERED =>
-                {
-                    (*rank, *at) = (needs.0, now);
-                }
-                Some(_) => {}
+        for counts in &reading.counts.queues {
+            let (category, tiebreaker) =
+                attention(counts, &reading.sessions, reading.counts.now_ms);
+            let worst_state = worst_states.get(&counts.queue).copied();
+            let rank = (worst_state.unwrap_or(State::Waiting), category);
+
+            let Some(peak) = self.peaks.get_mut(&counts.queue) else {
+                candidates.push((rank, tiebreaker, &counts.queue));
+                continue;
+            };
+            if rank <= peak.rank || now.saturating_duration_since(peak.at) >= REMEMBERED {
+                *peak = PeakQueueUrgency { rank, at: now };
             }
         }
+
         if candidates.len() > QUEUES_MAX {
             candidates.select_nth_unstable(QUEUES_MAX);
             candidates.truncate(QUEUES_MAX);
         }
         candidates.sort_unstable();
-        for ((rank, _), queue) in candidates {
-            if self.0.len() >= QUEUES_MAX {
-                let calmest = self.0.iter().max_by_key(|(_, (rank, _))| *rank);
-                let Some((calmest, _)) = calmest.filter(|(_, (calm, _))| *calm > rank) else {
-                    return;
+
+        for (rank, _, queue) in candidates {
+            if self.peaks.len() >= QUEUES_MAX {
+                let least_urgent = self.peaks.iter().max_by_key(|(_, peak)| peak.rank);
+                let displaced = match least_urgent {
+                    Some((name, peak)) if peak.rank > rank => name.clone(),
+                    _ => return,
                 };
-                let calmest = calmest.clone();
-                self.0.remove(&calmest);
+                self.peaks.remove(&displaced);
             }
-            self.0.insert(queue.clone(), (rank, now));
+            self.peaks
+                .insert(queue.clone(), PeakQueueUrgency { rank, at: now });
         }
     }
 }
 
 impl QueueSample {
-    fn add(&mut self, counts: &QueueCounts, seen: &Seen, late_ms: u64) {
-        let now_ms = seen.counts.now_ms;
-        let QueueCounts {
-            scheduled,
-            ready,
-            blocked,
-            running,
-            completed,
-            dead,
-            cancelled,
-            ..
-        } = *counts;
-        let jobs = [
-            scheduled, ready, blocked, running, completed, dead, cancelled,
+    fn add(&mut self, counts: &QueueCounts, reading: &Seen, late_ms: u64) {
+        let now_ms = reading.counts.now_ms;
+        let jobs_by_state = [
+            counts.scheduled,
+            counts.ready,
+            counts.blocked,
+            counts.running,
+            counts.completed,
+            counts.dead,
+            counts.cancelled,
         ];
-        self.jobs
-            .iter_mut()
-            .zip(jobs)
-            .for_each(|(sum, jobs)| *sum += jobs);
+        for (sum, jobs) in self.jobs.iter_mut().zip(jobs_by_state) {
+            *sum += jobs;
+        }
+
+        let is_unserved = counts.overdue > 0 && !is_queue_served(counts, &reading.sessions, now_ms);
         self.overdue += counts.overdue;
         self.oldest_due_ms = self.oldest_due_ms.max(late_ms);
         self.paused += u64::from(counts.paused);
-        self.unserved +=
-            u64::from(counts.overdue > 0 && !is_queue_served(counts, &seen.sessions, now_ms));
+        self.unserved += u64::from(is_unserved);
     }
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_fleet::differences::What;
 
+use super::problems::ProblemMetricLabels;
 use super::{
-    DatabaseSample, MetricsPage, OutboxReport, Page, ProblemSample, Recorded, Sample, Slots,
-    StoreSample,
+    DatabaseSample, MetricsPage, OutboxMetrics, OutboxReport, Page, ProblemSample, Recorded,
+    Sample, Slots, StoreSample,
 };
 use crate::verdict::State;
 
@@ -20,20 +21,23 @@ impl MetricsPage {
     #[doc(hidden)]
     pub fn specimen(placeholder: &'static str) -> String {
         let name = || Name::new(placeholder).expect("a valid name");
+
         let mut recorded = Recorded::default();
         recorded.kinds.others.run.observe(Duration::ZERO);
         recorded.kinds.others.outcomes.fill(1);
         recorded.canary_shares.push((name(), 0.0));
+
         let mut problems = ProblemSample::default();
         for state in State::ALL {
-            let labels = (
+            let labels = ProblemMetricLabels {
                 state,
-                placeholder,
-                placeholder.to_owned(),
-                placeholder.to_owned(),
-            );
+                cause: placeholder,
+                queue: placeholder.to_owned(),
+                name: placeholder.to_owned(),
+            };
             problems.series.insert(labels, (0, Some(Duration::ZERO)));
         }
+
         let store = StoreSample {
             queues: vec![(name(), Default::default())],
             others: None,
@@ -47,6 +51,7 @@ impl MetricsPage {
             refused: Some(0),
             obstacle: None,
         };
+
         let page = Page {
             recorded,
             slots: Some(Slots {
@@ -60,8 +65,12 @@ impl MetricsPage {
                 is_up: true,
                 usage: Default::default(),
             }],
-            outboxes: vec![(name(), outbox, Default::default())],
-            spans: Some([0, 0]),
+            outboxes: vec![OutboxMetrics {
+                database: name(),
+                report: outbox,
+                rows: Default::default(),
+            }],
+            spans: Some(Default::default()),
             since_claim: Duration::ZERO,
             sample: Arc::new(Sample {
                 problems,

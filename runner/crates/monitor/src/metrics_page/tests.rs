@@ -1,4 +1,4 @@
-//! However much there is of everything, the page stays short, and what it shows stays on it.
+//! The number of series is bounded, and a queue keeps its series from one scrape to the next.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,10 +47,9 @@ fn seen(queues: Vec<QueueCounts>) -> Verdict {
             },
         );
     }
-    let (counts, sessions) = (
-        hourhand_store::Counts { queues, ..counts() },
-        vec![session(&["close"], 0)],
-    );
+
+    let counts = hourhand_store::Counts { queues, ..counts() };
+    let sessions = vec![session(&["close"], 0)];
     let seen = Seen {
         counts,
         backlogs,
@@ -84,13 +83,12 @@ fn settlement(kind: &str, outcome: Outcome, run: Option<RunFacts>) -> Settlement
 }
 
 fn facts(lateness_us: u64) -> RunFacts {
-    let (runner, handler) = ("r".to_owned(), "0".to_owned());
     RunFacts {
         started_us: 1,
         duration_us: 2_000,
         lateness_us,
-        runner,
-        handler,
+        runner: "r".to_owned(),
+        handler: "0".to_owned(),
         note: None,
     }
 }
@@ -107,6 +105,7 @@ fn a_hundred_thousand_queues_are_fifty_and_the_rest_together() {
     let sample = shown
         .sample(&seen(queues.collect()), monotonic())
         .expect("a store");
+
     assert_eq!(sample.queues.len(), QUEUES_MAX);
     let late = |queue: &super::queues::QueueSample| (queue.oldest_due_ms, queue.overdue);
     assert!(
@@ -141,6 +140,7 @@ fn a_queue_keeps_its_place_until_another_needs_more_attention_for_ten_minutes() 
             .map(|(queue, _)| queue.to_string())
             .collect()
     };
+
     let first = names_at(&|_| 0, 0);
     let late_one = names_at(&|n| if n == 59 { 2_000 } else { 0 }, 1);
     assert!(late_one.contains("q59"));
@@ -187,7 +187,7 @@ fn a_thousand_problems_with_names_are_twenty_and_the_rest_together() {
     let others = sample
         .series
         .iter()
-        .find(|((.., name), _)| name == OTHERS)
+        .find(|(labels, _)| labels.name == OTHERS)
         .expect("there are others");
     assert_eq!(*others.1, (980, Some(Duration::from_secs(1_000))));
 }
@@ -233,6 +233,7 @@ async fn two_thousand_kinds_are_a_hundred_and_the_rest_together() {
             .metrics
             .settled(&[done.clone(), done.clone(), done, unserved], &answers);
     }
+
     let dir = tempfile::tempdir().expect("a directory");
     let text = page(&status, dir.path()).await;
     let has = |line: &str| {
@@ -263,6 +264,7 @@ async fn without_its_store_a_runner_shows_what_it_knows_itself() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("jobs.db"), "no database").expect("a file");
     let text = page(&status, dir.path()).await;
+
     for line in [
         "hourhand_store_up 0",
         r#"hourhand_problems{state="unknown"} 1"#,

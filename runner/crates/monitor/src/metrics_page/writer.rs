@@ -67,7 +67,8 @@ impl Writer<'_> {
             MetricType::Histogram,
             samples,
             |mut sample, histogram| {
-                let (sum, count) = (histogram.sum(), histogram.count());
+                let sum = histogram.sum();
+                let count = histogram.count();
                 sample.encode_histogram::<NoLabelSet>(sum, count, &histogram.buckets(), None)
             },
         )

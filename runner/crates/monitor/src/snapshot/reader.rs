@@ -16,7 +16,9 @@ use hourhand_store::{Finding, Lane, Store, StoreError};
 use super::retry_search::RetrySearch;
 use super::{Snapshot, UnreadablePart};
 
-/// Findings and schedules change slowly. Between these pauses, reading them takes a hundredth of the time.
+/// Findings and schedules change slowly. The pause after reading them is this multiple of the read's
+/// duration, within the bounds below.
+const REFRESH_INTERVAL_FACTOR: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -30,7 +32,7 @@ pub(crate) struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// Completes a reading of the view. Fails only if the store doesn't answer.
+    /// Reads the parts of a snapshot that `reading` lacks. Fails only if the store doesn't answer.
     pub(crate) async fn read(
         &mut self,
         view: &StoreView,
@@ -42,11 +44,11 @@ impl SnapshotReader {
         let counts = &seen.counts;
 
         let held_keys = async {
-            if counts
+            let may_have_held_keys = counts
                 .queues
                 .iter()
-                .any(|queue| queue.blocked > 0 && queue.dead > 0)
-            {
+                .any(|queue| queue.blocked > 0 && queue.dead > 0);
+            if may_have_held_keys {
                 store.held_keys().await
             } else {
                 Ok(Vec::new())
@@ -109,11 +111,11 @@ impl SnapshotReader {
 
         // The next job of a schedule is in its lane already.
         self.schedules.clear();
-        if !waiting
+        let are_all_lanes_served = waiting
             .0
             .keys()
-            .all(|lane| is_lane_served(&lane.kind, &lane.queue, &seen.sessions, now_ms))
-        {
+            .all(|lane| is_lane_served(&lane.kind, &lane.queue, &seen.sessions, now_ms));
+        if !are_all_lanes_served {
             let (all, ..) = schedules::all(store).await.unwrap_or_default();
             for (name, record) in all {
                 if record.fires_after(now_ms) {
@@ -124,7 +126,7 @@ impl SnapshotReader {
 
         // One slow reading is no reason for a long pause.
         let took = monotonic().saturating_duration_since(began);
-        let pause = took.min(self.last_refresh_took) * 100;
+        let pause = took.min(self.last_refresh_took) * REFRESH_INTERVAL_FACTOR;
         self.next_refresh = Some(monotonic() + pause.clamp(PAUSE_MIN, PAUSE_MAX));
         self.last_refresh_took = took;
     }
@@ -136,13 +138,15 @@ fn or_empty<T: Default>(
     causes: &'static [Delay],
     unreadable: &mut Vec<UnreadablePart>,
 ) -> T {
-    result
-        .map_err(|error| {
+    match result {
+        Ok(value) => value,
+        Err(error) => {
             unreadable.push(UnreadablePart {
                 name,
                 error,
                 causes,
-            })
-        })
-        .unwrap_or_default()
+            });
+            T::default()
+        }
+    }
 }

@@ -48,22 +48,21 @@ pub struct Retrying {
 impl Retrying {
     /// The words beside a headline; `None` if no job is retrying.
     pub fn text(self) -> Option<String> {
-        let least = if self.is_partial { "at least " } else { "" };
+        let at_least = if self.is_partial { "at least " } else { "" };
         match self.jobs {
-            0 => self
-                .is_partial
-                .then(|| "some jobs may be retrying".to_owned()),
-            1 => Some(format!("{least}1 job is retrying")),
-            jobs => Some(format!("{least}{jobs} jobs are retrying")),
+            0 if self.is_partial => Some("some jobs may be retrying".to_owned()),
+            0 => None,
+            1 => Some(format!("{at_least}1 job is retrying")),
+            jobs => Some(format!("{at_least}{jobs} jobs are retrying")),
         }
     }
 
-    /// The headline if all problems are calm.
+    /// The headline if no problem delays a job.
     pub fn on_time(self) -> String {
-        self.text().map_or_else(
-            || "All on time".to_owned(),
-            |text| format!("All on time, but {text}"),
-        )
+        match self.text() {
+            Some(text) => format!("All on time, but {text}"),
+            None => "All on time".to_owned(),
+        }
     }
 }
 
@@ -85,24 +84,28 @@ impl Retries {
 impl Retry {
     pub(crate) fn new(view: JobView) -> Self {
         // A job that has snoozed had recovered from its earlier failures.
-        let history = view
+        let since_last_snooze = view
             .history
             .rsplit(|event| event.event == "snoozed")
             .next()
             .unwrap_or_default();
-        let failures = || history.iter().filter(|event| event.reason.is_some());
+        let failures = || {
+            since_last_snooze
+                .iter()
+                .filter(|event| event.reason.is_some())
+        };
+
         // An operator's retry of a dead letter starts at attempt 1 again.
-        let first = failures()
+        let first_failure = failures()
             .rfind(|event| event.attempt == 1)
             .or_else(|| failures().next());
+        let message = view.error.as_ref().map_or("", |error| &error.message);
 
         Self {
             error_group: error_group(&view),
-            error: cut_short(headline(
-                view.error.as_ref().map_or("", |error| &error.message),
-            )),
+            error: cut_short(headline(message)),
             has_ordering_key: matches!(view.job.key(), Some(Key::Ordering(_))),
-            failed_ms: first.map_or(view.due_ms, |event| event.at_us / 1_000),
+            failed_ms: first_failure.map_or(view.due_ms, |event| event.at_us / 1_000),
             due_ms: view.due_ms,
             attempt: view.attempt,
             max_attempts: view.max_attempts,

@@ -16,15 +16,16 @@ use super::retries::{LONG_MS, Retries, Retry};
 const SMALL_MAX: u64 = 2_000;
 /// The first page of a search in a large queue. Its size bounds how long claims wait for Redis.
 const SMALL_PAGE: usize = 10;
-/// This many places get one page even after the deadline, so that a backlog can't hide the retries beside it.
+/// This many scopes get one page even after the deadline, so that a backlog can't hide the retries
+/// beside it.
 const PLACES_SURE: usize = 20;
-/// The search of a place ends after this many retries.
+/// The scan of a scope ends after this many retries.
 const FOUND_MAX: usize = 1_000;
 /// The pause after a search, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MAX: Duration = Duration::from_secs(120);
 
-/// Where retries may wait. The order of the fields is the order of the search.
+/// A queue, or one kind in it, that may have retries. Scopes are scanned in their `Ord` order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     /// `None` for all kinds of a small queue.
@@ -33,6 +34,13 @@ struct Place {
     is_calm: bool,
     queue: Name,
     failed_total: u64,
+}
+
+#[derive(Default)]
+struct RetryScanResult {
+    found: Vec<Retry>,
+    /// Whether the scan has reached the end of its scope.
+    is_complete: bool,
 }
 
 /// Repeats the search, less often if it takes long or nothing fails.
@@ -46,35 +54,49 @@ pub(crate) struct RetrySearch {
 }
 
 impl RetrySearch {
+    /// Scans for retrying jobs, or returns the last result during the pause between two scans.
     pub(crate) async fn read(
         &mut self,
         store: &dyn FindJobs,
         counts: &Counts,
         hour: &LastHour,
     ) -> Result<Arc<Retries>, StoreError> {
-        let (places, began) = (self.places_of(counts, hour), monotonic());
-        let is_quiet = self.last.found.is_empty() && places == self.places;
+        let scopes = self.places_of(counts, hour);
+        let began = monotonic();
+
+        let is_quiet = self.last.found.is_empty() && scopes == self.places;
         let pause = if is_quiet { PAUSE_MAX } else { self.pause };
-        if !places.is_empty() && self.began.is_some_and(|then| began < then + pause) {
+        let is_pausing = self
+            .began
+            .is_some_and(|last_began| began < last_began + pause);
+        if is_pausing && !scopes.is_empty() {
             return Ok(Arc::clone(&self.last));
         }
-        // Each page reads the list of all lanes.
-        let sure = if counts.left_out { 1 } else { PLACES_SURE };
-        let (mut retries, deadline, mut is_costly) =
-            (Retries::default(), began + SEARCH_FOR, false);
-        for (index, place) in places.iter().enumerate() {
-            let has_time = index < sure || monotonic() < deadline;
-            let (found, is_complete) = if has_time {
-                place.search(store, deadline).await?
+
+        // Each page reads the list of all lanes, which is slow in a store with very many queues.
+        let guaranteed_scopes = if counts.left_out { 1 } else { PLACES_SURE };
+        let deadline = began + SEARCH_FOR;
+        let mut retries = Retries::default();
+        let mut is_costly = false;
+
+        for (index, scope) in scopes.iter().enumerate() {
+            let has_time = index < guaranteed_scopes || monotonic() < deadline;
+            let scan = if has_time {
+                scope.search(store, deadline).await?
             } else {
-                (Vec::new(), false)
+                RetryScanResult::default()
             };
-            if !is_complete && (!place.is_calm || !found.is_empty()) {
-                retries.partial.insert(place.queue.clone());
+
+            if !scan.is_complete {
+                let likely_has_more = !scope.is_calm || !scan.found.is_empty();
+                if likely_has_more {
+                    retries.partial.insert(scope.queue.clone());
+                }
+                is_costly |= scope.kind.is_some();
             }
-            is_costly |= !is_complete && place.kind.is_some();
-            retries.found.extend(found);
+            retries.found.extend(scan.found);
         }
+
         let took = monotonic().saturating_duration_since(began);
         // One slow search of small queues is no reason for a long pause.
         let pause = if is_costly {
@@ -82,9 +104,10 @@ impl RetrySearch {
         } else {
             (took.min(self.took) * PAUSE_FACTOR).min(PAUSE_MAX)
         };
+
         *self = Self {
             last: Arc::new(retries),
-            places,
+            places: scopes,
             took,
             began: Some(began),
             pause,
@@ -93,53 +116,58 @@ impl RetrySearch {
     }
 
     fn places_of(&self, counts: &Counts, hour: &LastHour) -> Vec<Place> {
-        let failed_since = |minute: u64| -> BTreeSet<&str> {
+        let kinds_failed_since = |minute: u64| -> BTreeSet<&str> {
             let failed = hour
                 .counts
                 .iter()
                 .filter(|runs| runs.minute >= minute && runs.failed() > 0);
             failed.map(|runs| runs.kind.as_str()).collect()
         };
-        let (mut suspects, recent) = (
-            failed_since(0),
-            failed_since(hour.minute.saturating_sub(LONG_MS / 60_000)),
-        );
+
+        let mut suspects = kinds_failed_since(0);
         suspects.extend(self.last.found.iter().map(|retry| retry.kind.as_str()));
-        let is_calm = |kind: &Name| !recent.contains(kind.as_str());
-        let mut places = Vec::new();
-        for of in counts.queues.iter().filter(|of| of.failed_total > 0) {
-            let place = |kind, is_calm| Place {
+        let recently_failed = kinds_failed_since(hour.minute.saturating_sub(LONG_MS / 60_000));
+        let has_no_recent_failure = |kind: &Name| !recently_failed.contains(kind.as_str());
+
+        let mut scopes = Vec::new();
+        for queue in counts.queues.iter().filter(|queue| queue.failed_total > 0) {
+            let scope = |kind, has_no_recent_failure| Place {
                 kind,
-                is_calm,
-                queue: of.queue.clone(),
-                failed_total: of.failed_total,
+                is_calm: has_no_recent_failure,
+                queue: queue.queue.clone(),
+                failed_total: queue.failed_total,
             };
-            match of.scheduled + of.ready + of.blocked {
+
+            let waiting_jobs = queue.scheduled + queue.ready + queue.blocked;
+            match waiting_jobs {
                 0 => {}
                 1..=SMALL_MAX if !counts.left_out => {
-                    places.push(place(None, of.kinds.iter().all(is_calm)))
+                    scopes.push(scope(None, queue.kinds.iter().all(has_no_recent_failure)))
                 }
                 _ => {
-                    let kinds = of
+                    let kinds = queue
                         .kinds
                         .iter()
                         .filter(|kind| suspects.contains(kind.as_str()));
-                    places.extend(kinds.map(|kind| place(Some(kind.clone()), is_calm(kind))));
+                    scopes.extend(
+                        kinds.map(|kind| scope(Some(kind.clone()), has_no_recent_failure(kind))),
+                    );
                 }
             }
         }
-        places.sort();
-        places
+
+        scopes.sort();
+        scopes
     }
 }
 
 impl Place {
-    /// Reads at least one page. Returns the retries, and whether those are all.
+    /// Lists the retrying jobs until the deadline, but reads at least one page.
     async fn search(
         &self,
         store: &dyn FindJobs,
         deadline: Monotonic,
-    ) -> Result<(Vec<Retry>, bool), StoreError> {
+    ) -> Result<RetryScanResult, StoreError> {
         let limit = if self.kind.is_some() {
             SMALL_PAGE
         } else {
@@ -151,20 +179,22 @@ impl Place {
             limit,
             ..ListQuery::default()
         };
-        let wanted = Wanted {
+        let filter = Wanted {
             retrying: true,
             ..Wanted::default()
         };
 
         let mut found = Vec::new();
         loop {
-            let page = wanted.list(store, &query, |_| true).await?;
+            let page = filter.list(store, &query, |_| true).await?;
             // Pages grow among retries, where the store skips few jobs.
             query.limit = FOUND_MAX.min(limit + page.items.len());
             query.cursor = page.cursor;
             found.extend(page.items.into_iter().map(Retry::new));
-            if query.cursor.is_none() || found.len() >= FOUND_MAX || monotonic() >= deadline {
-                return Ok((found, query.cursor.is_none()));
+
+            let is_complete = query.cursor.is_none();
+            if is_complete || found.len() >= FOUND_MAX || monotonic() >= deadline {
+                return Ok(RetryScanResult { found, is_complete });
             }
         }
     }
@@ -179,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_large_queue_is_searched_only_for_kinds_that_have_failed() {
-        // The waiting jobs, how many minutes ago an attempt failed, and the kind and calm of each place.
+        // The waiting jobs, how many minutes ago an attempt failed, and the expected scopes.
         for (scheduled, ago, expected) in [
             (0, Some(0), vec![]),
             (9, None, vec![(None, true)]),
@@ -203,7 +233,7 @@ mod tests {
                 minute: 100,
                 counts: Vec::from_iter(failure),
             };
-            let places = RetrySearch::default().places_of(
+            let scopes = RetrySearch::default().places_of(
                 &Counts {
                     queues,
                     left_out: false,
@@ -212,7 +242,7 @@ mod tests {
                 &hour,
             );
             assert_eq!(
-                Vec::from_iter(places.into_iter().map(|it| (it.kind, it.is_calm))),
+                Vec::from_iter(scopes.into_iter().map(|scope| (scope.kind, scope.is_calm))),
                 expected
             );
         }

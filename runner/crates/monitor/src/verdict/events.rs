@@ -30,10 +30,11 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     } = snapshot;
     let now_ms = snapshot.now_ms();
 
-    let losses = events.iter().find(|event| event.needs_acknowledgement());
-    let mut problems = Vec::from_iter(losses.map(lost_data));
+    let data_loss = events.iter().find(|event| event.needs_acknowledgement());
+    let mut problems = Vec::from_iter(data_loss.map(lost_data));
     problems.extend(lost_runners(events, runners, now_ms));
     problems.extend(skipping.iter().map(skipping_schedule));
+
     let refusals = open(events, Sort::EnqueuesRefused).filter(|event| event.takes_repeat(now_ms));
     problems.extend(refusals.filter_map(refused_enqueues));
     problems
@@ -46,87 +47,111 @@ fn moment(ms: u64) -> String {
         .replace(".000Z", " UTC")
 }
 
-fn lost_data(
-    Event {
-        id,
-        text,
-        first_ms,
-        last_ms,
-        count,
-        ..
-    }: &Event,
-) -> Problem {
-    let again = if *count > 1 {
-        format!(", and last at {}", moment(*last_ms))
+fn lost_data(event: &Event) -> Problem {
+    let again = if event.count > 1 {
+        format!(", and last at {}", moment(event.last_ms))
     } else {
         String::new()
     };
-    Problem::new(State::Failing, Delay::DataLost, format!("the store lost data at {}{again}", moment(*first_ms)))
-        .about("store", *count)
-        .because(text)
-        .next(format!(
-            "enqueue the lost jobs again unless their work is done, and check tokens, schedules, pauses and cancels; then run `hourhand events ack {id}`"
-        ))
+    let summary = format!("the store lost data at {}{again}", moment(event.first_ms));
+    let next_step = format!(
+        "enqueue the lost jobs again unless their work is done, and check tokens, schedules, \
+         pauses and cancels; then run `hourhand events ack {}`",
+        event.id
+    );
+
+    Problem::new(State::Failing, Delay::DataLost, summary)
+        .about("store", event.count)
+        .because(&event.text)
+        .next(next_step)
 }
 
-/// A runner is back if a live one has its name. Otherwise any runner that has started since replaces it: pods get new names.
-/// Without any live runner, a replacement may have done its work and stopped, and `no_runner` is the problem.
+/// The problem of lost runners that were not replaced, or keep crashing.
+///
+/// Any runner that has started since a loss replaces the lost one, because pods get new names.
+/// Without any live runner, a replacement may have done its work and stopped, and `no_runner` is the
+/// problem.
 fn lost_runners(events: &[Event], runners: &[LiveRunner], now_ms: u64) -> Option<Problem> {
     let mut lost = Vec::from_iter(open(events, Sort::RunnerLost));
     lost.retain(|event| now_ms < event.last_ms + MISSED_FOR_MS && !may_have_stopped(event, events));
     lost.sort_by_key(|event| Reverse(event.after_ms));
-    let is_back = |event: &Event| runners.iter().any(|runner| runner.info.name == event.name);
-    let others = runners
-        .iter()
-        .filter(|runner| lost.iter().all(|event| event.name != runner.info.name));
-    let mut starts = Vec::from_iter(others.map(|runner| runner.info.started_ms));
-    let gone = events
-        .iter()
-        .filter(|event| event.sort == Sort::RunnerLost && !is_back(event));
-    starts.extend(gone.filter_map(|event| event.started_ms));
-    starts.sort_unstable();
-    // Acknowledging the last loss of a row ends the whole row. A runner that is back is in no other runner's row.
+
+    // Acknowledging the last loss of a series ends the whole series. A runner that is back is in no
+    // other runner's series.
     let acknowledged = events
         .iter()
         .filter(|event| event.acknowledged_by.is_some());
-    let since_ms = acknowledged.filter_map(|event| event.started_ms).max();
+    let acknowledged_until_ms = acknowledged.filter_map(|event| event.started_ms).max();
     let is_open = |event: &Event| {
-        event.takes_repeat(now_ms) && (is_back(event) || event.after_ms >= since_ms)
+        event.takes_repeat(now_ms)
+            && (is_back(event, runners) || event.after_ms >= acknowledged_until_ms)
     };
-    let predecessors = Vec::from_iter(lost.iter().copied().filter(|event| !is_back(event)));
+    let predecessors: Vec<_> = lost
+        .iter()
+        .copied()
+        .filter(|event| !is_back(event, runners))
+        .collect();
     let crashing = lost
         .iter()
         .find(|event| is_open(event) && in_a_row(event, &predecessors) >= CRASHES_MIN);
-    let mut missed = Vec::new();
+
+    let mut replacement_starts = replacement_start_times(events, &lost, runners);
+    let mut details = Vec::new();
     for event in &lost {
-        let is_replaced =
-            is_back(event) || starts.pop_if(|ms| Some(*ms) > event.after_ms).is_some();
+        // Each new runner replaces only one lost runner.
+        let is_replaced = is_back(event, runners)
+            || replacement_starts
+                .pop_if(|ms| Some(*ms) > event.after_ms)
+                .is_some();
+
         if crashing == Some(event) {
             let losses = in_a_row(event, &predecessors);
-            missed.push(format!(
+            details.push(format!(
                 "{} is the last of {losses} losses in a row",
                 event.name
             ));
         } else if !is_replaced && !runners.is_empty() {
-            missed.push(format!("{} has not been replaced", event.name));
+            details.push(format!("{} has not been replaced", event.name));
         }
     }
-    let summary = format!(
-        "{} vanished without stopping",
-        counted(missed.len() as u64, "runner")
-    );
-    let problem = Problem::new(State::Failing, Delay::LostRunner, summary).because(listed(&missed)).next(
-        "read the machine's log, and start the runner again; if it is gone on purpose, acknowledge its entry in `hourhand events`",
-    );
-    (!missed.is_empty()).then_some(Problem {
-        size: missed.len() as u64,
-        ..problem
-    })
+    if details.is_empty() {
+        return None;
+    }
+
+    let size = details.len() as u64;
+    let summary = format!("{} vanished without stopping", counted(size, "runner"));
+    let next_step = "read the machine's log, and start the runner again; if it is gone on purpose, \
+                     acknowledge its entry in `hourhand events`";
+    let problem = Problem::new(State::Failing, Delay::LostRunner, summary)
+        .because(listed(&details))
+        .next(next_step);
+    Some(Problem { size, ..problem })
+}
+
+/// Whether a live runner has the name of this lost one.
+fn is_back(loss: &Event, runners: &[LiveRunner]) -> bool {
+    runners.iter().any(|runner| runner.info.name == loss.name)
+}
+
+/// The start times of the runners that may have replaced a lost one, in ascending order. A
+/// replacement counts even if it was lost in turn.
+fn replacement_start_times(events: &[Event], lost: &[&Event], runners: &[LiveRunner]) -> Vec<u64> {
+    let never_lost = runners
+        .iter()
+        .filter(|runner| lost.iter().all(|event| event.name != runner.info.name));
+    let gone = events
+        .iter()
+        .filter(|event| event.sort == Sort::RunnerLost && !is_back(event, runners));
+
+    let mut starts = Vec::from_iter(never_lost.map(|runner| runner.info.started_ms));
+    starts.extend(gone.filter_map(|event| event.started_ms));
+    starts.sort_unstable();
+    starts
 }
 
 /// Whether the store has lost data since this runner's last heartbeat. A backup lists runners that have stopped since.
-fn may_have_stopped(runner: &Event, events: &[Event]) -> bool {
-    let silence = runner.after_ms.unwrap_or(0)..runner.last_ms;
+fn may_have_stopped(loss: &Event, events: &[Event]) -> bool {
+    let silence = loss.after_ms.unwrap_or(0)..loss.last_ms;
     events
         .iter()
         .any(|event| event.sort == Sort::DataLost && silence.contains(&event.last_ms))
@@ -140,56 +165,42 @@ fn in_a_row(last: &Event, lost: &[&Event]) -> u64 {
             .copied()
             .find(|event| event.after_ms < started_ms && event.takes_repeat(next.first_ms))
     };
+
     std::iter::successors(Some(last), predecessor)
         .map(|event| event.count)
         .sum()
 }
 
-fn skipping_schedule(
-    Skipping {
-        schedule,
-        kind,
-        job,
-        skipped,
-        ..
-    }: &Skipping,
-) -> Problem {
+fn skipping_schedule(skipping: &Skipping) -> Problem {
+    let Skipping { schedule, job, .. } = skipping;
+    let skipped = skipping.skipped as u64;
     let summary = format!(
         "schedule {schedule} has skipped at least {}",
-        counted(*skipped as u64, "time")
+        counted(skipped, "time")
     );
+
     Problem::new(State::Failing, Delay::SkippedSchedule, summary)
-        .about(schedule.as_str(), *skipped as u64)
+        .about(schedule.as_str(), skipped)
         .because(format!("its job {job} has not ended"))
         .next(format!(
             "`hourhand job show {job}` shows why; cancel the job if it hangs"
         ))
-        .affecting([kind])
+        .affecting([&skipping.kind])
 }
 
-fn refused_enqueues(
-    Event {
-        name,
-        text,
-        first_ms,
-        last_ms,
-        count,
-        ..
-    }: &Event,
-) -> Option<Problem> {
-    let lasted_ms = last_ms.saturating_sub(*first_ms);
-    if *count < REFUSED_MIN || lasted_ms < REFUSED_FOR_MS {
+fn refused_enqueues(event: &Event) -> Option<Problem> {
+    let lasted_ms = event.last_ms.saturating_sub(event.first_ms);
+    if event.count < REFUSED_MIN || lasted_ms < REFUSED_FOR_MS {
         return None;
     }
-    let problem = Problem::new(
-        State::Failing,
-        Delay::RefusedEnqueues,
-        format!("{count} enqueues were refused"),
-    )
-    .about(name, *count)
-    .because(text)
-    .next(
-        "read the answers in the application's log, remove the cause, and enqueue those jobs again",
-    );
-    Some(problem.aged(Some(Duration::from_millis(lasted_ms))))
+
+    let summary = format!("{} enqueues were refused", event.count);
+    let next_step =
+        "read the answers in the application's log, remove the cause, and enqueue those jobs again";
+    let problem = Problem::new(State::Failing, Delay::RefusedEnqueues, summary)
+        .about(&event.name, event.count)
+        .because(&event.text)
+        .next(next_step)
+        .aged(Some(Duration::from_millis(lasted_ms)));
+    Some(problem)
 }

@@ -34,24 +34,25 @@ type Minutes = BTreeMap<u64, Runs>;
 
 /// Whether failures are a problem at once.
 fn is_acute(runs: Runs) -> bool {
-    runs.failed >= 3 && runs.percent() > 50 || runs.failed >= 20 && runs.percent() > 10
+    let most_fail = runs.failed >= 3 && runs.percent() > 50;
+    let many_fail = runs.failed >= 20 && runs.percent() > 10;
+    most_fail || many_fail
 }
 
 pub(super) fn is_bad(runs: Runs) -> bool {
     runs.percent() > OCCASIONAL_PERCENT
 }
 
-/// `of_queues` are the problems of queues.
 pub(super) fn problems(
     snapshot: &Snapshot,
-    kinds: &KindHistories<'_>,
-    of_queues: &[Problem],
+    histories: &KindHistories<'_>,
+    queue_problems: &[Problem],
 ) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for (kind, history) in kinds {
-        let attempts = failing(kind, history, snapshot)
-            .or_else(|| retrying(kind, history, snapshot, of_queues));
-        if let Some(mut problem) = attempts {
+    for (kind, history) in histories {
+        let attempts_problem = failing(kind, history, snapshot)
+            .or_else(|| retrying(kind, history, snapshot, queue_problems));
+        if let Some(mut problem) = attempts_problem {
             problem.commonest_error = commonest_error(&history.retries);
             problems.push(problem);
         }
@@ -89,14 +90,14 @@ fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option
             .add(Runs::of(counts));
     }
 
-    let lately = history.runs_in_last(LATELY);
-    let mut is_acute_now = is_acute(lately);
-    let mut rates = Vec::new();
+    let recent_runs = history.runs_in_last(LATELY);
+    let mut is_acute_now = is_acute(recent_runs);
+    let mut runner_rates = Vec::new();
     for runner in &snapshot.runners {
         for (name, runs) in runner.work().iter().flat_map(|work| &work.failing) {
             if name.as_str() == kind && is_bad(*runs) {
-                is_acute_now |= lately.failed > 0 && is_acute(*runs);
-                rates.push(format!("{} % fail on {}", runs.percent(), runner.info.name));
+                is_acute_now |= recent_runs.failed > 0 && is_acute(*runs);
+                runner_rates.push(format!("{} % fail on {}", runs.percent(), runner.info.name));
             }
         }
     }
@@ -110,18 +111,22 @@ fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option
     let runs = Runs::of(&counts);
     let reason = commonest_reason(&counts);
 
-    let mut causes =
-        Vec::from_iter(reason.map(|reason| format!("the commonest reason is {reason}")));
-    if snapshot.runners.len() > 1 && !rates.is_empty() {
-        causes.push(listed(rates));
+    let mut details = Vec::new();
+    if let Some(reason) = reason {
+        details.push(format!("the commonest reason is {reason}"));
     }
-    let filter = if counts.dead() * 2 > runs.failed {
+    if snapshot.runners.len() > 1 && !runner_rates.is_empty() {
+        details.push(listed(runner_rates));
+    }
+
+    let are_most_dead = counts.dead() * 2 > runs.failed;
+    let filter = if are_most_dead {
         "--state dead"
     } else {
         "--retrying"
     };
 
-    // Runners report their counts a few seconds later.
+    // "At least", because runners report their counts a few seconds late.
     let summary = format!(
         "at least {} ({} %) failed in the last {window} minutes",
         counted(runs.failed, "attempt"),
@@ -129,7 +134,7 @@ fn failing(kind: &str, history: &KindHistory<'_>, snapshot: &Snapshot) -> Option
     );
     let problem = of_kind(kind, Delay::Failing, runs.failed, &summary)
         .aged(failing_for(&minutes, snapshot.now_ms()))
-        .because(causes.join("; "))
+        .because(details.join("; "))
         .next(format!("{} shows the errors", job_list(filter, kind)));
     Some(problem)
 }
@@ -150,39 +155,47 @@ fn commonest_error(retries: &[&Retry]) -> Option<String> {
             .or_default()
             .push(&retry.error);
     }
-    Some(groups.into_values().max_by_key(Vec::len)?[0].to_owned())
+
+    let largest_group = groups.into_values().max_by_key(Vec::len)?;
+    Some(largest_group[0].to_owned())
 }
 
-/// If a kind's failures last, the number of minutes that show it, up to the minute `now`.
-fn lasting(minutes: &Minutes, now: u64) -> Option<u64> {
-    let bad_of_last = |count| {
+/// If a kind's failures are sustained, the number of minutes from their first bad minute up to now.
+fn lasting(minutes: &Minutes, current_minute: u64) -> Option<u64> {
+    let bad_among_last = |count| {
         minutes
             .iter()
             .rev()
             .take(count)
             .filter(|(_, runs)| is_bad(**runs))
     };
-    let (latest, _) = bad_of_last(RECOVERY_MINUTES).next()?;
-    let (first, _) = bad_of_last(LASTING_MINUTES).next_back()?;
-    let is_recent = latest + LASTING_MINUTES as u64 >= now;
+    let (latest_bad, _) = bad_among_last(RECOVERY_MINUTES).next()?;
+    let (first_bad, _) = bad_among_last(LASTING_MINUTES).next_back()?;
+
+    let is_recent = latest_bad + LASTING_MINUTES as u64 >= current_minute;
     // In a minute with few runs, a single failure is bad.
     let sum = Runs::sum(minutes.values().rev().take(LASTING_MINUTES).copied());
-    (is_recent && is_bad(sum) && bad_of_last(LASTING_MINUTES).count() * 2 >= LASTING_MINUTES)
-        .then(|| now + 1 - first)
+    let is_sustained =
+        is_recent && is_bad(sum) && bad_among_last(LASTING_MINUTES).count() * 2 >= LASTING_MINUTES;
+
+    is_sustained.then(|| current_minute + 1 - first_bad)
 }
 
-/// The time since the end of the first minute of the last row of bad minutes. `None` while that minute lasts.
+/// The age of the latest streak of bad minutes, counted from the end of its first minute. `None`
+/// while that minute lasts.
 fn failing_for(minutes: &Minutes, now_ms: u64) -> Option<Duration> {
     let mut first = None;
     for (minute, runs) in minutes.iter().rev().skip_while(|(_, runs)| !is_bad(**runs)) {
-        if !is_bad(*runs) || first.is_some_and(|first| minute + LATELY < first) {
+        let is_before_gap = first.is_some_and(|first| minute + LATELY < first);
+        if !is_bad(*runs) || is_before_gap {
             break;
         }
         first = Some(*minute);
     }
-    now_ms
-        .checked_sub((first? + 1) * 60_000)
-        .map(Duration::from_millis)
+
+    let first_minute_end_ms = (first? + 1) * 60_000;
+    let age_ms = now_ms.checked_sub(first_minute_end_ms)?;
+    Some(Duration::from_millis(age_ms))
 }
 
 /// The problem of a kind whose jobs have more than an occasional retry.
@@ -190,7 +203,7 @@ fn retrying(
     kind: &str,
     history: &KindHistory<'_>,
     snapshot: &Snapshot,
-    of_queues: &[Problem],
+    queue_problems: &[Problem],
 ) -> Option<Problem> {
     let now_ms = snapshot.now_ms();
     let hour = history.runs_in_last(60);
@@ -202,7 +215,7 @@ fn retrying(
         let keeps_failing =
             retry.attempt >= REPEATED && (few_complete || now_ms >= retry.failed_ms + LONG_MS);
         let may_block = retry.has_ordering_key
-            && of_queues.iter().any(|problem| {
+            && queue_problems.iter().any(|problem| {
                 problem.cause == Delay::Key && problem.queue.as_ref() == Some(&retry.queue)
             });
         keeps_failing || waits_long && (few_complete || may_block)
@@ -211,35 +224,27 @@ fn retrying(
 
     let size = stuck.len() as u64;
     let wait = span(Duration::from_millis(oldest.due_ms.saturating_sub(now_ms)));
-    let key = if oldest.has_ordering_key {
+    let key_note = if oldest.has_ordering_key {
         "; it holds its ordering key"
     } else {
         ""
     };
     let detail = format!(
-        "job {} has failed attempt {} of {}, and runs again in {wait}{key}",
+        "job {} has failed attempt {} of {}, and runs again in {wait}{key_note}",
         oldest.id, oldest.attempt, oldest.max_attempts
     );
-    let problem = of_kind(
-        kind,
-        Delay::Retrying,
-        size,
-        &format!("{} delayed by retries", jobs(size)),
-    )
-    .aged(snapshot.age(Some(oldest.failed_ms)))
-    .because(detail)
-    .next(job_list("--retrying", kind) + " shows the errors; then retry or cancel the jobs");
+
+    let summary = format!("{} delayed by retries", jobs(size));
+    let problem = of_kind(kind, Delay::Retrying, size, &summary)
+        .aged(snapshot.age(Some(oldest.failed_ms)))
+        .because(detail)
+        .next(job_list("--retrying", kind) + " shows the errors; then retry or cancel the jobs");
     Some(problem)
 }
 
 pub(crate) fn dead_letters(kind: &str, count: u64) -> Problem {
-    of_kind(
-        kind,
-        Delay::DeadLetters,
-        count,
-        &counted(count, "new dead letter"),
-    )
-    .next(format!(
+    let summary = counted(count, "new dead letter");
+    of_kind(kind, Delay::DeadLetters, count, &summary).next(format!(
         "`hourhand dead list --kind {kind} --by message` shows why; then retry or delete them"
     ))
 }
@@ -265,10 +270,10 @@ fn expired(kind: &str, history: &KindHistory<'_>) -> Option<Problem> {
         return Some(problem.next(list + " lists them, and `hourhand job show` has their errors"));
     }
 
-    if size < EXPIRED_MIN || size <= counts.succeeded() {
+    let may_be_on_purpose = size < EXPIRED_MIN || size <= counts.succeeded();
+    if may_be_on_purpose {
         problem.state = State::Waiting;
     }
-    Some(
-        problem.next(list + " lists them; remove the cause of their delay, or give them more time"),
-    )
+    let next_step = list + " lists them; remove the cause of their delay, or give them more time";
+    Some(problem.next(next_step))
 }

@@ -1,4 +1,4 @@
-//! The facts of a snapshot, by kind.
+//! The recent runs, retries and dead letters of a snapshot, grouped by kind.
 
 use std::collections::BTreeMap;
 
@@ -28,19 +28,15 @@ pub(super) fn of(snapshot: &Snapshot) -> KindHistories<'_> {
         history.minute = snapshot.hour.minute;
         history.counts.push(counts);
     }
+
     for retry in &snapshot.retries.found {
-        kinds
-            .entry(retry.kind.as_str())
-            .or_default()
-            .retries
-            .push(retry);
+        let history = kinds.entry(retry.kind.as_str()).or_default();
+        history.retries.push(retry);
     }
+
     for (lane, backlog) in &snapshot.seen.backlogs.0 {
-        kinds
-            .entry(lane.kind.as_str())
-            .or_default()
-            .new_dead
-            .add(backlog.new_dead);
+        let history = kinds.entry(lane.kind.as_str()).or_default();
+        history.new_dead.add(backlog.new_dead);
     }
     kinds
 }

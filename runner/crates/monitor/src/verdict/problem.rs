@@ -48,7 +48,7 @@ pub struct Problem {
     /// How many jobs, attempts, rows or runners it affects.
     pub size: u64,
     /// How long it has lasted at least; `None` if that is not known.
-    #[serde(rename = "age_seconds", serialize_with = "seconds")]
+    #[serde(rename = "age_seconds", serialize_with = "serialize_seconds")]
     pub age: Option<Duration>,
     /// What is wrong, in a few words. It names no runner, store or job.
     pub summary: String,
@@ -61,7 +61,10 @@ pub struct Problem {
     pub commonest_error: Option<String>,
 }
 
-fn seconds<S: Serializer>(age: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_seconds<S: Serializer>(
+    age: &Option<Duration>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     age.map(|age| age.as_secs()).serialize(serializer)
 }
 
@@ -139,8 +142,8 @@ impl Problem {
     /// Whether its jobs are due in a queue, and no key or limit over all runners holds them back. A pause may be
     /// forgotten, so its due jobs count.
     pub fn is_overdue(&self) -> bool {
-        self.queue.is_some()
-            && (self.state == State::Late || self.cause == Delay::PausedQueue && self.age.is_some())
+        let is_paused_with_due_jobs = self.cause == Delay::PausedQueue && self.age.is_some();
+        self.queue.is_some() && (self.state == State::Late || is_paused_with_due_jobs)
     }
 
     /// Whether its jobs are on time: they keep to a limit, or wait for their turn.
@@ -160,10 +163,10 @@ impl Problem {
 
     /// Its summary, age and detail in one line.
     pub fn text(&self) -> String {
-        let age = self
-            .lasted()
-            .map(|age| format!(", for {age}"))
-            .unwrap_or_default();
+        let age = match self.lasted() {
+            Some(age) => format!(", for {age}"),
+            None => String::new(),
+        };
         let colon = if self.detail.is_empty() { "" } else { ": " };
         format!("{}{age}{colon}{}", self.summary, self.detail)
     }

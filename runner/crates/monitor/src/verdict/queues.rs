@@ -36,18 +36,22 @@ struct WaitGroup<'a> {
     first_size: u64,
 }
 
-pub(super) fn problems(snapshot: &Snapshot, kinds: &KindHistories<'_>) -> Vec<Problem> {
+/// Groups the overdue, blocked and paused jobs by queue and cause.
+fn group_waiting_jobs<'a>(
+    snapshot: &'a Snapshot,
+    histories: &KindHistories<'_>,
+) -> BTreeMap<(&'a Name, Delay), WaitGroup<'a>> {
     let now_ms = snapshot.now_ms();
     let mut groups: BTreeMap<(&Name, Delay), WaitGroup<'_>> = BTreeMap::new();
 
     for (lane, backlog) in &snapshot.seen.backlogs.0 {
-        let mut add = |cause, pile: Pile, why| {
+        let mut add = |cause, waiting: Pile, reason| {
             let group = groups.entry((&lane.queue, cause)).or_insert(WaitGroup {
-                why,
-                first_size: pile.jobs,
+                why: reason,
+                first_size: waiting.jobs,
                 ..WaitGroup::default()
             });
-            group.pile.add(pile);
+            group.pile.add(waiting);
             group.kinds.insert(&lane.kind);
         };
         let Backlog {
@@ -55,36 +59,48 @@ pub(super) fn problems(snapshot: &Snapshot, kinds: &KindHistories<'_>) -> Vec<Pr
         } = *backlog;
 
         if overdue.jobs > 0 {
-            let runs = kinds[lane.kind.as_str()].runs_in_last(LATELY);
-            let why =
+            let runs = histories[lane.kind.as_str()].runs_in_last(LATELY);
+            let reason =
                 why_waiting(lane, overdue.since_ms, &snapshot.runners).when_late(backlog, runs);
-            add(cause_of_overdue(lane, &why, snapshot), overdue, Some(why));
+            add(
+                cause_of_overdue(lane, &reason, snapshot),
+                overdue,
+                Some(reason),
+            );
         }
-        if blocked
+
+        let has_overdue_blocked_job = blocked
             .since_ms
-            .is_some_and(|due_ms| due_ms + OVERDUE_MS <= now_ms)
-        {
+            .is_some_and(|due_ms| due_ms + OVERDUE_MS <= now_ms);
+        if has_overdue_blocked_job {
             add(cause_of_blocked(&lane.queue, snapshot), blocked, None);
         }
     }
 
     for queue in &snapshot.seen.counts.queues {
         if queue.paused && queue.overdue == 0 {
-            groups
+            let group = groups
                 .entry((&queue.queue, Delay::PausedQueue))
-                .or_default()
-                .pile
-                .jobs = queue.scheduled + queue.ready;
+                .or_default();
+            group.pile.jobs = queue.scheduled + queue.ready;
         }
     }
+    groups
+}
 
-    let mut held: BTreeMap<&Name, Vec<&KeySeen>> = BTreeMap::new();
+pub(super) fn problems(snapshot: &Snapshot, histories: &KindHistories<'_>) -> Vec<Problem> {
+    let mut groups = group_waiting_jobs(snapshot, histories);
+
+    let mut held_keys_by_queue: BTreeMap<&Name, Vec<&KeySeen>> = BTreeMap::new();
     for key in &snapshot.held_keys {
-        held.entry(&key.name.queue).or_default().push(key);
+        held_keys_by_queue
+            .entry(&key.name.queue)
+            .or_default()
+            .push(key);
     }
 
     let mut problems = Vec::new();
-    for (queue, keys) in held {
+    for (queue, keys) in held_keys_by_queue {
         let problem = held_by_dead_letters(queue, &keys, snapshot);
         // The held jobs are among the blocked ones, and may include the oldest.
         if let Some(blocked) = groups.get_mut(&(queue, cause_of_blocked(queue, snapshot))) {
@@ -98,27 +114,25 @@ pub(super) fn problems(snapshot: &Snapshot, kinds: &KindHistories<'_>) -> Vec<Pr
 
     for ((queue, cause), group) in groups {
         if group.pile.jobs > 0 {
-            let problem = describe(queue, cause, &group, snapshot, kinds);
-            problems.push(
-                problem
-                    .in_queue(queue, group.pile.jobs)
-                    .affecting(group.kinds)
-                    .aged(snapshot.age(group.pile.since_ms)),
-            );
+            let problem = describe(queue, cause, &group, snapshot, histories)
+                .in_queue(queue, group.pile.jobs)
+                .affecting(group.kinds)
+                .aged(snapshot.age(group.pile.since_ms));
+            problems.push(problem);
         }
     }
     problems
 }
 
-fn cause_of_overdue(lane: &Lane, why: &Why<'_>, snapshot: &Snapshot) -> Delay {
-    match why {
-        _ if snapshot.is_paused(&lane.queue) && !why.is_unserved() => Delay::PausedQueue,
+fn cause_of_overdue(lane: &Lane, reason: &Why<'_>, snapshot: &Snapshot) -> Delay {
+    match reason {
+        _ if snapshot.is_paused(&lane.queue) && !reason.is_unserved() => Delay::PausedQueue,
         Why::NoRunner | Why::TooSlow if snapshot.claim_error().is_some() => Delay::FailingClaims,
         // The module has a problem of its own, with the cause `broken_module`.
         Why::Broken(..) => Delay::NoHandler,
         // Only the next jobs of keys are overdue in their turn.
         Why::Turn(_) => Delay::Key,
-        _ => why.delay(),
+        _ => reason.delay(),
     }
 }
 
@@ -145,15 +159,17 @@ fn oldest_running(kind: &Name, snapshot: &Snapshot) -> Option<Duration> {
 }
 
 /// Whether no job of a kind completes any more, and one has timed out or runs far longer than the good runs did.
-fn hangs(history: &KindHistory<'_>, oldest: Option<Duration>) -> bool {
+fn hangs(history: &KindHistory<'_>, oldest_running_for: Option<Duration>) -> bool {
     let good_minutes =
         history.sum(|counts| counts.completed() > 0 && counts.failed_with(Reason::Timeout) == 0);
-    let is_too_long =
-        |longest_us| oldest >= Some(HANG_MIN.max(Duration::from_micros(longest_us) * HANG_FACTOR));
+    let is_too_long = |longest_good_us| {
+        let threshold = HANG_MIN.max(Duration::from_micros(longest_good_us) * HANG_FACTOR);
+        oldest_running_for >= Some(threshold)
+    };
 
-    let lately = history.last(LATELY);
-    let has_timed_out = lately.failed_with(Reason::Timeout) > 0;
-    lately.succeeded() == 0
+    let recent = history.last(LATELY);
+    let has_timed_out = recent.failed_with(Reason::Timeout) > 0;
+    recent.succeeded() == 0
         && (has_timed_out || quantile_us(&good_minutes.run, 1.0).is_some_and(is_too_long))
 }
 
@@ -167,25 +183,17 @@ fn describe(
 ) -> Problem {
     let size = jobs(group.pile.jobs);
     let kinds = listed(&group.kinds);
-    let late = |why: &str| {
-        Problem::new(
-            State::Late,
-            cause,
-            format!("{queue}: {size} late because {why}"),
-        )
+    let late = |reason: &str| {
+        let summary = format!("{queue}: {size} late because {reason}");
+        Problem::new(State::Late, cause, summary)
     };
-    let waiting = |why: &str| {
-        Problem::new(
-            State::Waiting,
-            cause,
-            format!("{queue}: {size} waiting {why}"),
-        )
+    let waiting = |reason: &str| {
+        let summary = format!("{queue}: {size} waiting {reason}");
+        Problem::new(State::Waiting, cause, summary)
     };
-
-    let age_of_oldest = |kind| {
-        let age = oldest_running(kind, snapshot)
-            .map(|age| format!("; a job of {kind} has run for {}", span(age)));
-        age.unwrap_or_default()
+    let age_of_oldest = |kind| match oldest_running(kind, snapshot) {
+        Some(age) => format!("; a job of {kind} has run for {}", span(age)),
+        None => String::new(),
     };
 
     // Jobs wait for a limit or a key on purpose only while the jobs ahead of them end in their usual time.
@@ -210,8 +218,8 @@ fn describe(
 
     match (cause, &group.why) {
         (Delay::NoRunner, _) => late("no runner is live").next(START_A_RUNNER),
-        (Delay::NoHandler, Some(why)) => {
-            explain_no_handler(late("no runner serves it"), why, queue, &kinds)
+        (Delay::NoHandler, Some(reason)) => {
+            explain_no_handler(late("no runner serves it"), reason, queue, &kinds)
         }
         (Delay::PausedQueue, _) => {
             waiting("because it is paused").next(format!("hourhand queue resume {queue}"))
@@ -221,13 +229,15 @@ fn describe(
         )),
         (Delay::FleetLimit, _) => {
             let mut detail = format!("the limits of {kinds} over all runners are used up");
-            detail.extend(group.kinds.first().copied().map(age_of_oldest));
+            if let Some(kind) = group.kinds.first() {
+                detail += &age_of_oldest(kind);
+            }
             waiting("for a limit")
                 .because(detail)
                 .next("wait, or raise them in `[fleet]` of the manifest")
         }
-        (Delay::FailingClaims, why) => {
-            let error = match why {
+        (Delay::FailingClaims, reason) => {
+            let error = match reason {
                 Some(Why::Claims(error)) => error.to_string(),
                 _ => listed(snapshot.claim_error()),
             };
@@ -236,8 +246,8 @@ fn describe(
                 .next("run `hourhand doctor` on a runner's machine")
         }
         (_, Some(Why::Database(_, awaited))) => {
-            let (why, next_step) = dependency_texts(cause);
-            late(why)
+            let (reason, next_step) = dependency_texts(cause);
+            late(reason)
                 .because(format!(
                     "kind {} waits for {awaited}",
                     listed(group.kinds.first())
@@ -255,13 +265,14 @@ fn describe(
                 100 => "at that rate,",
                 _ => &format!("its burst lets only {percent} % of that start, so"),
             };
-            let left_us = interval_us.saturating_mul(group.first_size * 100) / u64::from(*percent);
-            let left = span(Duration::from_micros(left_us));
-            let first = listed(group.kinds.first());
+            let remaining_us =
+                interval_us.saturating_mul(group.first_size * 100) / u64::from(*percent);
+            let remaining = span(Duration::from_micros(remaining_us));
+            let first_kind = listed(group.kinds.first());
 
             waiting("for a rate")
                 .because(format!(
-                    "the rate of {kinds} is used up; {pace} the jobs of {first} take {left}"
+                    "the rate of {kinds} is used up; {pace} the jobs of {first_kind} take {remaining}"
                 ))
                 .next("wait, or raise `rate` or `burst` in `[fleet]` of the manifest")
         }
@@ -327,36 +338,38 @@ fn dependency_texts(cause: Delay) -> (&'static str, &'static str) {
     }
 }
 
-/// It names the dead letter with the most jobs behind it.
+/// The problem of jobs whose ordering keys dead letters hold. It names the dead letter with the most
+/// jobs behind it.
 fn held_by_dead_letters(queue: &Name, keys: &[&KeySeen], snapshot: &Snapshot) -> Problem {
-    let holder = &keys
+    let longest_key = keys
         .iter()
         .max_by_key(|key| key.due)
-        .expect("a queue is listed for its keys")
-        .first;
-    let mut pile = Pile::default();
+        .expect("a queue is listed for its keys");
+    let holder = &longest_key.first;
+
+    let mut held = Pile::default();
     for key in keys {
-        pile.add(Pile::new(key.due, key.oldest_due_ms));
+        held.add(Pile::new(key.due, key.oldest_due_ms));
     }
 
-    let least = if keys.len() < HELD_KEYS_MAX {
+    let at_least = if keys.len() < HELD_KEYS_MAX {
         ""
     } else {
         "at least "
     };
     let (holders, more) = match keys.len() {
         1 => ("a dead letter".to_owned(), ""),
-        all => (
-            format!("{all} dead letters"),
+        count => (
+            format!("{count} dead letters"),
             "; `hourhand dead list` has the others",
         ),
     };
-    let summary = format!("{queue}: {least}{} held by {holders}", jobs(pile.jobs));
+    let summary = format!("{queue}: {at_least}{} held by {holders}", jobs(held.jobs));
 
     let problem = Problem::new(State::Held, Delay::HeldKey, summary)
-        .in_queue(queue, pile.jobs)
+        .in_queue(queue, held.jobs)
         .affecting([&holder.kind])
-        .aged(snapshot.age(pile.since_ms))
+        .aged(snapshot.age(held.since_ms))
         .because(format!(
             "the dead letter {} holds its ordering key, \
              and the jobs behind it never start by themselves",

@@ -31,29 +31,29 @@ pub(super) fn problems(snapshot: &Snapshot, differences: &[Difference]) -> Vec<P
     }
 
     // Runners often share their files and their settings, so each fault is one problem, with the first runner's error.
-    let mut shared = BTreeMap::new();
+    let mut fleet_faults = BTreeMap::new();
     for runner in &snapshot.runners {
         for (subject, error) in faults(runner, &tables) {
-            let (_, names) = shared.entry(subject).or_insert((error, Vec::new()));
+            let (_, names) = fleet_faults.entry(subject).or_insert((error, Vec::new()));
             names.push(runner.info.name.as_str());
         }
     }
     if let Some(error) = &snapshot.own_claim_error {
-        shared
+        fleet_faults
             .entry((Delay::FailingClaims, "claims"))
             .or_insert((error.to_string(), vec!["this runner"]));
     }
-    for ((cause, name), (error, runners)) in shared {
+
+    for ((cause, name), (error, runners)) in fleet_faults {
         let problem = of_fault(cause, name).about(name, runners.len() as u64);
         problems.push(problem.because(format!("on {}: {error}", listed(runners))));
     }
 
-    problems.extend(
-        differences
-            .iter()
-            .filter(|difference| difference.is_fault())
-            .map(of_difference),
-    );
+    for difference in differences {
+        if difference.is_fault() {
+            problems.push(of_difference(difference));
+        }
+    }
     problems
 }
 
@@ -100,13 +100,14 @@ fn faults<'a>(
             &wait.message,
         );
     }
-    for (database, own) in &report.outboxes {
+
+    for (database, own_report) in &report.outboxes {
         let is_drained_elsewhere = tables[database].waited() < STUCK_AFTER;
-        if !own.is_readable && own.waited() >= STUCK_AFTER && is_drained_elsewhere {
+        if !own_report.is_readable && own_report.waited() >= STUCK_AFTER && is_drained_elsewhere {
             add(
                 Delay::UnavailableDatabase,
                 database.as_str(),
-                &own.explanation(),
+                &own_report.explanation(),
             );
         }
     }
@@ -124,12 +125,9 @@ fn faults<'a>(
 
 fn of_fault(cause: Delay, name: &str) -> Problem {
     let broken = |summary| Problem::new(State::Broken, cause, summary);
-    let unavailable = |what| {
-        Problem::new(
-            State::Failing,
-            cause,
-            format!("{what} {name} is unavailable"),
-        )
+    let unavailable = |dependency| {
+        let summary = format!("{dependency} {name} is unavailable");
+        Problem::new(State::Failing, cause, summary)
     };
 
     match cause {
@@ -159,45 +157,39 @@ pub(crate) fn failing_claims() -> Problem {
 }
 
 pub(crate) fn stuck_outbox(database: &Name, report: &OutboxReport) -> Problem {
-    Problem::new(
-        State::Late,
-        report.delay(),
-        format!("the outbox of {database} is stuck"),
-    )
-    .about(database.as_str(), 1)
-    .aged(Some(report.waited()))
-    .because(report.why())
-    .next(report.next_step())
+    let summary = format!("the outbox of {database} is stuck");
+    Problem::new(State::Late, report.delay(), summary)
+        .about(database.as_str(), 1)
+        .aged(Some(report.waited()))
+        .because(report.why())
+        .next(report.next_step())
 }
 
 pub(crate) fn refusing_outbox(database: &Name, rows: u64) -> Problem {
-    Problem::new(
-        State::Held,
-        Delay::RefusedRows,
-        format!("the outbox of {database} has {}", refused_rows(rows)),
-    )
-    .about(database.as_str(), rows)
-    .next(format!(
-        "`hourhand outbox list {database}` shows why; then retry or delete them"
-    ))
+    let summary = format!("the outbox of {database} has {}", refused_rows(rows));
+    Problem::new(State::Held, Delay::RefusedRows, summary)
+        .about(database.as_str(), rows)
+        .next(format!(
+            "`hourhand outbox list {database}` shows why; then retry or delete them"
+        ))
 }
 
-pub(crate) fn of_difference(
-    Difference {
+pub(crate) fn of_difference(difference: &Difference) -> Problem {
+    let Difference {
         what,
         kinds,
         runners,
         reason,
         message,
-    }: &Difference,
-) -> Problem {
+    } = difference;
+
     let name = kinds.first().map_or(what.as_str(), Name::as_str);
     let summary = match what {
         What::Release => "runners don’t serve the current release".to_owned(),
         What::Refused => format!("a new version of {name} doesn’t load"),
         _ => format!("runners differ in their version of {name}"),
     };
-    let next = match what {
+    let next_step = match what {
         _ if reason.is_some() => "remove the cause on that runner; its log has the whole error",
         What::Release => "wait until they have loaded it; their logs show what keeps them",
         _ => {
@@ -209,5 +201,5 @@ pub(crate) fn of_difference(
         .about(name, runners.values().flatten().count() as u64)
         .affecting(kinds)
         .because(message)
-        .next(next)
+        .next(next_step)
 }

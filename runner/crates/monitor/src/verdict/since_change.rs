@@ -18,7 +18,13 @@ const RECORDED_WITHIN_MS: u64 = 2_000;
 /// The minutes before a release show whether a kind was failing already. Those after it show whether the release worked.
 const MINUTES_AROUND: u64 = 3;
 
-pub(super) fn name_change(problem: &mut Problem, snapshot: &Snapshot, kinds: &KindHistories<'_>) {
+/// If a problem began with a release or a reload, adds that change to its summary, and the rollback
+/// command to its next step.
+pub(super) fn name_change(
+    problem: &mut Problem,
+    snapshot: &Snapshot,
+    histories: &KindHistories<'_>,
+) {
     if problem.state == State::Waiting || !can_come_from_handlers(problem.cause) {
         return;
     }
@@ -29,26 +35,26 @@ pub(super) fn name_change(problem: &mut Problem, snapshot: &Snapshot, kinds: &Ki
         .filter(|event| matches!(event.sort, Sort::Release | Sort::Reload))
         // A rollback of a release names no kinds, and may have undone any earlier release.
         .take_while(|event| !event.kinds.is_empty());
-    let latest = changes.enumerate().find_map(|(index, event)| {
+    let latest = changes.enumerate().find_map(|(later_changes, event)| {
         let kind = event
             .kinds
             .iter()
             .find(|kind| problem.kinds.contains(kind))?;
-        Some((index, event, kind))
+        Some((later_changes, event, kind))
     });
-    let Some((index, change, kind)) = latest else {
+    let Some((later_changes, change, kind)) = latest else {
         return;
     };
 
     let no_runs = KindHistory::default();
-    let history = kinds.get(kind.as_str()).unwrap_or(&no_runs);
+    let history = histories.get(kind.as_str()).unwrap_or(&no_runs);
     if !began_with(change, problem, kind, history, snapshot) {
         return;
     }
 
     if change.sort == Sort::Release {
         let number = &change.name;
-        let way_back = match index {
+        let rollback_advice = match later_changes {
             0 => &format!("`hourhand deploy rollback --from {number}` undoes it"),
             _ => {
                 "`hourhand deploy list` shows the release before it, \
@@ -57,7 +63,7 @@ pub(super) fn name_change(problem: &mut Problem, snapshot: &Snapshot, kinds: &Ki
         };
         problem.release = number.parse().ok();
         problem.summary += &format!(", since release {number}");
-        problem.next_step += &format!(". Release {number} changed {kind}: {way_back}");
+        problem.next_step += &format!(". Release {number} changed {kind}: {rollback_advice}");
         return;
     }
 
@@ -84,18 +90,21 @@ fn began_with(
     let began_ms = now_ms.saturating_sub(problem.age.unwrap_or_default().as_millis() as u64);
     let changed_minute = change.last_ms / 60_000;
 
-    let clears_change = |counts: &KindMinute| {
-        if counts.minute < changed_minute || !serves(counts, kind, snapshot) {
+    let exonerates_change = |counts: &KindMinute| {
+        let is_of_old_version = counts.minute < changed_minute || !serves(counts, kind, snapshot);
+        if is_of_old_version {
+            // The kind was failing already.
             counts.minute + MINUTES_AROUND >= changed_minute && counts.failed() > counts.succeeded()
         } else {
-            (changed_minute + MINUTES_AROUND..began_ms / 60_000).contains(&counts.minute)
-                && counts.failed() == 0
+            // The new version worked for a while.
+            let before_problem = changed_minute + MINUTES_AROUND..began_ms / 60_000;
+            before_problem.contains(&counts.minute) && counts.failed() == 0
         }
     };
 
-    now_ms < change.last_ms + SUSPECTED_FOR_MS
-        && change.last_ms <= began_ms + RECORDED_WITHIN_MS
-        && history.sum(clears_change).runs() == 0
+    let is_recent = now_ms < change.last_ms + SUSPECTED_FOR_MS;
+    let precedes_problem = change.last_ms <= began_ms + RECORDED_WITHIN_MS;
+    is_recent && precedes_problem && history.sum(exonerates_change).runs() == 0
 }
 
 fn can_come_from_handlers(cause: Delay) -> bool {

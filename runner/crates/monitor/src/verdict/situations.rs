@@ -37,7 +37,7 @@ impl Texts {
 #[track_caller]
 fn check(situation: &str, scene: Scene, expected: &str) -> Texts {
     let problems = scene.verdict().problems;
-    let in_short = |problem: &Problem| {
+    let summarize = |problem: &Problem| {
         let urgent = if problem.is_urgent() { "!" } else { "" };
         format!(
             "{} {} {}{urgent}",
@@ -46,7 +46,7 @@ fn check(situation: &str, scene: Scene, expected: &str) -> Texts {
     };
 
     assert_eq!(
-        Vec::from_iter(problems.iter().map(in_short)).join(", "),
+        Vec::from_iter(problems.iter().map(summarize)).join(", "),
         expected,
         "{situation}"
     );
@@ -78,10 +78,10 @@ fn of_four_places(running: u32) -> LimitUse {
     }
 }
 
-fn change(sort: Sort, called: &str) -> Event {
+fn change(sort: Sort, event_name: &str) -> Event {
     Event {
         kinds: vec![name("k")],
-        ..Event::new(sort, called, "")
+        ..Event::new(sort, event_name, "")
     }
 }
 

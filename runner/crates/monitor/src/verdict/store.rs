@@ -21,16 +21,14 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
     }
 
     if let Some(error) = &snapshot.enqueue_error {
-        let problem = Problem::new(
-            State::Failing,
-            Delay::RefusingStore,
-            "the store takes no new jobs",
-        )
-        .about("store", 1)
-        .because(error.to_string())
-        .next("remove this cause; until then, enqueues fail and schedules don’t fire");
+        let summary = "the store takes no new jobs";
+        let problem = Problem::new(State::Failing, Delay::RefusingStore, summary)
+            .about("store", 1)
+            .because(error.to_string())
+            .next("remove this cause; until then, enqueues fail and schedules don’t fire");
         problems.push(problem);
-        // The risks have come true.
+
+        // Warnings about risks add nothing once the store refuses jobs.
         return problems;
     }
 
@@ -40,14 +38,11 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
         let check = finding.check;
         let is_risk = finding.severity == Severity::Error || WORSENING.contains(&check);
         if is_risk && reported.insert(check) {
-            let problem = Problem::new(
-                State::Failing,
-                Delay::StoreAtRisk,
-                format!("the store is at risk ({check})"),
-            )
-            .about(check, 1)
-            .because(format!("{}: {}", finding.place, finding.message))
-            .next(finding.fix.clone().unwrap_or_default());
+            let summary = format!("the store is at risk ({check})");
+            let problem = Problem::new(State::Failing, Delay::StoreAtRisk, summary)
+                .about(check, 1)
+                .because(format!("{}: {}", finding.place, finding.message))
+                .next(finding.fix.clone().unwrap_or_default());
             problems.push(problem);
         }
     }
@@ -56,11 +51,8 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Problem> {
 
 /// The problem of a store that doesn't answer.
 pub fn unknown(error: &StoreError) -> Problem {
-    Problem::new(
-        State::Unknown,
-        Delay::UnavailableStore,
-        "the store doesn’t answer",
-    )
-    .because(error.to_string())
-    .next("check the store's server and the way to it; `hourhand doctor` names the error")
+    let summary = "the store doesn’t answer";
+    Problem::new(State::Unknown, Delay::UnavailableStore, summary)
+        .because(error.to_string())
+        .next("check the store's server and the way to it; `hourhand doctor` names the error")
 }

@@ -91,6 +91,7 @@ fn a_kind_fails_since_the_first_of_its_last_bad_minutes() {
             .first()
             .map(|problem| problem.age.map(|age| age.as_secs() / 60))
     };
+
     assert_eq!(minutes(&[(0, 0, 2)]), None, "too few");
     assert_eq!(minutes(&[(0, 5, 5)]), None, "not most");
     assert_eq!(minutes(&[(2, 0, 9)]), None, "over");
@@ -114,7 +115,7 @@ fn a_low_failure_rate_is_a_problem_while_it_lasts() {
             .chars()
             .rev()
             .zip(0..)
-            .filter_map(|(it, ago)| Some((ago, it.to_digit(10)?.into())));
+            .filter_map(|(digit, ago)| Some((ago, digit.to_digit(10)?.into())));
         let runs: Vec<_> = failures
             .map(|(ago, failed): (u64, u64)| (ago, 100 - failed, failed))
             .collect();
@@ -124,6 +125,7 @@ fn a_low_failure_rate_is_a_problem_while_it_lasts() {
             .iter()
             .any(|problem| problem.cause == Delay::Failing)
     };
+
     for minutes in [
         "33333",
         "3030303030",
@@ -146,8 +148,10 @@ fn a_low_failure_rate_is_a_problem_while_it_lasts() {
 
 #[test]
 fn long_retries_are_a_problem_and_occasional_ones_are_not() {
-    let (busy, rare) = (&[(5, 900, 1)][..], &[(0, 0, 1)][..]);
-    for (what, attempt, failed_ago_s, due_in_s, runs, is_problem) in [
+    let busy = &[(5, 900, 1)][..];
+    let rare = &[(0, 0, 1)][..];
+
+    for (case, attempt, failed_ago_s, due_in_s, runs, is_problem) in [
         ("a nightly job", 1, 20, 600, rare, true),
         ("the same after hours", 1, 9_000, 600, &[], true),
         (
@@ -190,12 +194,16 @@ fn long_retries_are_a_problem_and_occasional_ones_are_not() {
         let verdict = with_runs(runs)
             .long_retry(|retry| *retry = Retry::new(job))
             .verdict();
-        let wanted =
+
+        let expected =
             is_problem.then_some((Delay::Retrying, Some(Duration::from_secs(failed_ago_s))));
         assert_eq!(
-            verdict.problems.first().map(|one| (one.cause, one.age)),
-            wanted,
-            "{what}"
+            verdict
+                .problems
+                .first()
+                .map(|problem| (problem.cause, problem.age)),
+            expected,
+            "{case}"
         );
         assert_eq!(
             verdict.retries.count(|_| true).on_time(),
@@ -221,6 +229,7 @@ fn lost_runners_are_a_problem_if_they_are_missed_or_keep_crashing() {
         ..lost("h:2", 5, 4)
     };
     let restore = event(Sort::DataLost, "store", ago(2) + 1);
+
     // The events, when the live runners started, and the problem.
     for (events, starts, expected) in [
         (

@@ -13,13 +13,13 @@ impl Problem {
     }
 }
 
-/// A runner of a later version may report a word that is unknown here.
+/// The problem for a trouble's name. A runner of a later version may report an unknown name.
 pub(super) fn problem(word: &str) -> Problem {
-    let (summary, next) = named(&Trouble::ALL, Trouble::as_str, word).map_or(
-        ("a runner has trouble", "read its log"),
-        summary_and_next_step,
-    );
-    Problem::new(State::Broken, Delay::Trouble, summary).next(next)
+    let (summary, next_step) = match named(&Trouble::ALL, Trouble::as_str, word) {
+        Some(trouble) => summary_and_next_step(trouble),
+        None => ("a runner has trouble", "read its log"),
+    };
+    Problem::new(State::Broken, Delay::Trouble, summary).next(next_step)
 }
 
 fn summary_and_next_step(trouble: Trouble) -> (&'static str, &'static str) {

@@ -19,11 +19,12 @@ pub(super) fn are_handlers_known(Snapshot { runners, .. }: &Snapshot) -> bool {
     !runners.is_empty() && !runners.iter().any(|runner| runner.info.loading)
 }
 
-/// `late` are the problems of due jobs, which these don't repeat.
-pub(super) fn problems(snapshot: &Snapshot, late: &[Problem]) -> Vec<Problem> {
+/// The problems of unserved schedules and jobs, except those that `queue_problems` has already.
+pub(super) fn problems(snapshot: &Snapshot, queue_problems: &[Problem]) -> Vec<Problem> {
     if !are_handlers_known(snapshot) {
-        return Vec::from_iter(no_runner(snapshot, late));
+        return Vec::from_iter(no_runner(snapshot, queue_problems));
     }
+
     let seen = &snapshot.seen;
     let is_served =
         |lane: &Lane| is_lane_served(&lane.kind, &lane.queue, &seen.sessions, snapshot.now_ms());
@@ -37,12 +38,12 @@ pub(super) fn problems(snapshot: &Snapshot, late: &[Problem]) -> Vec<Problem> {
 
     let mut by_queue: BTreeMap<&Name, Vec<&Lane>> = BTreeMap::new();
     for lane in snapshot.waiting.0.keys().filter(|lane| !is_served(lane)) {
-        let is_late = seen
-            .backlogs
-            .0
-            .get(lane)
-            .is_some_and(|backlog| backlog.overdue.jobs > 0);
-        let has_schedule = snapshot.schedules.iter().any(|(_, fed)| fed == lane);
+        let backlog = seen.backlogs.0.get(lane);
+        let is_late = backlog.is_some_and(|backlog| backlog.overdue.jobs > 0);
+        let has_schedule = snapshot
+            .schedules
+            .iter()
+            .any(|(_, schedule_lane)| schedule_lane == lane);
         if !is_late && !has_schedule {
             by_queue.entry(&lane.queue).or_default().push(lane);
         }
@@ -56,8 +57,8 @@ pub(super) fn problems(snapshot: &Snapshot, late: &[Problem]) -> Vec<Problem> {
             .in_queue(queue, size)
             .affecting(kinds.clone());
 
-        let why = why_waiting(lanes[0], None, &snapshot.runners);
-        problems.push(explain_no_handler(problem, &why, queue, &listed(kinds)));
+        let reason = why_waiting(lanes[0], None, &snapshot.runners);
+        problems.push(explain_no_handler(problem, &reason, queue, &listed(kinds)));
     }
     problems
 }
@@ -65,11 +66,11 @@ pub(super) fn problems(snapshot: &Snapshot, late: &[Problem]) -> Vec<Problem> {
 /// Adds the detail and the next step to a problem with the cause `no_handler`.
 pub(super) fn explain_no_handler(
     problem: Problem,
-    why: &Why<'_>,
+    reason: &Why<'_>,
     queue: &Name,
     kinds: &str,
 ) -> Problem {
-    let note = match why {
+    let note = match reason {
         Why::OtherQueues(_) => {
             return problem
                 .because(format!(
@@ -84,19 +85,22 @@ pub(super) fn explain_no_handler(
         _ => String::new(),
     };
 
-    problem
-        .because(format!("no live runner has a handler for {kinds}, or takes this queue{note}"))
-        .next("add the handler, or delete jobs with a mistyped kind; `hourhand handler list` shows modules with errors")
+    let detail = format!("no live runner has a handler for {kinds}, or takes this queue{note}");
+    let next_step = "add the handler, or delete jobs with a mistyped kind; `hourhand handler list` \
+                     shows modules with errors";
+    problem.because(detail).next(next_step)
 }
 
-fn no_runner(snapshot: &Snapshot, late: &[Problem]) -> Option<Problem> {
+fn no_runner(snapshot: &Snapshot, queue_problems: &[Problem]) -> Option<Problem> {
     let queues = snapshot.seen.counts.queues.iter();
     let size = queues
         .map(|queue| queue.scheduled + queue.ready + queue.blocked + queue.running)
         .sum();
     if size == 0
         || !snapshot.has_no_runner()
-        || late.iter().any(|problem| problem.cause == Delay::NoRunner)
+        || queue_problems
+            .iter()
+            .any(|problem| problem.cause == Delay::NoRunner)
     {
         return None;
     }
@@ -111,14 +115,11 @@ fn no_runner(snapshot: &Snapshot, late: &[Problem]) -> Option<Problem> {
 }
 
 fn unserved_schedule(name: &Name, Lane { queue, kind }: &Lane) -> Problem {
-    Problem::new(
-        State::Broken,
-        Delay::UnservedSchedule,
-        format!("schedule {name} has no handler"),
-    )
-    .about(name.as_str(), 1)
-    .because(format!(
-        "no live runner serves kind {kind} in queue {queue}"
-    ))
-    .next("correct the schedule's kind or queue, add the handler, or pause the schedule")
+    let summary = format!("schedule {name} has no handler");
+    Problem::new(State::Broken, Delay::UnservedSchedule, summary)
+        .about(name.as_str(), 1)
+        .because(format!(
+            "no live runner serves kind {kind} in queue {queue}"
+        ))
+        .next("correct the schedule's kind or queue, add the handler, or pause the schedule")
 }

@@ -17,42 +17,48 @@ const MARKUP: [(&str, &str); 5] = [
 /// The addresses that chat programs turn into links. Those of stores and databases stay as they are.
 const LINKS: [&str; 3] = ["http://", "https://", "ftp://"];
 
+const TEXT_BYTES_MAX: usize = 1_200;
+const NEXT_STEP_BYTES_MAX: usize = 500;
+const RUNNER_BYTES_MAX: usize = 200;
+
 /// The lines of a message. Together they have under 2,000 bytes, which fits the smallest limit: WeCom's 2,048.
 fn lines(message: &Message) -> Vec<String> {
-    let begin = match message.status {
+    let prefix = match message.status {
         Status::Firing if message.urgent => "Hourhand, urgent",
         Status::Firing | Status::Info => "Hourhand",
         Status::Resolved => "Hourhand, over",
     };
-    let next_step = message
-        .next_step
-        .as_ref()
-        .filter(|_| message.status == Status::Firing);
-    let mut lines = vec![format!("{begin}: {}", inert(&message.text, 1_200))];
-    lines.extend(next_step.map(|step| format!("Next step: {}", inert(step, 500))));
-    lines.push(format!(
-        "Reported by {}",
-        inert(&message.context.runner, 200)
-    ));
+    let text = inert(&message.text, TEXT_BYTES_MAX);
+    let mut lines = vec![format!("{prefix}: {text}")];
+
+    if message.status == Status::Firing
+        && let Some(step) = &message.next_step
+    {
+        lines.push(format!("Next step: {}", inert(step, NEXT_STEP_BYTES_MAX)));
+    }
+
+    let runner = inert(&message.context.runner, RUNNER_BYTES_MAX);
+    lines.push(format!("Reported by {runner}"));
     lines
 }
 
 /// One line of at most `bytes_max` bytes, without a mention or a link.
 pub(super) fn inert(text: &str, bytes_max: usize) -> String {
-    let unlinked = |part: &str| {
-        let is_link = LINKS
-            .iter()
-            .any(|link| part.to_ascii_lowercase().ends_with(link));
-        part.replace("://", if is_link { "[:]//" } else { "://" })
-            .replace(is_control_or_bidi, " ")
-    };
-    let line: String = text.split_inclusive("://").map(unlinked).collect();
-    capped(
-        MARKUP
-            .iter()
-            .fold(line, |line, (markup, plain)| line.replace(markup, plain)),
-        bytes_max,
-    )
+    let mut line = String::new();
+    for part in text.split_inclusive("://") {
+        let lowercase = part.to_ascii_lowercase();
+        if LINKS.iter().any(|scheme| lowercase.ends_with(scheme)) {
+            line += &part.replace("://", "[:]//");
+        } else {
+            line += part;
+        }
+    }
+
+    line = line.replace(is_control_or_bidi, " ");
+    for (markup, look_alike) in MARKUP {
+        line = line.replace(markup, look_alike);
+    }
+    capped(line, bytes_max)
 }
 
 pub(super) fn text(message: &Message) -> String {
@@ -75,17 +81,23 @@ pub(super) fn teams(message: &Message) -> Value {
         Status::Resolved => "good",
         Status::Info => "default",
     };
-    let block = |(place, line): (usize, String)| {
-        let run = json!({"type": "TextRun", "text": line, "color": if place == 0 { color } else { "default" }});
+    let blocks = lines(message).into_iter().enumerate().map(|(index, line)| {
+        let color = if index == 0 { color } else { "default" };
+        let run = json!({"type": "TextRun", "text": line, "color": color});
         json!({"type": "RichTextBlock", "inlines": [run]})
-    };
+    });
+
     let card = json!({
         "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
         "type": "AdaptiveCard",
         "version": "1.2",
-        "body": lines(message).into_iter().enumerate().map(block).collect::<Value>(),
+        "body": blocks.collect::<Value>(),
     });
-    let attachment = json!({"contentType": "application/vnd.microsoft.card.adaptive", "contentUrl": null, "content": card});
+    let attachment = json!({
+        "contentType": "application/vnd.microsoft.card.adaptive",
+        "contentUrl": null,
+        "content": card,
+    });
     json!({"type": "message", "attachments": [attachment]})
 }
 

@@ -11,6 +11,9 @@ use crate::alerts::message::{Message, Status};
 
 /// How long Alertmanager keeps a test, in milliseconds. It notifies only of alerts that outlast its `group_wait` of 30 s.
 const TEST_MS: u64 = 120_000;
+/// Limits of PagerDuty.
+const DEDUP_KEY_BYTES_MAX: usize = 255;
+const SUMMARY_BYTES_MAX: usize = 1_024;
 
 fn severity(message: &Message) -> &'static str {
     match message.alert {
@@ -31,24 +34,30 @@ fn details(message: &Message) -> Map<String, Value> {
 
 /// An event of PagerDuty's Events API v2.
 pub(super) fn pagerduty(message: &Message, routing_key: &str) -> Value {
-    let key = format!("{}/{}", message.key, severity(message));
-    let key = if key.len() > 255 {
-        sha256_of(key.as_bytes())
-    } else {
-        key
-    };
+    let mut key = format!("{}/{}", message.key, severity(message));
+    if key.len() > DEDUP_KEY_BYTES_MAX {
+        key = sha256_of(key.as_bytes());
+    }
+
     if message.status == Status::Resolved {
         return json!({"routing_key": routing_key, "dedup_key": key, "event_action": "resolve"});
     }
+
     let payload = json!({
-        "summary": capped(format!("Hourhand: {}", escaped(&message.text)), 1_024),
+        "summary": capped(format!("Hourhand: {}", escaped(&message.text)), SUMMARY_BYTES_MAX),
         "source": message.context.runner,
         "severity": severity(message),
         "timestamp": message.at,
         "class": message.alert,
         "custom_details": details(message),
     });
-    json!({"routing_key": routing_key, "dedup_key": key, "event_action": "trigger", "client": "Hourhand", "payload": payload})
+    json!({
+        "routing_key": routing_key,
+        "dedup_key": key,
+        "event_action": "trigger",
+        "client": "Hourhand",
+        "payload": payload,
+    })
 }
 
 /// A list with one alert, for Alertmanager's API v2.
@@ -58,24 +67,19 @@ pub(super) fn alertmanager(message: &Message, now_ms: u64) -> Value {
     let name = format!("hourhand_{}", message.alert.as_str());
     // Other labels make another alert, so all that can change is an annotation.
     let labels = json!({"alertname": name, "key": message.key, "severity": severity(message)});
-    let as_text = |(key, value): (String, Value)| {
-        (
-            key,
-            value
-                .as_str()
-                .map_or_else(|| value.to_string(), str::to_owned)
-                .into(),
-        )
-    };
-    let mut annotations: Map<String, Value> = details(message).into_iter().map(as_text).collect();
+
+    let mut annotations = details(message);
+    for value in annotations.values_mut() {
+        if !value.is_string() {
+            *value = value.to_string().into();
+        }
+    }
     annotations.insert("summary".to_owned(), escaped(&message.text).into());
-    // Most templates show this one.
-    annotations.extend(
-        annotations
-            .get("next_step")
-            .cloned()
-            .map(|step| ("description".to_owned(), step)),
-    );
+    if let Some(next_step) = annotations.get("next_step").cloned() {
+        // Most templates show the description.
+        annotations.insert("description".to_owned(), next_step);
+    }
+
     let mut alert = json!({"labels": labels, "annotations": annotations});
     match message.status {
         Status::Firing => {}
