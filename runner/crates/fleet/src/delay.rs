@@ -1,4 +1,4 @@
-//! Why a job waits, or something else is wrong: the words that `job show` and the list of problems share.
+//! The causes of waiting jobs and of other problems, which `job show` and the list of problems share.
 
 use hourhand_core::spelled;
 use serde::Serialize;
@@ -51,13 +51,13 @@ spelled! {
         UnavailableStore = "unavailable_store",
         /// The store answers, but takes no new jobs.
         RefusingStore = "refusing_store",
-        /// Its kind keeps to its rate.
+        /// Its kind is at its rate limit.
         Rate = "rate",
-        /// Its kind keeps to its other limits over all runners.
+        /// Its kind is at another of its fleet-wide limits.
         FleetLimit = "fleet_limit",
         /// A dead letter holds its ordering key.
         HeldKey = "held_key",
-        /// Jobs have just failed for good.
+        /// Jobs have just failed permanently.
         DeadLetters = "dead_letters",
         /// An outbox table has refused rows.
         RefusedRows = "refused_rows",

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::report::{LiveRunner, Progress, Refused, Report};
 
-/// Most kinds, versions or runners in one list of a message.
+/// The maximum number of kinds, versions or runners in one list of a message.
 const NAMED_MAX: usize = 5;
 /// In place of the version of a runner that reports none.
 const UNKNOWN: &str = "unknown";
@@ -67,9 +67,10 @@ impl Difference {
         reason: Option<String>,
         text: String,
     ) -> Self {
-        let message = reason
-            .iter()
-            .fold(text, |text, reason| format!("{text}; {reason}"));
+        let message = match &reason {
+            Some(reason) => format!("{text}; {reason}"),
+            None => text,
+        };
         Self {
             what,
             kinds,
@@ -81,49 +82,107 @@ impl Difference {
 }
 
 /// A runner that reports its versions.
-type Known<'a> = (&'a RunnerInfo, &'a Report);
+struct Known<'a> {
+    info: &'a RunnerInfo,
+    report: &'a Report,
+}
+
+/// How the runners differ on one kind. Kinds with equal mismatches share a [`Difference`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct KindVersionMismatch {
+    what: What,
+    runners: Sides,
+    reason: Option<String>,
+}
+
+impl KindVersionMismatch {
+    /// Compares the runners that serve a kind, each given with its version. `refusal` describes the
+    /// kind's files that don't load.
+    fn detect(serving: &[(&str, &RunnerInfo)], refusal: Option<String>) -> Option<Self> {
+        let (first_version, _) = serving[0];
+        let has_one_version = serving.iter().all(|(version, _)| *version == first_version);
+        let what = match (has_one_version, &refusal) {
+            (true, None) => return None,
+            (true, Some(_)) => What::Refused,
+            (false, None) if !jobs_are_split(serving) => What::Intended,
+            (false, _) => What::Versions,
+        };
+
+        let mut runners = Sides::new();
+        for &(version, info) in serving {
+            let names = runners.entry(version.to_owned()).or_default();
+            names.push(info.name.clone());
+        }
+        Some(Self {
+            what,
+            runners,
+            reason: refusal,
+        })
+    }
+
+    fn into_difference(self, kinds: Vec<Name>) -> Difference {
+        let state = match self.what {
+            What::Refused => "still on an earlier version",
+            What::Intended => {
+                "on different versions, on runners with --share or with separate queues"
+            }
+            _ => "on different versions",
+        };
+
+        let text = format!("{} {state}: {}", subject(&kinds), on_each(&self.runners));
+        Difference::new(self.what, kinds, self.runners, self.reason, text)
+    }
+}
 
 /// Where these runners differ, faults first. Those that still load their first handlers don't count.
 pub fn differences(live: &[LiveRunner]) -> Vec<Difference> {
-    let started = || live.iter().filter(|runner| !runner.info.loading);
-    let known = started().filter_map(|runner| Some((&runner.info, runner.report.as_ref()?)));
-    let current = live
+    let current_release = live
         .iter()
         .filter_map(|runner| runner.report.as_ref()?.release.as_ref()?.current)
         .max();
-    // The release explains all other differences of a runner that is behind.
-    let is_behind = |(_, report): &Known<'_>| {
+    let is_behind = |report: &Report| {
         report
             .release
             .as_ref()
-            .is_some_and(|own| own.serves < current)
+            .is_some_and(|release| release.serves < current_release)
     };
-    let (behind, known): (Vec<Known<'_>>, Vec<Known<'_>>) = known.partition(is_behind);
-    let mut found = of_kinds(&known);
-    found.extend(
-        current
-            .filter(|_| !behind.is_empty())
-            .map(|current| of_release(&behind, current)),
-    );
-    let unknown: Vec<String> = started()
-        .filter(|runner| runner.report.is_none())
-        .map(|runner| runner.info.name.clone())
-        .collect();
-    if !unknown.is_empty() {
-        let text = format!(
-            "the versions on {} are unknown: earlier releases of Hourhand report none",
-            runners(&unknown)
-        );
-        found.push(Difference::new(
-            What::Unknown,
-            Vec::new(),
-            [(UNKNOWN.into(), unknown)].into(),
-            None,
-            text,
-        ));
+
+    let mut up_to_date = Vec::new();
+    let mut behind = Vec::new();
+    let mut without_report = Vec::new();
+    for LiveRunner { info, report, .. } in live {
+        if info.loading {
+            continue;
+        }
+        match report {
+            Some(report) if is_behind(report) => behind.push(Known { info, report }),
+            Some(report) => up_to_date.push(Known { info, report }),
+            None => without_report.push(info.name.clone()),
+        }
     }
+
+    // The release explains all other differences of a runner that is behind.
+    let mut found = of_kinds(&up_to_date);
+    if let Some(current_release) = current_release
+        && !behind.is_empty()
+    {
+        found.push(of_release(&behind, current_release));
+    }
+    if !without_report.is_empty() {
+        found.push(unknown_versions_difference(without_report));
+    }
+
     found.sort_by(|a, b| (a.what, &a.kinds).cmp(&(b.what, &b.kinds)));
     found
+}
+
+fn unknown_versions_difference(runner_names: Vec<String>) -> Difference {
+    let text = format!(
+        "the versions on {} are unknown: earlier releases of Hourhand report none",
+        runners(&runner_names)
+    );
+    let by_version = Sides::from([(UNKNOWN.into(), runner_names)]);
+    Difference::new(What::Unknown, Vec::new(), by_version, None, text)
 }
 
 /// The runners that serve each kind, by version.
@@ -133,12 +192,10 @@ pub fn by_kind(live: &[LiveRunner]) -> BTreeMap<&Name, Sides> {
         for kind in &info.kinds {
             let serving = report.as_ref().and_then(|report| report.versions.get(kind));
             let version = serving.map_or(UNKNOWN, |serving| &serving.version);
-            kinds
-                .entry(kind)
-                .or_default()
-                .entry(version.to_owned())
-                .or_default()
-                .push(info.name.clone());
+
+            let by_version = kinds.entry(kind).or_default();
+            let names = by_version.entry(version.to_owned()).or_default();
+            names.push(info.name.clone());
         }
     }
     kinds
@@ -146,61 +203,75 @@ pub fn by_kind(live: &[LiveRunner]) -> BTreeMap<&Name, Sides> {
 
 /// Lines that name the runners which serve one of these kinds on another version than the given one, or on an unknown one.
 pub fn elsewhere(live: &[LiveRunner], versions: &BTreeMap<Name, String>) -> Vec<String> {
-    let mut others: BTreeMap<(String, Vec<String>), Vec<&Name>> = BTreeMap::new();
-    for (kind, sides) in by_kind(live) {
+    // The kinds, by version and the names of its runners.
+    let mut groups: BTreeMap<(String, Vec<String>), Vec<&Name>> = BTreeMap::new();
+    for (kind, by_version) in by_kind(live) {
         let Some(wanted) = versions.get(kind) else {
             continue;
         };
-        for side in sides.into_iter().filter(|(version, _)| version != wanted) {
-            others.entry(side).or_default().push(kind);
+        for (version, names) in by_version {
+            if version != *wanted {
+                groups.entry((version, names)).or_default().push(kind);
+            }
         }
     }
-    let line = |((version, names), kinds): ((String, Vec<String>), Vec<&Name>)| {
+
+    let mut lines = Vec::new();
+    for ((version, names), kinds) in groups {
         let version = if version == UNKNOWN {
             "an unknown version"
         } else {
             &version
         };
-        // All are named: the operator must go to each.
-        format!(
+        // No runner is left out: the operator must go to each.
+        lines.push(format!(
             "{} on {version} on {} {}",
             subject(&kinds),
             noun(&names),
             names.join(", ")
-        )
-    };
-    others.into_iter().map(line).collect()
+        ));
+    }
+    lines
 }
 
+/// The difference of the runners that don't serve the `current` release.
 fn of_release(behind: &[Known<'_>], current: u64) -> Difference {
-    let (mut sides, mut reason) = (Sides::new(), None);
-    for (info, own) in behind
-        .iter()
-        .filter_map(|(info, report)| Some((info, report.release.as_ref()?)))
-    {
-        let serves = match (own.serves, own.part) {
+    let mut by_release = Sides::new();
+    let mut reason = None;
+
+    for Known { info, report } in behind {
+        let Some(release) = &report.release else {
+            continue;
+        };
+        let serves = match (release.serves, release.part) {
             (Some(number), _) => format!("release {number}"),
             (None, Some(number)) => format!("a part of release {number}"),
             (None, None) => "no release".to_owned(),
         };
-        sides.entry(serves).or_default().push(info.name.clone());
-        if let Some((number, Progress::Failed(why))) = &own.next
+        by_release
+            .entry(serves)
+            .or_default()
+            .push(info.name.clone());
+
+        if let Some((number, Progress::Failed(error))) = &release.next
             && *number == current
         {
-            reason.get_or_insert_with(|| format!("{} cannot load it: {why}", info.name));
+            reason.get_or_insert_with(|| format!("{} cannot load it: {error}", info.name));
         }
     }
+
     let text = format!(
         "release {current} is current, but not all runners serve it: {}",
-        on_each(&sides)
+        on_each(&by_release)
     );
-    Difference::new(What::Release, Vec::new(), sides, reason, text)
+    Difference::new(What::Release, Vec::new(), by_release, reason, text)
 }
 
-fn of_kinds(known: &[Known<'_>]) -> Vec<Difference> {
+/// The differences of kinds that run on several versions, or have a file that doesn't load.
+fn of_kinds(reporting: &[Known<'_>]) -> Vec<Difference> {
     let mut versions: BTreeMap<&Name, Vec<(&str, &RunnerInfo)>> = BTreeMap::new();
     let mut refusals: BTreeMap<&Name, Vec<(&RunnerInfo, &Refused)>> = BTreeMap::new();
-    for (info, report) in known {
+    for Known { info, report } in reporting {
         for (kind, serving) in &report.versions {
             versions
                 .entry(kind)
@@ -208,94 +279,87 @@ fn of_kinds(known: &[Known<'_>]) -> Vec<Difference> {
                 .push((&serving.version, info));
         }
         for refused in &report.refused {
-            refused
-                .kinds
-                .iter()
-                .for_each(|kind| refusals.entry(kind).or_default().push((info, refused)));
+            for kind in &refused.kinds {
+                refusals.entry(kind).or_default().push((info, refused));
+            }
         }
     }
-    let mut alike: BTreeMap<(What, Sides, Option<String>), Vec<Name>> = BTreeMap::new();
-    for (kind, all) in versions {
-        let reason = refusals.get(kind).map(|refusals| why_refused(refusals));
-        let what = match (all.iter().all(|(version, _)| *version == all[0].0), &reason) {
-            (true, None) => continue,
-            (true, Some(_)) => What::Refused,
-            (false, None) if !jobs_are_split(&all) => What::Intended,
-            (false, _) => What::Versions,
-        };
-        let mut sides = Sides::new();
-        for (version, info) in all {
-            sides
-                .entry(version.to_owned())
+
+    let mut kinds_by_mismatch: BTreeMap<KindVersionMismatch, Vec<Name>> = BTreeMap::new();
+    for (kind, serving) in versions {
+        let refusal = refusals.get(kind).map(|refusals| why_refused(refusals));
+        if let Some(mismatch) = KindVersionMismatch::detect(&serving, refusal) {
+            kinds_by_mismatch
+                .entry(mismatch)
                 .or_default()
-                .push(info.name.clone());
+                .push(kind.clone());
         }
-        alike
-            .entry((what, sides, reason))
-            .or_default()
-            .push(kind.clone());
     }
-    let difference =
-        |((what, sides, reason), kinds): ((What, Sides, Option<String>), Vec<Name>)| {
-            let state = match what {
-                What::Refused => "still on an earlier version",
-                What::Intended => {
-                    "on different versions, on runners with --share or with separate queues"
-                }
-                _ => "on different versions",
-            };
-            let text = format!("{} {state}: {}", subject(&kinds), on_each(&sides));
-            Difference::new(what, kinds, sides, reason, text)
-        };
-    alike.into_iter().map(difference).collect()
+
+    kinds_by_mismatch
+        .into_iter()
+        .map(|(mismatch, kinds)| mismatch.into_difference(kinds))
+        .collect()
 }
 
 /// Whether two runners without `--share` take the same jobs on different versions.
-fn jobs_are_split(all: &[(&str, &RunnerInfo)]) -> bool {
-    let full = || all.iter().filter(|(_, info)| info.share.is_none());
-    let meet = |a: &[Name], b: &[Name]| {
+fn jobs_are_split(serving: &[(&str, &RunnerInfo)]) -> bool {
+    let with_full_share = || serving.iter().filter(|(_, info)| info.share.is_none());
+    // An empty list means all queues.
+    let overlap = |a: &[Name], b: &[Name]| {
         a.is_empty() || b.is_empty() || a.iter().any(|queue| b.contains(queue))
     };
-    full().any(|(one, a)| full().any(|(other, b)| one != other && meet(&a.queues, &b.queues)))
+
+    with_full_share().any(|(version, runner)| {
+        with_full_share().any(|(other_version, other)| {
+            version != other_version && overlap(&runner.queues, &other.queues)
+        })
+    })
 }
 
 /// The first refusal, with all runners that report the same, and the names of those that report another.
 fn why_refused(refusals: &[(&RunnerInfo, &Refused)]) -> String {
-    let first @ Refused { file, error, .. } = refusals[0].1;
-    let names = |is_alike: bool| {
-        let fitting = refusals
-            .iter()
-            .filter(|(_, refused)| (*refused == first) == is_alike);
-        let mut names: Vec<&str> = fitting.map(|(info, _)| info.name.as_str()).collect();
-        names.dedup();
-        names
-    };
-    let (alike, others) = (names(true), names(false));
-    let others = if others.is_empty() {
+    let (_, first) = refusals[0];
+    let mut with_same_error = Vec::new();
+    let mut with_other_error = Vec::new();
+    for &(info, refused) in refusals {
+        if refused == first {
+            with_same_error.push(info.name.as_str());
+        } else {
+            with_other_error.push(info.name.as_str());
+        }
+    }
+    with_same_error.dedup();
+    with_other_error.dedup();
+
+    let Refused { file, error, .. } = first;
+    let others = if with_other_error.is_empty() {
         String::new()
     } else {
-        format!("; another error on {}", runners(&others))
+        format!("; another error on {}", runners(&with_other_error))
     };
     format!(
         "{file} does not load on {}: {error}{others}",
-        runners(&alike)
+        runners(&with_same_error)
     )
 }
 
-fn on_each(sides: &Sides) -> String {
-    let side =
-        |(version, names): (&String, &Vec<String>)| format!("{version} ({})", runners(names));
-    some(&sides.iter().map(side).collect::<Vec<_>>())
+/// For example `1+m (runner a), 2+m (runners b, c)`.
+fn on_each(by_version: &Sides) -> String {
+    let items: Vec<String> = by_version
+        .iter()
+        .map(|(version, names)| format!("{version} ({})", runners(names)))
+        .collect();
+    some(&items)
 }
 
+/// For example `a is` or `a, b are`.
 fn subject(kinds: &[impl ToString]) -> String {
-    format!(
-        "{} {}",
-        some(kinds),
-        if kinds.len() == 1 { "is" } else { "are" }
-    )
+    let verb = if kinds.len() == 1 { "is" } else { "are" };
+    format!("{} {verb}", some(kinds))
 }
 
+/// For example `runner a` or `runners a, b`.
 pub fn runners(names: &[impl ToString]) -> String {
     format!("{} {}", noun(names), some(names))
 }
@@ -323,7 +387,6 @@ pub fn some(items: &[impl ToString]) -> String {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::report::ReleaseReport;
     use crate::samples::{name, runner_on};
@@ -340,28 +403,32 @@ mod tests {
             change(&mut live[1]);
             differences(&live)
                 .iter()
-                .map(|one| one.what)
+                .map(|difference| difference.what)
                 .collect::<Vec<_>>()
         };
-        let refuses = |it: &mut LiveRunner| {
-            let kinds = it.info.kinds.clone();
-            report(it).refused.push(Refused {
+        let refuses = |runner: &mut LiveRunner| {
+            let kinds = runner.info.kinds.clone();
+            report(runner).refused.push(Refused {
                 file: "k.wasm".into(),
                 kinds,
                 error: "cut".into(),
             });
         };
+
         assert_eq!(sorts("1+m", |_| ()), []);
         assert_eq!(sorts("1+n", |_| ()), [What::Versions]);
         assert_eq!(sorts("1+m", refuses), [What::Refused]);
         assert_eq!(sorts("2+m", refuses), [What::Versions]);
-        assert_eq!(sorts("2+m", |it| it.info.loading = true), []);
-        assert_eq!(sorts("2+m", |it| it.info.share = Some(5)), [What::Intended]);
+        assert_eq!(sorts("2+m", |runner| runner.info.loading = true), []);
         assert_eq!(
-            sorts("2+m", |it| it.info.queues = vec![name("staging")]),
+            sorts("2+m", |runner| runner.info.share = Some(5)),
             [What::Intended]
         );
-        assert_eq!(sorts("1+m", |it| it.report = None), [What::Unknown]);
+        assert_eq!(
+            sorts("2+m", |runner| runner.info.queues = vec![name("staging")]),
+            [What::Intended]
+        );
+        assert_eq!(sorts("1+m", |runner| runner.report = None), [What::Unknown]);
     }
 
     #[test]
@@ -380,9 +447,10 @@ mod tests {
             next,
             ..Default::default()
         });
+
         let messages: Vec<String> = differences(&live)
             .into_iter()
-            .map(|one| one.message)
+            .map(|difference| difference.message)
             .collect();
         let expected = "release 2 is current, but not all runners serve it: release 1 (runner b); b cannot load it: no memory";
         assert_eq!(messages, [expected]);
@@ -400,6 +468,7 @@ mod tests {
             runner_on("c", "2+m"),
             old,
         ];
+
         let lines = elsewhere(&live, &[(name("k"), "1+m".to_owned())].into());
         assert_eq!(
             lines,

@@ -21,9 +21,9 @@ use crate::open_alert::Open;
 #[cfg(test)]
 mod tests;
 
-/// Most events of one sort, so that a flood of one sort displaces no other.
+/// The limit applies to each sort, so that a flood of one sort displaces no other.
 const KEPT: usize = 100;
-/// Most kinds that an event names.
+/// The maximum number of kinds that an event names.
 const KINDS_MAX: usize = 200;
 /// A repeat within this time is counted in the same event.
 const REPEATS_WITHIN_MS: u64 = 600_000;
@@ -31,6 +31,9 @@ const REPEATS_WITHIN_MS: u64 = 600_000;
 const REFUSALS_WITHIN_MS: u64 = 120_000;
 /// How long [`note`] waits for the store.
 const NOTE_WITHIN: Duration = Duration::from_secs(10);
+/// The hex digits of a hash that make an event's id, and the key of a subject.
+const ID_DIGITS: usize = 8;
+const SUBJECT_KEY_DIGITS: usize = 16;
 
 spelled! {
     /// The sorts of event.
@@ -111,9 +114,10 @@ impl Event {
         }
     }
 
-    pub fn by(self, who: impl Into<String>) -> Self {
+    /// Sets the operator or token that caused the event.
+    pub fn by(self, actor: impl Into<String>) -> Self {
         Self {
-            by: Some(cut_short(who)),
+            by: Some(cut_short(actor)),
             ..self
         }
     }
@@ -138,26 +142,30 @@ impl Event {
 
     fn subject(&self) -> String {
         let subject = serde_json::json!([self.sort, self.name, self.by]).to_string();
-        sha256_of(subject.as_bytes())[..16].to_owned()
+        sha256_of(subject.as_bytes())[..SUBJECT_KEY_DIGITS].to_owned()
     }
 
     /// Whether a repeat at this time is counted in it.
     pub fn takes_repeat(&self, now_ms: u64) -> bool {
-        let within_ms = if self.sort == Sort::EnqueuesRefused {
+        let window_ms = if self.sort == Sort::EnqueuesRefused {
             REFUSALS_WITHIN_MS
         } else {
             REPEATS_WITHIN_MS
         };
-        let is_recent = self.last_ms.abs_diff(now_ms) <= within_ms;
-        self.needs_acknowledgement() || is_recent && self.acknowledged_by.is_none()
+        let is_recent = self.last_ms.abs_diff(now_ms) <= window_ms;
+        self.needs_acknowledgement() || (is_recent && self.acknowledged_by.is_none())
     }
 }
 
-/// Records an event if the store takes it in time. What has happened stays done either way.
+/// Records an event. A failure or a timeout is only logged, because the action itself is done.
 pub async fn note(store: &dyn Store, event: Event) {
     let text = event.text.clone();
-    let recorded = tokio::time::timeout(NOTE_WITHIN, record(store, event)).await;
-    if let Err(error) = recorded.unwrap_or(Err(StoreError::Unreachable("no answer".to_owned()))) {
+    let result = match tokio::time::timeout(NOTE_WITHIN, record(store, event)).await {
+        Ok(result) => result,
+        Err(_elapsed) => Err(StoreError::Unreachable("no answer".to_owned())),
+    };
+
+    if let Err(error) = result {
         tracing::warn!(%error, event = text, "cannot record an event");
     }
 }
@@ -170,21 +178,21 @@ pub async fn record(store: &dyn Store, event: Event) -> Result<(), StoreError> {
 
 async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(), StoreError> {
     let subject = event.subject();
-    event.id = sha256_of(format!("{subject} {now_ms}").as_bytes())[..8].to_owned();
+    event.id = sha256_of(format!("{subject} {now_ms}").as_bytes())[..ID_DIGITS].to_owned();
     event.first_ms = now_ms;
     event.last_ms = now_ms;
     event.kinds.truncate(KINDS_MAX);
-    if let Some(latest) = own::read_one(store, FleetEvent(&subject))
-        .await?
-        .and_then(|it| parsed(&it))
-    {
+
+    let stored = own::read_one(store, FleetEvent(&subject)).await?;
+    if let Some(latest) = stored.and_then(|bytes| parsed(&bytes)) {
         // A time far in the future is from before the store's clock was set back.
-        if event
-            .after_ms
-            .is_some_and(|ms| (ms..now_ms + REPEATS_WITHIN_MS).contains(&latest.last_ms))
-        {
+        let is_already_recorded = event.after_ms.is_some_and(|after_ms| {
+            (after_ms..now_ms + REPEATS_WITHIN_MS).contains(&latest.last_ms)
+        });
+        if is_already_recorded {
             return Ok(());
         }
+
         if latest.takes_repeat(now_ms) {
             event.first_ms = latest.first_ms;
             event.count = event.count.saturating_add(latest.count);
@@ -194,16 +202,21 @@ async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(
             }
             return write(store, &subject, &event).await;
         }
+
+        // The previous event moves from the subject's key to its own id.
         write(store, &latest.id, &latest).await?;
     }
+
     write(store, &subject, &event).await?;
-    let is_older = |other: &Event| other.sort == event.sort && other.id != event.id;
-    for (key, _) in entries(store)
-        .await?
-        .iter()
-        .filter(|(_, other)| is_older(other))
-        .skip(KEPT - 1)
-    {
+    prune_older_events(store, &event).await
+}
+
+/// Deletes the oldest events of the same sort as `newest`, until [`KEPT`] remain.
+async fn prune_older_events(store: &dyn Store, newest: &Event) -> Result<(), StoreError> {
+    let mut older = entries(store).await?;
+    older.retain(|(_, event)| event.sort == newest.sort && event.id != newest.id);
+
+    for (key, _) in older.iter().skip(KEPT - 1) {
         own::delete(store, FleetEvent(key)).await?;
     }
     Ok(())
@@ -211,19 +224,17 @@ async fn record_at(store: &dyn Store, mut event: Event, now_ms: u64) -> Result<(
 
 /// All events, the latest first.
 pub async fn list(store: &dyn Store) -> Result<Vec<Event>, StoreError> {
-    Ok(entries(store)
-        .await?
-        .into_iter()
-        .map(|(_, event)| event)
-        .collect())
+    let stored = entries(store).await?;
+    Ok(stored.into_iter().map(|(_, event)| event).collect())
 }
 
 /// Of a [`list`], the latest event of this sort for each name, unless it is acknowledged.
 pub fn open(events: &[Event], sort: Sort) -> impl Iterator<Item = &Event> {
-    let mut names = HashSet::new();
-    events
-        .iter()
-        .filter(move |it| it.sort == sort && names.insert(&it.name) && it.acknowledged_by.is_none())
+    let mut seen_names = HashSet::new();
+    events.iter().filter(move |event| {
+        let is_latest_of_name = event.sort == sort && seen_names.insert(&event.name);
+        is_latest_of_name && event.acknowledged_by.is_none()
+    })
 }
 
 /// Marks an event as seen, which ends its problem. Safe to repeat. `None` if no event has the id.
@@ -232,13 +243,11 @@ pub async fn acknowledge(
     id: &str,
     by: &str,
 ) -> Result<Option<Event>, StoreError> {
-    let Some((key, mut event)) = entries(store)
-        .await?
-        .into_iter()
-        .find(|(_, event)| event.id == id)
-    else {
+    let stored = entries(store).await?;
+    let Some((key, mut event)) = stored.into_iter().find(|(_, event)| event.id == id) else {
         return Ok(None);
     };
+
     event.acknowledged_by.get_or_insert_with(|| by.to_owned());
     write(store, &key, &event).await?;
     Ok(Some(event))
@@ -247,12 +256,13 @@ pub async fn acknowledge(
 /// The events with their keys, the latest first.
 async fn entries(store: &dyn Store) -> Result<Vec<(String, Event)>, StoreError> {
     let records = own::read_all::<FleetEvent<'_>>(store).await?;
-    let mut entries = Vec::from_iter(
-        records
-            .into_iter()
-            .filter_map(|(key, it)| Some((key, parsed(&it)?))),
-    );
+    let mut entries: Vec<_> = records
+        .into_iter()
+        .filter_map(|(key, bytes)| Some((key, parsed(&bytes)?)))
+        .collect();
     entries.sort_by_key(|(_, event)| Reverse(event.last_ms));
+
+    // While an event moves to another key, it is stored under both.
     let mut ids = HashSet::new();
     entries.retain(|(_, event)| ids.insert(event.id.clone()));
     Ok(entries)
@@ -264,10 +274,6 @@ fn parsed(record: &[u8]) -> Option<Event> {
 }
 
 async fn write(store: &dyn Store, key: &str, event: &Event) -> Result<(), StoreError> {
-    own::write(
-        store,
-        FleetEvent(key),
-        serde_json::json!(event).to_string().as_bytes(),
-    )
-    .await
+    let json = serde_json::json!(event).to_string();
+    own::write(store, FleetEvent(key), json.as_bytes()).await
 }

@@ -8,25 +8,29 @@ use hourhand_store::{QueueCounts, RunnerInfo, SessionSeen};
 pub const FRESH_MS: u64 = 10_000;
 
 /// Whether the last heartbeat is recent. `now_ms` is the store's clock.
-pub fn is_live(seen: &SessionSeen, now_ms: u64) -> bool {
-    seen.beat_ms > 0 && now_ms.saturating_sub(seen.beat_ms) < FRESH_MS
+pub fn is_live(session: &SessionSeen, now_ms: u64) -> bool {
+    session.beat_ms > 0 && now_ms.saturating_sub(session.beat_ms) < FRESH_MS
 }
 
 /// Whether a live runner that is not stopping serves `kind`, in some queue.
 pub fn is_served(kind: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
-    serving(sessions, now_ms).any(|info| info.kinds.iter().any(|it| covers(it, kind.as_str())))
+    serving(sessions, now_ms).any(|info| {
+        info.kinds
+            .iter()
+            .any(|served| covers(served, kind.as_str()))
+    })
 }
 
-/// Whether such a runner takes jobs of `kind` from a queue.
+/// Whether a live runner that is not stopping takes jobs of `kind` from a queue.
 pub fn is_lane_served(kind: &Name, queue: &Name, sessions: &[SessionSeen], now_ms: u64) -> bool {
     serving(sessions, now_ms).any(|info| {
         info.kinds
             .iter()
-            .any(|it| covers(it, kind.as_str()) && serves(info, it, queue))
+            .any(|served| covers(served, kind.as_str()) && serves(info, served, queue))
     })
 }
 
-/// Whether such a runner takes jobs from a queue.
+/// Whether a live runner that is not stopping takes any jobs from a queue.
 pub fn is_queue_served(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u64) -> bool {
     serving(sessions, now_ms).any(|info| {
         queue
@@ -38,8 +42,10 @@ pub fn is_queue_served(queue: &QueueCounts, sessions: &[SessionSeen], now_ms: u6
 
 /// Live runners that are not stopping.
 pub fn serving(sessions: &[SessionSeen], now_ms: u64) -> impl Iterator<Item = &RunnerInfo> {
-    let live = sessions.iter().filter(move |seen| is_live(seen, now_ms));
-    live.filter_map(|seen| seen.info.as_ref())
+    let live = sessions
+        .iter()
+        .filter(move |session| is_live(session, now_ms));
+    live.filter_map(|session| session.info.as_ref())
         .filter(|info| !info.stopping)
 }
 

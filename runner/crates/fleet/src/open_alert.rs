@@ -16,7 +16,7 @@ spelled! {
         Store = "store",
         /// Jobs of a kind have become dead letters.
         DeadLetters = "dead_letters",
-        /// Something was decided about a new version of a handler.
+        /// A decision about a candidate version of a handler.
         Canary = "canary",
         /// Rows of an outbox table wait, or it cannot be read.
         Outbox = "outbox",
@@ -37,7 +37,8 @@ spelled! {
     }
 }
 
-/// What is kept of an open alert, in order to end it. The store has it too, so it has no text.
+/// The fields of a fired alert that are needed to resolve it. They are written to the store, so the
+/// alert's text is left out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Open {
     pub alert: Subject,

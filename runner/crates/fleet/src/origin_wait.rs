@@ -5,7 +5,7 @@ use hourhand_util::schema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::database_wait::DatabaseState as State;
+use crate::database_wait::DatabaseState;
 
 /// A server that webhooks of one runner wait for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -14,8 +14,8 @@ pub struct OriginWait {
     /// Its scheme, host and port.
     pub origin: String,
     /// `busy` means that the runner's limit of parallel requests is used up.
-    #[schemars(with = "String", extend("enum" = State::ALL))]
-    pub state: State,
+    #[schemars(with = "String", extend("enum" = DatabaseState::ALL))]
+    pub state: DatabaseState,
     /// The kinds that wait.
     #[schemars(with = "Vec<schema::Name>")]
     pub kinds: Vec<Name>,
@@ -26,6 +26,6 @@ pub struct OriginWait {
 impl OriginWait {
     /// Whether no request gets through, and the server is not just busy.
     pub fn is_unavailable(&self) -> bool {
-        self.state == State::Unavailable
+        self.state == DatabaseState::Unavailable
     }
 }

@@ -1,6 +1,6 @@
 //! What a runner reports about an outbox table in its heartbeat.
 //!
-//! A table that is well has a report too: it shows that one runner drains what another cannot read.
+//! A healthy table has a report too: it shows that one runner drains what another cannot read.
 
 use std::time::Duration;
 
@@ -56,11 +56,11 @@ impl OutboxReport {
         }
     }
 
-    /// The same for people.
+    /// Why its rows wait, as a text for people.
     pub fn why(&self) -> String {
         match &self.obstacle {
-            Some((Culprit::Store, why)) => format!("the store takes no jobs: {why}"),
-            Some((Culprit::Database, why)) => why.clone(),
+            Some((Culprit::Store, reason)) => format!("the store takes no jobs: {reason}"),
+            Some((Culprit::Database, reason)) => reason.clone(),
             None if self.is_readable => {
                 "the runner that drains it is too slow, or waits for an answer".to_owned()
             }
@@ -78,19 +78,23 @@ impl OutboxReport {
 
     /// Why its rows wait, and for how long.
     pub fn explanation(&self) -> String {
-        let (waited, why) = (span(self.waited()), self.why());
+        let waited = span(self.waited());
+        let reason = self.why();
+
         if self.is_readable {
-            format!("its oldest row has waited for {waited}: {why}")
+            format!("its oldest row has waited for {waited}: {reason}")
         } else {
-            format!("its table has not been read for {waited}: {why}")
+            format!("its table has not been read for {waited}: {reason}")
         }
     }
 
     /// Adds the report of another runner. One runner that drains is enough, so the better report counts.
     pub(super) fn merge(&mut self, mut other: Self) {
-        if (!other.is_readable, other.waited_ms) < (!self.is_readable, self.waited_ms) {
+        let badness = |report: &Self| (!report.is_readable, report.waited_ms);
+        if badness(&other) < badness(self) {
             std::mem::swap(self, &mut other);
         }
+
         // Runners count at different times, and only the one whose turn it is meets an obstacle.
         self.refused = self.refused.max(other.refused);
         if self.obstacle.is_none() && self.is_readable == other.is_readable {
@@ -118,16 +122,17 @@ pub struct Hold {
 impl Hold {
     /// Whether jobs of a kind wait if the table is behind.
     pub fn covers(&self, kind: &Name) -> bool {
-        self.used_ms < self.max_ms
+        let has_time_left = self.used_ms < self.max_ms;
+        has_time_left
             && self
                 .kinds
                 .iter()
                 .any(|pattern| kind_covers(pattern, kind.as_str()))
     }
 
-    /// Whether jobs have waited in vain, and start again.
+    /// Whether the hold's time is used up, so that jobs start although the table is still behind.
     pub fn has_expired(&self) -> bool {
-        self.is_behind && (1..=self.used_ms).contains(&self.max_ms)
+        self.is_behind && self.max_ms > 0 && self.used_ms >= self.max_ms
     }
 }
 
@@ -162,19 +167,25 @@ mod tests {
             });
             outboxes(&runners).remove(&name("shop")).expect("a report")
         };
-        let blind = report(false, 5, None, Some(Culprit::Database));
-        let (waiting, failing) = (
-            report(true, 90, Some(1), None),
-            report(true, 91, Some(2), Some(Culprit::Store)),
-        );
+
+        let unreadable = report(false, 5, None, Some(Culprit::Database));
+        let waiting = report(true, 90, Some(1), None);
+        let failing = report(true, 91, Some(2), Some(Culprit::Store));
+
         assert_eq!(
-            [fleet([&blind, &waiting]), fleet([&waiting, &blind])],
+            [
+                fleet([&unreadable, &waiting]),
+                fleet([&waiting, &unreadable])
+            ],
             [waiting.clone(), waiting.clone()]
         );
         assert_eq!(
             fleet([&failing, &waiting]),
             report(true, 90, Some(2), Some(Culprit::Store))
         );
-        assert_eq!(fleet([&report(false, 60_000, None, None), &blind]), blind);
+        assert_eq!(
+            fleet([&report(false, 60_000, None, None), &unreadable]),
+            unreadable
+        );
     }
 }

@@ -25,7 +25,8 @@ pub fn parse(reports: &Reports) -> PeerReports {
     reports
         .iter()
         .filter_map(|(session, json)| {
-            Some((session.clone(), serde_json::from_str(json.get()).ok()?))
+            let report = serde_json::from_str(json.get()).ok()?;
+            Some((session.clone(), report))
         })
         .collect()
 }
@@ -33,9 +34,9 @@ pub fn parse(reports: &Reports) -> PeerReports {
 /// The sessions, each without the kinds whose databases are unavailable to its runner.
 pub fn with_runnable_kinds(sessions: &[SessionSeen], reports: &PeerReports) -> Vec<SessionSeen> {
     let mut sessions = sessions.to_vec();
-    for seen in &mut sessions {
-        if let Some(info) = &mut seen.info
-            && let Some(report) = reports.get(&seen.session)
+    for snapshot in &mut sessions {
+        if let Some(info) = &mut snapshot.info
+            && let Some(report) = reports.get(&snapshot.session)
         {
             for wait in report.databases.iter().filter(|wait| wait.is_unavailable()) {
                 info.kinds.retain(|kind| !wait.kinds.contains(kind));
@@ -59,22 +60,19 @@ mod tests {
             wait("logs", DatabaseState::Busy, &["b"]),
         ];
         let down = session(&["a", "b", "c"], 0);
-        let reports = [(
-            down.session.clone(),
-            Report {
-                databases,
-                ..Report::default()
-            }
-            .write()
-            .1,
-        )]
-        .into();
-        let well = SessionSeen {
+        let report = Report {
+            databases,
+            ..Report::default()
+        };
+        let (_, json) = report.write();
+        let reports = [(down.session.clone(), json)].into();
+        let healthy = SessionSeen {
             session: SessionId("s2".into()),
             ..down.clone()
         };
-        let kinds = |seen: SessionSeen| seen.info.expect("info").kinds;
-        let found: Vec<_> = with_runnable_kinds(&[down, well], &parse(&reports))
+
+        let kinds = |snapshot: SessionSeen| snapshot.info.expect("info").kinds;
+        let found: Vec<_> = with_runnable_kinds(&[down, healthy], &parse(&reports))
             .into_iter()
             .map(kinds)
             .collect();

@@ -14,45 +14,46 @@ pub async fn note_switch(
     after: Option<&Release>,
     source: Option<&str>,
 ) {
-    let Some(after) = after.filter(|after| before.is_none_or(|it| it.number != after.number))
-    else {
+    let Some(after) = after else {
         return;
     };
-    let both = Vec::from_iter(before.into_iter().chain([after]));
-    let (mut text, mut kinds) = (
-        format!("release {}: {}", after.number, after.what),
-        BTreeSet::new(),
-    );
-    text.extend(
-        after
-            .message
-            .iter()
-            .map(|message| format!(" \"{message}\"")),
-    );
-    if let Ok(sets) = files::read_sets(store, &both).await {
+    if before.is_some_and(|before| before.number == after.number) {
+        return;
+    }
+
+    let mut text = format!("release {}: {}", after.number, after.what);
+    if let Some(message) = &after.message {
+        text.push_str(&format!(" \"{message}\""));
+    }
+
+    let releases: Vec<_> = before.into_iter().chain([after]).collect();
+    let mut changed_kinds = BTreeSet::new();
+    if let Ok(sets) = files::read_sets(store, &releases).await {
         let changes = Changes::between(before, after, &sets);
         text.push_str(&format!(" ({})", changes.in_short()));
-        let names = [
+
+        let changed_modules = [
             changes.added,
             changes.changed,
             changes.removed,
             changes.candidates,
         ]
         .concat();
-        let modules = both
+        let modules = releases
             .iter()
             .filter_map(|release| release.modules(&sets))
             .flatten();
-        kinds.extend(
-            modules
-                .filter(|(name, _)| names.contains(name))
-                .flat_map(|(_, module)| module.kinds),
-        );
+        for (name, module) in modules {
+            if changed_modules.contains(&name) {
+                changed_kinds.extend(module.kinds);
+            }
+        }
     }
+
     let mut event = Event::new(Sort::Release, after.number.to_string(), text);
     event.by = source.map(operator_of);
     if !after.what.is_rollback() {
-        event.kinds = Vec::from_iter(kinds);
+        event.kinds = Vec::from_iter(changed_kinds);
     }
     events::note(store, event).await;
 }

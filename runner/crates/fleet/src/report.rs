@@ -211,16 +211,17 @@ impl LiveRunner {
             return report
                 .trials
                 .iter()
-                .find(|it| it.kinds.iter().any(|kind| kinds.contains(kind)))
+                .find(|trial| trial.kinds.iter().any(|kind| kinds.contains(kind)))
                 .cloned();
         }
-        let seen = self
+
+        let reported = self
             .info
             .candidates
             .iter()
-            .find(|seen| kinds.contains(&seen.kind))?
+            .find(|reported| kinds.contains(&reported.kind))?
             .clone();
-        let versions = Versions::of_modules(seen.stable, seen.candidate);
+        let versions = Versions::of_modules(reported.stable, reported.candidate);
         Some(Trial {
             module: String::new(),
             kinds: kinds.to_vec(),
@@ -243,12 +244,12 @@ impl LiveRunner {
             .is_some_and(|trial| versions.matches(&trial.versions))
     }
 
-    /// Whether it has taken all promotions that it will, up to this version of the record. If it still has a promoted version as
-    /// a candidate, its directory has ended that promotion.
-    pub fn has_taken_promotions(&self, record: u64) -> bool {
+    /// Whether it has applied all promotions that it will, up to this version of the canaries' record.
+    /// If it still has a promoted version as a candidate, its directory has ended that promotion.
+    pub fn has_taken_promotions(&self, record_version: u64) -> bool {
         self.report
             .as_ref()
-            .is_some_and(|report| report.release.is_none() && report.follows >= record)
+            .is_some_and(|report| report.release.is_none() && report.follows >= record_version)
     }
 
     /// Whether it takes its handlers from the store.
@@ -270,7 +271,9 @@ impl LiveRunner {
 
     /// Whether it takes jobs of this queue, and would start a parked run from the top.
     pub fn endangers_runs(&self, queue: &Name) -> bool {
-        self.steps().is_none() && (self.info.queues.is_empty() || self.info.queues.contains(queue))
+        let takes_queue = self.info.queues.is_empty() || self.info.queues.contains(queue);
+        let supports_steps = self.steps().is_some();
+        takes_queue && !supports_steps
     }
 
     /// The databases that its kinds wait for.
@@ -291,32 +294,34 @@ impl LiveRunner {
 
 /// The live runners, by name. `now_ms` is the store's clock.
 pub fn live(sessions: &[SessionSeen], reports: &Reports, now_ms: u64) -> Vec<LiveRunner> {
-    let runner = |seen: &SessionSeen| {
-        let info = seen.info.clone().filter(|info| !info.stopping)?;
-        Some(LiveRunner {
-            session: seen.session.clone(),
-            info,
-            report: Report::read(seen, reports),
-        })
-    };
-    let mut live: Vec<LiveRunner> = sessions
-        .iter()
-        .filter(|seen| is_live(seen, now_ms))
-        .filter_map(runner)
-        .collect();
+    let mut live = Vec::new();
+    for snapshot in sessions {
+        if is_live(snapshot, now_ms)
+            && let Some(info) = &snapshot.info
+            && !info.stopping
+        {
+            live.push(LiveRunner {
+                session: snapshot.session.clone(),
+                info: info.clone(),
+                report: Report::read(snapshot, reports),
+            });
+        }
+    }
+
     live.sort_by(|a, b| (&a.info.name, &a.session).cmp(&(&b.info.name, &b.session)));
     live
 }
 
 /// One report for each outbox table that any of these runners has.
 pub fn outboxes(runners: &[LiveRunner]) -> BTreeMap<Name, OutboxReport> {
-    let mut all = BTreeMap::<Name, OutboxReport>::new();
+    let mut by_database = BTreeMap::<Name, OutboxReport>::new();
     for (database, report) in runners.iter().flat_map(LiveRunner::outboxes) {
-        all.entry(database.clone())
-            .and_modify(|known| known.merge(report.clone()))
+        by_database
+            .entry(database.clone())
+            .and_modify(|merged| merged.merge(report.clone()))
             .or_insert_with(|| report.clone());
     }
-    all
+    by_database
 }
 
 /// The number of the format of [`Short`]. The reports of 0.3 have none.
@@ -337,54 +342,55 @@ struct Short {
 }
 
 impl Report {
-    /// The kinds and the report of a heartbeat. Each is useless with those of another moment.
+    /// The kinds and the report for a heartbeat. They must be stored together, because the report lists
+    /// its versions in the order of the kinds.
     pub fn write(mut self) -> (Vec<Name>, Box<RawValue>) {
         let versions = std::mem::take(&mut self.versions);
-        let (mut names, mut before) = (Vec::new(), "");
-        for Serving { version, .. } in versions.values() {
-            names.push(if std::mem::replace(&mut before, version) == version {
-                ""
-            } else {
-                version
-            });
+
+        let mut version_list = Vec::new();
+        let mut previous = "";
+        let mut unusual_sources = BTreeMap::new();
+        for (kind, Serving { version, source }) in &versions {
+            let entry = if version == previous { "" } else { version };
+            version_list.push(entry);
+            previous = version;
+
+            if *source != self.usual_source() {
+                unusual_sources.insert(kind.clone(), *source);
+            }
         }
-        let sources = versions
-            .iter()
-            .filter(|(_, serving)| serving.source != self.usual_source());
-        let sources = sources
-            .map(|(kind, serving)| (kind.clone(), serving.source))
-            .collect();
-        let short = Short {
+
+        let compact = Short {
             format: FORMAT,
-            versions: names.join(","),
-            sources,
+            versions: version_list.join(","),
+            sources: unusual_sources,
             rest: self,
         };
-        let json = serde_json::value::to_raw_value(&short).expect("names and numbers are JSON");
+        let json = serde_json::value::to_raw_value(&compact).expect("names and numbers are JSON");
         (versions.into_keys().collect(), json)
     }
 
     /// The report of a session; `None` if it has none that can be read.
-    pub fn read(seen: &SessionSeen, reports: &Reports) -> Option<Self> {
-        let Short {
-            versions,
-            sources,
-            rest: mut report,
-            ..
-        } = serde_json::from_str(reports.get(&seen.session)?.get()).ok()?;
-        let (mut names, mut version) = (versions.split(','), "");
-        for kind in &seen.info.as_ref()?.kinds {
-            version = Some(names.next()?)
-                .filter(|name| !name.is_empty())
-                .unwrap_or(version);
-            let source = sources.get(kind).copied().unwrap_or(report.usual_source());
-            report.versions.insert(
-                kind.clone(),
-                Serving {
-                    version: version.to_owned(),
-                    source,
-                },
-            );
+    pub fn read(snapshot: &SessionSeen, reports: &Reports) -> Option<Self> {
+        let json = reports.get(&snapshot.session)?;
+        let compact: Short = serde_json::from_str(json.get()).ok()?;
+        let mut report = compact.rest;
+
+        let mut version_list = compact.versions.split(',');
+        let mut version = "";
+        for kind in &snapshot.info.as_ref()?.kinds {
+            // An empty entry repeats the previous version.
+            let entry = version_list.next()?;
+            if !entry.is_empty() {
+                version = entry;
+            }
+
+            let unusual_source = compact.sources.get(kind).copied();
+            let serving = Serving {
+                version: version.to_owned(),
+                source: unusual_source.unwrap_or(report.usual_source()),
+            };
+            report.versions.insert(kind.clone(), serving);
         }
         Some(report)
     }
@@ -427,38 +433,39 @@ mod tests {
             outboxes: [(name("shop"), outbox)].into(),
             ..Report::default()
         };
-        let (seen, peers, json) = (
-            session(&[], 0),
-            OlderPeers::default(),
-            report.clone().write().1,
-        );
+
+        let snapshot = session(&[], 0);
+        let peers = OlderPeers::default();
+        let (_, json) = report.clone().write();
         let adapted = || {
-            let mut info = seen.info.clone().expect("info");
+            let mut info = snapshot.info.clone().expect("info");
             peers.adapt(&mut info, &json);
             info
         };
-        let of_0_3 =
+        let legacy_json =
             RawValue::from_string(r#"{"versions":"","follows":0}"#.to_owned()).expect("JSON");
-        let mut all = Registered::default();
-        all.add(
-            seen.clone(),
-            &said(&adapted(), Some(&*of_0_3), None).expect("text"),
+
+        let mut registered = Registered::default();
+        registered.add(
+            snapshot.clone(),
+            &said(&adapted(), Some(&*legacy_json), None).expect("text"),
         );
-        assert_eq!(Report::read(&seen, &all.reports), Some(report));
+        assert_eq!(Report::read(&snapshot, &registered.reports), Some(report));
+
         peers.note(
-            all.sessions.iter(),
-            &[(seen.session.clone(), json.clone())].into(),
+            registered.sessions.iter(),
+            &[(snapshot.session.clone(), json.clone())].into(),
         );
         assert_eq!(
             Some(adapted()),
-            seen.info,
+            snapshot.info,
             "its own report is not one of 0.3"
         );
     }
 
     #[test]
     fn a_report_is_read_as_it_was_written() {
-        let of = |kind, version: &str, source| {
+        let serving = |kind, version: &str, source| {
             (
                 name(kind),
                 Serving {
@@ -468,9 +475,9 @@ mod tests {
             )
         };
         let versions = [
-            of("a", "1+2", Source::Pin),
-            of("b", "1+2", Source::Release),
-            of("c", "3+none", Source::Release),
+            serving("a", "1+2", Source::Pin),
+            serving("b", "1+2", Source::Release),
+            serving("c", "3+none", Source::Release),
         ];
         let release = ReleaseReport {
             next: Some((7, Progress::Failed("no".into()))),
@@ -489,13 +496,14 @@ mod tests {
             outboxes: [(name("shop"), outbox)].into(),
             ..Report::default()
         };
+
         for report in [Report::default(), full] {
             let (kinds, json) = report.clone().write();
-            let mut seen = session(&[], 0);
-            seen.info.as_mut().expect("info").kinds = kinds;
-            assert_eq!(Report::read(&seen, &Reports::new()), None);
+            let mut snapshot = session(&[], 0);
+            snapshot.info.as_mut().expect("info").kinds = kinds;
+            assert_eq!(Report::read(&snapshot, &Reports::new()), None);
             assert_eq!(
-                Report::read(&seen, &[(seen.session.clone(), json)].into()),
+                Report::read(&snapshot, &[(snapshot.session.clone(), json)].into()),
                 Some(report)
             );
         }

@@ -1,11 +1,11 @@
-//! Which runner reports what is wrong with the store, for all runners.
+//! Elects one runner to report the store's problems for the whole fleet, and one to judge canaries.
 
 use hourhand_store::{RunnerInfo, SessionId, SessionSeen};
 use parking_lot::Mutex;
 
 use crate::liveness::is_live;
 
-/// What a runner says of itself with its heartbeats, and what it learns from those of others.
+/// This runner's candidacy, which its heartbeats carry, and the result of the latest election.
 #[derive(Debug, Default)]
 pub struct Reporter(Mutex<State>);
 
@@ -17,12 +17,60 @@ struct State {
     judge: bool,
 }
 
-impl Reporter {
-    /// This runner watches the store. `calls` says whether it has a webhook.
-    pub fn offer(&self, calls: bool) {
-        self.0.lock().reports = Some(calls);
+/// The runner with the lowest rank wins. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ElectionRank<'a> {
+    is_stopping: bool,
+    /// Always false in the election of the judge, which needs no webhook.
+    lacks_webhook: bool,
+    started_ms: u64,
+    session: &'a SessionId,
+}
+
+impl<'a> ElectionRank<'a> {
+    fn new(session: &'a SessionId, info: &RunnerInfo) -> Self {
+        // A runner that has just started reports 0, because it has not read the store's clock yet.
+        let started_ms = if info.started_ms > 0 {
+            info.started_ms
+        } else {
+            u64::MAX
+        };
+
+        Self {
+            is_stopping: info.stopping,
+            lacks_webhook: false,
+            started_ms,
+            session,
+        }
     }
 
+    /// `None` for a runner that doesn't watch the store.
+    fn for_reporter(snapshot: &'a SessionSeen) -> Option<Self> {
+        let info = snapshot.info.as_ref()?;
+        let has_webhook = info.reports?;
+        Some(Self {
+            lacks_webhook: !has_webhook,
+            ..Self::new(&snapshot.session, info)
+        })
+    }
+
+    /// `None` for a runner without a candidate, which may not support canaries.
+    fn for_canary_judge(snapshot: &'a SessionSeen) -> Option<Self> {
+        let info = snapshot.info.as_ref()?;
+        if info.candidates.is_empty() {
+            return None;
+        }
+        Some(Self::new(&snapshot.session, info))
+    }
+}
+
+impl Reporter {
+    /// Declares that this runner watches the store, and can be elected to report its problems.
+    pub fn offer(&self, has_webhook: bool) {
+        self.0.lock().reports = Some(has_webhook);
+    }
+
+    /// Whether this runner has an alert webhook. `None` until it has entered the election.
     pub fn reports(&self) -> Option<bool> {
         self.0.lock().reports
     }
@@ -39,40 +87,14 @@ impl Reporter {
 
     /// Chooses among the live runners: one with a webhook if there is any, then the oldest, so that a new runner takes
     /// nothing over. All runners come to the same result.
-    pub fn choose(&self, own: &SessionId, sessions: &[SessionSeen], now_ms: u64) {
-        // A runner that has just started does not know the store's clock yet.
-        let started = |info: &RunnerInfo| {
-            if info.started_ms > 0 {
-                info.started_ms
-            } else {
-                u64::MAX
-            }
-        };
-        let live = || sessions.iter().filter(|seen| is_live(seen, now_ms));
-        let rank = |seen: &SessionSeen| {
-            let info = seen.info.as_ref()?;
-            Some((
-                info.stopping,
-                !info.reports?,
-                started(info),
-                seen.session.clone(),
-            ))
-        };
-        // Only a runner that has a candidate is sure to know canaries.
-        let rank_of_judge = |seen: &SessionSeen| {
-            let info = seen
-                .info
-                .as_ref()
-                .filter(|info| !info.candidates.is_empty())?;
-            Some((info.stopping, started(info), seen.session.clone()))
-        };
-        let (first, judge) = (
-            live().filter_map(rank).min(),
-            live().filter_map(rank_of_judge).min(),
-        );
-        let mut state = self.0.lock();
-        state.chosen = first.is_some_and(|(.., session)| session == *own);
-        state.judge = judge.is_some_and(|(.., session)| session == *own);
+    pub fn choose(&self, own_session: &SessionId, sessions: &[SessionSeen], now_ms: u64) {
+        let live = || sessions.iter().filter(|session| is_live(session, now_ms));
+        let reporter = live().filter_map(ElectionRank::for_reporter).min();
+        let judge = live().filter_map(ElectionRank::for_canary_judge).min();
+
+        let mut roles = self.0.lock();
+        roles.chosen = reporter.is_some_and(|winner| winner.session == own_session);
+        roles.judge = judge.is_some_and(|winner| winner.session == own_session);
     }
 }
 
@@ -84,35 +106,39 @@ mod tests {
 
     #[test]
     fn the_oldest_live_runner_with_a_webhook_reports() {
-        let seen = |name: &str, started_ms: u64, reports: Option<bool>, age_ms: u64| {
-            let mut seen = session(&["k"], age_ms);
-            seen.session = SessionId(name.into());
-            let info = seen.info.as_mut().expect("info");
-            (info.started_ms, info.reports) = (started_ms, reports);
-            seen
+        let runner = |name: &str, started_ms: u64, reports: Option<bool>, age_ms: u64| {
+            let mut runner = session(&["k"], age_ms);
+            runner.session = SessionId(name.into());
+            let info = runner.info.as_mut().expect("info");
+            info.started_ms = started_ms;
+            info.reports = reports;
+            runner
         };
         let chosen = |sessions: &[SessionSeen]| {
-            let is_chosen = |seen: &&SessionSeen| {
+            let is_chosen = |runner: &&SessionSeen| {
                 let reporter = Reporter::default();
-                reporter.choose(&seen.session, sessions, NOW);
+                reporter.choose(&runner.session, sessions, NOW);
                 reporter.is_chosen()
             };
             let chosen = sessions.iter().filter(is_chosen);
             chosen
-                .map(|seen| seen.session.to_string())
+                .map(|runner| runner.session.to_string())
                 .collect::<Vec<_>>()
                 .join(" ")
         };
-        let of_old_version = seen("a", 1, None, 0);
-        let gone = seen("b", 2, Some(true), FRESH_MS);
-        let without = seen("c", 3, Some(false), 0);
-        let (older, newer) = (seen("e", 4, Some(true), 0), seen("d", 5, Some(true), 0));
-        let new = seen("0", 0, Some(true), 0);
+
+        let of_old_version = runner("a", 1, None, 0);
+        let gone = runner("b", 2, Some(true), FRESH_MS);
+        let without_webhook = runner("c", 3, Some(false), 0);
+        let older = runner("e", 4, Some(true), 0);
+        let newer = runner("d", 5, Some(true), 0);
+        let new = runner("0", 0, Some(true), 0);
+
         assert_eq!(
             chosen(&[
                 of_old_version.clone(),
                 gone,
-                without.clone(),
+                without_webhook.clone(),
                 newer,
                 older,
                 new
@@ -120,7 +146,7 @@ mod tests {
             "e"
         );
         assert_eq!(
-            chosen(&[of_old_version.clone(), without]),
+            chosen(&[of_old_version.clone(), without_webhook]),
             "c",
             "it has a log"
         );

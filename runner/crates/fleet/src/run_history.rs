@@ -32,12 +32,16 @@ impl RunHistory {
         Ok(history)
     }
 
+    /// Adds stored entries, and skips missing and malformed ones.
     fn extend(&mut self, entries: Vec<Option<Bytes>>) {
-        self.0
-            .extend(entries.into_iter().flatten().filter_map(|entry| {
-                let text = String::from_utf8(entry.to_vec()).ok()?;
-                Some((text.lines().next()?.parse().ok()?, text))
-            }));
+        for entry in entries.into_iter().flatten() {
+            if let Ok(text) = String::from_utf8(entry.to_vec())
+                && let Some(first_line) = text.lines().next()
+                && let Ok(minute) = first_line.parse()
+            {
+                self.0.insert(minute, text);
+            }
+        }
     }
 
     /// The first minute of the oldest step.
@@ -47,9 +51,10 @@ impl RunHistory {
 
     /// The counts of the step that begins at this minute.
     pub fn step(&self, minute: u64) -> Vec<KindMinute> {
-        self.0
-            .get(&minute)
-            .map_or_else(Vec::new, |text| Minute::read(minute, text).into_kinds())
+        match self.0.get(&minute) {
+            Some(text) => Minute::read(minute, text).into_kinds(),
+            None => Vec::new(),
+        }
     }
 }
 
@@ -75,6 +80,7 @@ pub fn steps(minutes: &[KindMinute]) -> BTreeMap<u64, Vec<KindMinute>> {
             .or_insert_with(|| KindMinute::new(step, &counts.kind, ""))
             .add(counts);
     }
+
     let mut steps: BTreeMap<u64, Vec<KindMinute>> = BTreeMap::new();
     for sum in sums.into_values() {
         steps.entry(sum.minute).or_default().push(sum);
@@ -84,17 +90,22 @@ pub fn steps(minutes: &[KindMinute]) -> BTreeMap<u64, Vec<KindMinute>> {
 
 /// Writes the steps from that of this minute on, where the store's minutes have more than the entry. Returns whether it wrote
 /// any. Without runs it only reads the minutes.
-pub async fn fold(store: &dyn Store, since: u64) -> Result<bool, StoreError> {
-    let steps = steps(&store.runs_since(step_of(since)).await?);
+pub async fn fold(store: &dyn Store, since_minute: u64) -> Result<bool, StoreError> {
+    let steps = steps(&store.runs_since(step_of(since_minute)).await?);
     if steps.is_empty() {
         return Ok(false);
     }
+
     let keys: Vec<ChartStep> = steps.keys().copied().map(ChartStep).collect();
-    let (mut stored, mut wrote) = (RunHistory::default(), false);
+    let mut stored = RunHistory::default();
     stored.extend(own::read(store, &keys).await?);
+
+    let mut wrote = false;
     for (minute, kinds) in steps {
-        if outcomes(&kinds) > outcomes(&stored.step(minute)) {
-            own::write(store, ChartStep(minute), entry(minute, kinds).as_bytes()).await?;
+        let is_more_complete = outcomes(&kinds) > outcomes(&stored.step(minute));
+        if is_more_complete {
+            let text = entry(minute, kinds);
+            own::write(store, ChartStep(minute), text.as_bytes()).await?;
             wrote = true;
         }
     }
@@ -104,10 +115,13 @@ pub async fn fold(store: &dyn Store, since: u64) -> Result<bool, StoreError> {
 /// The text of a step. If not all kinds fit, those with most failures stay, then those with most runs.
 fn entry(minute: u64, mut kinds: Vec<KindMinute>) -> String {
     kinds.sort_by_key(|kind| Reverse((kind.failed(), kind.runs())));
-    let (mut text, mut others) = (String::new(), None);
+
+    let mut text = String::new();
+    let mut others = None;
     for kind in &kinds {
         let line = lines([kind].into_iter());
-        if kind.kind != OTHERS && text.len() + line.len() <= STEP_KINDS_BYTES_MAX {
+        let fits = text.len() + line.len() <= STEP_KINDS_BYTES_MAX;
+        if kind.kind != OTHERS && fits {
             text += &line;
         } else {
             others
@@ -115,5 +129,6 @@ fn entry(minute: u64, mut kinds: Vec<KindMinute>) -> String {
                 .add(kind);
         }
     }
+
     format!("{minute}\n{text}{}", lines(others.iter()))
 }

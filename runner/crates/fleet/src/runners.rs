@@ -11,6 +11,10 @@ use crate::report::{self, LiveRunner};
 pub async fn live(store: &dyn Operate) -> Result<Vec<LiveRunner>, StoreError> {
     // The clock is read first, so that a slow answer makes no runner seem silent.
     let now_ms = store.counts_of(Counted::None).await?.now_ms;
-    let all = store.registered().await?;
-    Ok(report::live(&all.sessions, &all.reports, now_ms))
+    let registered = store.registered().await?;
+    Ok(report::live(
+        &registered.sessions,
+        &registered.reports,
+        now_ms,
+    ))
 }

@@ -32,7 +32,7 @@ pub fn session(kinds: &[&str], age_ms: u64) -> SessionSeen {
             concurrency: 128,
             running: 2,
             held: 1,
-            kinds: kinds.iter().map(|k| name(k)).collect(),
+            kinds: kinds.iter().map(|kind| name(kind)).collect(),
             stopping: false,
             queues: Vec::new(),
             broken: Vec::new(),
@@ -73,7 +73,7 @@ pub fn counts() -> Counts {
     }
 }
 
-/// A job that has seen everything.
+/// A dead letter with metadata, progress, an error and a history.
 pub fn sample() -> JobView {
     JobView {
         job: Job {
@@ -149,11 +149,11 @@ pub fn wait(database: &str, state: DatabaseState, kinds: &[&str]) -> DatabaseWai
 }
 
 /// A runner that serves the kinds `k` and `l` on this version.
-pub fn runner_on(called: &str, version: &str) -> LiveRunner {
-    let seen = session(&["k", "l"], 0);
+pub fn runner_on(runner_name: &str, version: &str) -> LiveRunner {
+    let snapshot = session(&["k", "l"], 0);
     let info = RunnerInfo {
-        name: called.to_owned(),
-        ..seen.info.expect("info")
+        name: runner_name.to_owned(),
+        ..snapshot.info.expect("info")
     };
     let serving = Serving {
         version: version.to_owned(),
@@ -164,8 +164,9 @@ pub fn runner_on(called: &str, version: &str) -> LiveRunner {
         .iter()
         .map(|kind| (kind.clone(), serving.clone()))
         .collect();
+
     LiveRunner {
-        session: seen.session,
+        session: snapshot.session,
         info,
         report: Some(Report {
             versions,

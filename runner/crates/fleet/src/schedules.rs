@@ -8,7 +8,7 @@ pub mod slot_jobs;
 /// Why a stored schedule can't be read or planned. The store itself has refused nothing.
 pub fn why(error: StoreError) -> String {
     match error {
-        StoreError::Refused(why) => why,
+        StoreError::Refused(reason) => reason,
         other => other.to_string(),
     }
 }

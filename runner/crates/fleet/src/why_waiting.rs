@@ -10,14 +10,14 @@ use hourhand_util::phrases::span;
 
 use crate::delay::Delay;
 use crate::liveness::serves;
-use crate::report::{LimitUse, LiveRunner};
+use crate::report::{LimitUse, LiveRunner, Obstacles};
 use crate::work::{Runs, SlotUse};
 
 mod dependencies;
 
 use dependencies::{waits_for_database, waits_for_origin, waits_for_outbox};
 
-/// Runners that start less of a rate are not held back by the rate itself.
+/// If the runners use less of a rate limit than this, the rate itself is not what delays jobs.
 const RATE_USED_PERCENT: u32 = 50;
 
 /// What keeps the due jobs of a lane from starting. Runners are given by their names.
@@ -32,13 +32,14 @@ pub enum Why<'a> {
     TooManyKinds(&'a str),
     /// No runner has a handler, and this one cannot load the module of the kind.
     Broken(&'a str, &'a BrokenModule),
-    /// A database or a webhook's server is unavailable or busy. The text follows the words "waits for".
+    /// A database, a webhook's server or an outbox table holds back the jobs. The text follows the
+    /// words "waits for".
     Database(Delay, String),
     /// The claims of all its runners fail, the first with this error.
     Claims(&'a str),
-    /// The kind keeps to its limits over all runners, other than a rate alone.
+    /// The kind is at a fleet-wide limit, other than a rate alone.
     FleetLimit,
-    /// The kind keeps to its rate.
+    /// The kind is at its rate limit.
     Rate {
         /// The time between two starts, in microseconds.
         interval_us: u64,
@@ -69,14 +70,12 @@ impl<'a> Slots<'a> {
     /// The kind that uses the most of these slots, if the runners report it.
     pub fn main_kind(&self) -> Option<(&'a Name, SlotUse)> {
         let mut kinds: BTreeMap<&Name, SlotUse> = BTreeMap::new();
-        for (kind, used) in self
-            .runners
-            .iter()
-            .filter_map(|runner| runner.work())
-            .flat_map(|it| &it.slots)
-        {
-            kinds.entry(kind).or_default().add(*used);
+        for work in self.runners.iter().filter_map(|runner| runner.work()) {
+            for (kind, used) in &work.slots {
+                kinds.entry(kind).or_default().add(*used);
+            }
         }
+
         kinds.into_iter().max_by_key(|(_, used)| used.jobs)
     }
 
@@ -94,7 +93,7 @@ impl<'a> Slots<'a> {
 }
 
 impl Why<'_> {
-    /// Its word for programs.
+    /// The cause as it appears in JSON.
     pub fn delay(&self) -> Delay {
         match self {
             Self::NoRunner => Delay::NoRunner,
@@ -112,21 +111,16 @@ impl Why<'_> {
         }
     }
 
-    /// For a lane with overdue jobs. Where the runners have free slots, its backlog and its recent runs tell more.
-    pub fn when_late(
-        self,
-        Backlog {
-            overdue, blocked, ..
-        }: &Backlog,
-        runs: Runs,
-    ) -> Self {
-        match self {
-            // The next job of a key has been due for long, and starts a moment after the end of the one before.
-            Self::Turn(Slots { busy, all, .. })
-                if blocked.jobs > 0 && overdue.jobs <= all - busy =>
-            {
-                self
-            }
+    /// Refines the reason for a lane with overdue jobs. If the runners have free slots, the lane's
+    /// backlog and its recent attempts decide.
+    pub fn when_late(self, backlog: &Backlog, runs: Runs) -> Self {
+        // The next job of a key has long been due, and starts a moment after the one before it ends.
+        let is_just_unblocked = |slots: &Slots<'_>| {
+            backlog.blocked.jobs > 0 && backlog.overdue.jobs <= slots.all - slots.busy
+        };
+
+        match &self {
+            Self::Turn(slots) if is_just_unblocked(slots) => self,
             Self::Limit(_) | Self::Turn(_) if runs.failed > runs.completed => Self::Failing(runs),
             Self::Turn(_) => Self::TooSlow,
             _ => self,
@@ -160,11 +154,13 @@ pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner])
     if runners.is_empty() {
         return why_unserved(lane, live);
     }
+
     if let Some((delay, text)) =
         waits_for_database(kind, &runners).or_else(|| waits_for_origin(kind, &runners))
     {
         return Why::Database(delay, text);
     }
+
     if runners.iter().any(|runner| runner.info.share.is_none()) {
         // Those with a limited share leave the jobs to the others.
         runners.retain(|runner| runner.info.share.is_none());
@@ -174,27 +170,40 @@ pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner])
             .iter()
             .map(|&runner| runner.report.as_ref().map(|report| &report.obstacles))
     };
-    let errors: Option<Vec<&str>> = obstacles().map(|met| met?.claims.as_deref()).collect();
-    if let Some(error) = errors.into_iter().flatten().next() {
-        return Why::Claims(error);
+
+    // `None` unless the claims of every runner fail.
+    let claim_errors: Option<Vec<&str>> = obstacles()
+        .map(|reported| reported?.claims.as_deref())
+        .collect();
+    if let Some([first_error, ..]) = claim_errors.as_deref() {
+        return Why::Claims(first_error);
     }
+
     if let Some(text) = waits_for_outbox(kind, &runners) {
         return Why::Database(Delay::Outbox, text);
     }
-    if let Some(why) = at_its_limit(lane, due_ms, live) {
-        return why;
+    if let Some(reason) = at_its_limit(lane, due_ms, live) {
+        return reason;
     }
-    let lacks_room = obstacles().flatten().any(|met| met.no_room.contains(kind));
+
+    let lacks_room = obstacles()
+        .flatten()
+        .any(|reported| reported.no_room.contains(kind));
     let busy = runners
         .iter()
         .map(|runner| u64::from(runner.info.running))
         .sum();
-    let all = runners
+    let total = runners
         .iter()
         .map(|runner| u64::from(runner.info.concurrency))
         .sum();
-    let slots = Slots { runners, busy, all };
-    if busy >= all {
+    let slots = Slots {
+        runners,
+        busy,
+        all: total,
+    };
+
+    if busy >= total {
         Why::Full(slots)
     } else if lacks_room {
         Why::Limit(slots)
@@ -203,73 +212,81 @@ pub fn why_waiting<'a>(lane: &Lane, due_ms: Option<u64>, live: &'a [LiveRunner])
     }
 }
 
+/// Why no live runner takes the lane's jobs.
 fn why_unserved<'a>(Lane { kind, .. }: &Lane, live: &'a [LiveRunner]) -> Why<'a> {
-    let mut broken = live.iter().flat_map(|runner| {
-        runner
-            .info
-            .broken
-            .iter()
-            .map(|module| (&*runner.info.name, module))
-    });
-    let has_no_room = |runner: &&LiveRunner| {
+    if live.is_empty() {
+        return Why::NoRunner;
+    }
+    if let Some(runner) = live.iter().find(|runner| runner.info.kinds.contains(kind)) {
+        return Why::OtherQueues(&runner.info.name);
+    }
+
+    let mut first_broken = None;
+    for LiveRunner { info, .. } in live {
+        for module in &info.broken {
+            if module.kind == kind.as_str() {
+                return Why::Broken(&info.name, module);
+            }
+            first_broken.get_or_insert((info.name.as_str(), module));
+        }
+    }
+
+    let is_at_pattern_limit = |runner: &&LiveRunner| {
         let kinds = &runner.info.kinds;
         kinds.len() > COVERED_MAX && kinds.iter().any(|served| covers(served, kind.as_str()))
     };
-
-    if live.is_empty() {
-        Why::NoRunner
-    } else if let Some(runner) = live.iter().find(|runner| runner.info.kinds.contains(kind)) {
-        Why::OtherQueues(&runner.info.name)
-    } else if let Some((runner, module)) = broken
-        .clone()
-        .find(|(_, module)| module.kind == kind.as_str())
-    {
-        Why::Broken(runner, module)
-    } else if let Some(runner) = live.iter().find(has_no_room) {
-        Why::TooManyKinds(&runner.info.name)
-    } else {
-        Why::NoHandler(broken.next())
+    match live.iter().find(is_at_pattern_limit) {
+        Some(runner) => Why::TooManyKinds(&runner.info.name),
+        None => Why::NoHandler(first_broken),
     }
 }
 
-/// Whether a limit over all runners is what holds back the jobs.
+/// What one runner reports about the fleet-wide limits of a lane's kind.
+struct FleetLimitReport<'a> {
+    takes_lane: bool,
+    obstacles: &'a Obstacles,
+    usage: &'a LimitUse,
+}
+
+/// The fleet-wide limit that holds back the lane's jobs, if one does.
 fn at_its_limit<'a>(
     Lane { queue, kind }: &Lane,
     due_ms: Option<u64>,
     live: &'a [LiveRunner],
 ) -> Option<Why<'a>> {
-    let part_of = |runner: &'a LiveRunner| {
-        let met = &runner.report.as_ref()?.obstacles;
-        Some((serves(&runner.info, kind, queue), met, met.fleet.get(kind)?))
+    let limit_report = |runner: &'a LiveRunner| {
+        let obstacles = &runner.report.as_ref()?.obstacles;
+        Some(FleetLimitReport {
+            takes_lane: serves(&runner.info, kind, queue),
+            obstacles,
+            usage: obstacles.fleet.get(kind)?,
+        })
     };
-    let parts: Vec<_> = live.iter().filter_map(part_of).collect();
-    let &LimitUse {
-        places,
-        interval_us,
-        ..
-    } = parts.first()?.2;
-    let sum = |of: fn(&LimitUse) -> u32| parts.iter().map(|(.., part)| of(part)).sum::<u32>();
-    let percent = sum(|part| part.percent).max(1);
-    let is_met = parts
-        .iter()
-        .filter(|(takes_these, ..)| *takes_these)
-        .any(|(_, met, part)| {
-            // A runner that lacks room meets a rate too, for a moment after each start.
-            let has_room = !met.was_full && !met.no_room.contains(kind);
-            // A claim that found nothing to start shows a limit only if these jobs were due by then.
-            part.met_ms >= due_ms
-                && (has_room || interval_us.is_none() || percent >= RATE_USED_PERCENT)
-        });
-    match (places, interval_us) {
-        (Some(places), _) if is_met || sum(|part| part.running) >= places => Some(Why::FleetLimit),
-        (None, Some(interval_us)) if is_met => Some(Why::Rate {
-            interval_us,
-            percent: if percent < RATE_USED_PERCENT {
-                percent
-            } else {
-                100
-            },
-        }),
+    let reports: Vec<_> = live.iter().filter_map(limit_report).collect();
+    let limits = reports.first()?.usage;
+
+    let usages = || reports.iter().map(|report| report.usage);
+    let running = || usages().map(|usage| usage.running).sum::<u32>();
+    let rate_percent = usages().map(|usage| usage.percent).sum::<u32>().max(1);
+    let is_rate_underused = limits.interval_us.is_some() && rate_percent < RATE_USED_PERCENT;
+
+    let is_limit_hit = reports.iter().any(|report| {
+        // A claim that found nothing to start shows a limit only if these jobs were due by then.
+        let was_hit_since_due = report.usage.met_ms >= due_ms;
+        // A runner that lacks room hits a rate limit too, for a moment after each start.
+        let has_room = !report.obstacles.was_full && !report.obstacles.no_room.contains(kind);
+        report.takes_lane && was_hit_since_due && (has_room || !is_rate_underused)
+    });
+
+    match (limits.places, limits.interval_us) {
+        (Some(concurrency), _) if is_limit_hit || running() >= concurrency => Some(Why::FleetLimit),
+        (None, Some(interval_us)) if is_limit_hit => {
+            let percent = if is_rate_underused { rate_percent } else { 100 };
+            Some(Why::Rate {
+                interval_us,
+                percent,
+            })
+        }
         _ => None,
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub const LATELY: u64 = 2;
 /// The same for expired jobs.
 pub const EXPIRED_LATELY: u64 = 10;
-/// Most kinds in each list of a heartbeat.
+/// The maximum number of kinds in each list of a heartbeat.
 const KINDS_MAX: usize = 5;
 
 /// The attempts of a runner in the current and the previous minute, and its running jobs.
@@ -55,7 +55,7 @@ pub struct SlotUse {
 }
 
 impl Work {
-    /// Keeps the kinds that matter most.
+    /// Sums the attempts of all kinds, and keeps the top kinds of each list.
     pub fn new(
         kinds: BTreeMap<&str, Runs>,
         slots: BTreeMap<Name, SlotUse>,
@@ -65,6 +65,7 @@ impl Work {
         let named = kinds
             .into_iter()
             .filter_map(|(kind, runs)| Some((Name::new(kind).ok()?, runs)));
+
         Self {
             runs,
             failing: largest(named, |runs| runs.failed),
@@ -89,11 +90,13 @@ fn largest<T>(
 impl Runs {
     /// The attempts of one minute.
     pub fn of(counts: &KindMinute) -> Self {
-        let (completed, failed) = (counts.succeeded(), counts.failed());
-        // An expired job fails without a run.
+        let completed = counts.succeeded();
+        let failed = counts.failed();
+
         Self {
             completed,
             failed,
+            // An expired job fails without a run.
             all: counts.runs().max(completed + failed),
         }
     }
@@ -107,7 +110,9 @@ impl Runs {
 
     pub fn sum(parts: impl Iterator<Item = Self>) -> Self {
         let mut sum = Self::default();
-        parts.for_each(|part| sum.add(part));
+        for part in parts {
+            sum.add(part);
+        }
         sum
     }
 

@@ -19,18 +19,16 @@ async fn counts_with(store: &dyn Store, event: Event, later_ms: u64) -> Vec<u64>
     record_at(store, event, NOW + later_ms)
         .await
         .expect("recorded");
-    list(store)
-        .await
-        .expect("a list")
-        .iter()
-        .map(|event| event.count)
-        .collect()
+
+    let events = list(store).await.expect("a list");
+    events.iter().map(|event| event.count).collect()
 }
 
 #[tokio::test]
 async fn close_repeats_of_one_subject_are_one_event() {
     let (store, _dir) = store();
     let pause = |who| Event::new(Sort::Action, "pause", "paused").by(who);
+
     assert_eq!(counts_with(&store, pause("ada"), 0).await, [1]);
     assert_eq!(
         counts_with(&store, pause("ada").times(4), 600_000).await,
@@ -50,23 +48,16 @@ async fn close_repeats_of_one_subject_are_one_event() {
 async fn rare_refusals_do_not_add_up() {
     let (store, _dir) = store();
     for (later_ms, counts) in [(0, &[1][..]), (120_000, &[2]), (240_001, &[1, 2])] {
-        assert_eq!(
-            counts_with(
-                &store,
-                Event::new(Sort::EnqueuesRefused, "400", ""),
-                later_ms
-            )
-            .await,
-            counts
-        );
+        let refusal = Event::new(Sort::EnqueuesRefused, "400", "");
+        assert_eq!(counts_with(&store, refusal, later_ms).await, counts);
     }
 }
 
 #[tokio::test]
 async fn a_loss_counts_once_outlasts_a_flood_and_is_acknowledged_only_as_shown() {
     let (store, _dir) = store();
-    let loss = |whole_ms| Event::new(Sort::DataLost, "store", "lost").after(NOW + whole_ms);
-    let id = async || {
+    let loss = |intact_ms| Event::new(Sort::DataLost, "store", "lost").after(NOW + intact_ms);
+    let oldest_id = async || {
         list(&store)
             .await
             .expect("a list")
@@ -74,24 +65,29 @@ async fn a_loss_counts_once_outlasts_a_flood_and_is_acknowledged_only_as_shown()
             .expect("the oldest")
             .id
     };
+
     assert_eq!(counts_with(&store, loss(0), 5).await, [1]);
     assert_eq!(counts_with(&store, loss(1), 6).await, [1], "another runner");
-    let shown = id().await;
+
+    let shown_id = oldest_id().await;
     assert_eq!(counts_with(&store, loss(7), 9_000_000).await, [2]);
-    assert!(acknowledge(&store, &shown, "ada").await.unwrap().is_none());
+    assert!(
+        acknowledge(&store, &shown_id, "ada")
+            .await
+            .unwrap()
+            .is_none()
+    );
+
     for n in 1..=110 {
-        let counts = counts_with(
-            &store,
-            Event::new(Sort::Action, n.to_string(), ""),
-            9_000_000 + n,
-        )
-        .await;
+        let action = Event::new(Sort::Action, n.to_string(), "");
+        let counts = counts_with(&store, action, 9_000_000 + n).await;
         assert_eq!(
             (counts.len() as u64, counts.last()),
             (n.min(100) + 1, Some(&2))
         );
     }
-    acknowledge(&store, &id().await, "ada")
+
+    acknowledge(&store, &oldest_id().await, "ada")
         .await
         .expect("it is there");
     assert_eq!(

@@ -24,7 +24,8 @@ pub struct Skipping {
 }
 
 impl Skipping {
-    /// Calls the store only if the record shows enough skipped times.
+    /// `Some` if a job blocks the schedule. Calls the store only if the record shows enough skipped
+    /// times.
     pub async fn of(
         store: &dyn Store,
         name: &Name,
@@ -34,24 +35,27 @@ impl Skipping {
         let Some(found) = Self::in_record(name, record, now_ms) else {
             return Ok(None);
         };
-        Ok(holder_of(store, name, record, now_ms).await?.map(|_| found))
+
+        let holder = holder_of(store, name, record, now_ms).await?;
+        Ok(holder.is_some().then_some(found))
     }
 
     fn in_record(name: &Name, record: &Record, now_ms: u64) -> Option<Self> {
-        (record.schedule.overlap == Overlap::Skip && !record.paused).then_some(())?;
+        if record.schedule.overlap != Overlap::Skip || record.paused {
+            return None;
+        }
+
         let Holder {
             id: job, since_ms, ..
         } = record.last_holder(name, now_ms)?;
-        let skipped = record.count_due(name, &record.schedule.times().ok()?, since_ms, now_ms);
-        let enough = if since_ms + LONG_MS <= now_ms {
-            1
-        } else {
-            SKIPPED_MIN
-        };
-        let kind = record.schedule.kind.clone();
-        (skipped >= enough).then(|| Self {
+        let times = record.schedule.times().ok()?;
+        let skipped = record.count_due(name, &times, since_ms, now_ms);
+
+        let is_long_blocked = since_ms + LONG_MS <= now_ms;
+        let threshold = if is_long_blocked { 1 } else { SKIPPED_MIN };
+        (skipped >= threshold).then(|| Self {
             schedule: name.clone(),
-            kind,
+            kind: record.schedule.kind.clone(),
             job,
             since_ms,
             skipped,
@@ -71,6 +75,7 @@ impl Skipping {
         if names.is_empty() {
             return Ok(Vec::new());
         }
+
         let mut found = Vec::new();
         for stored in store.schedules_named(&names).await? {
             let Ok(record) = Record::read(&stored) else {
@@ -81,7 +86,7 @@ impl Skipping {
         Ok(found)
     }
 
-    /// Each blocking job counts once.
+    /// The event to record. Each blocking job counts once.
     pub fn event(&self) -> Event {
         let Self {
             schedule,

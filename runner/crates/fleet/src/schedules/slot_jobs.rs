@@ -16,7 +16,7 @@ const AT_ONCE: usize = 16;
 /// The value of [`META_OVERLAP`] for a triggered job that must not overlap.
 pub const WAIT: &str = "wait";
 
-/// What has become of the job of a slot in this queue.
+/// The state of the job that a schedule enqueued for the time `slot_ms`.
 pub async fn job_of(
     store: &dyn FindJobs,
     name: &Name,
@@ -29,18 +29,21 @@ pub async fn job_of(
     let Some(view) = store.find(Some(queue), &id).await?.pop() else {
         return Ok(SlotJob::Gone);
     };
-    Ok(if view.state == State::Cancelled {
-        SlotJob::Gone
-    } else if view.state.is_finished() {
-        SlotJob::Ended
-    } else if view.state == State::Running || has_run(store, &view).await? {
-        SlotJob::Started
-    } else {
-        SlotJob::Waits {
-            enqueued_ms: view.job.enqueued_ms,
-            due_ms: view.due_ms,
-            deadline_ms: view.job.deadline_ms(),
-        }
+
+    if view.state == State::Cancelled {
+        return Ok(SlotJob::Gone);
+    }
+    if view.state.is_finished() {
+        return Ok(SlotJob::Ended);
+    }
+    if view.state == State::Running || has_run(store, &view).await? {
+        return Ok(SlotJob::Started);
+    }
+
+    Ok(SlotJob::Waits {
+        enqueued_ms: view.job.enqueued_ms,
+        due_ms: view.due_ms,
+        deadline_ms: view.job.deadline_ms(),
     })
 }
 
@@ -56,16 +59,17 @@ pub async fn has_run(store: &dyn FindJobs, view: &JobView) -> Result<bool, Store
 /// Whether the schedule's `overlap` applies to a job.
 pub fn is_job_of(name: &Name, schedule: &Schedule, job: &Job) -> bool {
     let overlap = job.facts().overlap();
+    let allows_overlap = overlap == Some(Overlap::Allow.as_str());
+
     // In another queue, the metadata may be forged, or that of a bound token's schedule of this name.
-    let has_moved = (job.source == source_of(name) || overlap == Some(WAIT))
-        && BatchScope::of(&job.meta) == schedule.scope;
-    // A handler may have passed its own metadata on.
-    let is_own = job
-        .facts()
-        .schedule()
-        .is_some_and(|schedule| schedule == *name)
-        && job.facts().parent().is_none();
-    is_own && overlap != Some(Overlap::Allow.as_str()) && (job.queue == schedule.queue || has_moved)
+    let is_fired_or_triggered = job.source == source_of(name) || overlap == Some(WAIT);
+    let has_moved = is_fired_or_triggered && BatchScope::of(&job.meta) == schedule.scope;
+
+    // A handler may have passed its own metadata on to a follow-up job.
+    let names_schedule = job.facts().schedule().is_some_and(|named| named == *name);
+    let is_own = names_schedule && job.facts().parent().is_none();
+
+    is_own && !allows_overlap && (job.queue == schedule.queue || has_moved)
 }
 
 /// The job that holds a schedule: it runs, or waits for its next attempt.
@@ -81,21 +85,26 @@ pub async fn holder_of(
     let Some(view) = store.find(Some(&holder.queue), &holder.id).await?.pop() else {
         return Ok(None);
     };
-    // A requeued job must take the schedule again: its ordering key may be with a job that waits for the schedule.
-    let has_ended = view.state.is_finished()
-        || view
-            .job
+
+    let is_past_deadline = || {
+        view.job
             .deadline_ms()
             .is_some_and(|deadline_ms| deadline_ms < now_ms)
-        || view
-            .history
+    };
+    // A requeued job must take the schedule again: its ordering key may be with a job that waits for
+    // the schedule.
+    let was_requeued = || {
+        view.history
             .iter()
-            .any(|it| it.event == "requeued" && it.at_us / 1_000 > holder.since_ms);
-    let holds = view.state == State::Running || !has_ended && has_run(store, &view).await?;
+            .any(|entry| entry.event == "requeued" && entry.at_us / 1_000 > holder.since_ms)
+    };
+    let has_ended = view.state.is_finished() || is_past_deadline() || was_requeued();
+
+    let holds = view.state == State::Running || (!has_ended && has_run(store, &view).await?);
     Ok((holds && is_job_of(name, &record.schedule, &view.job)).then_some(holder))
 }
 
-/// What has become of the jobs of the record's waiting slots that are `wanted`.
+/// The states of the jobs of the record's waiting slots that are `wanted`.
 pub async fn jobs_of(
     store: &dyn FindJobs,
     name: &Name,
@@ -108,11 +117,10 @@ pub async fn jobs_of(
         .copied()
         .filter(|slot| wanted(*slot))
         .collect();
+
     let jobs = stream::iter(slots).map(|slot| async move {
-        Ok((
-            slot,
-            job_of(store, name, &record.schedule.queue, slot).await?,
-        ))
+        let job = job_of(store, name, &record.schedule.queue, slot).await?;
+        Ok((slot, job))
     });
     jobs.buffered(AT_ONCE).try_collect().await
 }
@@ -135,10 +143,8 @@ pub async fn follow_next(
     now_ms: u64,
 ) -> Result<Vec<(Name, Record)>, StoreError> {
     let followed = stream::iter(schedules).map(|(name, record)| async move {
-        let jobs = jobs_of(store, &name, &record, |slot| {
-            !record.has_ended(slot) || slot > now_ms
-        })
-        .await?;
+        let may_be_next = |slot: u64| !record.has_ended(slot) || slot > now_ms;
+        let jobs = jobs_of(store, &name, &record, may_be_next).await?;
         let record = record.following(&name, &jobs, now_ms);
         Ok((name, record))
     });
@@ -158,37 +164,34 @@ pub async fn piling_up<'a>(
     if !schedules.iter().any(|(_, record)| is_unbounded(record)) {
         return Ok(Vec::new());
     }
-    let (counts, sessions) = (
-        store.counts_of(Counted::Busy).await?,
-        store.sessions().await?,
-    );
+
+    let counts = store.counts_of(Counted::Busy).await?;
+    let sessions = store.sessions().await?;
     let paused: Vec<&Name> = counts
         .queues
         .iter()
-        .filter(|of| of.paused)
-        .map(|of| &of.queue)
+        .filter(|queue_counts| queue_counts.paused)
+        .map(|queue_counts| &queue_counts.queue)
         .collect();
     // Without any runner, `missed` applies.
     let has_runners = serving(&sessions, counts.now_ms).next().is_some();
     let runners = runners::live(store).await?;
+
     let mut piling = Vec::new();
     for (name, record) in schedules.iter().filter(|(_, record)| is_unbounded(record)) {
-        let (queue, kind) = (&record.schedule.queue, &record.schedule.kind);
-        if paused.contains(&queue) {
-            piling.push((name, format!("queue {queue} is paused")));
+        let Schedule { queue, kind, .. } = &record.schedule;
+        let reason = if paused.contains(&queue) {
+            format!("queue {queue} is paused")
         } else if has_runners && !is_lane_served(kind, queue, &sessions, counts.now_ms) {
-            piling.push((
-                name,
-                format!("no live runner serves kind {kind} in queue {queue}"),
-            ));
+            format!("no live runner serves kind {kind} in queue {queue}")
         } else if let Why::Database(Delay::UnavailableDatabase | Delay::UnavailableOrigin, _) =
             why_waiting(&record.lane(), None, &runners)
         {
-            piling.push((
-                name,
-                format!("a database or server of kind {kind} is unavailable"),
-            ));
-        }
+            format!("a database or server of kind {kind} is unavailable")
+        } else {
+            continue;
+        };
+        piling.push((name, reason));
     }
     Ok(piling)
 }

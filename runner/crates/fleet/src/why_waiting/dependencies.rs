@@ -5,87 +5,71 @@ use std::time::Duration;
 use hourhand_core::names::Name;
 use hourhand_util::phrases::span;
 
-use crate::database_wait::DatabaseWait;
 use crate::delay::Delay;
 use crate::report::LiveRunner;
 
 /// Why a kind waits for a database, with a text that follows the words "waits for". `runners` are those that take its
 /// jobs. `None` if one of them can start a job. If one has only run out of connections, that is the reason.
-pub(super) fn waits_for_database<'a>(
-    kind: &Name,
-    runners: &[&'a LiveRunner],
-) -> Option<(Delay, String)> {
-    let wait_of = |runner: &&'a LiveRunner| {
-        let waits = runner
+pub(super) fn waits_for_database(kind: &Name, runners: &[&LiveRunner]) -> Option<(Delay, String)> {
+    // `Unavailable` sorts before `Busy`. Each runner's worst wait counts, and of these the mildest.
+    let mut waits = Vec::new();
+    for runner in runners {
+        let waits_of_kind = runner
             .database_waits()
             .filter(|wait| wait.kinds.contains(kind));
-        Some((&runner.info, waits.min_by_key(|wait| wait.state)?))
-    };
-    let waits: Option<Vec<_>> = runners.iter().map(wait_of).collect();
-    let (info, wait) = waits?.into_iter().max_by_key(|(_, wait)| wait.state)?;
-    let DatabaseWait {
-        database,
-        state,
-        message,
-        ..
-    } = wait;
-    Some((
-        state.delay(),
-        format!(
-            "database {database}, which is {} on {}: {message}",
-            state.as_str(),
-            info.name
-        ),
-    ))
+        let worst = waits_of_kind.min_by_key(|wait| wait.state)?;
+        waits.push((&runner.info.name, worst));
+    }
+    let (runner, wait) = waits.into_iter().max_by_key(|(_, wait)| wait.state)?;
+
+    let text = format!(
+        "database {}, which is {} on {runner}: {}",
+        wait.database,
+        wait.state.as_str(),
+        wait.message
+    );
+    Some((wait.state.delay(), text))
 }
 
 /// Why a kind waits for its server, with a text that follows the words "waits for". `runners` are those that take its
 /// jobs. `None` if one of them can start a job.
-pub(super) fn waits_for_origin<'a>(
-    kind: &Name,
-    runners: &[&'a LiveRunner],
-) -> Option<(Delay, String)> {
-    let wait_of = |runner: &&'a LiveRunner| {
-        Some((
-            &runner.info.name,
-            runner
-                .origin_waits()
-                .find(|wait| wait.kinds.contains(kind))?,
-        ))
-    };
-    let waits: Option<Vec<_>> = runners.iter().map(wait_of).collect();
-    let (runner, wait) = waits?.into_iter().max_by_key(|(_, wait)| wait.state)?;
+pub(super) fn waits_for_origin(kind: &Name, runners: &[&LiveRunner]) -> Option<(Delay, String)> {
+    let mut waits = Vec::new();
+    for runner in runners {
+        let wait = runner
+            .origin_waits()
+            .find(|wait| wait.kinds.contains(kind))?;
+        waits.push((&runner.info.name, wait));
+    }
+    // The mildest wait counts: `Busy` sorts last.
+    let (runner, wait) = waits.into_iter().max_by_key(|(_, wait)| wait.state)?;
+
     let delay = if wait.is_unavailable() {
         Delay::UnavailableOrigin
     } else {
         Delay::BusyOrigin
     };
-    Some((
-        delay,
-        format!(
-            "{}, which is {} on {runner}: {}",
-            wait.origin,
-            wait.state.as_str(),
-            wait.message
-        ),
-    ))
+    let text = format!(
+        "{}, which is {} on {runner}: {}",
+        wait.origin,
+        wait.state.as_str(),
+        wait.message
+    );
+    Some((delay, text))
 }
 
 /// If all these runners hold back a kind: a text that follows the words "waits for".
-pub(super) fn waits_for_outbox<'a>(kind: &Name, runners: &[&'a LiveRunner]) -> Option<String> {
-    let hold_of = |runner: &&'a LiveRunner| {
-        runner
-            .report
-            .as_ref()?
-            .holds
+pub(super) fn waits_for_outbox(kind: &Name, runners: &[&LiveRunner]) -> Option<String> {
+    let mut last_hold = None;
+    for runner in runners {
+        let holds = &runner.report.as_ref()?.holds;
+        let active = holds
             .iter()
-            .find(|(_, hold)| hold.is_behind && hold.covers(kind))
-    };
-    let (database, hold) = runners
-        .iter()
-        .map(hold_of)
-        .collect::<Option<Vec<_>>>()?
-        .pop()?;
+            .find(|(_, hold)| hold.is_behind && hold.covers(kind))?;
+        last_hold = Some(active);
+    }
+
+    let (database, hold) = last_hold?;
     let left = span(Duration::from_millis(hold.max_ms - hold.used_ms));
     Some(format!(
         "the outbox table of {database}, which may have cancels, for at most {left} more"
@@ -102,7 +86,7 @@ mod tests {
     #[test]
     fn a_kind_waits_if_no_runner_can_start_it() {
         use DatabaseState::{Busy, Unavailable};
-        let with = |databases| {
+        let runner_with = |databases| {
             runner(
                 &["a", "b", "c"],
                 Report {
@@ -111,26 +95,29 @@ mod tests {
                 },
             )
         };
-        let down = with(vec![
+        let down = runner_with(vec![
             wait("reports", Busy, &["a"]),
             wait("shop", Unavailable, &["a", "b"]),
         ]);
-        let (busy, well) = (
-            with(vec![wait("shop", Busy, &["a", "b"])]),
-            with(Vec::new()),
-        );
-        let of = |kind, runners: &[&LiveRunner]| waits_for_database(&name(kind), runners);
+        let busy = runner_with(vec![wait("shop", Busy, &["a", "b"])]);
+        let healthy = runner_with(Vec::new());
+
+        let reason = |kind, runners: &[&LiveRunner]| waits_for_database(&name(kind), runners);
         let text = "database shop, which is unavailable on host:7: why".to_owned();
         assert_eq!(
-            of("a", &[&down, &down]),
+            reason("a", &[&down, &down]),
             Some((Delay::UnavailableDatabase, text))
         );
         assert_eq!(
-            of("b", &[&busy, &down]).map(|wait| wait.0),
+            reason("b", &[&busy, &down]).map(|wait| wait.0),
             Some(Delay::BusyDatabase)
         );
         assert_eq!(
-            [of("c", &[&down]), of("a", &[&down, &well]), of("a", &[])],
+            [
+                reason("c", &[&down]),
+                reason("a", &[&down, &healthy]),
+                reason("a", &[])
+            ],
             [None, None, None]
         );
     }
