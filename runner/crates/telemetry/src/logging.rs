@@ -27,7 +27,8 @@ pub fn start(settings: &LogSettings) {
     start_with(settings, BoxMakeWriter::new(std::io::stderr));
 }
 
-/// The same for a runner, which logging must not block. Call [`flush`] before the process ends.
+/// Starts logging for a runner, which logging must not block. Call [`flush`] before the process
+/// ends.
 pub fn start_nonblocking(settings: &LogSettings) {
     match log_thread::start() {
         Ok(queue) => start_with(settings, BoxMakeWriter::new(queue)),
@@ -42,23 +43,26 @@ fn start_with(settings: &LogSettings, writer: BoxMakeWriter) {
     } else {
         writer
     };
-    let base = tracing_subscriber::fmt()
+    let subscriber = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(directives(&settings.filter)))
         .with_writer(writer)
         .with_timer(UtcMillis);
+
     // An error means that there is a subscriber already, as in tests.
     let _ = match settings.format {
-        LogFormat::Json => base.json().flatten_event(true).try_init(),
+        LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
         LogFormat::Text => {
             let fields = debug_fn(escaped_field).delimited(" ");
-            base.with_ansi(std::io::stderr().is_terminal() && colours_wanted())
+            let use_colours = std::io::stderr().is_terminal() && colours_wanted();
+            subscriber
+                .with_ansi(use_colours)
                 .fmt_fields(fields)
                 .try_init()
         }
     };
 }
 
-/// Lines of JSON, for a terminal.
+/// Escapes control characters in lines of JSON, so that a terminal does not interpret them.
 struct JsonOnTerminal<W>(W);
 
 impl<'a> MakeWriter<'a> for JsonOnTerminal<BoxMakeWriter> {
@@ -71,8 +75,8 @@ impl<'a> MakeWriter<'a> for JsonOnTerminal<BoxMakeWriter> {
 
 impl Write for JsonOnTerminal<Box<dyn Write + '_>> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        self.0
-            .write_all(escaped_json(&String::from_utf8_lossy(line)).as_bytes())?;
+        let text = String::from_utf8_lossy(line);
+        self.0.write_all(escaped_json(&text).as_bytes())?;
         Ok(line.len())
     }
 
@@ -82,18 +86,22 @@ impl Write for JsonOnTerminal<Box<dyn Write + '_>> {
 }
 
 /// Writes a field as `tracing` does, but escapes its value: a file name or an error may hold escape sequences.
-fn escaped_field(to: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+fn escaped_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
     let value = format!("{value:?}");
     let value = escaped(&value);
+
     match field.name() {
-        "message" => write!(to, "{value}"),
-        name if to.has_ansi_escapes() => write!(to, "\x1b[3m{name}\x1b[0m\x1b[2m=\x1b[0m{value}"),
-        name => write!(to, "{name}={value}"),
+        "message" => write!(writer, "{value}"),
+        // The name in italics and a dimmed `=`, as in the default format of `tracing`.
+        name if writer.has_ansi_escapes() => {
+            write!(writer, "\x1b[3m{name}\x1b[0m\x1b[2m=\x1b[0m{value}")
+        }
+        name => write!(writer, "{name}={value}"),
     }
 }
 
 fn colours_wanted() -> bool {
-    std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty())
+    std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
 /// RFC 3339 in UTC with milliseconds, as everywhere.
@@ -119,9 +127,11 @@ mod tests {
             .without_time()
             .fmt_fields(debug_fn(escaped_field).delimited(" "))
             .finish();
+
         tracing::subscriber::with_default(log, || {
             tracing::warn!(file = %"a\u{1b}[2J", error = "b\u{7}", n = 1, "not read:\r{}", "\u{9b}x");
         });
+
         let line = std::io::read_to_string(&mut reader).unwrap();
         assert_eq!(
             line,

@@ -23,15 +23,15 @@ pub mod recorded;
 
 pub use loads::Loads;
 pub use outboxes::{OutboxWatch, Outboxes, RowCounts};
-use recorded::{Recorded, Rejection};
+use recorded::{EnqueueRejectionReason, Recorded};
 
-/// Most canaries with a series of their own.
+/// The maximum number of canaries with a series of their own.
 const CANARIES_MAX: usize = 100;
 
 /// What a runner has measured since its start.
 #[derive(Default)]
 pub struct Metrics {
-    /// One lock for all: the loops that take it do so once a call of the store.
+    /// One lock is enough: each loop takes it only once for each call of the store.
     recorded: Mutex<Recorded>,
     slots: OnceLock<Box<dyn Fn() -> Slots + Send + Sync>>,
     /// It counts the connections of handlers. Weak, so that it ends with the runner.
@@ -72,29 +72,33 @@ impl Metrics {
         self.slots.get().map(|slots| slots())
     }
 
-    /// A program's request to enqueue was answered with this error.
-    pub fn enqueue_rejected(&self, answer: StatusCode) {
-        self.recorded.lock().reject(Rejection::of(answer), 1);
+    /// Counts a request to enqueue that failed with this status.
+    pub fn enqueue_rejected(&self, status: StatusCode) {
+        self.recorded
+            .lock()
+            .reject(EnqueueRejectionReason::from_status(status), 1);
     }
 
-    /// The store refused so many jobs that waited in the spool.
+    /// Counts jobs from the spool that the store has rejected.
     pub fn spooled_rejected(&self, jobs: u64) {
-        self.recorded.lock().reject(Rejection::Spooled, jobs);
+        self.recorded
+            .lock()
+            .reject(EnqueueRejectionReason::Spooled, jobs);
     }
 
-    /// `slots` counts them.
+    /// Sets the function that counts the runner's slots.
     pub fn watch_slots(&self, slots: impl Fn() -> Slots + Send + Sync + 'static) {
         // A runner starts once.
         let _ = self.slots.set(Box::new(slots));
     }
 
-    /// Handlers run in this sandbox.
+    /// Sets the sandbox whose HTTP connections are reported.
     pub fn watch_sandbox(&self, sandbox: Weak<Sandbox>) {
         // A runner starts once.
         let _ = self.sandbox.set(sandbox);
     }
 
-    /// `databases` lists them.
+    /// Sets the function that samples the handlers' databases.
     pub fn watch_databases(
         &self,
         databases: impl Fn() -> Vec<DatabaseSample> + Send + Sync + 'static,
@@ -103,11 +107,12 @@ impl Metrics {
         let _ = self.databases.set(Box::new(databases));
     }
 
+    /// The current state of the handlers' databases; empty until the runner has started.
     pub fn databases(&self) -> Vec<DatabaseSample> {
-        self.databases
-            .get()
-            .map(|databases| databases())
-            .unwrap_or_default()
+        match self.databases.get() {
+            Some(sample) => sample(),
+            None => Vec::new(),
+        }
     }
 
     /// The HTTP connections of handlers; `None` while the runner has no sandbox.
@@ -115,29 +120,28 @@ impl Metrics {
         Some(self.sandbox.get()?.upgrade()?.http_connections())
     }
 
-    /// The store has answered a claim after this time.
-    pub fn claimed(&self, took: Duration, jobs: &[ClaimedJob]) {
+    /// Records the latency of a claim, and the due times of its jobs.
+    pub fn claimed(&self, latency: Duration, jobs: &[ClaimedJob]) {
         let mut recorded = self.recorded.lock();
-        recorded.claims.observe(took);
-        recorded
-            .due_together
-            .claimed(jobs.iter().map(|job| job.ready_ms()), monotonic());
+        recorded.claims.observe(latency);
+        let due_times_ms = jobs.iter().map(|job| job.ready_ms());
+        recorded.due_together.claimed(due_times_ms, monotonic());
     }
 
-    /// The store has answered a heartbeat after this time.
-    pub fn heartbeat(&self, took: Duration) {
-        self.recorded.lock().heartbeats.observe(took);
+    /// Records the latency of a heartbeat.
+    pub fn heartbeat(&self, latency: Duration) {
+        self.recorded.lock().heartbeats.observe(latency);
     }
 
-    /// The store has answered for these outcomes.
-    pub fn settled(&self, settlements: &[Settlement], answers: &[Settled]) {
+    /// Counts the outcomes that the store has written. `replies` has one entry for each settlement.
+    pub fn settled(&self, settlements: &[Settlement], replies: &[Settled]) {
         let mut recorded = self.recorded.lock();
-        for (settlement, answer) in settlements.iter().zip(answers) {
-            recorded.kinds.settled(settlement, *answer);
+        for (settlement, reply) in settlements.iter().zip(replies) {
+            recorded.kinds.settled(settlement, *reply);
         }
     }
 
-    /// Jobs were taken from a lost runner.
+    /// Counts jobs that were reclaimed from a lost runner.
     pub fn reclaimed(&self, jobs: &Reclaimed) {
         let recorded = &mut self.recorded.lock().reclaimed;
         recorded.ready += jobs.ready;
@@ -145,7 +149,7 @@ impl Metrics {
         recorded.cancelled += jobs.cancelled;
     }
 
-    /// The canaries are these now.
+    /// Replaces the reported shares of jobs that run on canaries.
     pub fn canaries(&self, canaries: &Canaries) {
         let kinds: BTreeSet<&Name> = canaries
             .kinds
@@ -153,19 +157,22 @@ impl Metrics {
             .flat_map(|canary| &canary.kinds)
             .collect();
         let share = |kind: &Name| {
-            let percent = canaries.latest(std::slice::from_ref(kind))?.1.percent();
+            let (_, canary) = canaries.latest(std::slice::from_ref(kind))?;
+            let percent = canary.percent();
             (percent > 0).then(|| (kind.clone(), f64::from(percent) / 100.0))
         };
+
         let shares = kinds.into_iter().filter_map(share).take(CANARIES_MAX);
         self.recorded.lock().canary_shares = shares.collect();
     }
 
-    /// This runner has decided about a canary.
-    pub fn canary_decided(&self, what: What) {
-        self.recorded.lock().canaries[what as usize] += 1;
+    /// Counts a decision of this runner about a canary.
+    pub fn canary_decided(&self, decision: What) {
+        self.recorded.lock().canaries[decision as usize] += 1;
     }
 
-    /// The runner serves these kinds now, and so many modules were loaded, or failed to load, since the last call.
+    /// Adds series for the kinds that the runner serves now, and counts the modules that have loaded
+    /// or failed to load since the last call.
     pub fn handlers(&self, kinds: &[Name], (loaded, failed): (u64, u64)) {
         let mut recorded = self.recorded.lock();
         recorded.kinds.serve(kinds);
@@ -181,10 +188,11 @@ mod tests {
     #[test]
     fn an_answer_to_a_program_says_why_its_job_was_rejected() {
         let metrics = Metrics::default();
-        for answer in [400, 401, 403, 409, 413, 415, 422, 429, 500, 503] {
-            metrics.enqueue_rejected(StatusCode::from_u16(answer).expect("a status"));
+        for status in [400, 401, 403, 409, 413, 415, 422, 429, 500, 503] {
+            metrics.enqueue_rejected(StatusCode::from_u16(status).expect("a status"));
         }
         metrics.spooled_rejected(7);
+
         let rejected: Vec<_> = metrics.recorded.lock().rejected().collect();
         let wanted = [
             ("invalid", 3),

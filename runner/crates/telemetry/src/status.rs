@@ -1,4 +1,4 @@
-//! What may be seen of a runner from its start to its end, also while it waits for its store.
+//! The observable state of a runner from its start to its end, also while it waits for its store.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,10 +19,10 @@ pub use ends::Ends;
 
 type Readiness = Box<dyn Fn() -> Result<(), NotReady> + Send + Sync>;
 
-/// Made before the runner starts. Clones show the same runner.
+/// Created before the runner starts. Clones share the same state.
 #[derive(Clone)]
 pub struct RunnerStatus {
-    /// How its claims fare.
+    /// Whether its claims succeed.
     pub claims: Arc<ClaimHealth>,
     /// What it has measured.
     pub metrics: Arc<Metrics>,
@@ -30,7 +30,7 @@ pub struct RunnerStatus {
     pub reporter: Arc<Reporter>,
     /// Signals the ends of jobs to requests that wait for them.
     pub ends: Arc<Ends>,
-    /// What became of its spans, if it exports traces.
+    /// The numbers of exported and dropped spans, if it exports traces.
     pub spans: Arc<OnceLock<Arc<SpanCounts>>>,
     /// The settings of the spool, once they were read again.
     pub spool: watch::Sender<Option<SpoolSettings>>,
@@ -39,7 +39,7 @@ pub struct RunnerStatus {
     registry: Arc<OnceLock<Registry>>,
     /// Set when the handlers of its start are loaded.
     of_handlers: Arc<OnceLock<Readiness>>,
-    /// False in a process that only looks at a store.
+    /// False in a process that only monitors a store.
     pub runs_jobs: bool,
 }
 
@@ -70,7 +70,7 @@ impl Default for RunnerStatus {
 }
 
 impl RunnerStatus {
-    /// That of a process without a runner.
+    /// The status of a process that runs no jobs.
     pub fn without_runner() -> Self {
         Self {
             runs_jobs: false,
@@ -78,6 +78,7 @@ impl RunnerStatus {
         }
     }
 
+    /// Publishes the opened store, together with the current runtime.
     pub fn has_opened(&self, store: Arc<dyn Store>) {
         self.opened.send_replace(Some(Opened {
             store,
@@ -85,15 +86,14 @@ impl RunnerStatus {
         }));
     }
 
+    /// Publishes the handler registry. Only the first call counts.
     pub fn has_handlers(&self, registry: &Registry) {
         let _ = self.registry.set(registry.clone());
     }
 
-    pub fn has_loaded(
-        &self,
-        of_handlers: impl Fn() -> Result<(), NotReady> + Send + Sync + 'static,
-    ) {
-        let _ = self.of_handlers.set(Box::new(of_handlers));
+    /// Marks the first handlers as loaded. From now on, `check` decides whether they are ready.
+    pub fn has_loaded(&self, check: impl Fn() -> Result<(), NotReady> + Send + Sync + 'static) {
+        let _ = self.of_handlers.set(Box::new(check));
     }
 
     /// Whether the runner would start a job that is due now.
@@ -102,12 +102,13 @@ impl RunnerStatus {
     /// Why it would not.
     pub fn ready(&self) -> Result<(), NotReady> {
         self.claims.ready()?;
-        self.of_handlers
-            .get()
-            .map_or(Err(NotReady::Loading), |ready| ready())
+        match self.of_handlers.get() {
+            Some(check_handlers) => check_handlers(),
+            None => Err(NotReady::Loading),
+        }
     }
 
-    /// What serves now; `None` while the runner starts.
+    /// The handlers that serve now; `None` while the runner starts.
     pub fn handlers(&self) -> Option<Arc<Snapshot>> {
         self.registry.get().map(Registry::snapshot)
     }
@@ -122,15 +123,15 @@ impl RunnerStatus {
 
     /// Waits until the store is opened. That may never happen: a runner that cannot open it ends.
     pub async fn opened(&self) -> Opened {
-        let mut opened = self.opened.subscribe();
-        // The sender lives as long as `self`.
-        match opened
-            .wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|opened| opened.clone())
-        {
+        let mut receiver = self.opened.subscribe();
+        let opened = match receiver.wait_for(Option::is_some).await {
+            Ok(opened) => opened.clone(),
+            Err(_) => None,
+        };
+
+        match opened {
             Some(opened) => opened,
+            // Unreachable: `self` keeps the sender alive.
             None => std::future::pending().await,
         }
     }

@@ -3,6 +3,7 @@
 //! A guest's thread encodes the spans of an attempt and adds them to a bounded queue. One task sends them, and nothing
 //! waits for it.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,12 +32,13 @@ const DELAYED_FROM_MS: u64 = 1_000;
 const JOINS_WITHIN_MS: u64 = 5 * 60_000;
 /// The most jobs in a row, each enqueued by the one before, that share a trace.
 const GENERATIONS_MAX: u64 = 16;
-/// An attempt's span id has its place in that row above so many random bits. So the count needs no room in the store.
+/// The low bits of an attempt's span id are random. The bits above them hold its generation, so
+/// that the count needs no room in the store.
 const RANDOM_BITS: u32 = 59;
 /// How long a runner that stops waits for the collector.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 
-/// What became of the spans of a runner.
+/// How many spans a runner has exported and dropped.
 #[derive(Debug, Default)]
 pub struct SpanCounts {
     pub exported: AtomicU64,
@@ -64,21 +66,36 @@ pub fn start(
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
     let (settings, problems) = Settings::read(&variable);
     if !problems.is_empty() {
-        let (traces, problems) = (
-            if settings.is_some() { "on" } else { "off" },
-            problems.join("; "),
-        );
+        let traces = if settings.is_some() { "on" } else { "off" };
+        let problems = problems.join("; ");
         tracing::warn!(
             traces,
             problems,
             "cannot use some settings of OpenTelemetry"
         );
     }
+
     let settings = settings?;
     tracing::info!(
         collector = settings.url.origin().ascii_serialization(),
         "exporting traces"
     );
+
+    let queue = Arc::new(SpanQueue::new(Arc::clone(counts.get_or_init(Arc::default))));
+    let tracer = Tracer {
+        sampler: settings.sampler,
+        queue: Arc::clone(&queue),
+    };
+
+    let client = OwnClient::new(runner.proxy.clone());
+    let request_head = otlp::head(&resource_attributes(&settings, runner));
+    let exporter = Exporter::new(client, settings, request_head, Arc::clone(&queue));
+    let task = tokio::spawn(exporter.run());
+    Some((tracer, Exporting { queue, task }))
+}
+
+/// The configured attributes of the OpenTelemetry resource, with defaults for the missing ones.
+fn resource_attributes(settings: &Settings, runner: &RunSettings) -> BTreeMap<String, String> {
     let mut resource = settings.resource.clone();
     for (key, value) in [
         ("service.name", "hourhand"),
@@ -90,24 +107,7 @@ pub fn start(
             .entry(key.to_owned())
             .or_insert_with(|| value.to_owned());
     }
-    let queue = Arc::new(SpanQueue::new(Arc::clone(counts.get_or_init(Arc::default))));
-    let tracer = Tracer {
-        sampler: settings.sampler,
-        queue: Arc::clone(&queue),
-    };
-    let exporter = Exporter::new(
-        OwnClient::new(runner.proxy.clone()),
-        settings,
-        otlp::head(&resource),
-        Arc::clone(&queue),
-    );
-    Some((
-        tracer,
-        Exporting {
-            queue,
-            task: tokio::spawn(exporter.run()),
-        },
-    ))
+    resource
 }
 
 impl Exporting {
@@ -130,31 +130,44 @@ fn creator(job: &Job) -> Option<TraceContext> {
 impl Tracer {
     /// The trace of an attempt that begins at `now_ms`, on the store's clock. `None` if the system has no random numbers.
     ///
-    /// Only a job that runs at once joins the trace of its creator. Otherwise traces would last for hours. A chain of jobs
-    /// may never end, so it is cut into several traces, and each of them is sampled anew.
+    /// Only a job that runs at once joins the trace of its creator. Otherwise traces would last for
+    /// hours. A chain of jobs may never end, so it is cut into several traces, each sampled separately.
     pub fn begin(&self, claimed: &ClaimedJob, now_ms: u64) -> Option<Arc<Trace>> {
         let mut random = [[0; 8]; 3];
         getrandom::fill(random.as_flattened_mut()).ok()?;
-        let [span_id, high, low] = random.map(u64::from_le_bytes);
-        let (creator, enqueued_ms) = (creator(&claimed.job), claimed.job.enqueued_ms);
-        let is_child = claimed.job.facts().parent().is_some();
-        let generation = creator
-            .filter(|_| is_child)
-            .map_or(0, |it| (it.span_id >> RANDOM_BITS) % GENERATIONS_MAX + 1);
-        let joins = claimed.attempt == 1
-            && generation < GENERATIONS_MAX
-            && claimed.due_ms.saturating_sub(enqueued_ms) < DELAYED_FROM_MS
-            && now_ms.saturating_sub(enqueued_ms) < JOINS_WITHIN_MS;
-        let new_id = (u128::from(high) << 64 | u128::from(low)).max(1);
-        let parent = creator.filter(|_| joins);
-        let trace_id = parent.map_or(new_id, |parent| parent.trace_id);
+        let [random_span_id, high, low] = random.map(u64::from_le_bytes);
+
+        let creator = creator(&claimed.job);
+        let is_follow_up = claimed.job.facts().parent().is_some();
+        let generation = match creator {
+            Some(creator) if is_follow_up => (creator.span_id >> RANDOM_BITS) % GENERATIONS_MAX + 1,
+            _ => 0,
+        };
+
+        let enqueued_ms = claimed.job.enqueued_ms;
+        let delay_ms = claimed.due_ms.saturating_sub(enqueued_ms);
+        let waited_ms = now_ms.saturating_sub(enqueued_ms);
+        let runs_at_once =
+            claimed.attempt == 1 && delay_ms < DELAYED_FROM_MS && waited_ms < JOINS_WITHIN_MS;
+        let joins_creator = runs_at_once && generation < GENERATIONS_MAX;
+        let parent = if joins_creator { creator } else { None };
+
+        let trace_id = match parent {
+            Some(parent) => parent.trace_id,
+            // A trace id of 0 is invalid.
+            None => (u128::from(high) << 64 | u128::from(low)).max(1),
+        };
+        let generation_bits = if parent.is_some() {
+            generation << RANDOM_BITS
+        } else {
+            0
+        };
+        let sampling_context = if is_follow_up { parent } else { creator };
+
         Some(Arc::new(Trace::begin(TraceContext {
             trace_id,
-            span_id: parent.map_or(0, |_| generation << RANDOM_BITS)
-                | (span_id % (1 << RANDOM_BITS)),
-            is_sampled: self
-                .sampler
-                .samples(trace_id, if is_child { parent } else { creator }),
+            span_id: generation_bits | (random_span_id % (1 << RANDOM_BITS)),
+            is_sampled: self.sampler.samples(trace_id, sampling_context),
             is_random: parent.is_some_and(|parent| parent.is_random),
         })))
     }
@@ -166,42 +179,15 @@ impl Tracer {
         if !trace.context.is_sampled || has_not_started {
             return;
         }
+
         // An empty log stays empty, which saves the job a write to the store.
         if log.version() > 0 {
             log.line("INFO", &format!("trace_id={:032x}", trace.context.trace_id));
         }
-        let (job, (calls, left_out)) = (&claimed.job, trace.take_calls(&log.scrub()));
-        let mut attributes = vec![
-            ("messaging.system", Attribute::text("hourhand")),
-            ("messaging.operation.name", Attribute::text("process")),
-            ("messaging.operation.type", Attribute::text("process")),
-            (
-                "messaging.destination.name",
-                Attribute::text(job.queue.as_str()),
-            ),
-            ("messaging.message.id", Attribute::text(job.id.as_str())),
-            ("hourhand.kind", Attribute::text(job.kind.as_str())),
-            (
-                "hourhand.attempt",
-                Attribute::Number(claimed.attempt.into()),
-            ),
-            ("hourhand.outcome", Attribute::text(settlement.word())),
-        ];
-        if let Some(run) = run {
-            attributes.push(("hourhand.handler", Attribute::text(&*run.handler)));
-            attributes.push((
-                "hourhand.start_delay_us",
-                Attribute::Number(run.lateness_us),
-            ));
-        }
-        attributes.extend(
-            settlement
-                .step()
-                .map(|step| ("hourhand.step", Attribute::text(&*step.name))),
-        );
-        attributes.extend(
-            (left_out > 0).then_some(("hourhand.calls_left_out", Attribute::Number(left_out))),
-        );
+
+        let job = &claimed.job;
+        let (calls, calls_left_out) = trace.take_calls(&log.scrub());
+        let attributes = attempt_attributes(claimed, settlement, calls_left_out);
         let error = match outcome {
             Outcome::Retry { reason, .. } | Outcome::Dead { reason, .. } => {
                 Some(reason.to_string())
@@ -216,7 +202,48 @@ impl Tracer {
             attributes,
             error,
         };
+
         let json = otlp::spans(trace.context.trace_id, creator(job), &attempt, &calls);
         self.queue.push(&json, 1 + calls.len() as u64);
     }
+}
+
+/// The attributes of an attempt's own span.
+fn attempt_attributes(
+    claimed: &ClaimedJob,
+    settlement: &Settlement,
+    calls_left_out: u64,
+) -> Vec<(&'static str, Attribute)> {
+    let job = &claimed.job;
+    let mut attributes = vec![
+        ("messaging.system", Attribute::text("hourhand")),
+        ("messaging.operation.name", Attribute::text("process")),
+        ("messaging.operation.type", Attribute::text("process")),
+        (
+            "messaging.destination.name",
+            Attribute::text(job.queue.as_str()),
+        ),
+        ("messaging.message.id", Attribute::text(job.id.as_str())),
+        ("hourhand.kind", Attribute::text(job.kind.as_str())),
+        (
+            "hourhand.attempt",
+            Attribute::Number(claimed.attempt.into()),
+        ),
+        ("hourhand.outcome", Attribute::text(settlement.word())),
+    ];
+
+    if let Some(run) = &settlement.run {
+        attributes.push(("hourhand.handler", Attribute::text(&*run.handler)));
+        attributes.push((
+            "hourhand.start_delay_us",
+            Attribute::Number(run.lateness_us),
+        ));
+    }
+    if let Some(step) = settlement.step() {
+        attributes.push(("hourhand.step", Attribute::text(&*step.name)));
+    }
+    if calls_left_out > 0 {
+        attributes.push(("hourhand.calls_left_out", Attribute::Number(calls_left_out)));
+    }
+    attributes
 }

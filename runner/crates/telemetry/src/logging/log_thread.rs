@@ -16,9 +16,7 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Most lines in the queue.
 const QUEUED_MAX: usize = 1_024;
-/// Most bytes in the queue.
 const QUEUED_BYTES_MAX: u64 = 8 << 20;
 /// How long a process waits for its last lines to be written.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
@@ -56,16 +54,18 @@ struct State {
 pub(super) fn start() -> io::Result<LogQueue> {
     // The standard library's handle is locked while it blocks, and would block all others.
     let stderr = File::from(io::stderr().as_fd().try_clone_to_owned()?);
-    let (entries, to_write) = sync_channel(QUEUED_MAX);
+    let (entries, receiver) = sync_channel(QUEUED_MAX);
     let queue = LogQueue {
         entries,
         state: Arc::default(),
     };
+
     let state = Arc::clone(&queue.state);
-    let report = |lines| tracing::error!(lines, "log lines dropped: stderr was not read");
+    let report_dropped = |lines| tracing::error!(lines, "log lines dropped: stderr was not read");
     std::thread::Builder::new()
         .name("log".to_owned())
-        .spawn(move || write(stderr, &to_write, &state, report))?;
+        .spawn(move || write_queued_lines(stderr, &receiver, &state, report_dropped))?;
+
     let _ = QUEUE.set(queue.clone());
     std::panic::set_hook(Box::new(log_panic));
     Ok(queue)
@@ -75,10 +75,11 @@ pub(super) fn start() -> io::Result<LogQueue> {
 pub fn flush() {
     let Some(queue) = QUEUE.get() else { return };
     let (reply, written) = sync_channel(1);
-    let asked =
-        !queue.state.is_stuck.load(Relaxed) && queue.entries.try_send(Entry::Flush(reply)).is_ok();
-    let done = asked && written.recv_timeout(FLUSH_MAX).is_ok();
-    queue.state.is_stuck.store(!done, Relaxed);
+
+    let was_stuck = queue.state.is_stuck.load(Relaxed);
+    let is_requested = !was_stuck && queue.entries.try_send(Entry::Flush(reply)).is_ok();
+    let is_flushed = is_requested && written.recv_timeout(FLUSH_MAX).is_ok();
+    queue.state.is_stuck.store(!is_flushed, Relaxed);
 }
 
 /// Writes the last message of a command after all log lines. False without a log thread: then the caller writes it.
@@ -86,7 +87,8 @@ pub fn write_last(text: &str) -> bool {
     let Some(queue) = QUEUE.get() else {
         return false;
     };
-    // Never fails: what does not fit is counted.
+
+    // Never fails: a line that does not fit is counted as dropped.
     let _ = queue.clone().write(text.as_bytes());
     flush();
     true
@@ -101,6 +103,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
         std::backtrace::BacktraceStatus::Captured => format!("\n{backtrace}"),
         _ => String::new(),
     };
+
     let text = format!("thread '{name}' {panic}{backtrace}");
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::error!("{text}");
@@ -109,21 +112,28 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     }
 }
 
-/// Writes the queue's lines. Calls `report` with the number of dropped lines once the queue is empty again.
-fn write(mut stderr: File, to_write: &Receiver<Entry>, state: &State, report: impl Fn(u64)) {
+/// The log thread's loop. Calls `report_dropped` with the number of dropped lines once the queue is
+/// empty again.
+fn write_queued_lines(
+    mut stderr: File,
+    receiver: &Receiver<Entry>,
+    state: &State,
+    report_dropped: impl Fn(u64),
+) {
     loop {
-        let entry = match to_write.try_recv() {
+        let entry = match receiver.try_recv() {
             Ok(entry) => entry,
             Err(TryRecvError::Empty) => {
                 let dropped = state.dropped.swap(0, Relaxed);
                 if dropped > 0 {
-                    report(dropped);
+                    report_dropped(dropped);
                 }
-                let Ok(entry) = to_write.recv() else { return };
+                let Ok(entry) = receiver.recv() else { return };
                 entry
             }
             Err(TryRecvError::Disconnected) => return,
         };
+
         match entry {
             Entry::Line(line) => {
                 write_line(&mut stderr, &line);
@@ -151,8 +161,11 @@ impl Write for LogQueue {
     /// `tracing` writes one line per call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let bytes = line.len() as u64;
-        let fits = self.state.queued_bytes.fetch_add(bytes, Relaxed) + bytes <= QUEUED_BYTES_MAX;
-        if !fits || self.entries.try_send(Entry::Line(line.to_vec())).is_err() {
+        let queued_bytes = self.state.queued_bytes.fetch_add(bytes, Relaxed) + bytes;
+        let is_queued = queued_bytes <= QUEUED_BYTES_MAX
+            && self.entries.try_send(Entry::Line(line.to_vec())).is_ok();
+
+        if !is_queued {
             self.state.queued_bytes.fetch_sub(bytes, Relaxed);
             self.state.dropped.fetch_add(1, Relaxed);
         }
@@ -182,26 +195,29 @@ mod tests {
     #[test]
     fn lines_that_do_not_fit_are_dropped_and_counted() {
         let (reader, writer) = io::pipe().expect("a pipe");
-        let (entries, to_write) = sync_channel(10);
+        let (entries, receiver) = sync_channel(10);
         let mut queue = LogQueue {
             entries,
             state: Arc::default(),
         };
-        let (state, later) = (Arc::clone(&queue.state), queue.clone());
-        let report = move |dropped| {
-            later
+        let state = Arc::clone(&queue.state);
+        let report_queue = queue.clone();
+        let report_dropped = move |dropped| {
+            let line = format!("{dropped} dropped\n");
+            report_queue
                 .clone()
-                .write_all(format!("{dropped} dropped\n").as_bytes())
+                .write_all(line.as_bytes())
                 .expect("taken")
         };
-        std::thread::spawn(move || {
-            write(File::from(OwnedFd::from(writer)), &to_write, &state, report)
-        });
+        let stderr = File::from(OwnedFd::from(writer));
+        std::thread::spawn(move || write_queued_lines(stderr, &receiver, &state, report_dropped));
+
         // More than the pipe and the queue hold.
         let line = [&[b'.'; 9_999][..], b"\n"].concat();
         for _ in 0..1_000 {
             queue.write_all(&line).expect("nobody waits");
         }
+
         let mut text = Vec::new();
         let mut reader = File::from(OwnedFd::from(reader));
         while !text.ends_with(b" dropped\n") {
@@ -209,6 +225,7 @@ mod tests {
             let read = reader.read(&mut piece).expect("a log");
             text.extend_from_slice(&piece[..read]);
         }
+
         let text = String::from_utf8(text).expect("text");
         let whole = text.lines().filter(|line| line.len() == 9_999).count();
         let dropped = text

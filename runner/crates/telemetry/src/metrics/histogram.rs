@@ -1,4 +1,4 @@
-//! Durations, counted by size.
+//! A histogram of durations.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use hourhand_store::records::minutes::{BUCKETS, LIMITS_US, bucket_of};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// How many durations are at most as long as each limit, and longer than the one before. The last are longer than all.
+    /// The count of each bucket, not cumulative. A bucket includes its upper limit. The last one has
+    /// no limit.
     counts: [u64; BUCKETS],
     sum_us: u64,
 }
@@ -26,12 +27,12 @@ impl Histogram {
         self.counts.iter().sum()
     }
 
-    /// All of them together, in seconds.
+    /// The sum of all durations, in seconds.
     pub fn sum(&self) -> f64 {
         seconds(self.sum_us)
     }
 
-    /// Each limit in seconds, with its own count.
+    /// Each bucket's upper limit in seconds, with its count, which is not cumulative.
     pub fn buckets(&self) -> Vec<(f64, u64)> {
         let limits = LIMITS_US.into_iter().map(seconds).chain([f64::INFINITY]);
         limits.zip(self.counts).collect()
@@ -52,6 +53,7 @@ mod tests {
         for us in [0, 1_000, 1_001, 1_800_000_000, 1_800_000_001] {
             histogram.observe_us(us);
         }
+
         let counted: Vec<(f64, u64)> = histogram
             .buckets()
             .into_iter()

@@ -1,4 +1,4 @@
-//! What became of jobs, by kind.
+//! The outcomes and durations of jobs, by kind.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use hourhand_store::{Settled, Settlement};
 
 use super::histogram::Histogram;
 
-/// Most kinds with series of their own.
+/// The maximum number of kinds with series of their own.
 const KINDS_MAX: usize = 100;
 
 /// Counts of each kind that has or had a handler here. They stay when it is removed: counters never go down.
@@ -32,8 +32,8 @@ pub struct KindCounts {
 }
 
 impl Kinds {
-    /// Counts these by themselves from now on, and shows them before their first job: Prometheus misses the first step
-    /// of a counter that does not begin at 0.
+    /// Gives these kinds their own series, even before their first job: Prometheus misses the first
+    /// increase of a counter that does not begin at 0.
     pub(super) fn serve(&mut self, kinds: &[Name]) {
         for kind in kinds {
             if self.own.len() < KINDS_MAX && !self.own.contains_key(kind) {
@@ -43,24 +43,26 @@ impl Kinds {
     }
 
     /// Counts one outcome, if the store has written it.
-    pub(super) fn settled(&mut self, settlement: &Settlement, answer: Settled) {
-        let Some(place) = outcome_place(settlement, answer) else {
+    pub(super) fn settled(&mut self, settlement: &Settlement, reply: Settled) {
+        let Some(outcome_index) = outcome_place(settlement, reply) else {
             return;
         };
+
         let kind = settlement.lane.served_kind();
         if settlement.run.is_some() {
             // It has a handler, which may be so new that the runner has not announced it yet.
             self.serve(std::slice::from_ref(&*kind));
         }
+
         let counts = self.own.get_mut(&*kind).unwrap_or(&mut self.others);
-        counts.outcomes[place] += 1;
-        counts.expired += u64::from(matches!(
-            settlement.outcome,
-            Outcome::NotStarted {
-                reason: Reason::Expired,
-                ..
-            }
-        ));
+        counts.outcomes[outcome_index] += 1;
+        if let Outcome::NotStarted {
+            reason: Reason::Expired,
+            ..
+        } = settlement.outcome
+        {
+            counts.expired += 1;
+        }
         if let Some(run) = &settlement.run {
             counts.start_delay.observe_us(run.lateness_us);
             counts.run.observe_us(run.duration_us);
@@ -69,10 +71,10 @@ impl Kinds {
 
     /// The counts of each kind, then those of all others.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &KindCounts)> {
-        let own = self
+        let tracked = self
             .own
             .iter()
             .map(|(kind, counts)| (kind.as_str(), counts));
-        own.chain([(super::OTHERS, &self.others)])
+        tracked.chain([(super::OTHERS, &self.others)])
     }
 }

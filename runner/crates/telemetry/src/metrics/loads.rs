@@ -5,31 +5,43 @@ use std::path::PathBuf;
 
 use hourhand_handlers::{HandlerStatus, Status};
 
-/// The versions that serve and the problems that are known: whether it serves, its file, and since when.
+/// Remembers the loads that it has counted, to count each one once.
 #[derive(Default)]
-pub struct Loads(BTreeSet<(bool, PathBuf, u64)>);
+pub struct Loads {
+    counted: BTreeSet<ModuleLoadResult>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ModuleLoadResult {
+    is_active: bool,
+    file: PathBuf,
+    since_ms: u64,
+}
 
 impl Loads {
     /// How many versions have begun to serve since the last call, and how many problems are new.
-    pub fn count(&mut self, files: &[HandlerStatus]) -> (u64, u64) {
-        let current = files.iter().filter(|file| file.status != Status::Draining);
-        let current: BTreeSet<_> = current
-            .map(|file| {
-                (
-                    file.status == Status::Active,
-                    file.file.clone(),
-                    file.since_ms,
-                )
+    pub fn count(&mut self, handlers: &[HandlerStatus]) -> (u64, u64) {
+        let current: BTreeSet<_> = handlers
+            .iter()
+            .filter(|handler| handler.status != Status::Draining)
+            .map(|handler| ModuleLoadResult {
+                is_active: handler.status == Status::Active,
+                file: handler.file.clone(),
+                since_ms: handler.since_ms,
             })
             .collect();
-        let new = |serves: bool| {
-            let of_state = current.iter().filter(|(active, ..)| *active == serves);
-            of_state
-                .filter(|version| !self.0.contains(*version))
-                .count() as u64
-        };
-        let counted = (new(true), new(false));
-        self.0 = current;
-        counted
+
+        let mut loaded = 0;
+        let mut failed = 0;
+        for new_result in current.difference(&self.counted) {
+            if new_result.is_active {
+                loaded += 1;
+            } else {
+                failed += 1;
+            }
+        }
+
+        self.counted = current;
+        (loaded, failed)
     }
 }

@@ -1,4 +1,4 @@
-//! What the drainers of this runner have seen of their outbox tables.
+//! The state of this runner's outbox tables, as their drainers report it.
 //!
 //! Metrics, heartbeats and alerts read only this, so they cost the application's database nothing.
 
@@ -13,7 +13,7 @@ use hourhand_fleet::database_wait::MESSAGE_BYTES_MAX;
 use hourhand_fleet::outbox_report::{Culprit, OutboxReport};
 use parking_lot::Mutex;
 
-/// A look that found no waiting row proves nothing after this time.
+/// A poll that found no waiting row proves nothing after this time.
 const LOOK_VALID_FOR: Duration = Duration::from_secs(5);
 
 /// The outbox tables of this runner. The settings file bounds their number.
@@ -24,9 +24,9 @@ pub struct Outboxes(Mutex<BTreeMap<Name, Weak<OutboxWatch>>>);
 pub struct OutboxWatch(Mutex<Seen>);
 
 struct Seen {
-    /// The last look that succeeded, or else the drainer's start.
+    /// The last poll that succeeded, or else the drainer's start.
     looked: Monotonic,
-    /// The age of the oldest waiting row at that look.
+    /// The age of the oldest waiting row at that poll.
     oldest: Option<Duration>,
     is_readable: bool,
     refused: Option<u64>,
@@ -48,23 +48,24 @@ pub struct RowCounts {
 impl Outboxes {
     /// Starts to report the outbox table of a database. Its counts go on if an earlier drainer still reports.
     pub fn watch(&self, database: &Name) -> Arc<OutboxWatch> {
-        let mut all = self.0.lock();
-        all.retain(|_, watch| watch.strong_count() > 0);
-        all.get(database)
-            .and_then(Weak::upgrade)
-            .unwrap_or_else(|| {
-                let watch = Arc::new(OutboxWatch(Mutex::new(Seen::new(monotonic()))));
-                all.insert(database.clone(), Arc::downgrade(&watch));
-                watch
-            })
+        let mut monitors = self.0.lock();
+        monitors.retain(|_, monitor| monitor.strong_count() > 0);
+        if let Some(monitor) = monitors.get(database).and_then(Weak::upgrade) {
+            return monitor;
+        }
+
+        let state = Seen::new(monotonic());
+        let monitor = Arc::new(OutboxWatch(Mutex::new(state)));
+        monitors.insert(database.clone(), Arc::downgrade(&monitor));
+        monitor
     }
 
     /// Each table as it is now.
     pub fn samples(&self) -> Vec<(Name, OutboxReport, RowCounts)> {
-        let sample = |(database, watch): (&Name, &Weak<OutboxWatch>)| {
-            let watch = watch.upgrade()?;
-            let seen = watch.0.lock();
-            Some((database.clone(), seen.report(monotonic()), seen.rows))
+        let sample = |(database, monitor): (&Name, &Weak<OutboxWatch>)| {
+            let monitor = monitor.upgrade()?;
+            let state = monitor.0.lock();
+            Some((database.clone(), state.report(monotonic()), state.rows))
         };
         self.0.lock().iter().filter_map(sample).collect()
     }
@@ -79,14 +80,19 @@ impl Outboxes {
 }
 
 impl OutboxWatch {
-    /// The table was read. `oldest` is the age of its oldest waiting row.
-    pub fn looked(&self, oldest: Option<Duration>) {
-        let mut seen = self.0.lock();
+    /// Records a successful read of the table. `oldest_row_age` is `None` if no row waits.
+    pub fn looked(&self, oldest_row_age: Option<Duration>) {
+        let mut state = self.0.lock();
+
         // A younger row shows that another runner has drained the table.
-        if !seen.is_readable || oldest.is_none() || oldest < seen.oldest {
-            seen.obstacle = None;
+        let was_drained = oldest_row_age.is_none() || oldest_row_age < state.oldest;
+        if !state.is_readable || was_drained {
+            state.obstacle = None;
         }
-        (seen.looked, seen.oldest, seen.is_readable) = (monotonic(), oldest, true);
+
+        state.looked = monotonic();
+        state.oldest = oldest_row_age;
+        state.is_readable = true;
     }
 
     /// Records the number of refused rows in the table.
@@ -94,58 +100,60 @@ impl OutboxWatch {
         self.0.lock().refused = Some(rows);
     }
 
-    /// The table cannot be read, until the next call of [`Self::looked`].
-    pub fn cannot_look(&self, why: impl ToString) {
-        self.cannot_drain(Culprit::Database, why);
+    /// Marks the table as unreadable, until the next call of [`Self::looked`].
+    pub fn cannot_look(&self, reason: impl ToString) {
+        self.cannot_drain(Culprit::Database, reason);
         self.0.lock().is_readable = false;
     }
 
-    /// Waiting rows cannot be drained, until some are.
-    pub fn cannot_drain(&self, culprit: Culprit, why: impl ToString) {
-        self.0.lock().obstacle = Some((culprit, capped(why.to_string(), MESSAGE_BYTES_MAX)));
+    /// Records why waiting rows cannot be drained. The next drained rows clear it.
+    pub fn cannot_drain(&self, culprit: Culprit, reason: impl ToString) {
+        let message = capped(reason.to_string(), MESSAGE_BYTES_MAX);
+        self.0.lock().obstacle = Some((culprit, message));
     }
 
-    /// These rows were marked in the table.
+    /// Counts rows that the drainer has marked in the table.
     pub fn drained(&self, rows: RowCounts) {
-        let mut seen = self.0.lock();
-        seen.obstacle = None;
-        seen.rows.sent += rows.sent;
-        seen.rows.refused += rows.refused;
-        seen.rows.resent += rows.resent;
-        seen.rows
-            .ignored
-            .iter_mut()
-            .zip(rows.ignored)
-            .for_each(|(sum, rows)| *sum += rows);
+        let mut state = self.0.lock();
+        state.obstacle = None;
+
+        state.rows.sent += rows.sent;
+        state.rows.refused += rows.refused;
+        state.rows.resent += rows.resent;
+        for (total, ignored) in state.rows.ignored.iter_mut().zip(rows.ignored) {
+            *total += ignored;
+        }
     }
 }
 
 impl Seen {
     fn new(now: Monotonic) -> Self {
-        let rows = RowCounts::default();
         Self {
             looked: now,
             oldest: None,
             is_readable: false,
             refused: None,
             obstacle: None,
-            rows,
+            rows: RowCounts::default(),
         }
     }
 
-    /// A row grows older between looks, as while the drainer waits for the store.
+    /// The table's report at `now`. A row grows older between polls, for example while the drainer
+    /// waits for the store.
     fn report(&self, now: Monotonic) -> OutboxReport {
-        let since = now.saturating_duration_since(self.looked);
-        let is_readable = self.is_readable && (self.oldest.is_some() || since < LOOK_VALID_FOR);
-        let waited = if is_readable {
-            self.oldest.map_or(Duration::ZERO, |age| age + since)
-        } else {
-            since
+        let since_poll = now.saturating_duration_since(self.looked);
+        let is_poll_valid = self.oldest.is_some() || since_poll < LOOK_VALID_FOR;
+        let is_readable = self.is_readable && is_poll_valid;
+        let waited = match self.oldest {
+            _ if !is_readable => since_poll,
+            Some(age) => age + since_poll,
+            None => Duration::ZERO,
         };
+
         OutboxReport {
             is_readable,
             waited_ms: waited.as_millis() as u64,
-            refused: self.refused.filter(|_| is_readable),
+            refused: if is_readable { self.refused } else { None },
             obstacle: self.obstacle.clone(),
         }
     }
@@ -157,29 +165,34 @@ mod tests {
 
     #[test]
     fn a_row_ages_between_looks_and_an_empty_table_becomes_unknown() {
-        let (outboxes, shop) = (Outboxes::default(), Name::new("shop").expect("a name"));
-        let watch = outboxes.watch(&shop);
+        let outboxes = Outboxes::default();
+        let shop = Name::new("shop").expect("a name");
+        let monitor = outboxes.watch(&shop);
         let after = |seconds| {
-            let seen = watch.0.lock();
-            let report = seen.report(seen.looked + Duration::from_secs(seconds));
+            let state = monitor.0.lock();
+            let report = state.report(state.looked + Duration::from_secs(seconds));
             (
                 report.is_readable,
                 report.waited().as_secs(),
                 report.obstacle.map(|(culprit, _)| culprit),
             )
         };
+
         assert_eq!(after(1), (false, 1, None), "before the first look");
-        watch.looked(None);
+        monitor.looked(None);
         assert_eq!([after(4), after(5)], [(true, 0, None), (false, 5, None)]);
-        watch.looked(Some(Duration::from_secs(2)));
-        watch.cannot_drain(Culprit::Store, "full");
-        watch.looked(Some(Duration::from_secs(3)));
+
+        monitor.looked(Some(Duration::from_secs(2)));
+        monitor.cannot_drain(Culprit::Store, "full");
+        monitor.looked(Some(Duration::from_secs(3)));
         assert_eq!(after(60), (true, 63, Some(Culprit::Store)));
-        watch.cannot_look("down");
+
+        monitor.cannot_look("down");
         assert_eq!(after(2), (false, 2, Some(Culprit::Database)));
-        watch.looked(Some(Duration::ZERO));
+        monitor.looked(Some(Duration::ZERO));
         assert_eq!(after(1), (true, 1, None));
-        drop(watch);
+
+        drop(monitor);
         assert!(outboxes.samples().is_empty());
     }
 }

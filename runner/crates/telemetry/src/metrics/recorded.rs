@@ -25,14 +25,14 @@ pub struct Recorded {
     pub canaries: [u64; What::ALL.len()],
     /// The share of each candidate that runs jobs.
     pub canary_shares: Vec<(Name, f64)>,
-    /// In the order of [`Rejection::ALL`].
-    rejected: [u64; Rejection::ALL.len()],
+    /// In the order of [`EnqueueRejectionReason::ALL`].
+    rejected: [u64; EnqueueRejectionReason::ALL.len()],
 }
 
 spelled! {
     /// Why a job was not enqueued.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(super) enum Rejection {
+    pub(super) enum EnqueueRejectionReason {
         /// The request is wrong.
         Invalid = "invalid",
         /// Another job has the id.
@@ -48,29 +48,28 @@ spelled! {
     }
 }
 
-impl Rejection {
-    /// What an HTTP answer says.
-    pub(super) fn of(answer: StatusCode) -> Self {
-        match answer {
+impl EnqueueRejectionReason {
+    pub(super) fn from_status(status: StatusCode) -> Self {
+        match status {
             StatusCode::CONFLICT => Self::Conflict,
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::Denied,
             StatusCode::PAYLOAD_TOO_LARGE | StatusCode::TOO_MANY_REQUESTS => Self::Limit,
-            answer if answer.is_server_error() => Self::Unavailable,
+            status if status.is_server_error() => Self::Unavailable,
             _ => Self::Invalid,
         }
     }
 }
 
 impl Recorded {
-    pub(super) fn reject(&mut self, why: Rejection, times: u64) {
-        self.rejected[why as usize] += times;
+    pub(super) fn reject(&mut self, reason: EnqueueRejectionReason, count: u64) {
+        self.rejected[reason as usize] += count;
     }
 
-    /// How many were rejected, by reason.
+    /// How many enqueues were rejected, by reason.
     pub fn rejected(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        Rejection::ALL
+        EnqueueRejectionReason::ALL
             .into_iter()
-            .map(Rejection::as_str)
+            .map(EnqueueRejectionReason::as_str)
             .zip(self.rejected)
     }
 }

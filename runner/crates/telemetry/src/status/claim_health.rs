@@ -1,4 +1,4 @@
-//! How the claims of a runner fare: what readiness, metrics and alerts answer from.
+//! Tracks whether a runner's claims succeed, for readiness, metrics and alerts.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,7 +12,7 @@ const CLAIM_EVERY: Duration = Duration::from_secs(4);
 /// A runner whose last good claim is older than this is not ready.
 pub const READY_FOR: Duration = Duration::from_secs(15);
 
-/// When the store last gave this runner an answer to a claim, and why it does not.
+/// When this runner's last claim succeeded, and what has prevented claims since.
 #[derive(Debug)]
 pub struct ClaimHealth(Mutex<State>);
 
@@ -111,26 +111,29 @@ impl Default for ClaimHealth {
 }
 
 impl ClaimHealth {
-    /// A claim that was sent at `asked` has been answered.
-    pub fn succeeded(&self, asked: Monotonic) {
+    /// Records the reply to a claim.
+    pub fn succeeded(&self, sent_at: Monotonic) {
         let now = monotonic();
+
         let mut state = self.0.lock();
-        (state.good, state.took, state.obstacle) =
-            (now, Some(now.saturating_duration_since(asked)), None);
+        state.good = now;
+        state.took = Some(now.saturating_duration_since(sent_at));
+        state.obstacle = None;
     }
 
-    /// A claim failed, or a call that has to come before it.
+    /// Records the failure of a claim, or of a call that has to precede it.
     pub fn failed(&self, error: &StoreError) {
         self.0.lock().obstacle = Some(Obstacle::Failed(error.clone()));
     }
 
-    /// There is no claim, because all of so many slots are busy.
+    /// Records that the runner doesn't claim, because all its slots are busy.
     pub fn full(&self, slots: usize) {
         let mut state = self.0.lock();
-        (state.full, state.obstacle) = (Some(monotonic()), Some(Obstacle::Full(slots)));
+        state.full = Some(monotonic());
+        state.obstacle = Some(Obstacle::Full(slots));
     }
 
-    /// There will be no more claims.
+    /// Records that the runner stops, and won't claim again.
     pub fn stopping(&self) {
         self.0.lock().stopping = true;
     }
@@ -169,35 +172,40 @@ impl ClaimHealth {
 
     /// Whether the runner would claim a job that is due now. Answers from its last claim, and starts none.
     ///
-    /// A runner whose slots have all been busy for a while is not ready, whatever keeps them busy: hung jobs look like
-    /// long ones. It is not broken either, and its HTTP API takes jobs all the same. So a load balancer before that asks
-    /// `/healthz`.
+    /// A runner whose slots have all been busy for a while is not ready, because hung jobs look like
+    /// long ones. Its HTTP API still accepts jobs, so a load balancer should check `/healthz` instead.
     ///
     /// # Errors
     /// Why it would not.
     pub fn ready(&self) -> Result<(), NotReady> {
         let state = self.0.lock();
         let now = monotonic();
-        let since = now.saturating_duration_since(state.good);
+        let since_success = now.saturating_duration_since(state.good);
+
         if state.stopping {
             return Err(NotReady::Stopping);
         }
-        if state.took.is_some() && since < READY_FOR {
+        let has_claimed = state.took.is_some();
+        if has_claimed && since_success < READY_FOR {
             return Ok(());
         }
+
         let error = match &state.obstacle {
             Some(Obstacle::Full(slots)) => {
                 return Err(NotReady::Full {
                     slots: *slots,
-                    since,
+                    since: since_success,
                 });
             }
             Some(Obstacle::Failed(error)) => Some(error.clone()),
             None => None,
         };
-        let since = state
-            .full
-            .map_or(since, |full| since.min(now.saturating_duration_since(full)));
+
+        // While all slots were busy, there was no claim to make.
+        let since = match state.full {
+            Some(full_at) => since_success.min(now.saturating_duration_since(full_at)),
+            None => since_success,
+        };
         Err(NotReady::NoClaim { since, error })
     }
 }
@@ -211,12 +219,13 @@ mod tests {
     }
 
     /// The number that stands for `N` in the reason why the runner is not ready.
-    fn seconds_in(health: &ClaimHealth, text: &str) -> u64 {
-        let why = health.ready().expect_err("not ready").to_string();
-        let (before, after) = text.split_once('N').expect("a place for the number");
-        why.strip_prefix(before)
+    fn seconds_in(health: &ClaimHealth, template: &str) -> u64 {
+        let reason = health.ready().expect_err("not ready").to_string();
+        let (before, after) = template.split_once('N').expect("a place for the number");
+        reason
+            .strip_prefix(before)
             .and_then(|rest| rest.strip_suffix(after)?.parse().ok())
-            .expect(&why)
+            .expect(&reason)
     }
 
     #[test]
@@ -239,6 +248,7 @@ mod tests {
         let error = StoreError::Refused("NOPERM".to_owned());
         health.failed(&error);
         assert_eq!((health.ready(), health.error()), (Ok(()), Some(error)));
+
         aged(&health, READY_FOR);
         assert!(health.ready().is_err());
         aged(&health, Duration::from_secs(3_600));
@@ -248,14 +258,17 @@ mod tests {
                 "no claim has succeeded for N s: store refused: NOPERM"
             ) >= 3_600
         );
+
         health.full(4);
         assert!(seconds_in(&health, "no claim for N s: all 4 slots are busy") >= 3_600);
+
         health.failed(&StoreError::Refused("NOPERM".to_owned()));
         let seconds = seconds_in(
             &health,
             "no claim has succeeded for N s: store refused: NOPERM",
         );
         assert!(seconds < 3_600, "it could not claim before");
+
         health.succeeded(monotonic());
         assert_eq!((health.ready(), health.error()), (Ok(()), None));
     }

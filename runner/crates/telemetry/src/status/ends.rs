@@ -11,19 +11,24 @@ use tokio::sync::watch;
 pub struct Ends(Mutex<HashMap<JobId, watch::Sender<()>>>);
 
 impl Ends {
+    /// Returns a receiver that is signalled when a job with this id may have ended.
     pub fn watch(&self, id: &JobId) -> watch::Receiver<()> {
         let mut watched = self.0.lock();
         watched.retain(|_, signal| !signal.is_closed());
+
         watched
             .entry(id.clone())
             .or_insert_with(|| watch::Sender::new(()))
             .subscribe()
     }
 
+    /// Wakes the requests that wait for these jobs.
     pub fn signal<'a>(&self, ids: impl IntoIterator<Item = &'a JobId>) {
         let watched = self.0.lock();
-        ids.into_iter()
-            .filter_map(|id| watched.get(id))
-            .for_each(|signal| signal.send_replace(()));
+        for id in ids {
+            if let Some(signal) = watched.get(id) {
+                signal.send_replace(());
+            }
+        }
     }
 }

@@ -11,6 +11,7 @@ pub(super) const TAIL: &[u8] = b"]}]}]}";
 const KIND_CLIENT: u8 = 3;
 const KIND_CONSUMER: u8 = 5;
 const STATUS_ERROR: u8 = 2;
+const SPAN_BYTES_ESTIMATE: usize = 1_024;
 
 /// What precedes the spans of a request.
 pub(super) fn head(resource: &BTreeMap<String, String>) -> String {
@@ -30,7 +31,7 @@ pub(super) fn spans(
     attempt: &Span,
     calls: &[Span],
 ) -> Vec<u8> {
-    let mut json = Vec::with_capacity(1_024 * (1 + calls.len()));
+    let mut json = Vec::with_capacity(SPAN_BYTES_ESTIMATE * (1 + calls.len()));
     let mut write = || -> io::Result<()> {
         let parent = creator
             .filter(|creator| creator.trace_id == trace_id)
@@ -45,13 +46,15 @@ pub(super) fn spans(
                 r#","links":[{{"traceId":"{trace_id:032x}","spanId":"{span_id:016x}"}}]"#
             )?;
         }
+
         for call in calls {
             json.extend(b"},");
             fields(&mut json, trace_id, Some(attempt.id), KIND_CLIENT, call)?;
         }
         json.write_all(b"}")
     };
-    // A vector takes everything.
+
+    // Writing to a `Vec` cannot fail.
     let _ = write();
     json
 }
@@ -72,6 +75,7 @@ fn fields(
         attributes,
         error,
     } = span;
+
     write!(
         json,
         r#"{{"traceId":"{trace_id:032x}","spanId":"{id:016x}","kind":{kind},"#
@@ -87,12 +91,15 @@ fn fields(
         r#""startTimeUnixNano":"{start_ns}","endTimeUnixNano":"{end_ns}","name":"#
     )?;
     serde_json::to_writer(&mut *json, name)?;
+
     json.extend(br#","attributes":["#);
     let error = error
         .as_ref()
         .map(|error| ("error.type", Attribute::text(error)));
-    for (place, (key, value)) in attributes.iter().chain(&error).enumerate() {
-        json.extend((place > 0).then_some(b','));
+    for (index, (key, value)) in attributes.iter().chain(&error).enumerate() {
+        if index > 0 {
+            json.push(b',');
+        }
         match value {
             Attribute::Number(number) => {
                 write!(json, r#"{{"key":"{key}","value":{{"intValue":"{number}""#)?
@@ -107,18 +114,25 @@ fn fields(
     json.write_all(b"]")
 }
 
-/// How many spans a successful response rejects, and why. 64-bit numbers may come as text.
-pub(super) fn rejected(response: &[u8]) -> (u64, String) {
+/// The spans that a collector rejects in an otherwise successful response.
+pub(super) struct RejectedSpans {
+    pub(super) count: u64,
+    pub(super) reason: String,
+}
+
+pub(super) fn rejected(response: &[u8]) -> RejectedSpans {
     let response: Value = serde_json::from_slice(response).unwrap_or_default();
-    let count = &response["partialSuccess"]["rejectedSpans"];
-    let why = response["partialSuccess"]["errorMessage"]
-        .as_str()
-        .unwrap_or_default();
-    (
-        count
-            .as_u64()
-            .or_else(|| count.as_str()?.parse().ok())
-            .unwrap_or(0),
-        why.to_owned(),
-    )
+    let partial_success = &response["partialSuccess"];
+
+    // 64-bit numbers may come as text.
+    let count = match &partial_success["rejectedSpans"] {
+        Value::String(digits) => digits.parse().ok(),
+        number => number.as_u64(),
+    };
+    let reason = partial_success["errorMessage"].as_str().unwrap_or_default();
+
+    RejectedSpans {
+        count: count.unwrap_or(0),
+        reason: reason.to_owned(),
+    }
 }

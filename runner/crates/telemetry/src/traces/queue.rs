@@ -13,7 +13,7 @@ use super::SpanCounts;
 
 /// The size of a batch, in bytes. Only one attempt alone can be larger. By default, nginx accepts twice as much.
 const BATCH_BYTES: usize = 512 << 10;
-/// The most bytes that wait.
+/// The maximum size of all waiting batches.
 const BYTES_MAX: usize = 16 << 20;
 /// How long spans wait for others, unless a batch is full.
 const LINGER: Duration = Duration::from_secs(1);
@@ -25,9 +25,15 @@ pub(super) struct Batch {
     pub(super) spans: u64,
 }
 
+#[derive(Default)]
+struct QueuedSpanBatches {
+    batches: VecDeque<Batch>,
+    /// The size of all batches together.
+    bytes: usize,
+}
+
 pub(super) struct SpanQueue {
-    /// The batches, and their size in bytes.
-    waiting: Mutex<(VecDeque<Batch>, usize)>,
+    waiting: Mutex<QueuedSpanBatches>,
     new_batch: Notify,
     /// Once the runner stops: when the last request must have ended.
     deadline: watch::Sender<Option<Monotonic>>,
@@ -46,64 +52,63 @@ impl SpanQueue {
 
     /// Adds the spans of one attempt, or drops them all.
     pub(super) fn push(&self, json: &[u8], spans: u64) {
-        let (batches, bytes) = &mut *self.waiting.lock();
+        let QueuedSpanBatches { batches, bytes } = &mut *self.waiting.lock();
         if *bytes + json.len() >= BYTES_MAX {
             self.counts.dropped.fetch_add(spans, Relaxed);
             return;
         }
         *bytes += json.len();
-        match batches
-            .back_mut()
-            .filter(|batch| batch.json.len() + json.len() < BATCH_BYTES)
-        {
-            Some(batch) => {
+
+        if let Some(last) = batches.back_mut() {
+            if last.json.len() + json.len() < BATCH_BYTES {
+                last.json.push(b',');
                 *bytes += 1;
-                batch.json.push(b',');
-                batch.json.extend_from_slice(json);
-                batch.spans += spans;
+                last.json.extend_from_slice(json);
+                last.spans += spans;
+                return;
             }
-            None => {
-                batches
-                    .back_mut()
-                    .into_iter()
-                    .for_each(|full| full.json.shrink_to_fit());
-                batches.push_back(Batch {
-                    json: json.to_vec(),
-                    spans,
-                });
-                self.new_batch.notify_one();
-            }
+            // The batch is full, and won't grow again.
+            last.json.shrink_to_fit();
         }
+
+        batches.push_back(Batch {
+            json: json.to_vec(),
+            spans,
+        });
+        self.new_batch.notify_one();
     }
 
     /// Waits until a batch is due. `None` once the queue is closed and empty. An idle runner has no timer here.
     pub(super) async fn next(&self) -> Option<Batch> {
+        let batch_is_due = async {
+            self.has_batches(1).await;
+            // A second batch means that the first one is full.
+            let _ = tokio::time::timeout(LINGER, self.has_batches(2)).await;
+        };
+
         tokio::select! {
             _ = self.closed() => {}
-            () = async {
-                self.has_batches(1).await;
-                let _ = tokio::time::timeout(LINGER, self.has_batches(2)).await;
-            } => {}
+            () = batch_is_due => {}
         }
         self.pop()
     }
 
     pub(super) fn pop(&self) -> Option<Batch> {
-        let (batches, bytes) = &mut *self.waiting.lock();
-        batches
-            .pop_front()
-            .inspect(|batch| *bytes -= batch.json.len())
+        let mut waiting = self.waiting.lock();
+        let batch = waiting.batches.pop_front()?;
+        waiting.bytes -= batch.json.len();
+        Some(batch)
     }
 
     async fn has_batches(&self, count: usize) {
-        while self.waiting.lock().0.len() < count {
+        while self.waiting.lock().batches.len() < count {
             self.new_batch.notified().await;
         }
     }
 
-    /// Leaves the exporter so much time for the spans that wait.
-    pub(super) fn close(&self, within: Duration) {
-        self.deadline.send_replace(Some(monotonic() + within));
+    /// Closes the queue. The exporter has `timeout` to send the waiting spans.
+    pub(super) fn close(&self, timeout: Duration) {
+        self.deadline.send_replace(Some(monotonic() + timeout));
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -129,9 +134,14 @@ mod tests {
 
     #[test]
     fn batches_and_the_queue_keep_to_their_sizes() {
-        let (queue, attempt) = (SpanQueue::new(Arc::default()), vec![b'1'; 100_000]);
+        let queue = SpanQueue::new(Arc::default());
+        let attempt = vec![b'1'; 100_000];
+
         for _ in 0..2 {
-            (0..200).for_each(|_| queue.push(&attempt, 3));
+            for _ in 0..200 {
+                queue.push(&attempt, 3);
+            }
+
             let batches: Vec<Batch> = std::iter::from_fn(|| queue.pop()).collect();
             assert!(batches.iter().all(|batch| batch.json.len() <= BATCH_BYTES));
             assert_eq!(
@@ -144,7 +154,7 @@ mod tests {
             assert_eq!(
                 (
                     queue.counts.dropped.swap(0, Relaxed),
-                    queue.waiting.lock().1
+                    queue.waiting.lock().bytes
                 ),
                 (3 * 33, 0)
             );

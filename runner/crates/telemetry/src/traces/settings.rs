@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 use url::{Position, Url};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// Also for 0, which asks for no limit.
+/// The longest timeout. It also replaces 0, which asks for no limit.
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 /// The random part of a trace id is below this number.
 const RANDOM_END: u64 = 1 << 56;
@@ -18,7 +18,7 @@ const RANDOM_END: u64 = 1 << 56;
 pub(super) struct Settings {
     pub(super) url: Url,
     pub(super) headers: HeaderMap,
-    /// Of one request.
+    /// The timeout of one request.
     pub(super) timeout: Duration,
     pub(super) resource: BTreeMap<String, String>,
     pub(super) sampler: Sampler,
@@ -33,11 +33,46 @@ pub(super) struct Sampler {
 impl Sampler {
     /// Whether an attempt is sampled. `creator` is the context that may decide it.
     pub(super) fn samples(self, trace_id: u128, creator: Option<TraceContext>) -> bool {
-        let by_ratio =
-            trace_id as u64 % RANDOM_END >= ((1.0 - self.ratio) * RANDOM_END as f64) as u64;
-        creator
-            .filter(|_| self.follows_creator)
-            .map_or(by_ratio, |creator| creator.is_sampled)
+        if self.follows_creator
+            && let Some(creator) = creator
+        {
+            return creator.is_sampled;
+        }
+
+        let random_part = trace_id as u64 % RANDOM_END;
+        let threshold = ((1.0 - self.ratio) * RANDOM_END as f64) as u64;
+        random_part >= threshold
+    }
+}
+
+/// The value of `OTEL_TRACES_SAMPLER`.
+struct TraceSamplerChoice {
+    follows_creator: bool,
+    /// `None` if the ratio comes from `OTEL_TRACES_SAMPLER_ARG`.
+    fixed_ratio: Option<f64>,
+}
+
+impl TraceSamplerChoice {
+    /// `parentbased_always_on`.
+    const DEFAULT: Self = Self {
+        follows_creator: true,
+        fixed_ratio: Some(1.0),
+    };
+
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.to_lowercase();
+        let root = text.strip_prefix("parentbased_");
+        let fixed_ratio = match root.unwrap_or(&text) {
+            "always_on" => Some(1.0),
+            "always_off" => Some(0.0),
+            "traceidratio" => None,
+            _ => return None,
+        };
+
+        Some(Self {
+            follows_creator: root.is_some(),
+            fixed_ratio,
+        })
     }
 }
 
@@ -46,11 +81,13 @@ struct Reader<'a> {
     problems: Vec<String>,
 }
 
-/// The name of a variable, and its value.
-type Found = (String, String);
+struct Found {
+    name: String,
+    value: String,
+}
 
 impl Settings {
-    /// The settings, or `None` if traces are off, and what cannot be used.
+    /// The settings, or `None` if traces are off, and a message for each unusable variable.
     pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> (Option<Self>, Vec<String>) {
         let mut reader = Reader {
             variable,
@@ -61,14 +98,14 @@ impl Settings {
 
     /// Hides what may be a key in a collector's answer: each word of the headers' values, and of the URL's path and query.
     pub(super) fn scrub(&self) -> Scrub {
-        let values = self
-            .headers
-            .values()
-            .map(|value| String::from_utf8_lossy(value.as_bytes()));
-        let url = self.url[Position::BeforePath..]
+        let mut words = self.url[Position::BeforePath..]
             .replace("/v1/traces", "")
             .replace(['/', '?', '&', '='], " ");
-        let words = values.fold(url, |all, value| format!("{all} {value}"));
+        for value in self.headers.values() {
+            words.push(' ');
+            words.push_str(&String::from_utf8_lossy(value.as_bytes()));
+        }
+
         let secret = |word: &str| SecretGrant {
             name: "OTEL_EXPORTER_OTLP".to_owned(),
             value: SecretText(word.to_owned()),
@@ -88,126 +125,131 @@ impl Reader<'_> {
         if !self.is_on() {
             return None;
         }
-        let url = self.parsed(
-            endpoint.clone(),
-            "an http or https URL without a user",
-            |text| {
-                let mut url = Url::parse(text).ok()?;
-                if !endpoint.0.contains("TRACES") {
-                    url.set_path(&format!("{}/v1/traces", url.path().trim_end_matches('/')));
-                }
-                let has_user = !url.username().is_empty() || url.password().is_some();
-                (matches!(url.scheme(), "http" | "https") && !has_user).then_some(url)
-            },
-        )?;
-        match self.of_exporter("PROTOCOL").map(|(name, value)| (name, value.to_lowercase())) {
-            Some((name, value)) if value == "grpc" => {
-                self.problems.push(format!(
-                    "{name}: expected http/json, got grpc: set OTEL_EXPORTER_OTLP_TRACES_PROTOCOL=http/json, and \
-                     OTEL_EXPORTER_OTLP_TRACES_ENDPOINT to a URL such as http://collector:4318/v1/traces"
-                ));
-                return None;
-            }
-            Some((name, value)) if value != "http/json" => self.problems.push(format!(
-                "{name}: expected http/json, got {value:?}: the runner sends JSON, which collectors accept on the same port"
-            )),
-            _ => {}
+
+        let url = self.parse_endpoint(&endpoint)?;
+        if !self.is_protocol_usable() {
+            return None;
         }
         let headers = match self.of_exporter("HEADERS") {
-            Some(found) => {
-                self.parsed(found, "name=value pairs with commas between them", headers)?
-            }
+            Some(variable) => self.parsed(
+                &variable,
+                "name=value pairs with commas between them",
+                headers,
+            )?,
             None => HeaderMap::new(),
         };
-        for file in ["CERTIFICATE", "CLIENT_CERTIFICATE"] {
-            let why = "not supported: the runner has no client certificate, and trusts those in SSL_CERT_FILE";
-            self.problems.extend(
-                self.of_exporter(file)
-                    .map(|(name, _)| format!("{name}: {why}")),
-            );
-        }
-        let timeout = self.of_exporter("TIMEOUT").and_then(|found| {
-            let ms: u64 =
-                self.parsed(found, "a number of milliseconds", |text| text.parse().ok())?;
-            Some(Duration::from_millis(if ms == 0 {
-                TIMEOUT_MS_MAX
-            } else {
-                ms.min(TIMEOUT_MS_MAX)
-            }))
-        });
-        let resource = self.get("OTEL_RESOURCE_ATTRIBUTES");
-        let resource = resource.and_then(|found| {
-            self.parsed(found, "key=value pairs with commas between them", pairs)
-        });
-        let mut resource: BTreeMap<String, String> = resource.into_iter().flatten().collect();
-        resource.extend(
-            self.get("OTEL_SERVICE_NAME")
-                .map(|(_, name)| ("service.name".to_owned(), name)),
-        );
-        let timeout = timeout.unwrap_or(TIMEOUT_DEFAULT);
+        self.report_unsupported_certificates();
+
         Some(Settings {
             url,
             headers,
-            timeout,
-            resource,
+            timeout: self.read_timeout().unwrap_or(TIMEOUT_DEFAULT),
+            resource: self.read_resource(),
             sampler: self.sampler(),
         })
     }
 
-    fn is_on(&mut self) -> bool {
-        let is_disabled = self.get("OTEL_SDK_DISABLED").and_then(|found| {
-            self.parsed(found, "true or false", |text| {
-                text.to_lowercase().parse::<bool>().ok()
-            })
-        });
-        if is_disabled == Some(true) {
-            return false;
-        }
-        let Some(found) = self.get("OTEL_TRACES_EXPORTER") else {
+    /// The URL to post to. An endpoint for all signals gets the path for traces appended.
+    fn parse_endpoint(&mut self, endpoint: &Found) -> Option<Url> {
+        self.parsed(endpoint, "an http or https URL without a user", |text| {
+            let mut url = Url::parse(text).ok()?;
+            if !endpoint.name.contains("TRACES") {
+                url.set_path(&format!("{}/v1/traces", url.path().trim_end_matches('/')));
+            }
+
+            let is_http = matches!(url.scheme(), "http" | "https");
+            let has_user = !url.username().is_empty() || url.password().is_some();
+            (is_http && !has_user).then_some(url)
+        })
+    }
+
+    /// Reports any protocol other than `http/json`. Only `grpc` turns traces off.
+    fn is_protocol_usable(&mut self) -> bool {
+        let Some(Found { name, value }) = self.of_exporter("PROTOCOL") else {
             return true;
         };
-        let has = |text: &str, word: &str| {
-            text.split(',')
-                .any(|item| item.trim().eq_ignore_ascii_case(word))
+        let value = value.to_lowercase();
+
+        if value == "grpc" {
+            self.problems.push(format!(
+                "{name}: expected http/json, got grpc: set OTEL_EXPORTER_OTLP_TRACES_PROTOCOL=http/json, and \
+                 OTEL_EXPORTER_OTLP_TRACES_ENDPOINT to a URL such as http://collector:4318/v1/traces"
+            ));
+            return false;
+        }
+        if value != "http/json" {
+            self.problems.push(format!(
+                "{name}: expected http/json, got {value:?}: the runner sends JSON, which collectors accept on the same port"
+            ));
+        }
+        true
+    }
+
+    fn report_unsupported_certificates(&mut self) {
+        let reason = "not supported: the runner has no client certificate, and trusts those in SSL_CERT_FILE";
+        for setting in ["CERTIFICATE", "CLIENT_CERTIFICATE"] {
+            if let Some(variable) = self.of_exporter(setting) {
+                self.problems.push(format!("{}: {reason}", variable.name));
+            }
+        }
+    }
+
+    fn read_timeout(&mut self) -> Option<Duration> {
+        let variable = self.of_exporter("TIMEOUT")?;
+        let ms: u64 = self.parsed(&variable, "a number of milliseconds", |text| {
+            text.parse().ok()
+        })?;
+
+        let capped_ms = if ms == 0 {
+            TIMEOUT_MS_MAX
+        } else {
+            ms.min(TIMEOUT_MS_MAX)
         };
-        let is_otlp =
-            |text: &str| (has(text, "otlp") || has(text, "none")).then(|| !has(text, "none"));
-        self.parsed(found, "otlp or none", is_otlp) == Some(true)
+        Some(Duration::from_millis(capped_ms))
+    }
+
+    /// The configured attributes of the resource. `OTEL_SERVICE_NAME` takes precedence.
+    fn read_resource(&mut self) -> BTreeMap<String, String> {
+        let attributes = self.read_optional(
+            "OTEL_RESOURCE_ATTRIBUTES",
+            "key=value pairs with commas between them",
+            pairs,
+        );
+
+        let mut resource = BTreeMap::from_iter(attributes.unwrap_or_default());
+        if let Some(service_name) = self.get("OTEL_SERVICE_NAME") {
+            resource.insert("service.name".to_owned(), service_name.value);
+        }
+        resource
+    }
+
+    fn is_on(&mut self) -> bool {
+        let parse_bool = |text: &str| text.to_lowercase().parse::<bool>().ok();
+        if self.read_optional("OTEL_SDK_DISABLED", "true or false", parse_bool) == Some(true) {
+            return false;
+        }
+
+        match self.get("OTEL_TRACES_EXPORTER") {
+            Some(exporters) => self.parsed(&exporters, "otlp or none", selects_otlp) == Some(true),
+            None => true,
+        }
     }
 
     fn sampler(&mut self) -> Sampler {
-        let named = self.get("OTEL_TRACES_SAMPLER").and_then(|found| {
-            self.parsed(
-                found,
-                "always_on, always_off or traceidratio, each also after parentbased_",
-                |text| {
-                    let text = text.to_lowercase();
-                    let root = text.strip_prefix("parentbased_");
-                    let ratio = match root.unwrap_or(&text) {
-                        "always_on" => Some(1.0),
-                        "always_off" => Some(0.0),
-                        "traceidratio" => None,
-                        _ => return None,
-                    };
-                    Some((root.is_some(), ratio))
-                },
-            )
-        });
-        let (follows_creator, ratio) = named.unwrap_or((true, Some(1.0)));
-        let ratio = ratio.or_else(|| {
-            let ratio = |text: &str| {
-                text.parse::<f64>()
-                    .ok()
-                    .filter(|ratio| (0.0..=1.0).contains(ratio))
-            };
-            self.parsed(
-                self.get("OTEL_TRACES_SAMPLER_ARG")?,
+        let expected = "always_on, always_off or traceidratio, each also after parentbased_";
+        let choice = self
+            .read_optional("OTEL_TRACES_SAMPLER", expected, TraceSamplerChoice::parse)
+            .unwrap_or(TraceSamplerChoice::DEFAULT);
+        let ratio = choice.fixed_ratio.or_else(|| {
+            self.read_optional(
+                "OTEL_TRACES_SAMPLER_ARG",
                 "a number from 0 to 1",
-                ratio,
+                parse_ratio,
             )
         });
+
         Sampler {
-            follows_creator,
+            follows_creator: choice.follows_creator,
             ratio: ratio.unwrap_or(1.0),
         }
     }
@@ -215,69 +257,100 @@ impl Reader<'_> {
     /// An empty variable counts as unset.
     fn get(&self, name: &str) -> Option<Found> {
         let value = (self.variable)(name)?.trim().to_owned();
-        (!value.is_empty()).then(|| (name.to_owned(), value))
+        (!value.is_empty()).then(|| Found {
+            name: name.to_owned(),
+            value,
+        })
     }
 
-    /// A setting of the exporter: that for traces, or else that for all signals.
+    /// A variable of the exporter: the one for traces, or else the one for all signals.
     fn of_exporter(&self, name: &str) -> Option<Found> {
         ["TRACES_", ""]
             .iter()
             .find_map(|signal| self.get(&format!("OTEL_EXPORTER_OTLP_{signal}{name}")))
     }
 
-    fn parsed<T>(
+    /// Parses a variable if it is set. An invalid value is reported, and counts as unset.
+    fn read_optional<T>(
         &mut self,
-        (name, value): Found,
+        name: &str,
         expected: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Option<T> {
-        parse(&value).or_else(|| {
-            let is_secret = ["ENDPOINT", "HEADERS", "ATTRIBUTES"]
-                .iter()
-                .any(|end| name.ends_with(end));
-            let got = if is_secret {
-                "other text".to_owned()
-            } else {
-                format!("{value:?}")
-            };
-            self.problems
-                .push(format!("{name}: expected {expected}, got {got}"));
-            None
-        })
+        let variable = self.get(name)?;
+        self.parsed(&variable, expected, parse)
+    }
+
+    fn parsed<T>(
+        &mut self,
+        Found { name, value }: &Found,
+        expected: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Option<T> {
+        if let Some(parsed) = parse(value) {
+            return Some(parsed);
+        }
+
+        let may_hold_secret = ["ENDPOINT", "HEADERS", "ATTRIBUTES"]
+            .iter()
+            .any(|suffix| name.ends_with(suffix));
+        let got = if may_hold_secret {
+            "other text".to_owned()
+        } else {
+            format!("{value:?}")
+        };
+        self.problems
+            .push(format!("{name}: expected {expected}, got {got}"));
+        None
     }
 }
 
-/// `a=1,b=2`, with percent-encoded keys and values.
+/// Whether a list of exporters turns OTLP on. `None` if it has neither `otlp` nor `none`.
+fn selects_otlp(exporters: &str) -> Option<bool> {
+    let has = |word: &str| {
+        exporters
+            .split(',')
+            .any(|item| item.trim().eq_ignore_ascii_case(word))
+    };
+
+    if has("none") {
+        Some(false)
+    } else if has("otlp") {
+        Some(true)
+    } else {
+        None
+    }
+}
+
+fn parse_ratio(text: &str) -> Option<f64> {
+    let ratio: f64 = text.parse().ok()?;
+    (0.0..=1.0).contains(&ratio).then_some(ratio)
+}
+
+/// Parses `a=1,b=2`, with percent-encoded keys and values.
 fn pairs(text: &str) -> Option<Vec<(String, String)>> {
-    let decoded = |text: &str| {
-        Some(
-            percent_decode_str(text.trim())
-                .decode_utf8()
-                .ok()?
-                .into_owned(),
-        )
+    let decode = |text: &str| {
+        let decoded = percent_decode_str(text.trim()).decode_utf8().ok()?;
+        Some(decoded.into_owned())
     };
-    let pair = |item: &str| {
-        let (key, value) = item
-            .split_once('=')
-            .filter(|(key, _)| !key.trim().is_empty())?;
-        decoded(key).zip(decoded(value))
-    };
-    text.split(',')
-        .filter(|item| !item.trim().is_empty())
-        .map(pair)
-        .collect()
+
+    let mut entries = Vec::new();
+    for item in text.split(',').filter(|item| !item.trim().is_empty()) {
+        let (key, value) = item.split_once('=')?;
+        if key.trim().is_empty() {
+            return None;
+        }
+        entries.push((decode(key)?, decode(value)?));
+    }
+    Some(entries)
 }
 
 fn headers(text: &str) -> Option<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in pairs(text)? {
-        headers
-            .try_insert(
-                HeaderName::try_from(name).ok()?,
-                HeaderValue::from_bytes(value.as_bytes()).ok()?,
-            )
-            .ok()?;
+        let name = HeaderName::try_from(name).ok()?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
+        headers.try_insert(name, value).ok()?;
     }
     Some(headers)
 }
@@ -358,7 +431,7 @@ mod tests {
             ("parentbased_always_off", [0, 4, 0]),
             ("parentbased_traceidratio", [1, 4, 0]),
         ] {
-            let settings = read(&format!("TRACES_SAMPLER={name} TRACES_SAMPLER_ARG=0.25")).0;
+            let (settings, _) = read(&format!("TRACES_SAMPLER={name} TRACES_SAMPLER_ARG=0.25"));
             let sampler = settings.expect("settings").sampler;
             let ids = [1 << 56, 1 << 54, 1 << 55, u128::MAX];
             let sampled = |creator| {
