@@ -23,7 +23,7 @@ pub(super) struct Map {
     buckets: BTreeMap<Name, Numbers>,
     /// The shards other than shard 0 that have ever had jobs.
     used: BTreeSet<usize>,
-    /// The shards in which every enqueue needs room (capacity.rs), each with the version of that
+    /// The shards in which every enqueue needs room (room.rs), each with the version of that
     /// fact.
     pub(super) overfull: BTreeMap<usize, u64>,
 }
